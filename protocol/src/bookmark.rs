@@ -161,6 +161,11 @@ impl Bookmark {
         text
     }
 
+    /// Returns the tag of the database without verifying it.
+    pub fn tag(&self) -> u32 {
+        self.tag
+    }
+
     /// Returns the position without verifying it. Use it only for display.
     pub fn claimed(&self) -> Position {
         self.position

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+use tidemark_directory::Directory;
 use tidemark_protocol::node::Role;
-use tidemark_protocol::{NodeId, Region};
+use tidemark_protocol::{NodeId, Region, Regions};
 
 use crate::access::{AuditTrail, Keyring};
 use crate::http::cors::Origin;
@@ -47,6 +48,10 @@ pub struct GatewayConfig {
     pub spool: Option<Arc<Spool>>,
     /// Keeps the audit trail in files. Without it, only the log has the entries.
     pub audit: Option<AuditTrail>,
+    /// The node's knowledge of cells. Without it, the cluster has one.
+    pub directory: Option<Arc<Directory>>,
+    /// The jurisdictions of the regions, for choosing the cell of a new database.
+    pub regions: Regions,
 }
 
 impl GatewayConfig {
@@ -60,6 +65,8 @@ impl GatewayConfig {
             limits: Limits::default(),
             spool: None,
             audit: None,
+            directory: None,
+            regions: Regions::default(),
         }
     }
 }

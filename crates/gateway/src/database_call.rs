@@ -8,13 +8,14 @@ use axum::response::Response;
 use bytes::Bytes;
 use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX};
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{DatabaseId, Failure, headers};
+use tidemark_protocol::{DatabaseId, Failure, RequestId, headers};
 
 use crate::gateway::Gateway;
 use crate::http::admission::HeldBody;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath};
 use crate::route::DatabaseRoute;
+use crate::route::forwarder::Effect;
 
 /// A request whose path and headers are valid, and whose body has arrived.
 pub(crate) struct DatabaseCall<'r> {
@@ -93,10 +94,17 @@ impl<'r> DatabaseCall<'r> {
         self.options.within_deadline(info).await
     }
 
-    /// Forwards a change to the leader, and returns its answer. Returns `None` if this node must make the change.
-    pub(crate) async fn forward_write(&self) -> Result<Option<Response>, Failure> {
+    /// Does `work` if this node leads the database's cell, and otherwise returns the leader's answer.
+    pub(crate) async fn at_leader<F>(
+        &self,
+        effect: Effect,
+        work: impl Fn(Option<RequestId>) -> F + Send,
+    ) -> Result<Response, Failure>
+    where
+        F: Future<Output = Result<Response, Failure>> + Send,
+    {
         self.route()
-            .forward_write(self.head, self.body(), &self.options)
+            .at_leader(self.head, self.body(), effect, &self.options, work)
             .await
     }
 

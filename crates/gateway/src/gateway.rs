@@ -1,5 +1,6 @@
 //! The state that all handlers share, and the checks that surround each of them.
 
+use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,8 +12,11 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::FutureExt;
 use prometheus_client::registry::Registry;
+use tidemark_directory::Directory;
 use tidemark_host::{Environment, panic_text};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Node, headers, node};
+use tidemark_net::ClusterSecret;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Node, Region, Regions, headers, node};
 use tracing::{Instrument, error, warn};
 
 use crate::access::audit::{Audit, Principal};
@@ -57,6 +61,9 @@ pub(crate) struct Gateway {
     pub(crate) admission: Admission,
     pub(crate) compressor: Compressor,
     pub(crate) forwarder: Forwarder,
+    pub(crate) directory: Arc<Directory>,
+    pub(crate) region: Region,
+    pub(crate) regions: Regions,
     pub(crate) environment: Environment,
     pub(crate) metrics: Metrics,
     /// All metrics of the process, for `/metrics`.
@@ -85,7 +92,16 @@ impl Gateway {
             limits,
             spool,
             audit,
+            directory,
+            regions,
         } = config;
+        let directory = directory.unwrap_or_else(|| {
+            Directory::new(
+                &ClusterSecret::default(),
+                &environment.connector,
+                HashMap::new(),
+            )
+        });
         let audit = Audit::new(audit, Arc::clone(&environment.clock));
         let metrics = Metrics::register(&mut registry);
         let served_by = HeaderValue::try_from(identity.to_string())
@@ -94,7 +110,10 @@ impl Gateway {
             node: AuthorizedNode::new(node, &limits, audit),
             admission: Admission::new(limits, Arc::clone(&environment.threads)),
             compressor: Compressor::new(Arc::clone(&environment.threads)),
-            forwarder: Forwarder::new(identity.node, &environment, metrics.clone()),
+            forwarder: Forwarder::new(identity.node, &directory, &environment, metrics.clone()),
+            directory,
+            region: identity.region,
+            regions,
             authenticator: Authenticator::new(keyring, &urls),
             served_by,
             url: urls.into_iter().next(),
@@ -107,13 +126,19 @@ impl Gateway {
         }
     }
 
-    /// Returns the route to a database, by the name or UUID in a request, or else to the leader of the cluster.
+    /// Returns the route to a database, by the name or UUID in a request, or else to the leader of this node's cell.
     pub(crate) fn route<'r>(&'r self, database: Option<&'r str>) -> DatabaseRoute<'r> {
         DatabaseRoute {
             node: &self.node,
             forwarder: &self.forwarder,
             database,
+            cell: None,
         }
+    }
+
+    /// Returns the route to the leader of a cell.
+    pub(crate) fn route_to(&self, cell: CellId) -> DatabaseRoute<'_> {
+        self.route(None).in_cell(cell)
     }
 
     /// Reads a whole body, within the limits and the request's deadline.
@@ -188,7 +213,7 @@ impl Gateway {
         let counted = self.metrics.begin(route);
         let span = trace::request(route, head, permissions.is_ok());
         let admitted = async {
-            check_cluster(&self.node, &head.headers)?;
+            check_cluster(&self.node, &self.directory, &head.headers)?;
             let permissions =
                 permissions.inspect_err(|failure| self.node.audit.refuse(&who, None, failure))?;
             let _token_permit =

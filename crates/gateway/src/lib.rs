@@ -7,7 +7,7 @@
 //! 2. `gateway` counts the request, checks its token (`access`) and admits it. It turns any failure, even a panic, into an
 //!    envelope.
 //! 3. `http` reads the headers and the body, and `sql_request` parses the statements.
-//! 4. `route` runs them at this node, or forwards the request unchanged to the leader.
+//! 4. `route` runs them at this node, or forwards the request unchanged to the leader of the database's cell.
 //! 5. `http::envelope` wraps the node's bytes in D1's envelope. A Worker's binding gets them bare.
 //!
 //! The handlers are in `d1`, `hrana` and `admin`. They use `gateway`, which holds `route`, `transfer` and `access`, and those
@@ -21,7 +21,8 @@
 //! - A 5xx means that nothing happened, because D1's clients retry it blindly. Once a write has reached the node or left for
 //!   another, only that node's own answer may claim so. Without one, the failure is
 //!   [`tidemark_protocol::FailureKind::Unknown`].
-//! - A request is forwarded at most once.
+//! - A request is forwarded only by the node that the client asked. A move makes two exceptions: the rest of a Hrana
+//!   request, and the poll of a job that stayed behind.
 //! - The same code serves voters and replicas.
 
 mod access;

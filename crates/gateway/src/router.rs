@@ -12,10 +12,10 @@ use tidemark_host::Environment;
 use tidemark_protocol::d1::ErrorItem;
 use tidemark_protocol::{Failure, FailureKind, Node};
 
-use crate::admin::{audit, console, index_advice, monitoring, openapi, revocation, status};
+use crate::admin::{audit, console, copies, index_advice, monitoring, openapi, revocation, status};
 use crate::config::GatewayConfig;
 use crate::d1::transfer::{download, export, import, upload};
-use crate::d1::{accounts, analytics, binding, databases, query, time_travel};
+use crate::d1::{accounts, analytics, binding, databases, moves, query, time_travel};
 use crate::dispatch::Dispatch;
 use crate::gateway::{Gateway, Shared};
 use crate::hrana;
@@ -71,6 +71,9 @@ fn entries() -> Vec<Entry> {
         ),
         post(databases!("/{database}/undelete"), time_travel::undelete),
         post(databases!("/{database}/branch"), time_travel::branch),
+        post(databases!("/{database}/move"), moves::start),
+        get(databases!("/{database}/move"), moves::status),
+        delete(databases!("/{database}/move"), moves::cancel),
         post(databases!("/{database}/import"), import::import),
         post(databases!("/{database}/export"), export::export),
         get("/client/v4/accounts", accounts::accounts),
@@ -115,10 +118,10 @@ fn entries() -> Vec<Entry> {
         ),
         get("/tidemark/v1/status", status::status),
         get("/tidemark/v1/cluster", status::cluster),
-        post("/tidemark/v1/databases/{database}/verify", status::verify),
+        post("/tidemark/v1/databases/{database}/verify", copies::verify),
         get(
             "/tidemark/v1/databases/{database}/replicas",
-            status::replicas,
+            copies::replicas,
         ),
         post(
             "/tidemark/v1/databases/{database}/suggest-index",

@@ -9,7 +9,8 @@ use tidemark_protocol::d1::{BadQuery, QueryBounds};
 use tidemark_protocol::node::{Answer, Execute, Executed, Rules};
 use tidemark_protocol::render::{AnswerShape, RowShape, ValueForm};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Failure, FailureKind, RequestId, Rights, Statement, headers,
+    Bookmark, DatabaseId, Failure, FailureKind, Freshness, ReadContract, RequestId, Rights,
+    Statement, headers,
 };
 use tokio::task::spawn_blocking;
 
@@ -44,7 +45,7 @@ pub(crate) type Parser = fn(&[u8], ValueForm, &QueryBounds) -> Result<Vec<Statem
 
 /// The outcome of a [`SqlRequest`] that did not fail.
 pub(crate) enum SqlOutcome {
-    Here(Answer),
+    Here(DatabaseId, Answer),
     Forwarded(Response),
     /// An earlier try took effect, and asked for rows of another shape. This is the refusal, and that try's bookmark.
     WrongShape(Failure, Bookmark),
@@ -52,7 +53,7 @@ pub(crate) enum SqlOutcome {
 
 pub(crate) enum Probed {
     /// This node has a state that is fresh enough.
-    Here(Bookmark),
+    Here(DatabaseId, Bookmark),
     Forwarded(Response),
 }
 
@@ -69,6 +70,17 @@ impl SqlRequest<'_> {
     /// Whether the statements are the client's, and not those of a [`probe`].
     fn is_query(&self) -> bool {
         self.effect == Effect::MayWrite
+    }
+
+    fn only_reads(&self, options: &RequestOptions) -> bool {
+        let bounds = self.gateway.admission.limits().query;
+        let only_read = |statements: Vec<Statement>| {
+            let mut texts = statements.iter().map(|statement| &statement.sql);
+            texts.all(|sql| only_reads(sql))
+        };
+        self.is_query()
+            && self.body.len() <= EXAMINED_BYTES_MAX
+            && (self.parse)(self.body, options.form, &bounds).is_ok_and(only_read)
     }
 }
 
@@ -118,19 +130,12 @@ impl Routable for SqlRequest<'_> {
                 answer.bookmark,
             )));
         }
-        Ok(Attempt::Done(SqlOutcome::Here(answer)))
+        Ok(Attempt::Done(SqlOutcome::Here(database, answer)))
     }
 
     /// Marks statements that only read, since those can be forwarded again whatever became of them.
     fn outgoing(&self, id: Option<RequestId>, options: &RequestOptions) -> Outgoing<'_> {
-        let bounds = self.gateway.admission.limits().query;
-        let only_read = |statements: Vec<Statement>| {
-            let mut texts = statements.iter().map(|statement| &statement.sql);
-            texts.all(|sql| only_reads(sql))
-        };
-        let reads = self.is_query()
-            && self.body.len() <= EXAMINED_BYTES_MAX
-            && (self.parse)(self.body, options.form, &bounds).is_ok_and(only_read);
+        let reads = self.only_reads(options);
         Outgoing {
             head: Cow::Borrowed(self.head),
             body: self.body.clone(),
@@ -145,6 +150,22 @@ impl Routable for SqlRequest<'_> {
 
     fn needs_id(&self) -> bool {
         self.is_query()
+    }
+
+    fn ends_doubt(outcome: &SqlOutcome, options: &RequestOptions) -> bool {
+        // Only a client that sent an id knows that a long answer may be forgotten.
+        let is_whole = |answer: &Answer| options.request.is_some() || answer.results != "[]";
+        matches!(outcome, SqlOutcome::Here(_, answer) if is_whole(answer))
+    }
+
+    fn suits_a_copy(&self, options: &RequestOptions) -> bool {
+        !matches!(
+            options.read,
+            ReadContract::Primary | ReadContract::FirstPrimary
+        ) && matches!(
+            options.freshness,
+            Freshness::Any | Freshness::MaxStaleness(_)
+        ) && self.only_reads(options)
     }
 }
 
@@ -169,7 +190,7 @@ pub(crate) async fn probe(
         parse: any_read,
     };
     match request.run(options).await? {
-        SqlOutcome::Here(answer) => Ok(Probed::Here(answer.bookmark)),
+        SqlOutcome::Here(database, answer) => Ok(Probed::Here(database, answer.bookmark)),
         SqlOutcome::Forwarded(response) => Ok(Probed::Forwarded(response)),
         SqlOutcome::WrongShape(failure, _) => Err(failure),
     }

@@ -81,7 +81,7 @@ impl Server {
                     let primary =
                         Primary::start(setup.primary_config()?, environment, &mut registry);
                     let primary = primary.await.context("start the primary")?;
-                    let router = setup.router(primary.clone(), registry)?;
+                    let router = setup.router(primary.clone(), primary.directory(), registry)?;
                     let router = router.merge(primary.routes());
                     (RunningNode::Primary(primary), router)
                 }
@@ -89,7 +89,7 @@ impl Server {
                     let replica =
                         Replica::start(setup.replica_config()?, environment, &mut registry);
                     let replica = replica.await.context("start the replica")?;
-                    let router = setup.router(replica.clone(), registry)?;
+                    let router = setup.router(replica.clone(), replica.directory(), registry)?;
                     (RunningNode::Replica(replica), router)
                 }
             };
@@ -271,7 +271,12 @@ impl Setup<'_> {
         })
     }
 
-    fn router(&self, node: Arc<dyn Node>, mut registry: Registry) -> anyhow::Result<Dispatch> {
+    fn router(
+        &self,
+        node: Arc<dyn Node>,
+        directory: Arc<tidemark_directory::Directory>,
+        mut registry: Registry,
+    ) -> anyhow::Result<Dispatch> {
         let Self {
             config,
             environment,
@@ -301,6 +306,8 @@ impl Setup<'_> {
             urls: self.own_urls().collect(),
             origins: config.origins.clone(),
             limits: config.limits(bodies_bytes),
+            directory: Some(directory),
+            regions: config.regions.clone(),
             ..GatewayConfig::new(identity)
         };
         if self.resources.is_some() {

@@ -6,6 +6,8 @@
 //! A client without rights to a database gets the same refusal whether the database exists or not. So `resolve` finds
 //! nothing and records the refusal, which then replaces the handler's answer.
 
+mod placement;
+
 use std::borrow::Cow;
 use std::future::{Future, ready};
 use std::sync::Arc;
@@ -31,7 +33,7 @@ use tidemark_protocol::{
 use tokio::time::Instant;
 
 use super::audit::{Audit, Object, Principal};
-use super::context::{CONTEXT, rights_by, rights_on, who};
+use super::context::{CONTEXT, Searching, rights_by, rights_on, who};
 use super::transaction_owners::{Holder, Owners, Transaction};
 use super::{Permissions, RateLimit};
 use crate::http::paths::no_database;
@@ -121,7 +123,7 @@ impl AuthorizedNode {
         })
     }
 
-    fn check(&self, database: DatabaseId, right: Right) -> Result<(), Failure> {
+    pub(crate) fn check(&self, database: DatabaseId, right: Right) -> Result<(), Failure> {
         if self.rights(database).has(right) {
             Ok(())
         } else {
@@ -196,7 +198,7 @@ impl AuthorizedNode {
     }
 
     /// Fails unless the current request may create a database with this name.
-    fn may_create(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) fn may_create(&self, name: &str) -> Result<(), Failure> {
         if rights_on(name).has(Right::Administer) {
             return Ok(());
         }
@@ -235,13 +237,14 @@ impl AuthorizedNode {
             if rights.has(context.need) {
                 return true;
             }
+            if Searching::is_on() && found.is_none_or(|it| self.node.name(it).is_none()) {
+                return false;
+            }
             // The leader may know a database that this node does not know yet, and it checks the token too.
             let is_unknown_id = found.is_none() && name_or_id.parse::<DatabaseId>().is_ok();
             if !(is_unknown_id && self.node.upstream().is_some()) {
-                let failure = Failure::lacks(context.need);
-                self.audit_refusal(&failure, || Object::named(name_or_id));
                 // All refusals of a request are equal, so the first one is kept.
-                let _ = context.refused.set(failure);
+                let _ = context.refused.set(self.refuse_name(name_or_id));
             }
             false
         });
@@ -391,6 +394,8 @@ impl AuthorizedNode {
     /// databases, and must not claim that one is missing: clients would believe it.
     pub(crate) fn missing(&self, name_or_id: &str) -> Failure {
         match self.ready() {
+            // The search for the cell decides whether the database exists.
+            _ if Searching::is_on() => no_database(name_or_id),
             Err(not_ready) => not_ready,
             // The node became ready after the first lookup.
             Ok(()) if self.resolve(name_or_id).is_some() => {
@@ -421,7 +426,7 @@ impl AuthorizedNode {
             limit: u64::MAX,
         };
         let mut databases = self.node.databases(all).await?.databases;
-        databases.retain(|database| self.rights(database.uuid) != Rights::NONE);
+        databases.retain(|it| self.rights_of(it.uuid, || Cow::Borrowed(&it.name)) != Rights::NONE);
         let total = databases.len() as u64;
         let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let databases = databases.into_iter();

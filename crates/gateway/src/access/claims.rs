@@ -214,10 +214,15 @@ impl Grants {
             return self.everywhere();
         }
         let name = name();
-        match self.0.iter().any(|(databases, _)| databases.may_be_id()) {
+        match self.may_have_ids() {
             true => self.on(&[&name, &database.to_string()]),
             false => self.on(&[&name]),
         }
+    }
+
+    /// Whether a grant can match a UUID.
+    pub(crate) fn may_have_ids(&self) -> bool {
+        self.0.iter().any(|(databases, _)| databases.may_be_id())
     }
 
     /// Returns the rights on a database that has these names.

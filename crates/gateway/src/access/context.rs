@@ -36,6 +36,34 @@ pub(super) struct RequestContext {
     pub(super) refused: OnceCell<Failure>,
     /// The audit trail has recorded a refusal of this request.
     pub(super) is_refusal_audited: Cell<bool>,
+    is_searching: Cell<bool>,
+}
+
+/// While this lives, a database that this node lacks is no reason to refuse the request. The search for its cell checks
+/// the token instead.
+pub(crate) struct Searching {
+    was_searching: bool,
+}
+
+impl Searching {
+    pub(crate) fn begin() -> Self {
+        let before = CONTEXT.try_with(|context| context.is_searching.replace(true));
+        Self {
+            was_searching: before.unwrap_or(false),
+        }
+    }
+
+    pub(super) fn is_on() -> bool {
+        CONTEXT
+            .try_with(|context| context.is_searching.get())
+            .unwrap_or(false)
+    }
+}
+
+impl Drop for Searching {
+    fn drop(&mut self) {
+        let _ = CONTEXT.try_with(|context| context.is_searching.set(self.was_searching));
+    }
 }
 
 impl RequestContext {
@@ -47,6 +75,7 @@ impl RequestContext {
             cached: Cell::new(None),
             refused: OnceCell::new(),
             is_refusal_audited: Cell::new(false),
+            is_searching: Cell::new(false),
         }
     }
 }
@@ -72,7 +101,10 @@ pub(crate) async fn with_context<T>(
 pub(crate) fn inherit_context<F: Future>(work: F) -> impl Future<Output = F::Output> {
     let inherited = CONTEXT.try_with(|context| (context.permissions.clone(), context.need));
     let (permissions, need) = inherited.unwrap_or((Permissions::None, Right::Administer));
-    CONTEXT.scope(RequestContext::new(who(), permissions, need), work)
+    let context = RequestContext::new(who(), permissions, need);
+    // If the database moves away, its name can no longer be looked up here.
+    let _ = CONTEXT.try_with(|parent| context.cached.set(parent.cached.get()));
+    CONTEXT.scope(context, work)
 }
 
 /// Returns the rights of the current request. `granted` finds those of a signed token.

@@ -10,6 +10,7 @@ use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{NamePath, check_database, invalid_property, variables};
 use crate::metrics::Route;
+use crate::route::forwarder::Effect;
 use crate::statistics::is_cut;
 
 /// The statement is planned hundreds of times, so it must be short.
@@ -24,14 +25,16 @@ pub(crate) async fn suggest(gateway: Shared, path: NamePath, request: Request) -
         let body = gateway.read_body(&head, body, &options).await?;
         let sql = parse(&body.bytes)?;
         let route = gateway.route(Some(&name));
-        if let Some(response) = route.forward_question(&head, &body.bytes, &options).await? {
-            return Ok(response);
-        }
-        let database = gateway.node.resolved(&name)?;
-        let advice = gateway
-            .node
-            .suggest_indexes(database, sql, options.remaining()?);
-        Ok(envelope::success(&advice.await?, None))
+        let suggest = |_| async {
+            let database = gateway.node.resolved(&name)?;
+            let advice = gateway
+                .node
+                .suggest_indexes(database, sql.clone(), options.remaining()?);
+            Ok(envelope::success(&advice.await?, None))
+        };
+        route
+            .at_leader(&head, &body.bytes, Effect::Reads, &options, suggest)
+            .await
     };
     gateway.answer(Route::Analytics, &head, work).await
 }

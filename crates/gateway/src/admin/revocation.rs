@@ -4,11 +4,13 @@ use axum::extract::Request;
 use axum::response::Response;
 use tidemark_protocol::Right;
 use tidemark_protocol::node::RevokedToken;
+use tidemark_protocol::placement::CellId;
 
 use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::metrics::Route;
+use crate::route::forwarder::Effect;
 use crate::route::outcome::await_outcome;
 
 /// Lists the revoked tokens that this node knows of. It learns of them a moment after the leader.
@@ -31,15 +33,13 @@ pub(crate) async fn revoke(gateway: Shared, request: Request) -> Response {
         let options = RequestOptions::read(&head.headers)?;
         let body = gateway.read_body(&head, body, &options).await?;
         let token = RevokedToken::parse(&body.bytes)?;
-        if let Some(response) = gateway
-            .route(None)
-            .forward_write(&head, &body.bytes, &options)
-            .await?
-        {
-            return Ok(response);
-        }
-        await_outcome(options.remaining()?, gateway.node.revoke(token.clone())).await?;
-        Ok(envelope::success(&token, None))
+        let revoke = |_| async {
+            await_outcome(options.remaining()?, gateway.node.revoke(token.clone())).await?;
+            Ok(envelope::success(&token, None))
+        };
+        let home = gateway.route_to(CellId::HOME);
+        home.at_leader(&head, &body.bytes, Effect::Writes, &options, revoke)
+            .await
     };
     gateway.answer(Route::Tokens, &head, work).await
 }

@@ -1,19 +1,15 @@
-//! Reports the status of this node, the cluster and a database's replicas, and verifies a database.
+//! Reports the status of this node and of the cluster.
 
 use axum::extract::Request;
 use axum::response::Response;
 use serde::Serialize;
-use tidemark_protocol::DatabaseId;
 use tidemark_protocol::node::{NodeStatus, RefusedSource};
 
 use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{NamePath, check_database, variables};
 use crate::metrics::Route;
 
-/// The name under which the catalogue can be verified.
-const CATALOGUE: &str = "catalogue";
 #[derive(Serialize)]
 struct Status {
     #[serde(flatten)]
@@ -50,49 +46,6 @@ pub(crate) async fn cluster(gateway: Shared, request: Request) -> Response {
         let map = async { Ok(gateway.node.map(gateway.url.as_deref()).await) };
         let map = options.within_deadline(map).await?;
         Ok(envelope::success(&map, None))
-    };
-    gateway.answer(Route::Status, &head, work).await
-}
-
-/// Verifies this node's copy of a database. The request is never forwarded.
-pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    let work = async {
-        let name = variables(path)?;
-        let options = RequestOptions::read(&head.headers)?;
-        let database = if name == CATALOGUE {
-            DatabaseId::CATALOGUE
-        } else {
-            check_database(&name)?;
-            gateway.node.resolved(&name)?
-        };
-        let verification = options
-            .within_deadline(gateway.node.verify(database))
-            .await?;
-        Ok(envelope::success(&verification, None))
-    };
-    gateway.answer(Route::Verify, &head, work).await
-}
-
-/// Reports how far each replica has applied a database, as the leader sees it.
-pub(crate) async fn replicas(gateway: Shared, path: NamePath, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    let work = async {
-        let name = variables(path)?;
-        check_database(&name)?;
-        let options = RequestOptions::read(&head.headers)?;
-        if let Some(response) = gateway
-            .route(Some(&name))
-            .forward_read(&head, &options)
-            .await?
-        {
-            return Ok(response);
-        }
-        let database = gateway.node.resolved(&name)?;
-        let replicas = options
-            .within_deadline(gateway.node.replicas(database))
-            .await?;
-        Ok(envelope::success(&replicas, None))
     };
     gateway.answer(Route::Status, &head, work).await
 }

@@ -68,20 +68,52 @@ pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
             Ok(fields) => fields,
             Err(error) => return Ok(refused(&error)),
         };
-        let mut groups = Map::new();
-        for (name, field, wanted) in fields {
-            let list = match field.as_str() {
-                STORAGE => sizes(&gateway, &wanted, &options).await?,
-                ANALYTICS => by_hour(&gateway, &wanted),
-                QUERIES => by_query(&gateway, &wanted),
-                // The fields of Cloudflare's other products are empty.
-                _ => json!([]),
+        // Each node counts what it answers. One that does not hold the database has the leader report.
+        let mut names = fields
+            .iter()
+            .map(|(_, _, wanted)| wanted.database.as_deref());
+        let only = names
+            .next()
+            .flatten()
+            .filter(|first| names.all(|name| name == Some(first)));
+        if let Some(name) =
+            only.filter(|it| gateway.directory.is_needed() && check_database(it).is_ok())
+        {
+            let work = || async {
+                gateway.node.resolved(name)?;
+                report(&gateway, &fields, &options).await
             };
-            groups.insert(name, list);
+            match gateway
+                .route(only)
+                .at_copy(&head, &body.bytes, &options, work)
+                .await
+            {
+                Err(failure) if failure.kind == FailureKind::NoDatabase => {}
+                answer => return answer,
+            }
         }
-        Ok(answer(&groups.into()))
+        report(&gateway, &fields, &options).await
     };
     gateway.answer(Route::Analytics, &head, work).await
+}
+
+async fn report(
+    gateway: &Gateway,
+    fields: &[(String, String, Wanted)],
+    options: &RequestOptions,
+) -> Result<Response, Failure> {
+    let mut groups = Map::new();
+    for (name, field, wanted) in fields {
+        let list = match field.as_str() {
+            STORAGE => sizes(gateway, wanted, options).await?,
+            ANALYTICS => by_hour(gateway, wanted),
+            QUERIES => by_query(gateway, wanted),
+            // The fields of Cloudflare's other products are empty.
+            _ => json!([]),
+        };
+        groups.insert(name.clone(), list);
+    }
+    Ok(answer(&groups.into()))
 }
 
 impl Question {
@@ -313,15 +345,22 @@ async fn sizes(
         return Ok(json!([]));
     };
     check_database(database)?;
-    let found = options
-        .within_deadline(gateway.node.database(database))
-        .await?;
+    let found = if gateway.directory.is_needed() && gateway.node.held(database).is_none() {
+        let listing = gateway
+            .route(Some(database))
+            .listing(options.deadline)
+            .await?;
+        listing.map(|listing| (listing.entry.uuid, listing.file_size))
+    } else {
+        let info = options.within_deadline(gateway.node.database(database));
+        info.await?.map(|info| (info.uuid, info.file_size))
+    };
     Ok(found.map_or_else(
         || json!([]),
-        |info| {
+        |(uuid, bytes)| {
             json!([{
-                "max": { "databaseSizeBytes": info.file_size },
-                "dimensions": { "databaseId": info.uuid },
+                "max": { "databaseSizeBytes": bytes },
+                "dimensions": { "databaseId": uuid },
             }])
         },
     ))
@@ -331,6 +370,8 @@ async fn sizes(
 fn of_whom(gateway: &Gateway, wanted: &Wanted) -> Option<Option<DatabaseId>> {
     match &wanted.database {
         None => Some(None),
+        // The callers leave out what the token may not read.
+        Some(name) if gateway.directory.is_needed() => gateway.node.held(name).map(Some),
         Some(name) => gateway.node.resolve(name).map(Some),
     }
 }

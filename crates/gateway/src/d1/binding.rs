@@ -83,7 +83,7 @@ async fn run(gateway: &Gateway, database: Result<String, Failure>, request: Requ
                 envelope::note_repeated(&mut response, &bookmark);
                 Ok(response)
             }
-            SqlOutcome::Here(answer) => {
+            SqlOutcome::Here(_, answer) => {
                 let mut response = envelope::json(StatusCode::OK, Body::from(answer.results));
                 envelope::note_delivered(&mut response, answer.delivered);
                 if session {

@@ -1,19 +1,23 @@
 //! Creates, finds, lists, changes and deletes databases.
 //!
-//! The leader answers all of these requests, and other nodes forward them. If the leader cannot be reached, a node
-//! answers reads from its own catalogue.
+//! The leader of the database's cell answers these requests, and the home's leader answers lists. If the leader cannot be
+//! reached, a node answers reads from its own catalogue, but lists only if that has all databases.
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request};
 use axum::http::Uri;
 use axum::http::request::Parts;
 use axum::response::Response;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidemark_directory::{ClusterSettings, SETTINGS_PATH};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, ResultInfo};
 use tidemark_protocol::node::{CreateDatabase, EditDatabase, ListDatabases};
-use tidemark_protocol::{DatabaseId, Failure};
+use tidemark_protocol::placement::{CellId, Destination};
+use tidemark_protocol::{DatabaseId, Failure, headers};
+use tracing::warn;
 
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
@@ -21,6 +25,7 @@ use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath, NamePath, invalid_property, malformed, no_database};
 use crate::metrics::Route;
+use crate::route::forwarder::Effect;
 use crate::route::outcome::await_outcome;
 
 /// The page sizes are D1's.
@@ -33,51 +38,95 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
         paths::account(account)?;
         let options = RequestOptions::read(&head.headers)?;
         let body = gateway.read_body(&head, body, &options).await?;
-        let create = CreateBody::parse(&body.bytes)?.validate()?;
-        if let Some(response) = gateway
-            .route(None)
-            .forward_write(&head, &body.bytes, &options)
-            .await?
-        {
-            return Ok(response);
-        }
-        let create = CreateDatabase {
-            request: options.request,
-            ..create
+        let asked = CreateBody::parse(&body.bytes)?;
+        let wanted = asked.cell;
+        let (create, node) = (&asked.validate()?, &gateway.node);
+        let route = gateway.route_to(choose_cell(&gateway, &head, create, wanted, &options).await?);
+        let directory = &gateway.directory;
+        let work = |request| async move {
+            if let Some(cell) = wanted.filter(|cell| *cell != directory.own()) {
+                return Err(invalid_property(
+                    "cell",
+                    format!("the cluster has no cell {cell}"),
+                ));
+            }
+            let create = CreateDatabase {
+                request,
+                ..create.clone()
+            };
+            let made = await_outcome(options.remaining()?, node.create(create)).await?;
+            Ok(envelope::success(&Database::from(made), None))
         };
-        let made = await_outcome(options.remaining()?, gateway.node.create(create)).await?;
-        Ok(envelope::success(&Database::from(made), None))
+        route
+            .at_leader(&head, &body.bytes, Effect::Writes, &options, work)
+            .await
     };
     gateway.answer(Route::Create, &head, work).await
+}
+
+/// Chooses the cell of a new database. `cell` is the one that the request names.
+async fn choose_cell(
+    gateway: &Gateway,
+    head: &Parts,
+    create: &CreateDatabase,
+    cell: Option<CellId>,
+    options: &RequestOptions,
+) -> Result<CellId, Failure> {
+    let Some(mut cells) = gateway.directory.cells() else {
+        return Ok(CellId::HOME);
+    };
+    // The node that the client asked has chosen, if it knows of cells yet.
+    if options.forwarded && head.headers.contains_key(headers::CELL) {
+        return Ok(cell.unwrap_or(cells.own));
+    }
+    gateway.node.may_create(&create.name)?;
+    let hint = create.primary_location_hint.as_ref();
+    let region = hint.and_then(|hint| hint.parse().ok());
+    let is_listed = match (cell, &region) {
+        (Some(cell), _) => cells.all.contains_key(&cell),
+        (None, Some(region)) => cells.living().any(|cell| cell.region == *region),
+        (None, None) => true,
+    };
+    if !is_listed {
+        // The cell may have joined a moment ago.
+        let settings = gateway.directory.get::<ClusterSettings>(
+            CellId::HOME,
+            SETTINGS_PATH,
+            options.halved()?.deadline,
+        );
+        cells = settings.await?.cells.map_or(cells, Into::into);
+    }
+    let (wanted, near) = (Destination { region, cell }, Some(&gateway.region));
+    let jurisdiction = create.jurisdiction.as_deref();
+    let chosen = cells.choose(&create.name, jurisdiction, &wanted, near, &gateway.regions)?;
+    Ok(chosen.id)
 }
 
 pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let work = async {
         let call = DatabaseCall::read(&gateway, path, &head, body).await?;
-        if let Some(response) = call.forward_write().await? {
-            return Ok(response);
-        }
-        let known = gateway.node.resolve(&call.database);
-        // An earlier try of this request may have deleted the database. The node knows by the request id.
-        let gone = || {
-            call.database
-                .parse()
-                .ok()
-                .filter(|_| call.options.request.is_some())
-        };
-        match known.or_else(gone) {
-            Some(DatabaseId::CATALOGUE) => Err(no_database(&call.database)),
-            None => Err(gateway.node.missing(&call.database)),
-            Some(id) => {
-                await_outcome(
-                    call.options.remaining()?,
-                    gateway.node.delete(id, call.options.request),
-                )
-                .await?;
-                Ok(envelope::success(&(), None))
+        let (gateway, call) = (&gateway, &call);
+        call.at_leader(Effect::Writes, |request| async move {
+            let known = gateway.node.resolve(&call.database);
+            // An earlier try of this request may have deleted the database. The node knows by the request id.
+            let gone = || {
+                call.database
+                    .parse()
+                    .ok()
+                    .filter(|_| request.is_some() && gateway.node.may_name(&[&call.database]))
+            };
+            match known.or_else(gone) {
+                Some(DatabaseId::CATALOGUE) => Err(no_database(&call.database)),
+                None => Err(gateway.node.missing(&call.database)),
+                Some(id) => {
+                    await_outcome(call.options.remaining()?, gateway.node.delete(id, request))
+                        .await?;
+                    Ok(envelope::success(&(), None))
+                }
             }
-        }
+        })
+        .await
     };
     gateway.answer(Route::Delete, &head, work).await
 }
@@ -99,21 +148,20 @@ async fn change(gateway: &Gateway, path: DatabasePath, request: Request, whole: 
         let edit = EditBody::parse(call.body())?;
         let named = edit.clone();
         let edit = edit.validate(whole)?;
-        if let Some(response) = call.forward_write().await? {
-            return Ok(response);
-        }
-        let id = call.resolved()?;
-        if named.name.is_some()
-            && let Some(info) = call.info().await?
-        {
-            named.check_name(&info.name)?;
-        }
-        let edit = EditDatabase {
-            request: call.options.request,
-            ..edit
-        };
-        let edited = await_outcome(call.options.remaining()?, gateway.node.edit(id, edit)).await?;
-        Ok(envelope::success(&Database::from(edited), None))
+        let (call, named) = (&call, &named);
+        call.at_leader(Effect::Writes, |request| async move {
+            let id = call.resolved()?;
+            if named.name.is_some()
+                && let Some(info) = call.info().await?
+            {
+                named.check_name(&info.name)?;
+            }
+            let edit = EditDatabase { request, ..edit };
+            let edited =
+                await_outcome(call.options.remaining()?, gateway.node.edit(id, edit)).await?;
+            Ok(envelope::success(&Database::from(edited), None))
+        })
+        .await
     };
     gateway.answer(Route::Edit, &head, work).await
 }
@@ -123,21 +171,34 @@ pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -
     let (head, body) = request.into_parts();
     let work = async {
         let call = DatabaseCall::read(&gateway, path, &head, body).await?;
-        let gone = match call.route().forward_read(&head, &call.options).await {
-            Ok(Some(response)) => return Ok(response),
-            Ok(None) => None,
-            Err(failure) => Some(failure),
-        };
-        match call.info().await? {
-            Some(info) => Ok(envelope::success(
+        let describe = || async {
+            let info = call.info().await?;
+            let info = info.ok_or_else(|| gateway.node.missing(&call.database))?;
+            Ok(envelope::success(
                 &shown(&Database::from(info), &head.uri),
                 None,
-            )),
-            // The leader's catalogue may have a database that this node's lacks.
-            None => Err(gone.unwrap_or_else(|| gateway.node.missing(&call.database))),
+            ))
+        };
+        let (body, half) = (Bytes::new(), call.options.halved()?);
+        let asked = call
+            .route()
+            .at_leader(&head, &body, Effect::Reads, &half, |_| describe());
+        match asked.await {
+            Err(failure) if failure.kind.retryable() && may_describe(&call) => {
+                warn!(%failure, "looking into this node's own catalogue");
+                // The leader's catalogue may have a database that this node's lacks.
+                describe().await.map_err(|_| failure)
+            }
+            answer => answer,
         }
     };
     gateway.answer(Route::Get, &head, work).await
+}
+
+/// Whether this node may answer in place of a leader. A node of another cell would take the answer for the leader's.
+fn may_describe(call: &DatabaseCall<'_>) -> bool {
+    let is_held = || call.gateway.node.held(&call.database).is_some();
+    !call.gateway.directory.is_needed() || (!call.options.forwarded && is_held())
 }
 
 /// A database with the properties that `fields` of the query string names, or all.
@@ -185,8 +246,15 @@ pub(crate) async fn list(
             return list_deleted(&gateway, &head, &part, (page, per_page)).await;
         }
         let options = RequestOptions::read(&head.headers)?;
-        if let Ok(Some(response)) = gateway.route(None).forward_read(&head, &options).await {
-            return Ok(response);
+        match gateway
+            .route_to(CellId::HOME)
+            .forward_read(&head, &options)
+            .await
+        {
+            Ok(Some(response)) => return Ok(response),
+            Ok(None) => {}
+            Err(failure) if gateway.directory.is_needed() => return Err(failure),
+            Err(failure) => warn!(%failure, "looking into this node's own catalogue"),
         }
         let offset = (page - 1).saturating_mul(per_page);
         let wanted = ListDatabases {
@@ -222,7 +290,11 @@ async fn list_deleted(
     (page, per_page): (u64, u64),
 ) -> Result<Response, Failure> {
     let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
-    if let Some(response) = gateway.route(None).forward_read(head, &options).await? {
+    if let Some(response) = gateway
+        .route_to(CellId::HOME)
+        .forward_read(head, &options)
+        .await?
+    {
         return Ok(response);
     }
     let mut all = gateway.node.deleted(options.remaining()?).await?;

@@ -4,6 +4,7 @@ pub(crate) mod accounts;
 pub(crate) mod analytics;
 pub(crate) mod binding;
 pub(crate) mod databases;
+pub(crate) mod moves;
 pub(crate) mod query;
 pub(crate) mod time_travel;
 pub(crate) mod transfer;

@@ -78,7 +78,7 @@ pub(crate) async fn run(
             parse: d1::parse_query,
         };
         match request.run(&options).await? {
-            SqlOutcome::Here(answer) => Ok(envelope::answer(answer)),
+            SqlOutcome::Here(_, answer) => Ok(envelope::answer(answer)),
             SqlOutcome::Forwarded(response) => Ok(response),
             SqlOutcome::WrongShape(failure, bookmark) => {
                 let mut response = envelope::failure(&failure);

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::d1::{BranchBody, Database, UndeleteBody};
 use tidemark_protocol::node::{Branch, Difference, HistoryQuery, Moment, Restore, Undelete};
-use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract, RequestId, Right};
 
 use super::databases::{flag, number};
 use crate::database_call::DatabaseCall;
@@ -18,6 +19,7 @@ use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
+use crate::route::Attempt;
 use crate::route::forwarder::Effect;
 use crate::route::outcome::await_outcome;
 use crate::sql_request::{Probed, probe};
@@ -70,7 +72,7 @@ async fn present(gateway: &Gateway, head: &Parts, database: &str) -> Result<Resp
     let body = Bytes::new();
     match probe(gateway, head, &body, database, Effect::Reads, &options).await? {
         Probed::Forwarded(response) => Ok(response),
-        Probed::Here(bookmark) => Ok(named(&bookmark)),
+        Probed::Here(_, bookmark) => Ok(named(&bookmark)),
     }
 }
 
@@ -81,16 +83,15 @@ async fn past(
     moment: Moment,
 ) -> Result<Response, Failure> {
     let options = RequestOptions::read(&head.headers)?;
-    if let Some(response) = gateway
-        .route(Some(database))
-        .forward_read(head, &options)
-        .await?
-    {
-        return Ok(response);
-    }
-    let id = gateway.node.resolved(database)?;
-    let found = gateway.node.bookmark_at(id, moment, options.remaining()?);
-    Ok(named(&found.await?))
+    let find = |_| async {
+        let id = gateway.node.resolved(database)?;
+        let found = gateway.node.bookmark_at(id, moment, options.remaining()?);
+        Ok(named(&found.await?))
+    };
+    let (route, body) = (gateway.route(Some(database)), Bytes::new());
+    route
+        .at_leader(head, &body, Effect::Reads, &options, find)
+        .await
 }
 
 fn named(bookmark: &Bookmark) -> Response {
@@ -111,12 +112,12 @@ pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Reques
             schema_only: flag("schema", asked.schema.as_deref())?,
             limit: limit.try_into().unwrap_or(usize::MAX),
         };
-        if let Some(response) = call.route().forward_read(&head, &call.options).await? {
-            return Ok(response);
-        }
-        let (id, deadline) = (call.resolved()?, call.options.remaining()?);
-        let entries = gateway.node.history(id, query, deadline).await?;
-        Ok(envelope::success(&entries, None))
+        call.at_leader(Effect::Reads, |_| async {
+            let (id, deadline) = (call.resolved()?, call.options.remaining()?);
+            let entries = gateway.node.history(id, query, deadline).await?;
+            Ok(envelope::success(&entries, None))
+        })
+        .await
     };
     gateway.answer(Route::TimeTravel, &head, work).await
 }
@@ -127,13 +128,12 @@ pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Reques
     let work = async {
         let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
-        if let Some(response) = call.forward_write().await? {
-            return Ok(response);
-        }
+        let (gateway, call) = (&gateway, &call);
+        call.at_leader(Effect::Writes, |request| async move {
         let restore = Restore {
             database: call.resolved()?,
             to,
-            request: call.options.request,
+            request,
             deadline: call.options.work_time()?,
         };
         let restored =
@@ -152,6 +152,7 @@ pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Reques
             message,
         };
         Ok(envelope::success(&done, None))
+}).await
     };
     gateway.answer(Route::TimeTravel, &head, work).await
 }
@@ -170,20 +171,20 @@ pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Reques
     let work = async {
         let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
-        if let Some(response) = call.route().forward_read(&head, &call.options).await? {
-            return Ok(response);
-        }
-        let id = call.resolved()?;
-        let preview = gateway
-            .node
-            .preview(id, to, call.options.work_time()?)
-            .await?;
-        let previewed = Previewed {
-            bookmark: preview.past.to_string(),
-            present_bookmark: preview.present.to_string(),
-            differences: preview.differences,
-        };
-        Ok(envelope::success(&previewed, None))
+        call.at_leader(Effect::Reads, |_| async {
+            let id = call.resolved()?;
+            let preview = gateway
+                .node
+                .preview(id, to, call.options.work_time()?)
+                .await?;
+            let previewed = Previewed {
+                bookmark: preview.past.to_string(),
+                present_bookmark: preview.present.to_string(),
+                differences: preview.differences,
+            };
+            Ok(envelope::success(&previewed, None))
+        })
+        .await
     };
     gateway.answer(Route::TimeTravel, &head, work).await
 }
@@ -194,24 +195,61 @@ pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Reque
     let work = async {
         let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
         let UndeleteBody { new_name } = UndeleteBody::parse(call.body())?;
-        if let Some(response) = call.forward_write().await? {
-            return Ok(response);
-        }
-        let id = gateway
-            .node
-            .resolve_deleted(&call.database, call.options.remaining()?)
-            .await?;
-        let undelete = Undelete {
-            database: id,
-            new_name,
-            request: call.options.request,
-            deadline: call.options.work_time()?,
+        // Any leader can find the cell in which the database was deleted.
+        let route = match call.options.forwarded {
+            true => gateway.route(None),
+            false => gateway.route_to(CellId::HOME),
         };
-        let made =
-            await_outcome(call.options.work_time()?, gateway.node.undelete(undelete)).await?;
-        Ok(envelope::success(&Database::from(made), None))
+        let work = |request| undelete_here(&call, new_name.clone(), request);
+        route
+            .at_leader(&head, call.body(), Effect::Writes, &call.options, work)
+            .await
     };
     gateway.answer(Route::Create, &head, work).await
+}
+
+async fn undelete_here(
+    call: &DatabaseCall<'_>,
+    new_name: Option<String>,
+    request: Option<RequestId>,
+) -> Result<Attempt<Response>, Failure> {
+    let (node, directory, options) = (&call.gateway.node, &call.gateway.directory, &call.options);
+    let found = node
+        .resolve_deleted(&call.database, options.remaining()?)
+        .await;
+    if directory.has_cells() {
+        let mut cell = match &found {
+            Ok(database) => {
+                node.check(*database, Right::Administer)?;
+                directory
+                    .locate_deleted(*database, options.deadline)
+                    .await?
+            }
+            Err(failure) if failure.kind == FailureKind::NoDatabase => None,
+            Err(failure) => return Err(failure.clone()),
+        };
+        node.check_not_refused()?;
+        if cell.is_none() {
+            // A database that exists gets its refusal from its own cell.
+            cell = call
+                .route()
+                .listing(options.deadline)
+                .await?
+                .map(|it| it.cell);
+        }
+        if let Some(cell) = cell.filter(|cell| *cell != directory.own()) {
+            return Ok(Attempt::InCell(cell));
+        }
+    }
+    let deadline = options.work_time()?;
+    let undelete = Undelete {
+        database: found?,
+        new_name,
+        request,
+        deadline,
+    };
+    let made = await_outcome(deadline, node.undelete(undelete)).await?;
+    Ok(envelope::success(&Database::from(made), None).into())
 }
 
 /// Creates a database from a present or past state of another one.
@@ -220,20 +258,22 @@ pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request
     let work = async {
         let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
         let asked = BranchBody::parse(call.body())?;
-        let name = asked.name()?.to_owned();
+        let name = &asked.name()?.to_owned();
         let at = past_state(asked.bookmark, asked.timestamp)?;
-        if let Some(response) = call.forward_write().await? {
-            return Ok(response);
-        }
-        let branch = Branch {
-            source: call.resolved()?,
-            at,
-            name,
-            request: call.options.request,
-            deadline: call.options.work_time()?,
-        };
-        let made = await_outcome(call.options.work_time()?, gateway.node.branch(branch)).await?;
-        Ok(envelope::success(&Database::from(made), None))
+        let (gateway, call) = (&gateway, &call);
+        call.at_leader(Effect::Writes, |request| async move {
+            let branch = Branch {
+                source: call.resolved()?,
+                at,
+                name: name.clone(),
+                request,
+                deadline: call.options.work_time()?,
+            };
+            let made =
+                await_outcome(call.options.work_time()?, gateway.node.branch(branch)).await?;
+            Ok(envelope::success(&Database::from(made), None))
+        })
+        .await
     };
     gateway.answer(Route::TimeTravel, &head, work).await
 }

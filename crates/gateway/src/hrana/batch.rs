@@ -30,7 +30,7 @@ pub(super) enum Outcome {
     Failed(Refusal),
 }
 
-const DONE: Outcome = Outcome::Done(Bytes::from_static(NOTHING.as_bytes()));
+pub(super) const DONE: Outcome = Outcome::Done(Bytes::from_static(NOTHING.as_bytes()));
 
 impl From<Result<Bytes, Refusal>> for Outcome {
     fn from(result: Result<Bytes, Refusal>) -> Self {
@@ -57,7 +57,8 @@ pub(super) async fn run(stream: &mut Stream<'_>, batch: &Batch) -> Result<Vec<Ou
             outcomes.push(Outcome::Skipped);
             continue;
         }
-        stream.place.1 = outcomes.len();
+        let at = outcomes.len();
+        stream.place.1 = at;
         let ready = stream.ready(&step.stmt);
         if let Ok(Kind::Begin(mode)) = ready.as_ref().map(|ready| ready.kind)
             && stream.state.may_begin(mode)
@@ -65,9 +66,11 @@ pub(super) async fn run(stream: &mut Stream<'_>, batch: &Batch) -> Result<Vec<Ou
             && !stream.is_interrupted()
             && let Some(program) = program(stream, batch, mode, &mut outcomes)
         {
-            transact(stream, batch, program, &mut outcomes).await?;
+            let ran = transact(stream, batch, program, &mut outcomes).await;
+            ran.map_err(|stop| stop.after(&outcomes[..at]))?;
         } else {
-            outcomes.push(stream.execute(&step.stmt, ready).await?.into());
+            let ran = stream.execute(&step.stmt, ready).await;
+            outcomes.push(ran.map_err(|stop| stop.after(&outcomes))?.into());
         }
     }
     Ok(outcomes)
@@ -80,7 +83,7 @@ fn runs(step: &Step, outcomes: &[Outcome], is_autocommit: bool) -> bool {
 }
 
 /// Whether a condition on the steps so far is met.
-fn holds(condition: &Condition, outcomes: &[Outcome], is_autocommit: bool) -> bool {
+pub(super) fn holds(condition: &Condition, outcomes: &[Outcome], is_autocommit: bool) -> bool {
     let each = |condition: &Condition| holds(condition, outcomes, is_autocommit);
     match condition {
         Condition::Ok { step } => matches!(outcomes.get(*step), Some(Outcome::Done(_))),

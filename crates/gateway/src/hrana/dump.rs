@@ -73,14 +73,21 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
         let name = database(variables(path)?.remove("database"), &head)?;
         let dump_options = dump_options(&head)?;
         let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
-        let (seen, may_be_stale) = match catch_up(&gateway, &head, &name, options).await? {
-            DumpSource::Forwarded(response) => return Ok(response),
-            DumpSource::Fresh(seen) => (seen, false),
-            DumpSource::Stale(seen) => (seen, true),
+        let (reader, seen, may_be_stale) = loop {
+            let (database, seen, may_be_stale) =
+                match catch_up(&gateway, &head, &name, options).await? {
+                    DumpSource::Forwarded(response) => return Ok(response),
+                    DumpSource::Fresh(database, seen) => (database, seen, false),
+                    DumpSource::Stale(database, seen) => (database, seen, true),
+                };
+            let mut reader = begin(&gateway, database, dump_options.clone()).await?;
+            match options.within_deadline(reader.wait_for_beginning()).await {
+                Ok(()) => break (reader, seen, may_be_stale),
+                // The database has left this node since step 1.
+                Err(_) if gateway.node.held(&name).is_none() => {}
+                Err(failure) => return Err(failure),
+            }
         };
-        let database = gateway.node.resolved(&name)?;
-        let mut reader = begin(&gateway, database, dump_options).await?;
-        options.within_deadline(reader.wait_for_beginning()).await?;
         let notice = may_be_stale.then(|| {
             format!(
                 "-- No leader can be reached, so this dump may lack the newest writes. It has all up to position {}.\n",
@@ -120,9 +127,9 @@ fn dump_options(head: &Parts) -> Result<DumpOptions, Failure> {
 /// This says which node makes a dump.
 enum DumpSource {
     /// This node makes it, and has this state or a later one, as the client asked.
-    Fresh(Bookmark),
+    Fresh(DatabaseId, Bookmark),
     /// This node makes it, because it reaches no leader. It has this state or a later one.
-    Stale(Bookmark),
+    Stale(DatabaseId, Bookmark),
     Forwarded(Response),
 }
 
@@ -140,9 +147,10 @@ async fn catch_up(
     let has_bookmark =
         head.headers.contains_key(&BOOKMARK) || matches!(options.read, ReadContract::Bookmark(_));
     if !has_bookmark {
-        let database = gateway.node.resolve(name).filter(|_| !options.forwarded);
+        let database = gateway.node.held(name).filter(|_| !options.forwarded);
         let cache = &gateway.bookmarks;
-        let noted = database.and_then(|database| cache.get(cache.key(&head.headers, database)));
+        let noted =
+            database.and_then(|database| cache.get(cache.key(&head.headers, database.tag())));
         options.read = match (noted, options.freshness) {
             (Some(noted), _) => ReadContract::Bookmark(noted),
             (None, Freshness::MaxStaleness(_)) => ReadContract::FirstUnconstrained,
@@ -158,8 +166,10 @@ async fn catch_up(
     loop {
         let failure =
             match probe(gateway, &head, &Bytes::new(), name, Effect::Reads, &options).await {
-                Ok(Probed::Here(bookmark)) if is_alone => return Ok(DumpSource::Stale(bookmark)),
-                Ok(Probed::Here(bookmark)) => return Ok(DumpSource::Fresh(bookmark)),
+                Ok(Probed::Here(id, bookmark)) if is_alone => {
+                    return Ok(DumpSource::Stale(id, bookmark));
+                }
+                Ok(Probed::Here(id, bookmark)) => return Ok(DumpSource::Fresh(id, bookmark)),
                 Ok(Probed::Forwarded(response)) => return Ok(DumpSource::Forwarded(response)),
                 Err(failure) => failure,
             };

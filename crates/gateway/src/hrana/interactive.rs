@@ -165,6 +165,7 @@ impl Stream<'_> {
         };
         let has_begun = std::mem::replace(&mut self.is_mid_step, true);
         let begins = matches!(step.action, Action::Begin { .. });
+        let rolls_back = matches!(step.action, Action::RollBack);
         let came = await_outcome(deadline, self.gateway.node.step(step)).await;
         match came {
             Ok(StepResult::Forward(why)) if !self.wrote => {
@@ -176,6 +177,11 @@ impl Stream<'_> {
             Ok(StepResult::OutOfOrder) => {
                 self.is_mid_step = false;
                 Err(Stop::Failed(used()))
+            }
+            Err(failure) if self.has_left(&failure) && !self.wrote => Err(Stop::Failed(failure)),
+            Err(failure) if self.has_left(&failure) && !rolls_back => {
+                self.state.open.take_if(|_| begins);
+                Err(Stop::Moved(Vec::new()))
             }
             // Nothing was committed, so another node may run the whole request.
             Err(failure) if failure.kind == FailureKind::Unavailable && !self.wrote => {

@@ -2,19 +2,23 @@
 
 use std::borrow::Cow;
 
+use axum::body::to_bytes;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, RequestId};
+use tidemark_protocol::{Bookmark, Failure, FailureKind, Freshness, ReadContract, RequestId};
 
 use super::address::addressed;
 use super::baton::{self, Baton};
+use super::classify::{Kind, certainly_reads, only_statement};
+use super::refusal::refusal;
+use super::remainder;
 use super::run_requests::{cursor_answer, perform, pipeline_answer, write};
 use super::stream::{Stop, Stream};
 use super::v1::{self, V1Request};
-use super::wire::{self, Batch};
+use super::wire::{self, Batch, Refusal, Stmt};
 use crate::gateway::{Answer, Gateway};
 use crate::http::header::BOOKMARK;
 use crate::http::options::RequestOptions;
@@ -23,6 +27,9 @@ use crate::route::bookmark_cache::{CacheKey, newer};
 use crate::route::forwarder::{Effect, Outgoing};
 use crate::route::{Attempt, ExtraRetry, Routable};
 use crate::trace;
+
+/// Longest answer, which holds results of at most 64 MiB and one more.
+const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// What a client asks of a stream.
 pub(super) enum Work {
@@ -38,7 +45,7 @@ pub(super) enum Reply {
     /// An HTTP response. A forwarded request always gets one.
     Http(Response),
     /// The result of a [`Work::Message`] that ran here, and the stream's next baton.
-    Message(Result<Option<Bytes>, wire::Refusal>, Baton),
+    Message(Result<Option<Bytes>, Refusal>, Baton),
 }
 
 impl Answer for Reply {
@@ -82,7 +89,7 @@ impl Routable for RoutedJob<'_> {
                 return Ok(Attempt::UnknownDatabase);
             };
             trace::database(database);
-            let key = cache.key(&job.head.headers, database);
+            let key = cache.key(&job.head.headers, database.tag());
             let seen = job.baton.seen.filter(|_| self.trusts_bookmarks);
             let mut stream =
                 Stream::new(gateway, database, *options, job.baton.state.clone(), seen);
@@ -108,6 +115,7 @@ impl Routable for RoutedJob<'_> {
                 }
                 Err(Stop::Failed(failure)) => return Err(failure),
                 Err(Stop::Forward(why)) => return Ok(Attempt::Forward(why)),
+                Err(Stop::Moved(_)) => unreachable!("each kind of work sends its remainder"),
             }
         }
     }
@@ -130,6 +138,14 @@ impl Routable for RoutedJob<'_> {
     /// Each statement and each transaction has an id that derives from the request's, so each counts once.
     fn extra_retry(&self) -> Option<ExtraRetry> {
         Some(ExtraRetry::HereIfElected)
+    }
+
+    fn suits_a_copy(&self, options: &RequestOptions) -> bool {
+        matches!(
+            options.freshness,
+            Freshness::Any | Freshness::MaxStaleness(_)
+        ) && self.job.baton.state.open.is_none()
+            && self.job.seems_to_read()
     }
 }
 
@@ -162,6 +178,33 @@ impl Job<'_> {
             return Err(Failure::new(FailureKind::TooLarge, text));
         }
         Ok(())
+    }
+
+    /// Whether the job has statements that read, and none that is known to write. A stored text counts as a read.
+    fn seems_to_read(&self) -> bool {
+        let mut all: Vec<&Stmt> = Vec::new();
+        let mut requests: &[wire::Request] = &[];
+        match self.work {
+            Work::Requests(several) => requests = several,
+            Work::Message(one) => requests = std::slice::from_ref(one),
+            Work::V1(V1Request::Stmt(stmt)) => all.push(stmt),
+            Work::Cursor(batch) | Work::V1(V1Request::Batch(batch)) => {
+                all.extend(batch.steps.iter().map(|step| &step.stmt))
+            }
+        }
+        for request in requests {
+            if let wire::Request::Execute { stmt } = request {
+                all.push(stmt);
+            } else if let wire::Request::Batch { batch } = request {
+                all.extend(batch.steps.iter().map(|step| &step.stmt));
+            }
+        }
+        let is_plain = |sql: &str| only_statement(sql).is_ok_and(|one| one.kind == Kind::Plain);
+        all.retain(|stmt| stmt.text.sql.as_deref().is_none_or(is_plain));
+        !all.is_empty()
+            && all
+                .iter()
+                .all(|stmt| stmt.text.sql.as_deref().is_none_or(certainly_reads))
     }
 
     /// Builds the HTTP request for the leader.
@@ -204,23 +247,29 @@ impl Job<'_> {
 
     /// Caches the bookmark in another node's answer.
     fn note(&self, response: &Response) {
-        let bookmark = header::parsed(response.headers(), BOOKMARK);
-        if let (Some(bookmark), Some(database)) = (bookmark, self.gateway.node.resolve(self.name)) {
+        if let Some(bookmark) = header::parsed::<Bookmark>(response.headers(), BOOKMARK) {
             let cache = &self.gateway.bookmarks;
-            cache.note(cache.key(&self.head.headers, database), bookmark);
+            cache.note(cache.key(&self.head.headers, bookmark.tag()), bookmark);
         }
     }
 
     async fn answer(&self, stream: &mut Stream<'_>) -> Result<Reply, Stop> {
         let mut response = match self.work {
             Work::Message(request) => {
-                let result = perform(stream, request).await?;
+                let result = match perform(stream, request).await {
+                    Err(Stop::Moved(done)) => {
+                        Box::pin(remainder::of_requests(self, stream, (request, done), &[]))
+                            .await
+                            .remove(0)
+                    }
+                    result => result?,
+                };
                 let (seen, state) = (stream.seen, stream.state.clone());
                 return Ok(Reply::Message(result, Baton { seen, state }));
             }
-            Work::Requests(requests) => pipeline_answer(stream, requests).await?,
-            Work::Cursor(batch) => Box::pin(cursor_answer(stream, batch)).await?,
-            Work::V1(whole) => Box::pin(v1::answer(stream, whole)).await?,
+            Work::Requests(requests) => pipeline_answer(self, stream, requests).await?,
+            Work::Cursor(batch) => Box::pin(cursor_answer(self, stream, batch)).await?,
+            Work::V1(whole) => Box::pin(v1::answer(self, stream, whole)).await?,
         };
         if let Some(seen) = stream.seen {
             envelope::note_bookmark(&mut response, &seen);
@@ -252,4 +301,19 @@ fn steps(request: &wire::Request) -> usize {
 
 fn is_of_bookmark(kind: FailureKind) -> bool {
     matches!(kind, FailureKind::BadBookmark | FailureKind::LostBookmark)
+}
+
+/// Reads the answer of another node.
+pub(super) async fn successful_body(response: Response) -> Result<Bytes, Refusal> {
+    let status = response.status();
+    let body = to_bytes(response.into_body(), ANSWER_BYTES_MAX).await;
+    let body = body.map_err(|_| broken())?;
+    if status == StatusCode::OK {
+        return Ok(body);
+    }
+    Err(serde_json::from_slice(&body).unwrap_or_else(|_| broken()))
+}
+
+pub(super) fn broken() -> Refusal {
+    refusal("OUTCOME_UNKNOWN", "the leader's answer broke off")
 }

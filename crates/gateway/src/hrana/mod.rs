@@ -31,6 +31,7 @@ pub(crate) mod embedded;
 mod interactive;
 mod job;
 mod refusal;
+mod remainder;
 mod results;
 mod run_requests;
 mod savepoints;

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::batch::Outcome;
+use super::job::Job;
 use super::refusal::refusal;
+use super::remainder;
 use super::stream::{Stop, Stream};
 use super::wire::{Batch, Refusal, Request};
 use super::{batch, baton, results};
@@ -20,6 +22,7 @@ const BODY_BYTES: usize = 1024;
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
 
 pub(super) async fn pipeline_answer(
+    job: &Job<'_>,
     stream: &mut Stream<'_>,
     requests: &[Request],
 ) -> Result<Response, Stop> {
@@ -27,6 +30,7 @@ pub(super) async fn pipeline_answer(
     let mut body = Vec::with_capacity(BODY_BYTES);
     body.extend_from_slice(br#"{"results":["#);
     let mut is_closed = false;
+    let mut elsewhere = Vec::new();
     for (at, request) in requests.iter().enumerate() {
         if at > 0 {
             body.push(b',');
@@ -34,8 +38,19 @@ pub(super) async fn pipeline_answer(
         stream.place = (at, 0);
         let result = if is_closed {
             Err(refusal("STREAM_CLOSED", "the stream was closed"))
+        } else if let Some(result) = elsewhere.pop() {
+            result
         } else {
-            perform(stream, request).await?
+            match perform(stream, request).await {
+                Err(Stop::Moved(done)) => {
+                    let later = &requests[at + 1..];
+                    elsewhere =
+                        Box::pin(remainder::of_requests(job, stream, (request, done), later)).await;
+                    elsewhere.reverse();
+                    elsewhere.pop().expect("each request has a result")
+                }
+                result => result?,
+            }
         };
         is_closed |= *request == Request::Close;
         match result {
@@ -137,10 +152,11 @@ pub(super) fn write(out: &mut Vec<u8>, plain: &impl Serialize) {
 }
 
 pub(super) async fn cursor_answer(
+    job: &Job<'_>,
     stream: &mut Stream<'_>,
     batch: &Batch,
 ) -> Result<Response, Stop> {
-    let outcomes = batch::run(stream, batch).await?;
+    let outcomes = remainder::whole_batch(job, stream, batch, &[]).await?;
     let baton = baton::write(stream.seen.as_ref(), &stream.state);
     let mut body = br#"{"baton":"#.to_vec();
     write(&mut body, &baton);

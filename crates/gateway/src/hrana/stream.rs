@@ -18,6 +18,7 @@ use tidemark_protocol::{
 };
 
 use super::arguments::bind;
+use super::batch::{DONE, Outcome};
 use super::baton::{Open, StreamState};
 use super::classify::{Kind, only_statement, statements};
 use super::refusal::{of_statement, refusal};
@@ -62,6 +63,19 @@ pub(super) enum Stop {
     Forward(Why),
     /// Nothing happened, and the whole request fails.
     Failed(Failure),
+    /// The database has left after a write of this request, and [`super::remainder`] must finish it. These are the outcomes
+    /// so far of the current batch or text.
+    Moved(Vec<Outcome>),
+}
+
+impl Stop {
+    /// Notes which steps came before the one that stopped.
+    pub(super) fn after(self, done: &[Outcome]) -> Self {
+        match self {
+            Self::Moved(_) => Self::Moved(done.to_vec()),
+            Self::Forward(_) | Self::Failed(_) => self,
+        }
+    }
 }
 
 /// The results of statements that were submitted together.
@@ -136,7 +150,7 @@ impl<'r> Stream<'r> {
         })
     }
 
-    fn sql<'t>(&'t self, text: &'t Text) -> Result<&'t str, Refusal> {
+    pub(super) fn sql<'t>(&'t self, text: &'t Text) -> Result<&'t str, Refusal> {
         match (&text.sql, text.sql_id) {
             (Some(sql), None) => Ok(sql),
             (None, Some(number)) => self.state.text(number),
@@ -304,7 +318,8 @@ impl<'r> Stream<'r> {
                 sql: sql[one.start..one.end].to_owned(),
                 params: Vec::new(),
             };
-            if let Err(refused) = self.perform(one.kind, statement).await? {
+            let done = self.perform(one.kind, statement).await;
+            if let Err(refused) = done.map_err(|stop| stop.after(&vec![DONE; step]))? {
                 return Ok(Err(refused));
             }
         }
@@ -412,6 +427,7 @@ impl<'r> Stream<'r> {
                 let failure = Failure::new(FailureKind::Unavailable, text);
                 Ok(Err(self.failed(&failure)))
             }
+            Err(failure) if self.wrote && self.has_left(&failure) => Err(Stop::Moved(Vec::new())),
             Err(failure) if self.wrote || is_of_a_statement(failure.kind) => {
                 // The statements may have taken effect, so the request must not run again.
                 self.wrote |= failure.kind == FailureKind::Unknown;
@@ -419,6 +435,11 @@ impl<'r> Stream<'r> {
             }
             Err(failure) => Err(Stop::Failed(failure)),
         }
+    }
+
+    /// Whether a failure may mean that another cell has the database now.
+    pub(super) fn has_left(&self, failure: &Failure) -> bool {
+        failure.kind == FailureKind::NoDatabase && self.gateway.directory.has_cells()
     }
 
     /// Derives the id of the current statement from the client's request id and its place in the request. So a retry

@@ -7,10 +7,12 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Deserialize;
 
+use super::job::Job;
+use super::refusal;
+use super::remainder::whole_batch;
 use super::run_requests::batch_result;
 use super::stream::{Stop, Stream};
-use super::wire::{Batch, Stmt};
-use super::{batch, refusal};
+use super::wire::{Batch, Request, Stmt};
 use crate::http::envelope;
 
 /// The body of `execute`.
@@ -30,14 +32,18 @@ pub(super) enum V1Request {
     Batch(Batch),
 }
 
-pub(super) async fn answer(stream: &mut Stream<'_>, whole: &V1Request) -> Result<Response, Stop> {
+pub(super) async fn answer(
+    job: &Job<'_>,
+    stream: &mut Stream<'_>,
+    whole: &V1Request,
+) -> Result<Response, Stop> {
     let result = match whole {
         V1Request::Stmt(stmt) => {
             let ready = stream.ready(stmt);
             stream.execute(stmt, ready).await?
         }
         V1Request::Batch(batch) => {
-            let outcomes = batch::run(stream, batch).await?;
+            let outcomes = whole_batch(job, stream, batch, &[Request::Close]).await?;
             Ok(batch_result(&outcomes).into())
         }
     };

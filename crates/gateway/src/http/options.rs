@@ -107,6 +107,13 @@ impl RequestOptions {
         }
     }
 
+    /// Returns the options with half of the time that is left.
+    pub(crate) fn halved(&self) -> Result<Self, Failure> {
+        let mut half = *self;
+        half.deadline.expires -= self.remaining()? / 2;
+        Ok(half)
+    }
+
     /// Returns the time that the leader gets for its work, and fails if the deadline has passed.
     pub(crate) fn work_time(&self) -> Result<Duration, Failure> {
         let remaining = self.remaining()?;

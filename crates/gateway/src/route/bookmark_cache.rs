@@ -14,7 +14,7 @@ use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use foldhash::fast::RandomState;
 use parking_lot::{Mutex, MutexGuard};
-use tidemark_protocol::{Bookmark, DatabaseId};
+use tidemark_protocol::Bookmark;
 
 /// Each shard has its own lock, so that databases do not wait for one another.
 const SHARDS: usize = 16;
@@ -33,9 +33,10 @@ pub(crate) struct BookmarkCache {
 pub(crate) struct CacheKey(u64);
 
 impl BookmarkCache {
-    pub(crate) fn key(&self, headers: &HeaderMap, database: DatabaseId) -> CacheKey {
+    /// Takes the database's tag, which a bookmark has too. A node without a copy knows nothing else of the database.
+    pub(crate) fn key(&self, headers: &HeaderMap, tag: u32) -> CacheKey {
         let token = headers.get(AUTHORIZATION).map(|token| token.as_bytes());
-        CacheKey(self.hasher.hash_one((token, database)))
+        CacheKey(self.hasher.hash_one((token, tag)))
     }
 
     pub(crate) fn get(&self, key: CacheKey) -> Option<Bookmark> {
@@ -86,9 +87,9 @@ mod tests {
     fn the_newest_state_of_each_pair_is_kept() {
         let cache = BookmarkCache::default();
         let mut headers = HeaderMap::new();
-        let nobody = cache.key(&headers, DatabaseId::CATALOGUE);
+        let nobody = cache.key(&headers, 0);
         headers.insert(AUTHORIZATION, "Bearer a".parse().unwrap());
-        let somebody = cache.key(&headers, DatabaseId::CATALOGUE);
+        let somebody = cache.key(&headers, 0);
         cache.note(somebody, at(2));
         cache.note(somebody, at(1));
         assert_eq!(cache.get(somebody), Some(at(2)));

@@ -16,6 +16,7 @@
 
 mod in_doubt;
 mod streaming;
+mod to_cell;
 mod unreachable;
 mod withdrawable_body;
 
@@ -33,18 +34,22 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
+use tidemark_directory::{Directory, PROBE_INTERVAL};
 use tidemark_host::Environment;
 use tidemark_net::{Answer, HttpClient, HttpError, HttpOptions};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::crc::CrcError;
 use tidemark_protocol::env::Random;
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{ClusterId, Failure, FailureKind, NodeId, RequestId, headers};
 use tokio::time::{sleep, timeout};
 use tower_http::timeout::TimeoutBody;
 use tracing::field::display;
 use tracing::{Instrument, Span, warn};
 
-use self::in_doubt::{ForwardError, InDoubt};
+use self::in_doubt::ForwardError;
+pub(super) use self::in_doubt::{InDoubt, ends_doubt};
+pub(super) use self::to_cell::Sent;
 use self::unreachable::UnreachableNodes;
 use self::withdrawable_body::withdrawable;
 use super::DatabaseRoute;
@@ -62,6 +67,7 @@ use crate::trace;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
 const DEADLINE: HeaderName = HeaderName::from_static(headers::DEADLINE);
+const CELL: HeaderName = HeaderName::from_static(headers::CELL);
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// Connecting may take a few round trips around the world.
@@ -143,13 +149,19 @@ impl Forwarded {
 pub(crate) struct Forwarder {
     client: HttpClient<Body>,
     node: NodeId,
+    pub(super) directory: Arc<Directory>,
     random: Arc<dyn Random>,
     metrics: Metrics,
     unreachable: UnreachableNodes,
 }
 
 impl Forwarder {
-    pub(crate) fn new(node: NodeId, environment: &Environment, metrics: Metrics) -> Self {
+    pub(crate) fn new(
+        node: NodeId,
+        directory: &Arc<Directory>,
+        environment: &Environment,
+        metrics: Metrics,
+    ) -> Self {
         let options = HttpOptions {
             connect_wait: CONNECT_WAIT_MAX,
             idle_max: IDLE_MAX,
@@ -158,6 +170,7 @@ impl Forwarder {
         Self {
             client: HttpClient::new(Arc::clone(&environment.connector), options),
             node,
+            directory: Arc::clone(directory),
             random: Arc::clone(&environment.random),
             metrics,
             unreachable: UnreachableNodes::default(),
@@ -293,7 +306,12 @@ impl Forwarder {
     /// Resolves once `upstream` is silent, and either no longer leads or has no successor in sight.
     async fn lost(&self, route: DatabaseRoute<'_>, upstream: &str) {
         loop {
-            sleep(LEADER_CHECK_INTERVAL).await;
+            if let Some(cell) = route.far() {
+                sleep(PROBE_INTERVAL).await;
+                Box::pin(self.directory.probe(cell, PROBE_INTERVAL)).await;
+            } else {
+                sleep(LEADER_CHECK_INTERVAL).await;
+            }
             let leads = route.upstream().as_deref() == Some(upstream);
             if leads && !route.election_wait().is_zero() {
                 continue;
@@ -340,6 +358,10 @@ impl Forwarder {
         if let Some(cluster) = route.node.cluster() {
             out.insert(CLUSTER, plain(cluster.to_string()));
         }
+        out.remove(CELL);
+        if let Some(cell) = route.cell.filter(|_| self.directory.has_cells()) {
+            out.insert(CELL, cell.0.into());
+        }
         // Round up, since zero would leave no time at all.
         let remaining_ms = remaining.as_micros().div_ceil(1000);
         out.insert(DEADLINE, plain(format!("{remaining_ms}ms")));
@@ -366,10 +388,18 @@ fn check_accepted(node: &AuthorizedNode, upstream: &str) -> Result<(), Failure> 
     }
 }
 
-/// Fails if a node of another cluster forwarded this request. That node then looks for its leader again.
-pub(crate) fn check_cluster(node: &AuthorizedNode, head: &HeaderMap) -> Result<(), Failure> {
+/// Fails if a node of another cluster forwarded this request, or meant it for another cell. That node then
+/// looks for its leader again.
+pub(crate) fn check_cluster(
+    node: &AuthorizedNode,
+    directory: &Directory,
+    head: &HeaderMap,
+) -> Result<(), Failure> {
     if !head.contains_key(FORWARDED_BY) {
         return Ok(());
+    }
+    if let Some(cell) = header::parsed::<CellId>(head, CELL).filter(|it| *it != directory.own()) {
+        return Err(unavailable(format!("this node does not serve cell {cell}")));
     }
     let theirs = header::parsed::<ClusterId>(head, CLUSTER);
     match theirs.zip(node.cluster()) {
@@ -454,6 +484,6 @@ fn end_to_end(headers: &HeaderMap) -> HeaderMap {
     kept
 }
 
-fn unavailable(reason: impl Into<String>) -> Failure {
+pub(super) fn unavailable(reason: impl Into<String>) -> Failure {
     Failure::new(FailureKind::Unavailable, reason).retry_after(UNAVAILABLE_WAIT)
 }

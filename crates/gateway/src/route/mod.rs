@@ -12,20 +12,27 @@
 //!
 //! All waits belong to one [`LeaderSearch`], which ends with the election or the deadline. Some requests start over in
 //! one more case ([`ExtraRetry`]). Only upload and download links use the forwarder directly, and do not start over.
+//!
+//! With several cells, or on a replica without a catalogue, [`cell_search`] takes the place of these steps.
 
 pub(crate) mod bookmark_cache;
+mod cell_search;
 pub(crate) mod forwarder;
-mod leader_only;
+mod handler;
 mod leader_search;
+mod names;
 pub(crate) mod outcome;
 pub(crate) mod read_only_check;
 
 use std::time::Duration;
 
 use axum::response::Response;
+use tidemark_directory::Directory;
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind, RequestId, Why};
 use tokio::time::Instant;
 
+use self::cell_search::CellSearch;
 use self::forwarder::{Forwarded, Forwarder, Outgoing, is_outage};
 use self::leader_search::LeaderSearch;
 use crate::access::AuthorizedNode;
@@ -40,6 +47,8 @@ pub(crate) struct DatabaseRoute<'r> {
     pub(crate) forwarder: &'r Forwarder,
     /// The name or UUID in the request. It is `None` if the request concerns the whole cluster.
     pub(crate) database: Option<&'r str>,
+    /// The cell to ask. `None` means that of the database, or else this node's own.
+    pub(crate) cell: Option<CellId>,
 }
 
 /// A request that can run here or be forwarded.
@@ -69,6 +78,21 @@ pub(crate) trait Routable: Send {
     fn extra_retry(&self) -> Option<ExtraRetry> {
         None
     }
+
+    /// Whether this result of a retry here can stand for the answer that was lost.
+    fn ends_doubt(_: &Self::Output, _: &RequestOptions) -> bool {
+        true
+    }
+
+    /// Whether a replica's copy could answer such a request. Those that could make a replica fetch one.
+    fn suits_a_copy(&self, _: &RequestOptions) -> bool {
+        false
+    }
+
+    /// Whether an earlier try of the client may have deleted the database.
+    fn may_have_deleted(&self) -> bool {
+        false
+    }
 }
 
 /// The result of trying a request at this node.
@@ -78,6 +102,8 @@ pub(crate) enum Attempt<T> {
     Forward(Why),
     /// Nothing happened, because this node does not know the database.
     UnknownDatabase,
+    /// Nothing happened, and the leader of this other cell must run the request.
+    InCell(CellId),
 }
 
 /// One more case in which a request starts over.
@@ -92,7 +118,7 @@ pub(crate) enum ExtraRetry {
     HereIfElected,
 }
 
-impl DatabaseRoute<'_> {
+impl<'r> DatabaseRoute<'r> {
     /// Runs `request` here or at the leader. The module's documentation has the steps.
     pub(crate) async fn run<R: Routable>(
         self,
@@ -106,11 +132,16 @@ impl DatabaseRoute<'_> {
         let mut id = options.request;
         let mut first_why = None;
         loop {
+            if self.directory().is_needed() {
+                return CellSearch::boxed(self, request, &options).await;
+            }
             if !(R::NEEDS_LEADER && self.upstream().is_some()) {
                 let may_wait = !options.forwarded || retry == Some(ExtraRetry::EvenIfForwarded);
                 let why = match request.run_here(&options).await {
                     Ok(Attempt::Done(output)) => return Ok(output),
                     Ok(Attempt::Forward(why)) => why,
+                    // The cluster has just got its second cell.
+                    Ok(Attempt::InCell(_)) => continue,
                     // A database that was created a moment ago may not have reached this node.
                     Ok(Attempt::UnknownDatabase) if self.upstream().is_some() => {
                         Why::UnknownDatabase
@@ -165,14 +196,33 @@ impl DatabaseRoute<'_> {
         }
     }
 
-    /// Returns the base URL of the database's leader, or `None` if this node leads or knows of no leader. A cluster has one
-    /// Raft group, so all databases have the same leader.
-    fn upstream(self) -> Option<String> {
-        self.node.upstream()
+    pub(crate) fn in_cell(self, cell: CellId) -> Self {
+        let cell = Some(cell);
+        Self { cell, ..self }
+    }
+
+    fn directory(self) -> &'r Directory {
+        &self.forwarder.directory
+    }
+
+    /// Returns the cell to ask, unless it is this node's own.
+    pub(crate) fn far(self) -> Option<CellId> {
+        self.cell.filter(|cell| *cell != self.directory().own())
+    }
+
+    /// Returns the base URL of the cell's leader, or `None` if this node leads or knows of no leader.
+    pub(crate) fn upstream(self) -> Option<String> {
+        match self.far() {
+            Some(cell) => self.directory().leader(cell),
+            None => self.node.upstream(),
+        }
     }
 
     /// Returns how much longer to wait for the election of that leader.
     fn election_wait(self) -> Duration {
-        self.node.election_wait()
+        match self.far() {
+            Some(cell) => self.directory().election_wait(cell),
+            None => self.node.election_wait(),
+        }
     }
 }

@@ -44,7 +44,7 @@ const FILE: &str = r#"{"action":"init","etag":"0123456789abcdef0123456789abcdef"
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the description, below [`DATABASES`] where it begins with a dot, with a body that it understands.
-const TABLE: [(&str, &str, &str, Needs); 68] = [
+const TABLE: [(&str, &str, &str, Needs); 71] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -75,6 +75,9 @@ const TABLE: [(&str, &str, &str, Needs); 68] = [
     ),
     ("GET", "./{database}/time_travel/history", "", READ),
     ("POST", "./{database}/undelete", "", ADMINISTER),
+    ("POST", "./{database}/move", r#"{"cell":1}"#, ADMINISTER),
+    ("GET", "./{database}/move", "", ADMINISTER),
+    ("DELETE", "./{database}/move", "", ADMINISTER),
     (
         "POST",
         "./{database}/branch",

@@ -23,7 +23,7 @@ use crate::transfer::spool::SpoolFile;
 pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let work = async {
-        let Some(secret) = parsed(secret) else {
+        let Some((secret, route)) = parsed(&gateway, secret) else {
             return Ok(unknown_link());
         };
         let options = RequestOptions::read(&head.headers)?;
@@ -31,6 +31,11 @@ pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request
         let download = gateway.transfers.state.lock().links.download(secret, now);
         if let Some(download) = download {
             return sent(download).await;
+        }
+        if route.far().is_some()
+            && let Some(response) = route.forward_read(&head, &options).await?
+        {
+            return Ok(response);
         }
         let node = &gateway.node;
         if options.forwarded || node.upstream().is_none() {
@@ -42,7 +47,6 @@ pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request
             effect: Effect::Reads,
             id: options.request,
         };
-        let route = gateway.route(None);
         let forwarded = gateway.forwarder.forward(route, outgoing, &options).await?;
         forwarded.into_answer(route)
     };

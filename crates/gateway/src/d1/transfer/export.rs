@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::convert::{Conversion, FileFormat, OutputFile};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Freshness, Moment};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -22,7 +23,7 @@ use tracing::{info, warn};
 use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::{Routed, route_export};
-use super::{RUN_MAX, spawn_job};
+use super::{RUN_MAX, moved, spawn_job};
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::paths::{DatabasePath, invalid_property, malformed};
@@ -153,11 +154,19 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
             // The job rebuilds that state. The request only has to reach the leader.
             (past, call.options.freshness) = (Some(moment), Freshness::Linearizable);
         }
+        let (link, cell) = (LinkBase::back(&head.headers)?, gateway.directory.own());
+        let show = |status: Option<_>| {
+            report::status(Kind::Export, status.map(|it| linked(it, &link, cell)))
+        };
+        if let Action::Poll { at } = &action
+            && gateway.directory.has_cells()
+        {
+            return moved::poll(&call, EXPORTS, at, show).await;
+        }
         let (database, at) = match route_export(&call, action.effect()).await? {
             Routed::Forwarded(response) => return Ok(response),
             Routed::Here(database, at) => (database, at),
         };
-        let link = LinkBase::back(&head.headers)?;
         let job = match action {
             Action::Begin(options, output) => {
                 let title = title(call.database.clone(), &output);
@@ -173,8 +182,7 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
             }
         };
         let status = gateway.transfers.poll(EXPORTS, job, &call.options).await?;
-        let status = status.map(|status| linked(status, &link));
-        Ok(report::status(Kind::Export, status))
+        Ok(show(status))
     };
     gateway.answer(Route::Export, &head, work).await
 }
@@ -260,7 +268,7 @@ async fn run(
         }
         Err(failure) => {
             warn!(%database, kind = failure.kind.name(), %failure, "export failed");
-            Err(failure.message)
+            Err(moved::explain(gateway, failure))
         }
     };
     transfers.state.lock().exports.end(job, end, now);
@@ -365,12 +373,12 @@ async fn write(
 }
 
 /// Gives the file of a finished export its download link.
-fn linked(status: JobStatus<ExportFile>, link: &LinkBase) -> JobStatus<Exported> {
+fn linked(status: JobStatus<ExportFile>, link: &LinkBase, cell: CellId) -> JobStatus<Exported> {
     let JobStatus { at, messages, end } = status;
     let end = end.map(|end| {
         end.map(|ExportFile { name, secret }| Exported {
             filename: name,
-            signed_url: link.url(Purpose::Download, secret),
+            signed_url: link.url(Purpose::Download, secret, cell),
         })
     });
     JobStatus { at, messages, end }

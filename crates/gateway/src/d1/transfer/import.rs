@@ -28,7 +28,7 @@ use super::conversion::{implied_source, to_sql};
 use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::{Routed, route_to_leader};
-use super::{RUN_MAX, encoding, file_name, spawn_job};
+use super::{RUN_MAX, encoding, file_name, moved, spawn_job};
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
@@ -124,6 +124,14 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
     let work = async {
         let call = DatabaseCall::read(&gateway, path, &head, body).await?;
         let (action, source) = Action::parse(call.body())?;
+        if let Action::Poll { at } = &action
+            && gateway.directory.has_cells()
+        {
+            return moved::poll(&call, IMPORTS, at, |status| {
+                report::status(Kind::Import, status)
+            })
+            .await;
+        }
         let (database, at) = match route_to_leader(&call, action.effect()).await? {
             Routed::Forwarded(response) => return Ok(response),
             Routed::Here(database, at) => (database, at),
@@ -193,7 +201,7 @@ fn offer_upload(
         success: true,
         kind: Kind::Import,
         filename: file_name(database, etag),
-        upload_url: link.url(Purpose::Upload, secret),
+        upload_url: link.url(Purpose::Upload, secret, gateway.directory.own()),
         messages: [],
     };
     Ok(envelope::success(&offer, None))
@@ -298,7 +306,7 @@ async fn run(
         };
         state.imports.add_message(job, message);
     }
-    let end = outcome.map_err(|failure| failure.message);
+    let end = outcome.map_err(|failure| moved::explain(gateway, failure));
     state.imports.end(job, end, Instant::now());
     drop(state);
     gateway.transfers.notify_end();

@@ -7,6 +7,7 @@
 use axum::http::header::HOST;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName};
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind};
 
 use crate::http::header::{self, FORWARDED_HOST, FORWARDED_PROTO};
@@ -57,7 +58,7 @@ impl LinkBase {
         }
     }
 
-    pub(super) fn url(&self, purpose: Purpose, secret: Secret) -> String {
+    pub(super) fn url(&self, purpose: Purpose, secret: Secret, cell: CellId) -> String {
         let folder = match purpose {
             Purpose::Upload => "uploads",
             Purpose::Download => "downloads",
@@ -67,7 +68,12 @@ impl LinkBase {
             host,
             prefix,
         } = self;
-        format!("{scheme}://{host}{prefix}/tidemark/v1/{folder}/{secret}")
+        let url = format!("{scheme}://{host}{prefix}/tidemark/v1/{folder}/{secret}");
+        // A link names no database, so it names the cell whose leader knows it.
+        match cell {
+            CellId::HOME => url,
+            cell => format!("{url}-{cell}"),
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 //! 2. `export` writes the database into the spool and reports progress ([`mod@export`]). In the end it returns a link,
 //!    at which [`mod@download`] serves the file.
 //! 3. A link leads back to the host that the client used, whichever node that is. A node that does not know the link's
-//!    secret forwards to the leader.
+//!    secret forwards to the leader of the cell that the link names.
 //!
 //! The leader keeps all of this in its memory and its spool, so a restart or a change of leader loses it. That is safe,
 //! because an import is one transaction.
@@ -30,6 +30,7 @@ mod encoding;
 pub(crate) mod export;
 pub(crate) mod import;
 mod link_base;
+mod moved;
 mod report;
 mod routing;
 #[cfg(test)]

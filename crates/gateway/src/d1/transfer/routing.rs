@@ -54,6 +54,6 @@ async fn route_by(
     let (gateway, head, body) = (call.gateway, call.head, call.body());
     match probe(gateway, head, body, &call.database, effect, &options).await? {
         Probed::Forwarded(response) => Ok(Routed::Forwarded(response)),
-        Probed::Here(bookmark) => Ok(Routed::Here(call.resolved()?, bookmark)),
+        Probed::Here(database, bookmark) => Ok(Routed::Here(database, bookmark)),
     }
 }

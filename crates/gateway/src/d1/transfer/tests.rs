@@ -281,7 +281,11 @@ fn link_needs_a_host() {
     headers.insert("host", "[::1]:8787".parse().unwrap());
     let link = LinkBase::back(&headers).unwrap();
     assert_eq!(
-        link.url(Purpose::Download, Secret([0xab; 16])),
+        link.url(
+            Purpose::Download,
+            Secret([0xab; 16]),
+            tidemark_protocol::placement::CellId::HOME
+        ),
         format!(
             "http://[::1]:8787/tidemark/v1/downloads/{}",
             "ab".repeat(16)

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use md5::{Digest, Md5};
 use tidemark_protocol::d1::ErrorItem;
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::sync::SemaphorePermit;
 use tokio::task::spawn_blocking;
@@ -28,6 +29,7 @@ use crate::http::options::RequestOptions;
 use crate::http::paths::NamePath;
 use crate::http::{envelope, header};
 use crate::metrics::Route;
+use crate::route::DatabaseRoute;
 use crate::transfer::links::{Upload, UploadLink};
 use crate::transfer::spool::{Spool, SpoolFile, SpoolWriter};
 use crate::transfer::{Etag, Secret};
@@ -48,8 +50,7 @@ pub(crate) async fn upload(gateway: Shared, secret: NamePath, request: Request) 
     let work = async {
         match destination(&gateway, secret, &head) {
             Ok(Destination::Here(slot, held)) => take(&gateway, slot, held, &head, body).await,
-            Ok(Destination::There) => {
-                let route = gateway.route(None);
+            Ok(Destination::There(route)) => {
                 gateway.forwarder.forward_stream(route, &head, body).await
             }
             refused => {
@@ -66,7 +67,7 @@ pub(crate) async fn upload(gateway: Shared, secret: NamePath, request: Request) 
 
 enum Destination<'g> {
     Here(UploadLink, SemaphorePermit<'g>),
-    There,
+    There(DatabaseRoute<'g>),
     Nowhere,
 }
 
@@ -75,7 +76,7 @@ fn destination<'g>(
     secret: NamePath,
     head: &Parts,
 ) -> Result<Destination<'g>, Failure> {
-    let Some(secret) = parsed(secret) else {
+    let Some((secret, route)) = parsed(gateway, secret) else {
         return Ok(Destination::Nowhere);
     };
     let options = RequestOptions::read(&head.headers)?;
@@ -84,11 +85,11 @@ fn destination<'g>(
     let slot = transfers.state.lock().links.slot(secret, Instant::now());
     match slot {
         Some(slot) => Ok(Destination::Here(slot, transfers.receive()?)),
-        None if options.forwarded || node.upstream().is_none() => {
+        None if options.forwarded || route.upstream().is_none() => {
             leads(node)?;
             Ok(Destination::Nowhere)
         }
-        None => Ok(Destination::There),
+        None => Ok(Destination::There(route)),
     }
 }
 
@@ -107,10 +108,18 @@ fn leads(node: &AuthorizedNode) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Parses the secret of a link.
-pub(super) fn parsed(secret: NamePath) -> Option<Secret> {
-    let Path(text) = secret.ok()?;
-    text.parse().ok()
+/// Parses the end of a link: its secret, and the cell that made it unless that is the home.
+pub(super) fn parsed(gateway: &Gateway, link: NamePath) -> Option<(Secret, DatabaseRoute<'_>)> {
+    let Path(text) = link.ok()?;
+    let (secret, cell) = match text.split_once('-') {
+        None => (text.as_str(), CellId::HOME),
+        Some((secret, cell)) => {
+            let (cell, cells) = (cell.parse().ok()?, gateway.directory.cells()?);
+            let known = cells.living().find(|known| known.id == cell)?.id;
+            (secret, known)
+        }
+    };
+    Some((secret.parse().ok()?, gateway.route_to(cell)))
 }
 
 /// Returns the answer for a link that no node knows.

@@ -2,25 +2,20 @@
 
 use std::sync::Arc;
 
-use axum::body::to_bytes;
-use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::gateway::Gateway;
 use crate::hrana::baton::{self, Baton};
-use crate::hrana::job::{Job, Reply, Work};
-use crate::hrana::refusal::{of_request, refusal};
+use crate::hrana::job::{Job, Reply, Work, broken, successful_body};
+use crate::hrana::refusal::of_request;
 use crate::hrana::run_requests::write_response;
 use crate::hrana::wire::Refusal;
 use crate::http::options::RequestOptions;
 use crate::metrics::Route;
 
-/// Longest answer, which holds results of at most 64 MiB and one more.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// Room for what a response has around its value.
 pub(super) const AROUND_BYTES: usize = 64;
 
@@ -57,20 +52,12 @@ impl Client {
                 Ok(out.into())
             }
             (Reply::Message(..), _) => unreachable!("only a message is answered with one"),
-            (Reply::Http(response), Work::Cursor(_)) => entries(&body(response).await?, baton),
-            (Reply::Http(response), _) => only_response(&body(response).await?, baton),
+            (Reply::Http(response), Work::Cursor(_)) => {
+                entries(&successful_body(response).await?, baton)
+            }
+            (Reply::Http(response), _) => only_response(&successful_body(response).await?, baton),
         }
     }
-}
-
-async fn body(response: Response) -> Result<Bytes, Refusal> {
-    let status = response.status();
-    let body = to_bytes(response.into_body(), ANSWER_BYTES_MAX).await;
-    let body = body.map_err(|_| broken())?;
-    if status == StatusCode::OK {
-        return Ok(body);
-    }
-    Err(serde_json::from_slice(&body).unwrap_or_else(|_| broken()))
 }
 
 /// The answer of `pipeline`, or the first line of that of `cursor`.
@@ -110,8 +97,4 @@ fn entries(body: &Bytes, baton: &mut Baton) -> Result<Bytes, Refusal> {
     let (first, last) = lines.next().zip(lines.next_back()).ok_or_else(broken)?;
     read(first, baton)?;
     Ok(body.slice(first.len()..body.len() - last.len()))
-}
-
-fn broken() -> Refusal {
-    refusal("OUTCOME_UNKNOWN", "the leader's answer broke off")
 }

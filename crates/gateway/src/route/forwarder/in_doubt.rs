@@ -33,11 +33,11 @@ pub(super) enum ForwardError {
 }
 
 /// A request that may have run, with the answer to give unless the retry succeeds.
-pub(super) struct InDoubt {
+pub(crate) struct InDoubt {
     /// The other node's answer that it does not know the outcome either, or this node's failure to get one.
-    pub(super) outcome: Result<Response, Failure>,
+    pub(crate) outcome: Result<Response, Failure>,
     /// The node that did not answer, if it gives no sign of life. The retry avoids it.
-    pub(super) silent: Option<String>,
+    pub(crate) silent: Option<String>,
 }
 
 impl From<Failure> for ForwardError {
@@ -88,14 +88,14 @@ impl Forwarder {
         outcome.map(Forwarded::Answered)
     }
 
-    async fn is_ready(&self, upstream: &str) -> bool {
+    pub(super) async fn is_ready(&self, upstream: &str) -> bool {
         let answer = self.probe(upstream, READY).await;
         matches!(answer, Some(Ok(status)) if status.is_success())
     }
 }
 
 /// Whether this answer to the retry can stand for the first one.
-fn ends_doubt(answer: &Response, options: &RequestOptions) -> bool {
+pub(crate) fn ends_doubt(answer: &Response, options: &RequestOptions) -> bool {
     let head = answer.headers();
     let length = header::parsed::<u64>(head, CONTENT_LENGTH);
     let is_short = length.is_some_and(|bytes| bytes < ANSWER_BYTES_MIN);

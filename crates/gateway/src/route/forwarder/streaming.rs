@@ -14,6 +14,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use tidemark_host::Deadline;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::time::sleep;
@@ -39,7 +40,11 @@ impl Forwarder {
         head: &Parts,
         body: Body,
     ) -> Result<Response, Failure> {
-        let Some(upstream) = route.upstream() else {
+        let upstream = match route.far() {
+            Some(cell) => self.far_leader(cell, Deadline::after(SILENCE_WAIT)).await,
+            None => route.upstream(),
+        };
+        let Some(upstream) = upstream else {
             return Err(unavailable("no primary is known"));
         };
         super::check_accepted(route.node, &upstream)?;

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use parking_lot::Mutex;
 use tracing::{debug, info, warn};
 
-/// The base URLs that the last try did not reach. There are at most as many as the cell has nodes.
+/// The base URLs that the last try did not reach. There are at most as many as the cluster has voters.
 #[derive(Debug, Default)]
 pub(super) struct UnreachableNodes(Mutex<HashSet<String>>);
 

@@ -1,0 +1,62 @@
+//! Verifies a copy of a database, and reports on its replicas.
+
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use tidemark_protocol::DatabaseId;
+
+use crate::gateway::Shared;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{NamePath, check_database, variables};
+use crate::metrics::Route;
+use crate::route::forwarder::Effect;
+
+/// The name under which the catalogue can be verified.
+const CATALOGUE: &str = "catalogue";
+
+/// Verifies this node's copy of a database. Only a node that holds none has the leader verify its own.
+pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let work = async {
+        let name = variables(path)?;
+        let options = RequestOptions::read(&head.headers)?;
+        let verify = || async {
+            let database = match name.as_str() {
+                CATALOGUE => DatabaseId::CATALOGUE,
+                name => gateway.node.resolved(name)?,
+            };
+            let verification = options.within_deadline(gateway.node.verify(database));
+            Ok(envelope::success(&verification.await?, None))
+        };
+        if name == CATALOGUE {
+            return verify().await;
+        }
+        check_database(&name)?;
+        let route = gateway.route(Some(&name));
+        route.at_copy(&head, &Bytes::new(), &options, verify).await
+    };
+    gateway.answer(Route::Verify, &head, work).await
+}
+
+/// Reports how far each replica has applied a database, as the leader sees it.
+pub(crate) async fn replicas(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let work = async {
+        let name = variables(path)?;
+        check_database(&name)?;
+        let options = RequestOptions::read(&head.headers)?;
+        let report = |_| async {
+            let replicas = gateway.node.replicas(gateway.node.resolved(&name)?);
+            Ok(envelope::success(
+                &options.within_deadline(replicas).await?,
+                None,
+            ))
+        };
+        let (route, body) = (gateway.route(Some(&name)), Bytes::new());
+        route
+            .at_leader(&head, &body, Effect::Reads, &options, report)
+            .await
+    };
+    gateway.answer(Route::Status, &head, work).await
+}

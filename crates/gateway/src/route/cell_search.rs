@@ -1,0 +1,353 @@
+//! Runs a request where this node's catalogue does not list every database.
+//!
+//! The node that the client asked does all the searching, under one request id and one deadline:
+//!
+//! 1. It takes the cell from its catalogue or its copy, else from the cache, else from a look-up. All three are hints.
+//! 2. It tries its own copy, and then that cell's leader.
+//! 3. A node that gets a forwarded request and cannot run it answers 503. `tidemark-leader` names the leader of its cell.
+//!    `tidemark-cell` names the other cell of a move, or is `unknown`. The first few pointers are followed without a pause.
+//! 4. After `unknown` it asks the home. The database does not exist only if the home's answer leads to no cell that has it.
+//! 5. If the cell has no leader, or pointers lead in a circle, it asks the home once, because the hint may be old. Then it
+//!    waits for as long as an election takes.
+//!
+//! A request that may have run takes the same steps once more. The table of requests moves with its database, so the owner
+//! repeats the first answer. Only a success ends the doubt.
+
+use std::time::Duration;
+
+use axum::http::HeaderValue;
+use axum::http::header::RETRY_AFTER;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+use tidemark_directory::HOPS_UNPAUSED;
+use tidemark_host::Deadline;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{Failure, FailureKind, RequestId, Why, headers};
+use tokio::time::{Instant, sleep};
+
+use super::forwarder::{Forwarded, InDoubt, Sent, ends_doubt, is_outage, unavailable};
+use super::leader_search::LeaderSearch;
+use super::{Attempt, DatabaseRoute, Routable};
+use crate::access::context::Searching;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::http::paths::no_database;
+use crate::trace;
+
+/// The pause before each pointer beyond the first few.
+const HOP_PAUSE: Duration = Duration::from_millis(40);
+/// Bounds the look-up of step 5, which must not delay the wait for an election much.
+const RECHECK_MAX: Duration = Duration::from_secs(1);
+/// A database may arrive between a try at this node and the question where it is.
+const TRIES_HERE_MAX: usize = 3;
+
+/// What came of trying a request in one cell. Unless it is done, nothing happened.
+enum Tried<T> {
+    Done(T),
+    /// The request belongs in this cell. It is the same cell if another of its voters leads.
+    Next(CellId),
+    /// The cell knows nothing of the database.
+    Absent,
+    /// This is the answer if no leader is found.
+    NoLeader(Result<Response, Failure>),
+}
+
+/// One request's search for its cell.
+pub(super) struct CellSearch<'r, R> {
+    route: DatabaseRoute<'r>,
+    request: &'r mut R,
+    options: &'r RequestOptions,
+    begun: Instant,
+    id: Option<RequestId>,
+    why: Option<Why>,
+    doubt: Option<InDoubt>,
+}
+
+impl<'r, R: Routable> CellSearch<'r, R> {
+    /// Begins the search out of line, so that a cluster of one cell carries neither its future nor its stack frame.
+    #[inline(never)]
+    pub(super) fn boxed(
+        route: DatabaseRoute<'r>,
+        request: &'r mut R,
+        options: &'r RequestOptions,
+    ) -> BoxFuture<'r, Result<R::Output, Failure>> {
+        Box::pin(Self::run(route, request, options))
+    }
+
+    async fn run(
+        route: DatabaseRoute<'r>,
+        request: &'r mut R,
+        options: &'r RequestOptions,
+    ) -> Result<R::Output, Failure> {
+        let _searching = route.database.map(|_| Searching::begin());
+        let mut search = Self {
+            route,
+            request,
+            options,
+            begun: Instant::now(),
+            id: options.request,
+            why: None,
+            doubt: None,
+        };
+        let held = route.held_in();
+        if options.forwarded {
+            return search.answer_node().await;
+        }
+        let outcome = search.answer_client(held).await;
+        match search.doubt {
+            Some(doubt) => doubt.outcome.map(|it| search.request.forwarded(it)),
+            None => outcome,
+        }
+    }
+
+    /// Step 3.
+    async fn answer_node(&mut self) -> Result<R::Output, Failure> {
+        let node = self.route.node;
+        let tried = match self.route.far() {
+            Some(cell) => Some(Tried::Next(cell)),
+            None if node.upstream().is_some() => None,
+            None => self.try_here().await?,
+        };
+        let (header, value) = match tried {
+            Some(Tried::Done(output)) => return Ok(output),
+            Some(Tried::NoLeader(outcome)) => return outcome.map(|it| self.request.forwarded(it)),
+            Some(Tried::Next(cell)) => (headers::CELL, Some(cell.to_string())),
+            Some(Tried::Absent) => (headers::CELL, Some("unknown".to_owned())),
+            None => (headers::LEADER, Box::pin(node.advertised_leader()).await),
+        };
+        let failure = unavailable("this node does not lead the cell that the request needs");
+        let Some(value) = value.and_then(|value| HeaderValue::try_from(value).ok()) else {
+            return Err(failure);
+        };
+        let mut response = envelope::failure(&failure);
+        response.headers_mut().insert(header, value);
+        Ok(self.request.forwarded(response))
+    }
+
+    async fn answer_client(&mut self, held: Option<CellId>) -> Result<R::Output, Failure> {
+        let (directory, deadline) = (self.route.directory(), self.options.deadline);
+        let hint = match (held, self.route.database) {
+            (Some(cell), _) => Some(cell),
+            (None, Some(database)) => Box::pin(self.hint(database)).await?,
+            (None, None) => Some(self.route.cell.unwrap_or_else(|| directory.own())),
+        };
+        let mut asked_home = hint.is_none();
+        let mut cell = match hint {
+            Some(cell) => cell,
+            None => Box::pin(self.look_up(deadline)).await?,
+        };
+        let mut tries_copy = held.is_some() && !R::NEEDS_LEADER;
+        let mut may_recheck = self.route.database.is_some() && directory.has_cells();
+        let mut election = LeaderSearch::new(deadline);
+        let mut hops = 0;
+        loop {
+            let route = self.route.in_cell(cell);
+            let tried = self.try_in(route, std::mem::take(&mut tries_copy)).await?;
+            let is_stuck = match tried {
+                Tried::NoLeader(_) => true,
+                Tried::Next(_) => hops >= HOPS_UNPAUSED,
+                Tried::Done(_) | Tried::Absent => false,
+            };
+            if is_stuck && !asked_home && std::mem::take(&mut may_recheck) {
+                let soon = Deadline::after(RECHECK_MAX.min(deadline.remaining() / 2));
+                match Box::pin(self.look_up(soon)).await {
+                    Ok(other) if other != cell => {
+                        (cell, asked_home) = (other, true);
+                        continue;
+                    }
+                    Err(failure) if held.is_none() && !failure.kind.retryable() => {
+                        return Err(failure);
+                    }
+                    Ok(_) | Err(_) => {}
+                }
+            }
+            match tried {
+                Tried::Done(output) => return Ok(output),
+                Tried::Next(next) => {
+                    hops += 1;
+                    if hops > HOPS_UNPAUSED {
+                        if deadline.remaining() < 2 * HOP_PAUSE {
+                            return Err(unavailable(format!(
+                                "the database is between cells {cell} and {next}; nothing happened, try again"
+                            )));
+                        }
+                        sleep(HOP_PAUSE).await;
+                    }
+                    if next != cell {
+                        (cell, election) = (next, LeaderSearch::new(deadline));
+                    }
+                }
+                Tried::Absent if asked_home => return Err(self.missing()),
+                Tried::Absent => {
+                    (cell, asked_home) = (Box::pin(self.look_up(deadline)).await?, true);
+                }
+                Tried::NoLeader(outcome) => {
+                    let has_wait = |it: &Response| it.headers().contains_key(RETRY_AFTER);
+                    if outcome.as_ref().map_or_else(is_outage, has_wait)
+                        || !election.wait(route).await
+                    {
+                        let response = Forwarded::NotRun(outcome).into_answer(route)?;
+                        return Ok(self.request.forwarded(response));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Step 1, for a database that this node does not hold.
+    async fn hint(&mut self, database: &str) -> Result<Option<CellId>, Failure> {
+        let (node, directory) = (self.route.node, self.route.directory());
+        self.route.authorize(self.options.deadline).await?;
+        if !R::NEEDS_LEADER {
+            self.note_why(Why::UnknownDatabase);
+        }
+        if node.is_replica() && self.request.suits_a_copy(self.options) {
+            node.missed(database);
+        }
+        Ok(match directory.has_cells() {
+            true => directory.cached(database),
+            false => Some(CellId::HOME),
+        })
+    }
+
+    /// Asks the home, and fails if there is no such database.
+    async fn look_up(&mut self, deadline: Deadline) -> Result<CellId, Failure> {
+        let directory = self.route.directory();
+        let database = self.route.database.unwrap_or_default();
+        let mut cell = directory.locate(database, deadline).await?;
+        if cell.is_none()
+            && self.request.may_have_deleted()
+            && let Ok(uuid) = database.parse()
+        {
+            cell = directory.locate_deleted(uuid, deadline).await?;
+        }
+        cell.ok_or_else(|| self.missing())
+    }
+
+    fn missing(&self) -> Failure {
+        let database = self.route.database.unwrap_or_default();
+        self.route.directory().forget(database);
+        match self.route.node.may_name(&[database]) {
+            true => no_database(database),
+            false => self.route.node.refuse_name(database),
+        }
+    }
+
+    fn note_why(&mut self, why: Why) {
+        trace::forwarded(*self.why.get_or_insert(why));
+    }
+
+    /// Step 2.
+    async fn try_in(
+        &mut self,
+        route: DatabaseRoute<'_>,
+        tries_copy: bool,
+    ) -> Result<Tried<R::Output>, Failure> {
+        if (tries_copy || (route.far().is_none() && route.upstream().is_none()))
+            && let Some(tried) = self.try_here().await?
+        {
+            return Ok(tried);
+        }
+        Box::pin(self.forward(route)).await
+    }
+
+    /// Returns `None` if the request must go to a leader.
+    async fn try_here(&mut self) -> Result<Option<Tried<R::Output>>, Failure> {
+        let node = self.route.node;
+        let no_leader = |failure| Ok(Some(Tried::NoLeader(Err(failure))));
+        let mut options = *self.options;
+        if self.doubt.is_some() {
+            options.request = self.id;
+        }
+        if R::NEEDS_LEADER
+            && let Err(failure) = node.ready()
+        {
+            return no_leader(failure);
+        }
+        for tries in 1..=TRIES_HERE_MAX {
+            node.forget_rights();
+            match self.request.run_here(&options).await {
+                Ok(Attempt::Done(output)) => {
+                    self.doubt.take_if(|_| R::ends_doubt(&output, self.options));
+                    return Ok(Some(Tried::Done(output)));
+                }
+                Ok(Attempt::Forward(why)) => {
+                    self.note_why(why);
+                    return Ok(None);
+                }
+                Ok(Attempt::InCell(cell)) => return Ok(Some(Tried::Next(cell))),
+                Ok(Attempt::UnknownDatabase) => {}
+                Err(failure) if failure.kind == FailureKind::Unavailable => {
+                    return no_leader(failure);
+                }
+                Err(failure)
+                    if failure.kind == FailureKind::NoDatabase
+                        && self.route.database.is_some()
+                        && tries < TRIES_HERE_MAX => {}
+                Err(failure) => return Err(failure),
+            }
+            node.check_not_refused()?;
+            if node.upstream().is_some() {
+                self.note_why(Why::UnknownDatabase);
+                return Ok(None);
+            }
+            match Box::pin(self.point_on()).await {
+                Ok(None) => {}
+                Err(failure) if failure.kind == FailureKind::Unavailable => {
+                    return no_leader(failure);
+                }
+                pointer => return pointer,
+            }
+        }
+        no_leader(unavailable(
+            "the database is moving; nothing happened, try again",
+        ))
+    }
+
+    /// Says what this leader knows of a database that it did not have. Returns `None` if it has it now.
+    async fn point_on(&mut self) -> Result<Option<Tried<R::Output>>, Failure> {
+        let (route, node) = (self.route, self.route.node);
+        let database = route.database.unwrap_or_default();
+        node.ready()?;
+        let cell = node.locate(database, self.options.remaining()?).await?;
+        if route.held_in().is_some() || cell == Some(route.directory().own()) {
+            return Ok(None);
+        }
+        route.authorize(self.options.deadline).await?;
+        if !R::NEEDS_LEADER {
+            self.note_why(Why::UnknownDatabase);
+        }
+        Ok(Some(cell.map_or(Tried::Absent, Tried::Next)))
+    }
+
+    async fn forward(&mut self, route: DatabaseRoute<'_>) -> Result<Tried<R::Output>, Failure> {
+        let (forwarder, options) = (route.forwarder, self.options);
+        let cell = route.cell.unwrap_or(CellId::HOME);
+        if self.request.needs_id() {
+            self.id.get_or_insert_with(|| forwarder.new_request_id());
+        }
+        let waited = self.begun.elapsed();
+        let outgoing = self.request.outgoing(self.id, options);
+        let retry = self.doubt.as_ref().map(|doubt| doubt.silent.as_deref());
+        let sent = forwarder.send_to_cell(route, &outgoing, options, retry);
+        Ok(match sent.await? {
+            Sent::Answered(mut response) => {
+                self.doubt.take_if(|_| ends_doubt(&response, options));
+                if let Some(database) = route.database {
+                    route.directory().remember(database, cell, None);
+                }
+                if let Some(why) = self.why {
+                    envelope::note_forwarded(&mut response, why, waited);
+                }
+                Tried::Done(self.request.forwarded(response))
+            }
+            Sent::Pointer(next) => next.map_or(Tried::Absent, Tried::Next),
+            Sent::NotRun(outcome) => Tried::NoLeader(outcome),
+            Sent::InDoubt(doubt) if self.doubt.is_none() && outgoing.id.is_some() => {
+                self.doubt = Some(doubt);
+                Tried::Next(cell)
+            }
+            Sent::InDoubt(doubt) => Tried::Done(self.request.forwarded(doubt.outcome?)),
+        })
+    }
+}

@@ -1,0 +1,107 @@
+//! Sends a request to the leader of one of several cells, and keeps track of who leads the others.
+
+use std::time::Duration;
+
+use axum::body::to_bytes;
+use axum::response::Response;
+use tidemark_host::Deadline;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{Failure, FailureKind, headers};
+use tokio::time::timeout;
+
+use super::in_doubt::{ForwardError, InDoubt};
+use super::{Forwarded, Forwarder, Outgoing, PROBE_BYTES_MAX, PROBE_WAIT, unavailable};
+use crate::http::header;
+use crate::http::options::RequestOptions;
+use crate::route::DatabaseRoute;
+
+/// Requests that fail within this time of each other share a probe.
+const PROBE_AGE_MAX: Duration = Duration::from_millis(20);
+
+/// What came of sending a request to a cell.
+pub(crate) enum Sent {
+    Answered(Response),
+    /// Nothing ran, and the next try should go to this cell at once. `None`: the cell knows nothing of the database.
+    Pointer(Option<CellId>),
+    /// Nothing ran. This is the answer if no leader is found.
+    NotRun(Result<Response, Failure>),
+    InDoubt(InDoubt),
+}
+
+impl Forwarder {
+    /// Sends `outgoing` once. For a request in doubt `retry` is set, and has the node to avoid, if any.
+    pub(crate) async fn send_to_cell(
+        &self,
+        route: DatabaseRoute<'_>,
+        outgoing: &Outgoing<'_>,
+        options: &RequestOptions,
+        retry: Option<Option<&str>>,
+    ) -> Result<Sent, Failure> {
+        let (cell, is_far) = (route.cell.unwrap_or(CellId::HOME), route.far().is_some());
+        if is_far && self.directory.is_removed(cell) {
+            return Ok(Sent::Pointer(None));
+        }
+        // A write to a node that may be frozen would be in doubt, so a probe goes first.
+        let upstream = if is_far && (retry.is_some() || self.directory.is_missed(cell)) {
+            self.far_leader(cell, options.deadline).await
+        } else {
+            route.upstream()
+        };
+        let Some(upstream) = upstream else {
+            return Ok(Sent::NotRun(Err(no_leader(cell))));
+        };
+        if let Some(silent) = retry.filter(|_| !is_far)
+            && (silent == Some(&upstream) || !self.is_ready(&upstream).await)
+        {
+            return Ok(Sent::NotRun(Err(no_leader(cell))));
+        }
+        let refused = match self.try_at(&upstream, route, outgoing, options).await {
+            Err(ForwardError::Failed(failure)) => return Err(failure),
+            Err(ForwardError::InDoubt(doubt)) => return Ok(Sent::InDoubt(doubt)),
+            // A voter that is cut off reports an outage, though the others may have a leader.
+            Ok(Forwarded::Answered(answer)) if is_unavailable(&answer) => Sent::NotRun(Ok(answer)),
+            Ok(Forwarded::Answered(answer)) => return Ok(Sent::Answered(answer)),
+            Ok(Forwarded::NotRun(Ok(answer))) if has_pointer(&answer) => {
+                let (head, body) = answer.into_parts();
+                // The connection is only kept if its answer was read.
+                let _ = timeout(PROBE_WAIT, to_bytes(body, PROBE_BYTES_MAX)).await;
+                if let Some(next) = header::text(&head.headers, headers::CELL) {
+                    return Ok(Sent::Pointer(next.parse().ok()));
+                }
+                if is_far {
+                    self.directory
+                        .pass_over(cell, &upstream, Some(&head.headers));
+                    return Ok(Sent::Pointer(Some(cell)));
+                }
+                Sent::NotRun(Err(no_leader(cell)))
+            }
+            Ok(Forwarded::NotRun(outcome)) => Sent::NotRun(outcome),
+        };
+        if is_far
+            && let Some(leader) = self.far_leader(cell, options.deadline).await
+            && leader != upstream
+        {
+            return Ok(Sent::Pointer(Some(cell)));
+        }
+        Ok(refused)
+    }
+
+    /// Asks the voters of another cell which of them leads.
+    pub(super) async fn far_leader(&self, cell: CellId, deadline: Deadline) -> Option<String> {
+        let probe = Box::pin(self.directory.probe(cell, PROBE_AGE_MAX));
+        deadline.timeout(probe).await.ok()?
+    }
+}
+
+fn has_pointer(answer: &Response) -> bool {
+    let head = answer.headers();
+    head.contains_key(headers::CELL) || head.contains_key(headers::LEADER)
+}
+
+fn is_unavailable(answer: &Response) -> bool {
+    header::text(answer.headers(), headers::FAILURE) == Some(FailureKind::Unavailable.name())
+}
+
+fn no_leader(cell: CellId) -> Failure {
+    unavailable(format!("no leader of cell {cell} can be reached"))
+}

@@ -1,0 +1,155 @@
+//! Routes the requests that have no SQL. A handler passes its work as a closure, which may run more than once: it has done
+//! nothing if it fails for lack of the database.
+
+use std::borrow::Cow;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::http::Method;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
+use tidemark_protocol::{Failure, FailureKind, RequestId, headers};
+
+use super::forwarder::{Effect, Outgoing};
+use super::{Attempt, DatabaseRoute, ExtraRetry, Routable};
+use crate::http::options::RequestOptions;
+
+type Running<'r> = BoxFuture<'r, Result<Attempt<Response>, Failure>>;
+type Work<'r> = Box<dyn Fn(Option<RequestId>) -> Running<'r> + Send + 'r>;
+
+struct Handler<'r, const NEEDS_LEADER: bool> {
+    head: &'r Parts,
+    body: &'r Bytes,
+    effect: Effect,
+    work: Work<'r>,
+}
+
+impl DatabaseRoute<'_> {
+    /// Does `work` if this node leads, and otherwise returns the leader's answer. `work` gets the id of the request.
+    pub(crate) async fn at_leader<F, A>(
+        self,
+        head: &Parts,
+        body: &Bytes,
+        effect: Effect,
+        options: &RequestOptions,
+        work: impl Fn(Option<RequestId>) -> F + Send,
+    ) -> Result<Response, Failure>
+    where
+        F: Future<Output = Result<A, Failure>> + Send,
+        A: Into<Attempt<Response>>,
+    {
+        let mut handler = Handler::<true> {
+            head,
+            body,
+            effect,
+            work: boxed(work),
+        };
+        self.run(&mut handler, options).await?
+    }
+
+    /// Does `work`, which changes nothing, unless this node is not meant to hold the database. Then the leader answers.
+    pub(crate) async fn at_copy<F>(
+        self,
+        head: &Parts,
+        body: &Bytes,
+        options: &RequestOptions,
+        work: impl Fn() -> F + Send,
+    ) -> Result<Response, Failure>
+    where
+        F: Future<Output = Result<Response, Failure>> + Send,
+    {
+        if !self.directory().is_needed() {
+            return work().await;
+        }
+        let (effect, work) = (Effect::Reads, boxed(move |_| work()));
+        let mut handler = Handler::<false> {
+            head,
+            body,
+            effect,
+            work,
+        };
+        self.run(&mut handler, options).await?
+    }
+
+    /// Returns the leader's answer to a read without a body, or `None` if this node must answer. It uses half of the time
+    /// that is left, so that the caller can still answer from this node's own knowledge if it fails.
+    pub(crate) async fn forward_read(
+        self,
+        head: &Parts,
+        options: &RequestOptions,
+    ) -> Result<Option<Response>, Failure> {
+        let leads = AtomicBool::new(false);
+        let work = |_| async {
+            leads.store(true, Ordering::Relaxed);
+            Ok(Response::default())
+        };
+        let (body, half) = (Bytes::new(), options.halved()?);
+        let response = self
+            .at_leader(head, &body, Effect::Reads, &half, work)
+            .await?;
+        Ok((!leads.into_inner()).then_some(response))
+    }
+}
+
+/// Erases the type of a handler's work, so that the routing is not compiled for each handler.
+fn boxed<'r, F, A>(work: impl Fn(Option<RequestId>) -> F + Send + 'r) -> Work<'r>
+where
+    F: Future<Output = Result<A, Failure>> + Send + 'r,
+    A: Into<Attempt<Response>> + 'r,
+{
+    Box::new(move |id| Box::pin(work(id).ok_into()))
+}
+
+impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
+    /// A failure of the work is final.
+    type Output = Result<Response, Failure>;
+
+    const NEEDS_LEADER: bool = NEEDS_LEADER;
+
+    async fn run_here(
+        &mut self,
+        options: &RequestOptions,
+    ) -> Result<Attempt<Self::Output>, Failure> {
+        Ok(match (self.work)(options.request).await {
+            Ok(Attempt::Done(response)) => Attempt::Done(Ok(response)),
+            Ok(Attempt::Forward(why)) => Attempt::Forward(why),
+            Ok(Attempt::InCell(cell)) => Attempt::InCell(cell),
+            Ok(Attempt::UnknownDatabase) => Attempt::UnknownDatabase,
+            Err(failure) if failure.kind == FailureKind::NoDatabase => return Err(failure),
+            Err(failure) => Attempt::Done(Err(failure)),
+        })
+    }
+
+    fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
+        Outgoing {
+            head: Cow::Borrowed(self.head),
+            body: self.body.clone(),
+            effect: self.effect,
+            id,
+        }
+    }
+
+    fn forwarded(&self, response: Response) -> Self::Output {
+        Ok(response)
+    }
+
+    fn extra_retry(&self) -> Option<ExtraRetry> {
+        (self.effect == Effect::Reads).then_some(ExtraRetry::AnyForwardingFailure)
+    }
+
+    fn ends_doubt(output: &Self::Output, _: &RequestOptions) -> bool {
+        output.is_ok()
+    }
+
+    fn may_have_deleted(&self) -> bool {
+        self.head.method == Method::DELETE && self.head.headers.contains_key(headers::REQUEST_ID)
+    }
+}
+
+impl From<Response> for Attempt<Response> {
+    fn from(response: Response) -> Self {
+        Self::Done(response)
+    }
+}
