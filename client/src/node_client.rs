@@ -10,6 +10,7 @@ use tidemark_protocol::cell::{
     CellRefusal, REMOVE_PATH, RemoveAnswer, RemoveRequest, TRANSFER_PATH, TransferAnswer,
     TransferRequest,
 };
+use tidemark_protocol::cluster::{CLUSTER_PATH, ClusterMap};
 use tidemark_protocol::headers::LEADER;
 use tidemark_protocol::node::RevokedToken;
 
@@ -112,6 +113,11 @@ impl NodeClient {
     /// Succeeds if the node can serve requests.
     pub async fn ready(&self) -> Result<(), NodeError> {
         send(self.request(Method::GET, "/ready")).await.map(drop)
+    }
+
+    /// Returns the cells and nodes of the cluster.
+    pub async fn cluster_map(&self) -> Result<ClusterMap, NodeError> {
+        result(self.request(Method::GET, CLUSTER_PATH)).await
     }
 
     /// Returns entries of this node's audit trail, as any type that serde can read from their JSON.
