@@ -35,7 +35,7 @@ pub trait Copies: Debug + Send + Sync + 'static {
         statements: Vec<Statement>,
     ) -> Result<(), Failure>;
 
-    /// Prepares the history for the deletion of a hidden row. Returns the statements that must precede it.
+    /// Prepares the history for the deletion of a given copy. Returns the statements that must precede it.
     async fn record_removal(&self, database: DatabaseId) -> Result<Vec<Statement>, Failure>;
 }
 

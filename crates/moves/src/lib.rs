@@ -35,8 +35,9 @@ mod sabotage;
 mod source;
 mod statements;
 mod target;
+#[cfg(test)]
+mod tests;
 
 pub use copies::{Copies, Held, Hold};
 pub use message::Question;
 pub use moves::Moves;
-

@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tidemark_cells::GenerationRange;
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::{CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position};
 
@@ -70,6 +71,8 @@ pub(crate) enum Answer {
 pub(crate) struct Belongings {
     pub(crate) replicated: bool,
     pub(crate) epoch_ends: Vec<EpochEnd>,
+    /// Those of its embedded replicas. The source issues none after the decision.
+    pub(crate) generations: Option<GenerationRange>,
 }
 
 impl Question {

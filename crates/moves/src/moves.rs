@@ -14,7 +14,7 @@ use tidemark_directory::Directory;
 use tidemark_host::{Backoff, Deadline, Environment, on_thread};
 use tidemark_protocol::placement::{CellState, Cells};
 use tidemark_protocol::{
-    CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Regions, Statement, Term,
+    CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position, Regions, Statement, Term,
 };
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -126,6 +126,10 @@ impl Moves {
         let text = "no database can move, because the cluster has one cell: add another";
         let cells = catalogue.cells().cloned();
         cells.ok_or_else(|| Failure::new(FailureKind::BadRequest, text))
+    }
+
+    pub(crate) fn catalogue_position(&self) -> Result<Position, Failure> {
+        (*self.voter.catalogue_position().borrow()).ok_or_else(not_leading)
     }
 
     pub(crate) fn state_of(&self, cell: CellId) -> Option<CellState> {

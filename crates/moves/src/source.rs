@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use fail::fail_point;
+use tidemark_cells::GenerationRange;
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
 use tidemark_protocol::placement::CellState;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, Position, Seq};
@@ -92,6 +93,11 @@ impl Leader {
         Ok(Belongings {
             replicated: entry.replicated,
             epoch_ends: catalogue.epoch_ends(row.source),
+            generations: GenerationRange::of(
+                &catalogue,
+                &row.name,
+                self.catalogue_position()?.epoch,
+            ),
         })
     }
 

@@ -3,7 +3,9 @@
 use fail::fail_point;
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
 use tidemark_protocol::placement::CellState;
-use tidemark_protocol::{CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position};
+use tidemark_protocol::{
+    CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position, RequestId,
+};
 use tokio::sync::SemaphorePermit;
 use tokio::time::sleep;
 
@@ -74,8 +76,15 @@ impl Leader {
         at: Position,
         belongings: &Belongings,
     ) -> Result<(), Failure> {
+        let mut statements = statements::open(row, at, belongings, self.now_ms());
+        if let Some(range) = belongings.generations {
+            statements.extend(range.record(&row.name, self.catalogue_position()?));
+        }
+        // A second try must not take back the generations that were issued since the first.
+        let request = Some(RequestId::from_bytes(row.target.to_bytes()));
         fail_point!("moves::before_open");
-        self.write(statements::open(row, at, belongings, self.now_ms()))
+        self.voter
+            .write(self.term, DatabaseId::CATALOGUE, statements, request)
             .await?;
         fail_point!("moves::after_open");
         self.metrics.arrived.inc();
@@ -97,8 +106,7 @@ impl Leader {
     }
 
     async fn drop_copy(&self, row: &MoveRow, reason: &str) -> Result<(), Failure> {
-        let mut statements = self.copies.record_removal(row.target).await?;
-        statements.extend(moves_table::drop_copy(row.target, reason, self.now_ms()));
+        let statements = moves_table::drop_copy(row.target, reason, self.now_ms());
         fail_point!("moves::before_drop");
         self.write(statements).await?;
         fail_point!("moves::after_drop");

@@ -1,0 +1,401 @@
+//! Cells of one voter without a log or a network. Their catalogues and databases are real, and a commit takes no time.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use tempfile::TempDir;
+use tidemark_cells::{Voter, Written, moves_table, set_setting, statement};
+use tidemark_consensus::{RequestTable, TableSnapshot};
+use tidemark_engine::{Control, Database, Opened, Options, Stamp};
+use tidemark_host::{Deadline, Environment, TcpConnector, Threads};
+use tidemark_protocol::catalogue::{
+    CELL, CHANGES_SCHEMA, CatalogueReading, PLACEMENT_SCHEMA, SCHEMA,
+};
+use tidemark_protocol::env::{Clock, Random};
+use tidemark_protocol::render::RowCollector;
+use tidemark_protocol::{
+    Catalogue, CatalogueReader, CellId, DatabaseId, Failure, FailureKind, NodeId, Position,
+    Regions, RequestId, Seq, Statement, Term, Transaction, Value,
+};
+use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::time::{Instant, sleep};
+
+use crate::frame::Body;
+use crate::link::Link;
+use crate::moves::{not_leading, unavailable};
+use crate::{Copies, Held, Hold, Moves, Question};
+
+const CATALOGUE: DatabaseId = DatabaseId::CATALOGUE;
+
+/// What happens to a commit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Fault {
+    None,
+    Refused,
+    /// It is not committed, and the leader cannot know.
+    Lost,
+    /// It is committed, but the leader neither learns that nor reads it.
+    Unnoticed,
+    /// It is committed, and then another leader begins.
+    Deposed,
+}
+
+/// What happens to a question.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Delivery {
+    Whole,
+    Lost,
+    /// The source does its work, and only so many frames of its answer arrive.
+    Frames(usize),
+    /// The asker gives up, and the question arrives after this time.
+    Late(Duration),
+}
+
+type Rule = Box<dyn FnMut(&Question) -> Delivery + Send>;
+
+/// The network, the clock and the threads of all cells.
+pub(super) struct World {
+    cells: Mutex<BTreeMap<CellId, Weak<Moves>>>,
+    rule: Mutex<Rule>,
+    began: Instant,
+    random: Mutex<fastrand::Rng>,
+}
+
+impl World {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            cells: Mutex::default(),
+            rule: Mutex::new(Box::new(|_| Delivery::Whole)),
+            began: Instant::now(),
+            random: Mutex::new(fastrand::Rng::with_seed(1)),
+        })
+    }
+
+    pub(super) fn deliver(&self, rule: impl FnMut(&Question) -> Delivery + Send + 'static) {
+        *self.rule.lock() = Box::new(rule);
+    }
+}
+
+impl std::fmt::Debug for World {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("World")
+    }
+}
+
+impl Threads for World {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        job();
+    }
+}
+
+impl Clock for World {
+    fn unix_ms(&self) -> u64 {
+        self.began.elapsed().as_millis().try_into().unwrap()
+    }
+}
+
+impl Random for World {
+    fn bytes16(&self) -> [u8; 16] {
+        self.random.lock().u128(..).to_le_bytes()
+    }
+}
+
+#[async_trait]
+impl Link for World {
+    async fn ask(&self, cell: CellId, question: Bytes) -> Result<Body, Failure> {
+        sleep(Duration::from_millis(10)).await;
+        let question = Question::decode(&question)?;
+        let delivery = (self.rule.lock())(&question);
+        let moves = self.cells.lock()[&cell].upgrade().unwrap();
+        let answer = async move { moves.answer(question).await.unwrap() };
+        match delivery {
+            Delivery::Whole => return Ok(answer.await),
+            Delivery::Frames(count) => {
+                let all: Vec<_> = answer.await.collect().await;
+                return Ok(futures_util::stream::iter(all).take(count).boxed());
+            }
+            Delivery::Lost => {}
+            Delivery::Late(delay) => drop(tokio::spawn(async move {
+                sleep(delay).await;
+                answer.await.count().await
+            })),
+        }
+        Err(unavailable("the link is cut"))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Cell {
+    databases: Mutex<BTreeMap<DatabaseId, (Opened, RequestTable)>>,
+    catalogue: Mutex<Option<Arc<Catalogue>>>,
+    position: watch::Sender<Option<Position>>,
+    term: watch::Sender<Option<Term>>,
+    /// What happens to the next commits.
+    pub(super) faults: Mutex<VecDeque<Fault>>,
+    /// One write lock stands for those of all databases.
+    pub(super) writer: Arc<tokio::sync::Mutex<()>>,
+    directory: TempDir,
+}
+
+fn control() -> Control {
+    Control::until(std::time::Instant::now() + Duration::from_secs(60))
+}
+
+impl Cell {
+    /// Cell 0 is in WEUR, 1 in ENAM and 2 in EEUR.
+    pub(super) fn new(own: u32, world: &Arc<World>) -> (Arc<Self>, Arc<Moves>) {
+        let cell = Arc::new(Self {
+            databases: Mutex::default(),
+            catalogue: Mutex::default(),
+            position: watch::Sender::default(),
+            term: watch::Sender::new(Some(Term(1))),
+            faults: Mutex::default(),
+            writer: Arc::default(),
+            directory: tempfile::tempdir().unwrap(),
+        });
+        let settings = format!(
+            "INSERT INTO settings VALUES ('bookmark_key', zeroblob(16)), ('primary_region', 'WEUR'), ('cell', {own})"
+        );
+        let schema = [
+            SCHEMA,
+            CHANGES_SCHEMA,
+            PLACEMENT_SCHEMA,
+            moves_table::SCHEMA,
+            &settings,
+        ];
+        let mut statements = schema.map(|sql| statement(sql, [])).to_vec();
+        for (id, region) in ["WEUR", "ENAM", "EEUR"].into_iter().enumerate() {
+            let voters = [serde_json::json!({ "node": NodeId(1), "url": "", "region": region })];
+            let entry = serde_json::json!({ "id": id, "region": region, "state": "open", "voters": voters });
+            statements.push(set_setting(CELL, id, entry));
+        }
+        cell.execute(CATALOGUE, &statements, None);
+        cell.refresh();
+        let environment = Environment {
+            threads: world.clone(),
+            clock: world.clone(),
+            random: world.clone(),
+            connector: Arc::new(TcpConnector),
+            slow_disk: None,
+        };
+        let (regions, mut registry) = (Regions::default(), Registry::default());
+        let moves = Moves::over(
+            world.clone(),
+            cell.clone(),
+            cell.clone(),
+            environment,
+            regions,
+            &mut registry,
+        );
+        world
+            .cells
+            .lock()
+            .insert(CellId(own), Arc::downgrade(&moves));
+        (cell, moves)
+    }
+
+    pub(super) fn with<T>(
+        &self,
+        id: DatabaseId,
+        job: impl FnOnce(&mut Opened, &mut RequestTable) -> T,
+    ) -> T {
+        let open = || Database::open(&self.directory(id), id, &Options::default()).unwrap();
+        let mut databases = self.databases.lock();
+        let (opened, requests) = databases
+            .entry(id)
+            .or_insert_with(|| (open(), RequestTable::default()));
+        job(opened, requests)
+    }
+
+    /// Commits statements, once for each request.
+    pub(super) fn execute(
+        &self,
+        id: DatabaseId,
+        statements: &[Statement],
+        request: Option<RequestId>,
+    ) -> Written {
+        self.with(id, |Opened { owner, .. }, requests| {
+            let repeated = request.is_some_and(|request| requests.get(&request).is_some());
+            let stamp = Stamp {
+                request,
+                proposed_at_ms: 0,
+                after: Seq::ZERO,
+            };
+            let run =
+                || owner.execute(statements, &stamp, &control(), &mut RowCollector::default());
+            let record = (!repeated).then(run).and_then(Result::unwrap);
+            if let Some(record) = &record {
+                owner.apply_pending(record.header().next.seq).unwrap();
+                requests.note(record);
+            }
+            Written {
+                wrote: repeated || record.is_some(),
+                repeated,
+            }
+        })
+    }
+
+    pub(super) fn query(&self, id: DatabaseId, query: Statement) -> Vec<Vec<Value>> {
+        let mut sink = RowCollector::default();
+        self.with(id, |opened, _| {
+            opened.database.read(&[query], &control(), &mut sink)
+        })
+        .unwrap();
+        sink.rows
+    }
+
+    /// Changes the catalogue, and reads it.
+    pub(super) fn administer(&self, sql: &str) {
+        self.execute(CATALOGUE, &[statement(sql, [])], None);
+        self.refresh();
+    }
+
+    pub(super) fn refresh(&self) {
+        let mut reader = CatalogueReader::default();
+        let at = self.with(CATALOGUE, |opened, _| {
+            opened
+                .database
+                .read(&reader.statements(), &control(), &mut reader)
+        });
+        let (at, CatalogueReading::Whole(catalogue)) = (at.unwrap(), reader.finish().unwrap())
+        else {
+            panic!("the whole catalogue was asked for");
+        };
+        self.databases
+            .lock()
+            .retain(|id, _| *id == CATALOGUE || catalogue.get(*id).is_some());
+        *self.catalogue.lock() = Some(Arc::new(catalogue));
+        self.position
+            .send_if_modified(|known| known.replace(at) != Some(at));
+    }
+
+    pub(super) fn elect(&self) {
+        self.refresh();
+        self.term
+            .send_modify(|term| *term = term.map(|term| Term(term.0 + 1)));
+    }
+
+    fn propose<T>(&self, term: Term, commit: impl FnOnce() -> T) -> Result<T, Failure> {
+        if *self.term.borrow() != Some(term) {
+            return Err(not_leading());
+        }
+        let fault = self.faults.lock().pop_front().unwrap_or(Fault::None);
+        match fault {
+            Fault::None => return Ok(commit()),
+            Fault::Refused => return Err(unavailable("the log refused it")),
+            Fault::Lost => {}
+            Fault::Unnoticed | Fault::Deposed => drop(commit()),
+        }
+        if fault == Fault::Deposed {
+            self.elect();
+        }
+        Err(Failure::new(FailureKind::Unknown, "the outcome is unknown"))
+    }
+}
+
+#[async_trait]
+impl Voter for Cell {
+    fn term(&self) -> watch::Receiver<Option<Term>> {
+        self.term.subscribe()
+    }
+
+    fn other_leader(&self) -> Option<(NodeId, String)> {
+        None
+    }
+
+    async fn confirm(&self, term: Term, _: Deadline) -> bool {
+        *self.term.borrow() == Some(term)
+    }
+
+    fn catalogue(&self) -> Option<Arc<Catalogue>> {
+        self.catalogue.lock().clone()
+    }
+
+    fn catalogue_position(&self) -> watch::Receiver<Option<Position>> {
+        self.position.subscribe()
+    }
+
+    async fn read(
+        &self,
+        database: DatabaseId,
+        query: Statement,
+    ) -> Result<Vec<Vec<Value>>, Failure> {
+        Ok(self.query(database, query))
+    }
+
+    async fn write(
+        &self,
+        term: Term,
+        database: DatabaseId,
+        statements: Vec<Statement>,
+        request: Option<RequestId>,
+    ) -> Result<Written, Failure> {
+        let written = self.propose(term, || self.execute(database, &statements, request))?;
+        self.refresh();
+        Ok(written)
+    }
+}
+
+impl Hold for OwnedMutexGuard<()> {
+    /// Writes do not look at it, so the hold alone must keep them back.
+    fn set_in_doubt(&self, _: bool) {}
+}
+
+#[async_trait]
+impl Copies for Cell {
+    async fn open(&self, id: DatabaseId) -> Result<Arc<Database>, Failure> {
+        self.catalogue()
+            .unwrap()
+            .get(id)
+            .ok_or_else(|| unavailable("it is not listed"))?;
+        Ok(self.with(id, |opened, _| Arc::clone(&opened.database)))
+    }
+
+    fn directory(&self, id: DatabaseId) -> PathBuf {
+        self.directory.path().join(id.to_string())
+    }
+
+    async fn requests(&self, id: DatabaseId) -> Result<TableSnapshot, Failure> {
+        self.open(id).await?;
+        Ok(self.with(id, |_, requests| requests.snapshot()))
+    }
+
+    async fn hold(&self, _: Term, id: DatabaseId) -> Result<Held, Failure> {
+        let position = self.open(id).await?.position().unwrap();
+        let hashes = self.with(id, |opened, _| opened.owner.page_hashes());
+        let hold = Box::new(Arc::clone(&self.writer).lock_owned().await);
+        Ok(Held {
+            hold,
+            position,
+            hashes,
+        })
+    }
+
+    async fn commit(&self, term: Term, record: Transaction) -> Result<(), Failure> {
+        self.propose(term, || {
+            self.with(record.header().database, |opened, requests| {
+                requests.note(&record);
+                opened.owner.apply(&[record]).unwrap();
+            });
+        })
+    }
+
+    /// Each cell has a member that the others have not heard of, outside all jurisdictions.
+    async fn write_within(&self, _: Term, name: &str, _: Vec<Statement>) -> Result<(), Failure> {
+        Err(Failure::new(
+            FailureKind::BadRequest,
+            format!("a member is outside '{name}'"),
+        ))
+    }
+
+    async fn record_removal(&self, _: DatabaseId) -> Result<Vec<Statement>, Failure> {
+        Ok(Vec::new())
+    }
+}

@@ -1,0 +1,268 @@
+//! What travels with a database, how a move ends, and what its status says.
+
+use tidemark_cells::GenerationRange;
+use tidemark_engine::Owner;
+use tidemark_protocol::catalogue::EpochEnd;
+use tidemark_protocol::{
+    Epoch, PAGE_SIZE, PageNo, Position, Seq, Term, TransactionBuilder, TransactionHeader,
+};
+
+use super::*;
+use crate::Copies;
+use crate::source::LAST_PAGES_MAX;
+use crate::statements::KEPT_MS;
+
+/// Takes an empty database of cell 0 into the epoch 9, as a recovery does.
+async fn enter_epoch(cluster: &Cluster, database: DatabaseId) -> Position {
+    let (base, mut pages) = (genesis_position(), TransactionBuilder::new());
+    pages.push(PageNo(1), Owner::EMPTY_PAGE);
+    let next = Position {
+        epoch: Epoch(9),
+        seq: Seq(1),
+        ..base
+    };
+    let header = TransactionHeader {
+        database,
+        base,
+        next,
+        request: None,
+        proposed_at_ms: 0,
+        pages_after: 1,
+    };
+    cluster.cells[0]
+        .commit(Term(1), pages.finish(header, &[]).unwrap())
+        .await
+        .unwrap();
+    next
+}
+
+#[tokio::test(start_paused = true)]
+async fn position_epoch_ends_generations_and_late_edits_travel() {
+    let (cluster, database) = (Cluster::start(2).await, uuid(2));
+    cluster.create(2);
+    let (source, at) = (&cluster.cells[0], enter_epoch(&cluster, database).await);
+    cluster.on(Wish::Finish, Delivery::Lost);
+    cluster.moves[0]
+        .act(database, to(1), Deadline::after(A_WHILE))
+        .await
+        .unwrap();
+    let position = genesis_position();
+    let (key, value) = EpochEnd {
+        database,
+        position,
+        next: at.epoch,
+    }
+    .setting();
+    let range = GenerationRange {
+        first: Some(70),
+        newest: 80,
+    };
+    source.execute(DatabaseId::CATALOGUE, &range.record("db2", position), None);
+    source.administer(&format!(
+        "INSERT INTO settings VALUES ('{key}', '{value}'); UPDATE databases SET replicated = 0"
+    ));
+    cluster.settle().await;
+
+    let catalogue = cluster.cells[1].catalogue().unwrap();
+    let entry = catalogue.find("db2").unwrap();
+    assert_eq!(
+        (
+            entry.uuid,
+            entry.moves,
+            entry.replicated,
+            &*entry.created_at
+        ),
+        (database, 1, false, "today")
+    );
+    assert!(entry.id != database && entry.id.tag() == database.tag());
+    assert_eq!(
+        cluster.cells[1].open(entry.id).await.unwrap().position(),
+        Some(at)
+    );
+    let lost = catalogue.check_kept(
+        entry.id,
+        Position {
+            seq: Seq(5),
+            ..position
+        },
+    );
+    assert_eq!(lost.unwrap_err().kind, FailureKind::LostBookmark);
+    assert_eq!(
+        GenerationRange::of(&catalogue, "db2", Epoch::FIRST),
+        Some(range)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_of_another_epoch_is_refused() {
+    let cluster = Cluster::passive(1);
+    cluster.begin(1).await;
+    let row = MoveRow {
+        cell: CellId(0),
+        ..cluster.row(0).await
+    };
+    let base = Position {
+        epoch: Epoch(9),
+        seq: Seq(1),
+        ..genesis_position()
+    };
+    cluster.moves[0]
+        .ask_briefly(
+            &row,
+            Ask::Pages {
+                base,
+                wish: Wish::Finish,
+            },
+        )
+        .await
+        .unwrap();
+    cluster.check_refused("was recovered").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn starting_is_safe_to_repeat_and_a_cancel_needs_no_target() {
+    let cluster = Cluster::start(3).await;
+    assert_eq!(
+        cluster.act(0, MoveAction::Cancel).await.unwrap().state,
+        MoveState::None
+    );
+    assert_eq!(cluster.act(0, to(0)).await.unwrap().state, MoveState::Done);
+    cluster.on(Wish::Finish, Delivery::Lost);
+    cluster.begin(1).await;
+    let status = cluster.act(0, to(1)).await.unwrap();
+    assert_eq!(
+        (status.state, status.copied_bytes),
+        (MoveState::Copying, status.total_bytes)
+    );
+    assert_eq!(status.reason.as_deref(), Some("the link is cut"));
+    let other = cluster.act(0, to(2)).await.unwrap_err();
+    assert!(other.message.contains("on its way to cell 1"), "{other}");
+
+    cluster.world.deliver(|_| Delivery::Lost);
+    assert_eq!(
+        cluster.act(0, MoveAction::Cancel).await.unwrap().state,
+        MoveState::Refused
+    );
+    cluster.check_refused("cancelled").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_cells_check_the_jurisdiction() {
+    let cluster = Cluster::start(3).await;
+    cluster.cells[0].administer("UPDATE databases SET jurisdiction = 'eu'");
+    assert_eq!(
+        cluster.act(0, to(1)).await.unwrap_err().kind,
+        FailureKind::BadRequest
+    );
+    assert_eq!(
+        cluster.act(0, to(2)).await.unwrap().state,
+        MoveState::Refused
+    );
+    cluster.check_refused("a member is outside 'eu'").await;
+    assert_eq!(cluster.moves[0].metrics.sent_bytes.get(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_moves_copy_at_a_time_and_a_queued_one_can_be_cancelled() {
+    let cluster = Cluster::start(2).await;
+    let import = cluster.cells[0].writer.lock().await;
+    for number in [2, 3] {
+        cluster.create(number);
+        cluster.moves[0]
+            .act(uuid(number), to(1), Deadline::after(A_WHILE))
+            .await
+            .unwrap();
+    }
+    cluster.begin(1).await;
+    assert_eq!(
+        cluster.act(0, MoveAction::Status).await.unwrap().state,
+        MoveState::Queued
+    );
+    cluster.act(0, MoveAction::Cancel).await.unwrap();
+    sleep(A_WHILE).await;
+    assert_eq!(cluster.row(1).await.state, RowState::Dropped);
+    drop(import);
+    cluster.check_refused("cancelled").await;
+    assert_eq!(cluster.cells[1].catalogue().unwrap().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_rest_is_copied_while_writes_run_and_resumes_after_each_break() {
+    let cluster = Cluster::start(2).await;
+    cluster.on(Wish::Finish, Delivery::Lost);
+    cluster.begin(1).await;
+    cluster.run_sql("CREATE TABLE large(b)");
+    for _ in 0..9 {
+        cluster.run_sql(&format!(
+            "INSERT INTO large VALUES (zeroblob({}))",
+            LAST_PAGES_MAX * PAGE_SIZE / 8
+        ));
+    }
+    cluster.world.deliver(|_| Delivery::Whole);
+    assert_eq!(cluster.ask(Wish::Finish).await, Answer::Undecided);
+    assert!(cluster.insert(1));
+    // No answer carries all pages.
+    cluster.world.deliver(|_| Delivery::Frames(25));
+    sleep(A_WHILE).await;
+    assert_eq!(cluster.owner().unwrap().0, 1);
+    cluster.check_numbers(1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_cell_points_to_the_other_and_the_target_waits_once_it_is_given() {
+    let cluster = Cluster::start(2).await;
+    let locate = async |cell: usize, name: &str| {
+        let found = cluster.moves[cell]
+            .locate(name, Deadline::after(A_WHILE))
+            .await;
+        found.map(|it| it.map(|cell| cell.0)).map_err(|it| it.kind)
+    };
+    assert_eq!(locate(1, "db1").await, Ok(None));
+    cluster.on(Wish::Finish, Delivery::Lost);
+    cluster.begin(1).await;
+    assert_eq!(
+        [locate(0, "db1").await, locate(1, "db1").await],
+        [Ok(Some(0)); 2]
+    );
+    cluster.on(Wish::Finish, Delivery::Frames(1));
+    sleep(A_WHILE).await;
+    assert_eq!(locate(0, &uuid(1).to_string()).await, Ok(Some(1)));
+    assert_eq!(locate(1, "db1").await, Err(FailureKind::Unavailable));
+    assert_eq!(
+        tokio::join!(locate(1, "db1"), cluster.settle()),
+        (Ok(Some(1)), Some(1))
+    );
+    cluster.cells[1].administer("DELETE FROM databases");
+    assert_eq!(locate(1, "db1").await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_back_does_not_wait_for_done_and_rows_expire_with_the_history() {
+    let cluster = Cluster::start(2).await;
+    cluster
+        .world
+        .deliver(|question| match matches!(question.ask, Ask::Done { .. }) {
+            true => Delivery::Lost,
+            false => Delivery::Whole,
+        });
+    for cell in [1, 0, 1] {
+        cluster.begin(cell).await;
+        assert_eq!(cluster.owner().unwrap().0, cell as usize);
+    }
+    cluster.settle().await;
+    cluster.cells[0].administer(&format!(
+        "CREATE TABLE deletions AS SELECT '{}' AS uuid",
+        uuid(1)
+    ));
+    let numbers = |cell: usize| {
+        let rows = cluster.cells[cell].query(
+            DatabaseId::CATALOGUE,
+            statement("SELECT number FROM moves", []),
+        );
+        rows.concat()
+    };
+    sleep(Duration::from_millis(KEPT_MS / 2)).await;
+    assert_eq!(numbers(0), [1, 2, 3].map(integer));
+    sleep(Duration::from_millis(KEPT_MS)).await;
+    assert_eq!([numbers(0), numbers(1)], [[integer(1)], [integer(3)]]);
+}
