@@ -7,13 +7,14 @@
 use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Region};
+use tidemark_replication::stream::Introduction;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -38,6 +39,8 @@ pub(crate) struct CellStream {
     pub(crate) terms: TermFile,
     pub(crate) probes: FreshnessProbes,
     pub(crate) heartbeat: Arc<Age>,
+    /// What the upstream told a new child, which had to ask for its cluster and cell.
+    pub(crate) upstream: OnceLock<Introduction>,
     /// The number of [`StreamUse`]s.
     uses: watch::Sender<usize>,
     /// A database of which a source lacked the state here. No source is followed until one has that state.
@@ -73,6 +76,7 @@ impl CellStream {
             terms: TermFile::open(directory)?,
             probes: FreshnessProbes::default(),
             heartbeat: Arc::new(Age::new()),
+            upstream: OnceLock::new(),
             uses: watch::Sender::new(0),
             disputed: Mutex::new(None),
             outbox: Mutex::new(None),

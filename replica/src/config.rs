@@ -52,6 +52,8 @@ pub struct ReplicaConfig {
     /// The base URLs of voters, among which the replica looks for the leader. It first tries a leader that a voter names, and
     /// voters that joined since it started.
     pub upstreams: Vec<String>,
+    /// The base URLs of the replicas that it follows instead of the leaders, the preferred one first.
+    pub parents: Vec<String>,
     /// URLs that replace the cell's own addresses of some voters, for tunnels or address translation.
     pub via: HashMap<NodeId, String>,
     /// Base URL under which clients reach it, for the map of the cluster.
@@ -99,6 +101,7 @@ impl ReplicaConfig {
             region,
             regions: Regions::default(),
             upstreams: vec![upstream],
+            parents: Vec::new(),
             via: HashMap::new(),
             advertise: None,
             cluster_secret: ClusterSecret::default(),

@@ -14,6 +14,7 @@
 
 mod applier;
 pub(crate) mod old_pages;
+pub(crate) mod relay;
 mod resync;
 pub(crate) mod set_aside;
 
@@ -28,11 +29,12 @@ use parking_lot::{Mutex, RwLock};
 use tidemark_engine::Database;
 use tidemark_host::Strand;
 use tidemark_protocol::{Catalogue, DatabaseId, Position, Transaction};
-use tidemark_replication::stream::Pages;
+use tidemark_replication::stream::{Pages, ReplicaMessage};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use self::applier::{Applier, Intake};
+use self::relay::Relay;
 use self::set_aside::SetAsideJob;
 use crate::cell_stream::CellStream;
 use crate::copy_status::{Condition, Status};
@@ -99,6 +101,8 @@ pub(crate) enum Command {
     ImageEnd,
     /// The source no longer holds the database.
     Dropped,
+    /// A parent cannot send the database now.
+    NotYet,
     /// Ask the source again on this connection, after an earlier failure.
     Retry(u64),
     /// Close the files if they are idle.
@@ -132,6 +136,9 @@ struct Inbox {
     /// Whether a job is posted or running.
     scheduled: bool,
     tracker: FreshnessTracker,
+    relay: Relay,
+    /// How often the source has asked for hashes or stopped sending.
+    interruptions: u64,
 }
 
 impl DatabaseCopy {
@@ -293,15 +300,23 @@ impl DatabaseCopy {
 
     /// Queues a command for the applier.
     pub(crate) fn send(self: &Arc<Self>, command: Command) {
+        if matches!(command, Command::NotYet) {
+            self.interrupted();
+        }
         let mut inbox = self.inbox.lock();
         match &command {
             Command::Transaction(transaction, _) => {
-                inbox.tracker.received(transaction.header().next)
+                inbox.tracker.received(transaction.header().next);
+                inbox.relay.push(transaction);
             }
             Command::ImageBegin(position, _) => inbox.tracker.image_begun(*position),
             Command::ImageEnd => inbox.tracker.image_ended(),
             Command::NeedHashes(..) => inbox.tracker.interrupted(),
-            Command::Dropped => inbox.tracker.dropped(),
+            Command::Dropped | Command::NotYet => {
+                inbox.tracker.dropped();
+                inbox.relay.interrupt(self.id);
+                inbox.interruptions += 1;
+            }
             Command::Open
             | Command::Connected(_)
             | Command::Disconnected(_)
@@ -361,16 +376,43 @@ impl DatabaseCopy {
     pub(crate) fn ask_to_follow(&self, outbox: &Outbox, gap: bool, ask: impl FnOnce()) {
         let proof = self.stream.probes.proof();
         let status = self.status();
-        self.inbox.lock().tracker.restart(&status, proof, gap);
+        let mut inbox = self.inbox.lock();
+        inbox.tracker.restart(&status, proof, gap);
+        inbox.relay.interrupt(self.id);
+        drop(inbox);
         ask();
         self.inbox.lock().tracker.followed(outbox.number());
     }
 
-    /// Records that an image is to come, even if the command for it still waits for a permit.
-    pub(crate) fn interrupted(&self) {
+    /// Asks the source to send no more of this database.
+    pub(crate) fn unfollow(&self, outbox: &Outbox) {
+        let mut inbox = self.inbox.lock();
+        inbox.tracker.unfollowed();
+        inbox.relay.end(self.id);
+        drop(inbox);
+        outbox.control(ReplicaMessage::Unfollow { database: self.id });
+    }
+
+    /// Records that the stream has a gap, even if the command for it still waits for a permit. Returns [`Self::interruptions`].
+    pub(crate) fn interrupted(&self) -> u64 {
         let proof = self.stream.probes.proof();
-        self.inbox.lock().tracker.fell_behind(proof);
+        let mut inbox = self.inbox.lock();
+        inbox.tracker.fell_behind(proof);
+        inbox.relay.interrupt(self.id);
+        inbox.interruptions += 1;
+        drop(inbox);
         self.resources.catching_up.lock().insert(self.id);
+        self.interruptions()
+    }
+
+    /// Returns a number that changes whenever the source asks for hashes or stops sending.
+    pub(crate) fn interruptions(&self) -> u64 {
+        self.inbox.lock().interruptions
+    }
+
+    /// Has reads forwarded until a source sends the database.
+    pub(crate) fn refused(&self) {
+        self.inbox.lock().tracker.refused();
     }
 
     pub(crate) fn behind(&self) -> Option<Behind> {

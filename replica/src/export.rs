@@ -23,9 +23,10 @@ pub(crate) async fn export(
     output: DumpOutput,
 ) -> Result<Exported, Failure> {
     let until = Instant::now() + limit;
+    let is_fed = |serving: &Serving| !serving.copy.freshness().is_refused;
     let Some(Serving {
         copy, catalogue, ..
-    }) = state.serving(database)
+    }) = state.serving(database).filter(is_fed)
     else {
         let text = format!("database {database} is not on this replica");
         return Err(Failure::new(FailureKind::NoDatabase, text));

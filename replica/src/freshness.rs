@@ -14,6 +14,9 @@
 //! paused, the answer is late and the bound is large. If the replica is paused, its own clock has advanced. That clock is the
 //! monotonic one, which stops while the whole machine is suspended: such a machine must not be read from until the bound has passed.
 //!
+//! A parent answers a child after a later probe of its own was answered. It sends one at once only if a read waits at the child, so
+//! idle children cost the leader nothing.
+//!
 //! After the connection is lost, the last proof stays valid and the bound grows with time.
 //!
 //! The shortest time that an answer takes is the round trip. Any longer time shows how late the stream is: see [`Forecast`].
@@ -45,6 +48,7 @@ const TRIP_GROWTH: u32 = 512;
 #[derive(Debug, Default)]
 pub(crate) struct FreshnessProbes {
     state: Mutex<State>,
+    /// The stamp of the newest probe that was answered.
     answers: watch::Sender<u64>,
 }
 
@@ -59,6 +63,14 @@ struct State {
     proof: Option<Proof>,
     round_trip: Option<Duration>,
     latest: Duration,
+}
+
+impl State {
+    fn is_child(&self) -> bool {
+        self.outbox
+            .as_ref()
+            .is_some_and(|outbox| outbox.is_to_parent())
+    }
 }
 
 /// Everything that was committed before `at` was received on this connection.
@@ -85,6 +97,10 @@ impl FreshnessProbes {
 
     /// Sends a probe, unless one was sent a moment ago.
     pub(crate) fn ask(&self) {
+        self.send(false);
+    }
+
+    fn send(&self, is_urgent: bool) {
         let mut state = self.state.lock();
         let now = Instant::now();
         let lately = state
@@ -102,6 +118,9 @@ impl FreshnessProbes {
             state.unanswered.remove(1);
         }
         state.next += 1;
+        if outbox.is_to_parent() && (state.next % 2 == 1) != is_urgent {
+            state.next += 1;
+        }
         let stamp = state.next;
         state.asked_at = Some(now);
         state.unanswered.push_back((stamp, now));
@@ -113,12 +132,25 @@ impl FreshnessProbes {
     pub(crate) fn ask_if_none_is_due(&self) {
         let state = self.state.lock();
         let round_trip = state.round_trip.unwrap_or(PROBE_EVERY);
-        let newest = state.unanswered.back();
+        let is_prompt = |stamp: u64| stamp % 2 == 1 || !state.is_child();
+        let newest = state
+            .unanswered
+            .iter()
+            .rfind(|(stamp, _)| is_prompt(*stamp));
         let due = newest.is_some_and(|(_, at)| at.elapsed() <= round_trip);
         drop(state);
         if !due {
+            self.send(true);
+        }
+    }
+
+    /// Resolves when a probe is answered that was sent after this call. With `is_urgent`, one is sent now.
+    pub(crate) fn later_answer(&self, is_urgent: bool) -> impl Future<Output = ()> + use<'_> {
+        let sent = self.state.lock().next;
+        if is_urgent {
             self.ask();
         }
+        async move { drop(self.answers().wait_for(|answered| *answered > sent).await) }
     }
 
     /// Records an answer. Every message before it must already be in its inbox.
@@ -144,8 +176,9 @@ impl FreshnessProbes {
             .round_trip
             .map(|round_trip| round_trip + round_trip / TRIP_GROWTH);
         state.round_trip = Some(believed.map_or(took, |round_trip| round_trip.min(took)));
+        let stamp = stamp.min(state.next);
         drop(state);
-        self.answers.send_modify(|count| *count += 1);
+        self.answers.send_replace(stamp);
     }
 
     pub(crate) fn proof(&self) -> Option<Proof> {
@@ -167,9 +200,15 @@ impl FreshnessProbes {
         let state = self.state.lock();
         let oldest = state.unanswered.front();
         let waiting = oldest.map_or(Duration::ZERO, |(_, at)| at.elapsed());
+        // Waiting for the parent's next probe is no delay of the stream.
+        let held = if state.is_child() {
+            PROBE_EVERY
+        } else {
+            Duration::ZERO
+        };
         Forecast {
             round_trip: state.outbox.as_ref().and(state.round_trip),
-            delay: state.latest.max(waiting),
+            delay: state.latest.max(waiting).saturating_sub(held),
             ..Forecast::default()
         }
     }

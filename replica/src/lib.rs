@@ -7,6 +7,7 @@
 //! | `copy` | is one database. Its applier verifies and applies transactions, and resynchronises it if it is damaged or too old |
 //! | `catalogue_reader` | keeps the list of databases in memory |
 //! | `demand` | holds the databases that are read here, without their catalogue and under a budget |
+//! | `children` | passes the streams on to other replicas |
 //! | `freshness` | proves how stale a copy can be at most |
 //! | `lag` | decides whether the replica is too far behind to be ready |
 //! | `read` | waits for bookmarks, and forwards what only the primary can answer |
@@ -25,6 +26,7 @@
 
 mod catalogue_reader;
 mod cell_stream;
+mod children;
 mod cluster_file;
 mod config;
 mod copy;

@@ -204,7 +204,7 @@ impl Node for Replica {
             term: state.own.terms.newest(),
             primary_url: self.upstream(),
             databases: Vec::new(),
-            replicas: Vec::new(),
+            replicas: state.resources.children.all(),
             cell: None,
         }
     }
@@ -239,6 +239,11 @@ impl Node for Replica {
 
     fn upstream(&self) -> Option<String> {
         Some(self.state.own.sources.current().url)
+    }
+
+    fn parent(&self) -> Option<String> {
+        let own = &self.state.own;
+        own.sources.parent().filter(|_| own.is_connected())
     }
 
     fn refused(&self) -> Vec<RefusedSource> {

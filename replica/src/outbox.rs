@@ -5,11 +5,13 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_protocol::{DatabaseId, PageNo, Position};
+use tidemark_protocol::node::ReplicaStatus;
+use tidemark_protocol::{DatabaseId, NodeId, PageNo, Position, Region};
 use tidemark_replication::stream::{
-    CONFIRMATIONS_PER_MESSAGE_MAX, HASHES_PER_MESSAGE_MAX, ReplicaMessage,
+    CONFIRMATIONS_PER_MESSAGE_MAX, HASHES_PER_MESSAGE_MAX, Introduction, ReplicaMessage,
 };
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -20,10 +22,23 @@ pub(crate) struct Outbox {
     number: u64,
     /// Whether the source sends pages before the beginning of their image.
     pub(crate) resumes: bool,
+    /// Whether the source understands the list of children.
+    pub(crate) takes_children: bool,
+    /// It is `None` for a version that does not introduce itself.
+    pub(crate) source: Option<Welcome>,
     waiting: Mutex<Waiting>,
     filled: Notify,
     broken: CancellationToken,
     ended: CancellationToken,
+}
+
+/// What the source said about itself.
+#[derive(Debug)]
+pub(crate) struct Welcome {
+    pub(crate) introduction: Introduction,
+    pub(crate) node: NodeId,
+    pub(crate) region: Region,
+    pub(crate) heartbeat: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -33,6 +48,8 @@ struct Waiting {
     /// The newest probe. It is sent after the control messages, because it covers them.
     ask: Option<u64>,
     hashes: VecDeque<HashList>,
+    /// The newest list of children, and whether it has yet to be sent.
+    children: (Vec<ReplicaStatus>, bool),
     confirmations: HashMap<DatabaseId, Position>,
     /// The first protocol error, for which the connection must end.
     complaint: Option<String>,
@@ -61,10 +78,19 @@ impl Outbox {
         self.number
     }
 
+    /// Whether the source is a parent.
+    pub(crate) fn is_to_parent(&self) -> bool {
+        self.source
+            .as_ref()
+            .is_some_and(|source| source.introduction.parent.is_some())
+    }
+
     /// Queues a message in order with the others of its kind.
     pub(crate) fn control(&self, message: ReplicaMessage) {
         self.put(|waiting| {
-            if let ReplicaMessage::Unfollow { database } = message {
+            if let ReplicaMessage::Unfollow { database } | ReplicaMessage::Follow { database, .. } =
+                message
+            {
                 waiting.hashes.retain(|list| list.database != database); // overtaken
             }
             waiting.controls.push_back(message);
@@ -85,6 +111,13 @@ impl Outbox {
     /// Queues the confirmation that readers of the database see this state.
     pub(crate) fn confirm(&self, database: DatabaseId, position: Position) {
         self.put(|waiting| waiting.confirmations.insert(database, position));
+    }
+
+    /// Queues the list of children, if it has changed and the source takes it.
+    pub(crate) fn children(&self, children: Vec<ReplicaStatus>) {
+        if self.takes_children && self.waiting.lock().children.0 != children {
+            self.put(|waiting| waiting.children = (children, true));
+        }
     }
 
     /// Answers a heartbeat.
@@ -128,6 +161,11 @@ impl Outbox {
         self.ended.cancel();
     }
 
+    /// Returns a token that is cancelled when the connection is over.
+    pub(crate) fn ending(&self) -> CancellationToken {
+        self.ended.clone()
+    }
+
     pub(crate) async fn ended(&self) {
         self.ended.cancelled().await;
     }
@@ -148,6 +186,10 @@ impl Outbox {
         }
         if let Some(stamp) = waiting.ask.take() {
             return Some(ReplicaMessage::Ask { stamp });
+        }
+        if std::mem::take(&mut waiting.children.1) {
+            let children = waiting.children.0.clone();
+            return Some(ReplicaMessage::Children { children });
         }
         if let Some(list) = waiting.hashes.front_mut() {
             let message = list.next();

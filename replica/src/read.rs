@@ -253,6 +253,9 @@ impl ReplicaCopy<'_> {
     fn decide(&mut self, request: &Execute, may_wait: bool) -> Decision {
         let probes = &self.copy.stream().probes;
         let freshness = self.copy.freshness();
+        if freshness.is_refused {
+            return Decision::Miss(Miss::Gone);
+        }
         self.staleness = freshness.complete.map(|at| at.elapsed());
         let requirement = Requirement {
             wanted: self.wanted,

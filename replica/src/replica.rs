@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::catalogue_reader::{keep_catalogue, read_catalogue_once};
 use crate::cell_stream::CellStream;
+use crate::children::Children;
 use crate::config::{LARGE_RESYNCS_MAX, RESYNCS_MAX, ReplicaConfig};
 use crate::copy::Command;
 use crate::copy_status::{Condition, Status};
@@ -30,7 +31,7 @@ use crate::metrics::{Age, Metrics, ScrapeCollector};
 use crate::recovery_metrics::RecoveryCollector;
 use crate::resources::Resources;
 use crate::scrub::audit;
-use crate::sources::Sources;
+use crate::sources::{Source, Sources};
 use crate::state::ReplicaState;
 use crate::stream_client::{SCRATCH, StreamClient};
 use crate::upstream::UpstreamError;
@@ -86,6 +87,8 @@ impl Replica {
         environment: Environment,
         registry: &mut Registry,
     ) -> Result<Arc<Self>, StartError> {
+        let parents = config.parents.iter().map(|url| Source::parent(url));
+        let parents = parents.collect::<Result<_, _>>()?;
         let sources = Sources::new(&config.upstreams, config.via.clone())?;
         let directory = config.directory.clone();
         let databases = directory.join("databases");
@@ -116,6 +119,8 @@ impl Replica {
             threads: Arc::clone(&environment.threads),
             runtime: Handle::current(),
             metrics: Metrics::default(),
+            children: Children::new(registry),
+            parents,
             queue_bytes: Arc::new(Semaphore::new(config.queue_bytes_max)),
             commits: 0.into(),
             idle_ticks: AtomicU64::new(0),

@@ -13,7 +13,9 @@ use tidemark_protocol::DatabaseId;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use crate::children::Children;
 use crate::metrics::Metrics;
+use crate::sources::Source;
 
 pub(crate) struct Resources {
     /// This is `data/databases`.
@@ -22,6 +24,9 @@ pub(crate) struct Resources {
     pub(crate) threads: Arc<dyn Threads>,
     pub(crate) runtime: Handle,
     pub(crate) metrics: Metrics,
+    pub(crate) children: Children,
+    /// The replicas that this one follows, the preferred one first.
+    pub(crate) parents: Vec<Source>,
     /// Bytes that may still be received before something is applied.
     pub(crate) queue_bytes: Arc<Semaphore>,
     /// Each running resynchronisation holds a permit.

@@ -21,3 +21,15 @@ pub(crate) fn skips_wait() -> bool {
     fail_point!("sabotage::wait", |_| true);
     false
 }
+
+/// A parent answers a child's freshness probe without asking the leader.
+pub(crate) fn answers_probes_itself() -> bool {
+    fail_point!("sabotage::parent_answers", |_| true);
+    false
+}
+
+/// A parent sends an image to a child that is ahead, and a child takes it.
+pub(crate) fn takes_older_images() -> bool {
+    fail_point!("sabotage::older_image", |_| true);
+    false
+}

@@ -13,13 +13,14 @@ use tidemark_protocol::node::RefusedSource;
 
 use crate::upstream::{Upstream, UpstreamError};
 
-/// A node that may lead.
+/// A node that may lead, or a parent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Source {
     /// Its base URL, as given.
     pub(crate) url: String,
     pub(crate) upstream: Upstream,
     pub(crate) node: Option<NodeId>,
+    pub(crate) is_parent: bool,
 }
 
 /// The leader, as another node names it.
@@ -45,6 +46,8 @@ pub(crate) struct Sources {
 struct State {
     /// The one that is followed, or was tried last.
     source: Source,
+    /// The URL of the parent that is followed instead, and the leader that it names.
+    parent: Option<(String, NodeId)>,
     /// The node that was followed and has gone silent.
     silent: Option<Source>,
     /// Those that lead and are not followed, by URL, with the reason. They get no requests.
@@ -65,6 +68,14 @@ impl Source {
             url: url.to_owned(),
             upstream: url.parse()?,
             node,
+            is_parent: false,
+        })
+    }
+
+    pub(crate) fn parent(url: &str) -> Result<Self, UpstreamError> {
+        Ok(Self {
+            is_parent: true,
+            ..Self::new(url, None)?
         })
     }
 
@@ -98,6 +109,7 @@ impl Sources {
         })?;
         let state = State {
             source: first.clone(),
+            parent: None,
             silent: None,
             refused: BTreeMap::new(),
             first: None,
@@ -142,6 +154,37 @@ impl Sources {
         }
         state.all = all;
         state.voters = voters;
+        self.forward_to_named(&mut state);
+    }
+
+    pub(crate) fn voters(&self) -> Vec<(NodeId, String)> {
+        self.state.lock().voters.clone()
+    }
+
+    /// Records that this parent is followed. Requests go to its leader, once the list of voters says where that is.
+    pub(crate) fn follow_parent(&self, parent: &Source, leader: NodeId) {
+        let mut state = self.state.lock();
+        state.silent = None;
+        state.parent = Some((parent.url.clone(), leader));
+        self.forward_to_named(&mut state);
+    }
+
+    fn forward_to_named(&self, state: &mut State) {
+        let leader = state.parent.as_ref().map(|(_, leader)| *leader);
+        // A configured route is kept where it is known to lead there.
+        let is_alone = state.voters.len() == 1 && state.all == [state.source.clone()];
+        if is_alone || state.source.node == leader {
+            return;
+        }
+        let named = state.voters.iter().find(|(node, _)| Some(*node) == leader);
+        if let Some(route) = named.and_then(|(node, url)| self.route(*node, url)) {
+            state.source = route;
+        }
+    }
+
+    /// Returns the URL of the last source, if that was a parent.
+    pub(crate) fn parent(&self) -> Option<String> {
+        Some(self.state.lock().parent.as_ref()?.0.clone())
     }
 
     /// Returns how to reach a voter: by its configured route, or else by the URL that the cell knows.
@@ -200,6 +243,7 @@ impl Sources {
     pub(crate) fn follow(&self, source: &Source) {
         let mut state = self.state.lock();
         state.silent = None;
+        state.parent = None;
         state.refused.remove(&source.url);
         state.source = source.clone();
     }

@@ -9,6 +9,8 @@
 //! 5. Any fault ends the connection, but no complete message is lost. While a source is quiet the client tries other nodes, and the
 //!    first that accepts it replaces the source.
 //!
+//! A child prefers its [`parents`] to the leader.
+//!
 //! The term is a fence: once the replica has seen a newer one, it applies nothing of an older one, even after a restart.
 
 mod after_restore;
@@ -18,6 +20,7 @@ mod check_source;
 mod decoder;
 mod error;
 mod handshake;
+mod parents;
 mod search;
 mod source_catalogue;
 
@@ -51,7 +54,7 @@ use crate::cell_stream::CellStream;
 use crate::copy::set_aside::Restore;
 use crate::copy::{Command, DatabaseCopy};
 use crate::freshness::PROBE_EVERY;
-use crate::outbox::Outbox;
+use crate::outbox::{Outbox, Welcome};
 use crate::sabotage;
 use crate::sources::Source;
 use crate::state::ReplicaState;
@@ -75,6 +78,8 @@ enum Ended {
     Lost(ConnectionError),
     /// The source had gone quiet, and another node has accepted this replica.
     Succeeded(Box<OpenStream>),
+    /// A parent has accepted this replica, which prefers it to its source.
+    Returned(Box<OpenStream>),
 }
 
 /// How long nothing may come from the source.
@@ -141,7 +146,7 @@ impl StreamClient {
 
     async fn follow_forever(&mut self) -> Infallible {
         let mut backoff = Backoff::new(BACKOFF_MIN, self.state.config.backoff_max);
-        let mut source = self.search(Duration::ZERO, None, &mut backoff).await;
+        let mut source = self.find_source(Duration::ZERO, &mut backoff).await;
         loop {
             let url = source.source.url.clone();
             source = match self.connection(source, &mut backoff).await {
@@ -153,9 +158,10 @@ impl StreamClient {
                     );
                     *successor
                 }
+                Ended::Returned(parent) => *parent,
                 Ended::Lost(error) => {
                     let pause = self.record_failure(&url, &error, &mut backoff);
-                    self.search(pause, None, &mut backoff).await
+                    self.find_source(pause, &mut backoff).await
                 }
             };
         }
@@ -175,6 +181,7 @@ impl StreamClient {
             heartbeat,
             asks,
             resumes,
+            takes_children,
             read,
             written,
         } = opened;
@@ -196,8 +203,18 @@ impl StreamClient {
         self.connections += 1;
         let mut outbox = Outbox::new(self.connections);
         outbox.resumes = resumes;
+        outbox.takes_children = takes_children;
+        outbox.source = introduction.map(|introduction| Welcome {
+            introduction,
+            node,
+            region: region.clone(),
+            heartbeat,
+        });
         let outbox = Arc::new(outbox);
-        self.stream.sources.follow(&source);
+        match introduction.and_then(|introduction| introduction.parent) {
+            Some(parent) => self.stream.sources.follow_parent(&source, parent.leader),
+            None => self.stream.sources.follow(&source),
+        }
         self.stream.heartbeat.set(Instant::now());
         self.state.connected(&self.stream, &outbox, region);
         if asks {
@@ -210,6 +227,7 @@ impl StreamClient {
         };
         let (sink, stream) = socket.split();
         let (quiet, is_quiet) = watch::channel(false);
+        let unanswered = self.unanswered(read.clone());
         // Dropping either half in the middle is safe: the connection ends with it.
         tokio::select! {
             error = self.read((stream, decoder), &outbox, (silence, read, quiet), backoff) => Ended::Lost(error),
@@ -218,8 +236,10 @@ impl StreamClient {
                 Some(database) => ConnectionError::Lacks { database },
                 None => ConnectionError::Protocol(complaint),
             }),
-            successor = self.successor(&source, is_quiet) => Ended::Succeeded(Box::new(successor)),
-            never = self.ask() => match never {},
+            successor = self.successor(&source, is_quiet), if !source.is_parent => Ended::Succeeded(Box::new(successor)),
+            parent = self.better_parent(&source) => Ended::Returned(Box::new(parent)),
+            error = unanswered, if source.is_parent => Ended::Lost(error),
+            never = self.ask(&source) => match never {},
         }
     }
 
@@ -275,10 +295,16 @@ impl StreamClient {
     }
 
     /// Sends freshness probes at a fixed interval.
-    async fn ask(&self) -> Infallible {
+    async fn ask(&self, source: &Source) -> Infallible {
+        // A child's probe waits for its parent's next one. With another interval, some wait little, and show the round trip.
+        let every = if source.is_parent {
+            PROBE_EVERY * 11 / 10
+        } else {
+            PROBE_EVERY
+        };
         loop {
             self.stream.probes.ask();
-            tokio::time::sleep(PROBE_EVERY).await;
+            tokio::time::sleep(every).await;
         }
     }
 
@@ -340,12 +366,16 @@ impl StreamClient {
                 self.deliver(database, Command::Pages(pages, permit));
             }
             SourceMessage::ImageEnd { database } => self.deliver(database, Command::ImageEnd),
-            SourceMessage::Dropped { database } => self.deliver(database, Command::Dropped),
-            SourceMessage::NotYet { database } => self.deliver(database, Command::Dropped),
+            SourceMessage::Dropped { database } => {
+                self.state.demand.dropped(database);
+                self.deliver(database, Command::Dropped);
+            }
+            SourceMessage::NotYet { database } => self.deliver(database, Command::NotYet),
             SourceMessage::Heartbeat { stamp, term } => {
                 observe_term(&self.state, &self.stream, term).await?;
                 self.stream.heartbeat.set(Instant::now());
                 outbox.echo(stamp);
+                outbox.children(self.state.resources.children.of(&self.stream));
                 backoff.reset(); // the connection works
             }
             SourceMessage::Current { stamp, term } => {
@@ -382,7 +412,7 @@ impl StreamClient {
         let Some(copy) = self.copy(database) else {
             return;
         };
-        copy.interrupted();
+        let request = copy.interrupted();
         let permits = Arc::clone(&self.state.resources.resyncs);
         if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
             copy.send(Command::NeedHashes(outbox.number(), permit));
@@ -393,7 +423,10 @@ impl StreamClient {
             tokio::select! {
                 permit = permits.acquire_owned() => {
                     let Ok(permit) = permit else { return };
-                    copy.send(Command::NeedHashes(outbox.number(), permit));
+                    // The source may have withdrawn its request meanwhile.
+                    if copy.interruptions() == request {
+                        copy.send(Command::NeedHashes(outbox.number(), permit));
+                    }
                 }
                 () = outbox.ended() => {}
             }

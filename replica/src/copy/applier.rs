@@ -47,6 +47,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Pause before the source is asked again for a database that it says it does not hold.
 const DROPPED_PAUSE: Duration = Duration::from_secs(1);
+/// The first pause before a parent is asked again. It doubles up to [`DROPPED_PAUSE`], or for a dropped database to [`PAUSE_MAX`].
+const PARENT_PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// The part of a copy that changes its files.
 #[derive(Debug)]
@@ -65,6 +67,8 @@ pub(crate) struct Applier {
     resyncs_failed: u32,
     /// The pauses after the files failed.
     backoff: Backoff,
+    /// How often in a row a parent has not sent the database.
+    withheld: u8,
     /// Why the copy must not be read, while it must not.
     damaged: Option<Arc<str>>,
     /// The copy's position while it sleeps.
@@ -131,6 +135,7 @@ impl Applier {
             frames_checkpointed: 0,
             resyncs_failed: 0,
             backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
+            withheld: 0,
             damaged: None,
             asleep: None,
             failed: false,
@@ -182,6 +187,7 @@ impl Applier {
             }
             Command::ImageEnd => self.on_image_end(copy),
             Command::Dropped => self.on_dropped(copy),
+            Command::NotYet => self.on_not_yet(copy),
             Command::Retry(number) => self.on_retry(copy, number),
             Command::Sleep => self.on_sleep(copy),
             Command::Wake => {

@@ -42,6 +42,8 @@ pub(crate) struct FreshnessTracker {
     behind: Option<Behind>,
     /// Whether the database was listed while the replica ran, and was never current or behind since.
     is_new: bool,
+    /// See [`CopyFreshness::is_refused`].
+    is_refused: bool,
 }
 
 /// A copy that needed an image, and has not received all that was committed since.
@@ -77,6 +79,8 @@ pub(crate) struct CopyFreshness {
     pub(crate) pace: Option<Duration>,
     /// See [`super::Forecast::work`].
     pub(crate) work: Option<Duration>,
+    /// Whether a parent will not send the database. The copy may then stay old for ever, and is not read.
+    pub(crate) is_refused: bool,
 }
 
 impl FreshnessTracker {
@@ -120,6 +124,10 @@ impl FreshnessTracker {
         self.followed = None;
         self.gap = if gap { Gap::Start } else { Gap::None };
         self.received = None;
+        if status.position.is_none() {
+            // A parent's image may be older than what the copy had before its damage.
+            self.complete = None;
+        }
     }
 
     /// Records that the request is in the outbox.
@@ -160,6 +168,29 @@ impl FreshnessTracker {
         self.gap = Gap::Start;
     }
 
+    /// Records that a parent has dropped the database.
+    pub(crate) fn refused(&mut self) {
+        (self.is_refused, self.behind) = (true, None);
+    }
+
+    /// Records that the source is about to be asked for no more. No later probe counts.
+    pub(crate) fn unfollowed(&mut self) {
+        self.followed = None;
+    }
+
+    /// Returns the newest position that was received, if the copy is sound and the source continues from there.
+    pub(crate) fn newest_without_gap(
+        &self,
+        status: &Status,
+        proof: Option<Proof>,
+    ) -> Option<Position> {
+        let is_followed = status.expects_progress() && self.has_received_all(proof);
+        let applied = status.position.filter(|_| is_followed)?;
+        self.received
+            .filter(|at| at.reached(&applied))
+            .or(Some(applied))
+    }
+
     /// Records that readers see `position`.
     pub(crate) fn applied(&mut self, position: Position) {
         let now = Instant::now();
@@ -194,6 +225,7 @@ impl FreshnessTracker {
             backlog: !self.is_applied(status),
             pace: self.pace,
             work: self.work,
+            is_refused: self.is_refused,
         }
     }
 
@@ -204,6 +236,7 @@ impl FreshnessTracker {
     }
 
     fn look(&mut self, status: &Status, proof: Option<Proof>) {
+        self.is_refused = self.is_refused && !self.has_received_all(proof);
         let intact = matches!(
             status.condition,
             Condition::Following | Condition::Detached | Condition::Asleep { .. }

@@ -40,6 +40,8 @@ pub(crate) enum ConnectionError {
     Unpack(#[from] UnpackError),
     #[error("the source broke the protocol: {0}")]
     Protocol(String),
+    #[error("{0}")]
+    Unsuitable(&'static str),
     /// The source's leadership has ended.
     #[error("the source has term {got}, newest seen is {newest}")]
     OldTerm { got: Term, newest: Term },
@@ -72,7 +74,7 @@ impl ConnectionError {
             Self::NotLeading { .. } => "redirect",
             Self::Silent { .. } => "silent",
             Self::Message(_) | Self::Unpack(_) => "message",
-            Self::Protocol { .. } | Self::TooOld => "protocol",
+            Self::Protocol { .. } | Self::Unsuitable(_) | Self::TooOld => "protocol",
             Self::OldTerm { .. } => "term",
             Self::OtherCluster { .. } => "cluster",
             Self::Lacks { .. } => "lacks",

@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures_util::SinkExt;
 use tidemark_host::Connector;
 use tidemark_protocol::headers::{self, ADVERTISED};
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{NodeId, Region, Term};
 use tidemark_replication::stream::{
-    ASKS, CELLS, ENVELOPE_BYTES, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX, RESUMES,
-    ReplicaMessage, SourceMessage, TOLD_VOTERS, says,
+    ASKS, CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, Holds, Introduction, PACKED, PAYLOAD_BYTES_MAX,
+    RESUMES, ReplicaMessage, SourceMessage, TOLD_VOTERS, says,
 };
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderValue;
@@ -47,6 +48,8 @@ pub(super) struct OpenStream {
     pub(super) asks: bool,
     /// Whether it sends pages before the beginning of their image.
     pub(super) resumes: bool,
+    /// Whether it understands the list of children.
+    pub(super) takes_children: bool,
     pub(super) read: ByteCounter,
     pub(super) written: ByteCounter,
 }
@@ -70,13 +73,14 @@ pub(super) async fn open_stream(
         let url = url.map_err(tungstenite::Error::from)?;
         request.headers_mut().insert(ADVERTISED, url);
     }
-    let words: &[&str] = if state.config.compress {
-        &[TOLD_VOTERS, RESUMES, CELLS, PACKED]
-    } else {
-        &[TOLD_VOTERS, RESUMES, CELLS]
-    };
+    let mut words = vec![TOLD_VOTERS, RESUMES, CELLS];
+    words.extend(state.config.compress.then_some(PACKED));
+    words.extend((!state.config.parents.is_empty()).then_some(CHILD));
     let words = HeaderValue::try_from(words.join(", ")).expect("words are ASCII");
     request.headers_mut().insert(headers::STREAM, words);
+    if let Some(cell) = known_cell(state, stream) {
+        request.headers_mut().insert(headers::CELL, cell.0.into());
+    }
     if let Some(catalogue) = state.catalogue_position(stream) {
         let holds = HeaderValue::try_from(Holds { catalogue }.text()).expect("plain ASCII");
         request.headers_mut().insert(headers::HOLDS, holds);
@@ -90,13 +94,15 @@ pub(super) async fn open_stream(
 
     let features = answer.headers().get(headers::STREAM);
     let features = features.and_then(|features| features.to_str().ok());
-    let [asks, resumes] = [ASKS, RESUMES].map(|word| says(features.unwrap_or_default(), word));
+    let [asks, resumes, takes_children] =
+        [ASKS, RESUMES, CHILDREN].map(|word| says(features.unwrap_or_default(), word));
 
     let introduction = answer.headers().get(headers::SOURCE);
     let introduction = introduction.and_then(|text| Introduction::parse(text.as_bytes()));
     if let Some(introduction) = introduction {
         check_cluster(state, introduction.cluster)?;
     }
+    check_role(state, stream, &source, introduction)?;
 
     let hello = ReplicaMessage::Hello {
         node: state.config.node,
@@ -129,10 +135,15 @@ pub(super) async fn open_stream(
         term,
     )
     .await?;
+    if source.is_parent && restore.is_some() {
+        return Err(ConnectionError::Unsuitable(
+            "the cell was restored, and only its leader can check the copies here",
+        ));
+    }
 
     let heartbeat = Duration::from_millis(u64::from(heartbeat_ms));
     let heartbeat = heartbeat.clamp(HEARTBEAT_BOUNDS.0, HEARTBEAT_BOUNDS.1);
-    tracing::info!(source = %node, %term, %region, ?heartbeat, "the stream is up");
+    tracing::info!(source = %node, %term, %region, ?heartbeat, parent = source.is_parent, "the stream is up");
     Ok(OpenStream {
         source,
         node,
@@ -145,7 +156,41 @@ pub(super) async fn open_stream(
         heartbeat,
         asks,
         resumes,
+        takes_children,
         read,
         written,
     })
+}
+
+/// Returns the cell of a stream. A new replica does not know its own until it has reached the upstream.
+pub(super) fn known_cell(state: &ReplicaState, stream: &CellStream) -> Option<CellId> {
+    if stream.cell.is_some() || state.catalogue().is_some() || state.demand.is_loaded() {
+        return Some(state.cell_of(stream));
+    }
+    stream.upstream.get().map(|upstream| upstream.cell)
+}
+
+/// Fails unless the source is what it is listed as, and a parent has what this replica needs.
+fn check_role(
+    state: &ReplicaState,
+    stream: &CellStream,
+    source: &Source,
+    introduction: Option<Introduction>,
+) -> Result<(), ConnectionError> {
+    let parent = introduction.and_then(|source| Some((source.cluster, source.parent?)));
+    let upstream = stream.upstream.get().filter(|_| state.cluster().is_none());
+    let complaint = match (source.is_parent, parent) {
+        (true, None) => "the node is a voter: name it as the upstream, and replicas as parents",
+        (false, Some(_)) => {
+            "the node is a replica: name it as a parent, and voters as the upstream"
+        }
+        (true, Some((cluster, _))) if upstream.is_some_and(|it| it.cluster != cluster) => {
+            return Err(ConnectionError::OtherCluster { cluster });
+        }
+        (true, Some((_, parent))) if stream.holds_catalogue && !parent.has_catalogue => {
+            "this replica holds all databases of its cell, and the parent does not: set copies to 'asked' here, or to 'all' there"
+        }
+        (true, Some(_)) | (false, None) => return Ok(()),
+    };
+    Err(ConnectionError::Unsuitable(complaint))
 }

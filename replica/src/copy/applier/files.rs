@@ -7,7 +7,6 @@ use std::{fs, io};
 
 use tidemark_engine::{CheckpointMode, Database, EngineError, OpenError, Opened, claimed_position};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, with_causes};
-use tidemark_replication::stream::ReplicaMessage;
 use tokio::sync::oneshot;
 
 use super::{AfterRelease, Applier, CHECKPOINT_FRAMES, Phase, RESTART_FRAMES, WAL_BYTES_MAX};
@@ -178,7 +177,7 @@ impl Applier {
         tracing::error!(db = %self.id, error, "the files of a database failed");
         self.resources.metrics.storage_failures.inc();
         if let Some(outbox) = &self.outbox {
-            outbox.control(ReplicaMessage::Unfollow { database: self.id });
+            copy.unfollow(outbox);
         }
         self.failed = true;
         let pause = self.backoff.pause();
@@ -252,7 +251,7 @@ impl Applier {
 
     pub(super) fn on_delete(&mut self, copy: &Arc<DatabaseCopy>) {
         if let Some(outbox) = self.outbox.take() {
-            outbox.control(ReplicaMessage::Unfollow { database: self.id });
+            copy.unfollow(&outbox);
         }
         self.release(copy, AfterRelease::Delete, Duration::ZERO);
         copy.publish(None, Condition::Dropped);
@@ -284,7 +283,7 @@ impl Applier {
             tracing::warn!(db = %self.id, %error, "the last checkpoint of a database failed");
         }
         if let Some(outbox) = self.outbox.take() {
-            outbox.control(ReplicaMessage::Unfollow { database: self.id });
+            copy.unfollow(&outbox);
         }
         self.release(copy, AfterRelease::Close(done), Duration::ZERO);
     }

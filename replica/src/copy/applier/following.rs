@@ -9,7 +9,7 @@ use tidemark_protocol::{DatabaseId, Transaction};
 use tidemark_replication::stream::ReplicaMessage;
 use tracing::{Span, debug, debug_span, field};
 
-use super::{Applier, DROPPED_PAUSE, Phase};
+use super::{Applier, DROPPED_PAUSE, PARENT_PAUSE_MIN, PAUSE_MAX, Phase};
 use crate::copy::set_aside::is_superseded;
 use crate::copy::{Command, DatabaseCopy};
 use crate::copy_status::Condition;
@@ -26,6 +26,7 @@ impl Applier {
         }
         self.outbox = Some(outbox);
         self.continued = false;
+        self.withheld = 0;
         self.go_idle();
         self.follow(copy);
     }
@@ -85,6 +86,7 @@ impl Applier {
                     ImageReceiver::discard(&copy.directory());
                 }
                 self.continued = true;
+                self.withheld = 0;
                 self.publish(copy, Condition::Following);
                 if let Some(outbox) = &self.outbox {
                     outbox.confirm(self.id, position);
@@ -112,11 +114,28 @@ impl Applier {
     }
 
     pub(super) fn on_dropped(&mut self, copy: &Arc<DatabaseCopy>) {
+        if self.outbox.as_ref().is_some_and(|it| it.is_to_parent()) {
+            // The database may live on, outside the parent's jurisdictions or beyond its disk.
+            copy.refused();
+            return self.ask_parent_again(copy, PAUSE_MAX);
+        }
         // Only the catalogue decides when the files go. The source may also get the database a little after its own catalogue
         // lists it.
         self.go_idle();
         self.publish(copy, Condition::Detached);
         self.retry_after(copy, DROPPED_PAUSE);
+    }
+
+    pub(super) fn on_not_yet(&mut self, copy: &Arc<DatabaseCopy>) {
+        self.ask_parent_again(copy, DROPPED_PAUSE);
+    }
+
+    fn ask_parent_again(&mut self, copy: &Arc<DatabaseCopy>, pause_max: Duration) {
+        self.go_idle();
+        self.publish(copy, Condition::Detached);
+        let pause = PARENT_PAUSE_MIN * 2_u32.saturating_pow(self.withheld.into());
+        self.withheld = self.withheld.saturating_add(1);
+        self.retry_after(copy, pause.min(pause_max));
     }
 
     /// Tries once more on this connection, after a pause.

@@ -13,6 +13,7 @@ use super::{AfterRelease, Applier, Phase};
 use crate::copy::resync::Resync;
 use crate::copy::{DatabaseCopy, old_pages, set_aside};
 use crate::copy_status::Condition;
+use crate::sabotage;
 
 impl Applier {
     /// Makes the source start over with this database. What it has sent already is of no use.
@@ -121,13 +122,22 @@ impl Applier {
         page_count: u32,
     ) {
         let directory = copy.directory();
-        // The readers of a source may be a moment behind what it has sent on this connection.
-        let here = self.readable_position().filter(|_| !self.continued);
+        let is_child = self.outbox.as_ref().is_some_and(|it| it.is_to_parent());
+        // The readers of a leader may be a moment behind what it has sent on this connection.
+        let here = self
+            .readable_position()
+            .filter(|_| is_child || !self.continued);
         let goes_back = here.is_some_and(|here| here.reached(&image) && here != image);
         if let (Phase::Resync(_), Some(outbox)) = (&self.phase, &self.outbox)
             && goes_back
             && !set_aside::is_superseded(&directory)
+            && !(is_child && sabotage::takes_older_images())
         {
+            if is_child {
+                // A parent is only late.
+                copy.unfollow(outbox);
+                return self.on_older_image(copy);
+            }
             outbox.lacks(self.id);
             self.phase = Phase::Idle;
             return self.publish(copy, Condition::Detached);
@@ -135,6 +145,12 @@ impl Applier {
         self.on_resync(copy, "begin", |resync| {
             resync.receiver.begin(image, page_count)
         });
+    }
+
+    /// Asks for another image after a pause. Only starting over tells the rest of this one from what follows.
+    fn on_older_image(&mut self, copy: &Arc<DatabaseCopy>) {
+        self.resyncs_failed = self.resyncs_failed.max(1);
+        self.on_not_yet(copy);
     }
 
     pub(super) fn on_resync(
@@ -232,7 +248,7 @@ impl Applier {
         } else if self.resyncs_failed == 1 {
             self.ask_for_resync(copy);
         } else {
-            outbox.control(ReplicaMessage::Unfollow { database: self.id });
+            copy.unfollow(outbox);
             self.publish(copy, Condition::Detached);
             let pause = self.backoff.pause();
             self.retry_after(copy, pause);

@@ -1,0 +1,85 @@
+//! A replica as a *parent*: it passes the stream of each cell on to other replicas, its *children*.
+//!
+//! A parent follows only leaders, so there is no cycle. For each cell that has children it keeps a [`Feed`]. Copies that a child
+//! follows push each transaction there when it arrives, as a leader does when it commits. Without children none of this exists.
+//!
+//! - **Terms.** A child's stream lasts no longer than the parent's connection to the leader, and has its term.
+//! - **Freshness.** A child's probe counts as confirmed once the leader has answered a later probe of the parent. All that came
+//!   before that answer is in the feed by then. One probe serves all children, and the bound stays on the child's clock.
+//! - **Gaps.** That proof holds only for a database that arrives without a gap. Whatever breaks its stream first tells the children
+//!   *not yet* ([`crate::copy::relay`]). They ask again, and count no answer for the database meanwhile.
+//! - **A child that is ahead** also gets *not yet*, never an older image.
+//! - **Kills.** Nothing about children is on disk. A child has verified all that it serves, and continues at any other source.
+//!
+//! A parent has no history. So it leaves a recovered cell, and any doubt about a state, to the leader.
+
+mod accept;
+mod source;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use tidemark_protocol::node::ReplicaStatus;
+use tidemark_protocol::placement::CellId;
+use tidemark_replication::{Feed, ShipperMetrics};
+
+use crate::cell_stream::CellStream;
+
+/// The bytes of transactions that are kept for the children of one cell. A child that is further behind gets an image.
+const FEED_BYTES_MAX: usize = 16 << 20;
+
+/// What the streams to all children share.
+#[derive(Debug)]
+pub(crate) struct Children {
+    /// By [`CellStream::cell`].
+    feeds: Mutex<BTreeMap<Option<CellId>, Weak<Feed>>>,
+    metrics: ShipperMetrics,
+}
+
+impl Children {
+    pub(crate) fn new(registry: &mut Registry) -> Self {
+        Self {
+            feeds: Mutex::default(),
+            metrics: ShipperMetrics::of_parent(registry),
+        }
+    }
+
+    /// Returns the feed of a cell. It lasts while a caller holds it.
+    fn feed(&self, stream: &CellStream) -> Arc<Feed> {
+        let mut feeds = self.feeds.lock();
+        let known = feeds.entry(stream.cell).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let feed = Arc::new(Feed::new(FEED_BYTES_MAX));
+            *known = Arc::downgrade(&feed);
+            feed
+        })
+    }
+
+    /// Returns the children that follow this cell.
+    pub(crate) fn of(&self, stream: &CellStream) -> Vec<ReplicaStatus> {
+        let feed = self.feeds.lock().get(&stream.cell).and_then(Weak::upgrade);
+        feed.map_or_else(Vec::new, |feed| feed.replicas())
+    }
+
+    /// Returns each child once, with the sum of its streams.
+    pub(crate) fn all(&self) -> Vec<ReplicaStatus> {
+        let feeds: Vec<_> = self
+            .feeds
+            .lock()
+            .values()
+            .filter_map(Weak::upgrade)
+            .collect();
+        let mut all = BTreeMap::new();
+        for child in feeds.iter().flat_map(|feed| feed.replicas()) {
+            let add = |sum: &mut ReplicaStatus| {
+                sum.databases += child.databases;
+                sum.behind += child.behind;
+                sum.confirm_lag_ms = sum.confirm_lag_ms.max(child.confirm_lag_ms);
+            };
+            all.entry(child.node).and_modify(add).or_insert(child);
+        }
+        all.into_values().collect()
+    }
+}

@@ -1,0 +1,153 @@
+//! The route at which a parent accepts a child.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::extract::ws::WebSocketUpgrade;
+use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use tidemark_net::{Admitted, unauthorized};
+use tidemark_protocol::DatabaseId;
+use tidemark_protocol::headers::{CELL, HOLDS, STREAM};
+use tidemark_replication::stream::{
+    CHILD, CHILDREN_MAX, Holds, Introduction, Lineage, Parent, STREAM_PATH, says,
+};
+use tidemark_replication::{Feed, Shipper, ShipperConfig};
+use tokio::time::timeout;
+
+use super::source::{ParentSource, linger};
+use crate::Replica;
+use crate::cell_stream::CellStream;
+use crate::config::{CONNECT_WAIT, SUCCESSOR_WAIT};
+use crate::outbox::Outbox;
+use crate::state::ReplicaState;
+
+/// How long a child's request waits for this node to hear from the leader. Children thus stay through an election.
+const LEADER_WAIT: Duration = SUCCESSOR_WAIT;
+const _: () = assert!(LEADER_WAIT.as_millis() < CONNECT_WAIT.as_millis());
+
+type Refusal = (StatusCode, String);
+
+impl Replica {
+    /// Returns the route for children. It opens all data to anybody who has a secret, and to everybody if this node has none.
+    pub fn routes(&self) -> Router {
+        Router::new()
+            .route(STREAM_PATH, get(stream))
+            .with_state(Arc::clone(&self.state))
+    }
+}
+
+async fn stream(
+    State(state): State<Arc<ReplicaState>>,
+    headers: HeaderMap,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Response {
+    let Some(admitted) = state.config.cluster_secret.admit_replica(&headers) else {
+        return unauthorized();
+    };
+    match upgrade {
+        Ok(upgrade) => accept(&state, admitted, &headers, upgrade)
+            .await
+            .into_response(),
+        Err(rejection) => rejection.into_response(),
+    }
+}
+
+async fn accept(
+    state: &Arc<ReplicaState>,
+    admitted: Admitted,
+    headers: &HeaderMap,
+    upgrade: WebSocketUpgrade,
+) -> Result<Response, Refusal> {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let conflict = |text: &str| (StatusCode::CONFLICT, text.to_owned());
+    let is_child = says(text(STREAM).unwrap_or_default(), CHILD);
+    let cell = text(CELL)
+        .and_then(|cell| cell.parse().ok())
+        .filter(|_| is_child);
+    let cell = cell.ok_or_else(|| {
+        conflict("this node is a replica: name it as a parent, and voters as the upstream")
+    })?;
+    if !state.config.parents.is_empty() {
+        return Err(conflict(
+            "this replica has parents itself, so it feeds no other: name one that follows the leaders",
+        ));
+    }
+    let no_leader = || {
+        let text = format!("this replica does not hear from a leader of cell {cell}");
+        (StatusCode::SERVICE_UNAVAILABLE, text)
+    };
+    let stream = state.stream(cell).ok_or_else(no_leader)?;
+    let children = &state.resources.children;
+    if children.of(&stream).len() >= CHILDREN_MAX {
+        let text = format!("this replica already has {CHILDREN_MAX} children: add a parent");
+        return Err((StatusCode::TOO_MANY_REQUESTS, text));
+    }
+    let feed = children.feed(&stream);
+    let Ok(outbox) = timeout(LEADER_WAIT, catch_up(state, &stream, &feed)).await else {
+        // A distant leader may take longer, and is then there for the child's next try.
+        linger(state, stream);
+        return Err(no_leader());
+    };
+    let leader = outbox.source.as_ref();
+    let leader = leader.ok_or_else(|| {
+        conflict("the leader's version is too old for parents: upgrade the voters")
+    })?;
+    let holds = text(HOLDS).and_then(|holds| Holds::parse(holds.as_bytes()));
+    let introduction = Introduction {
+        catalogue: holds.map_or(Lineage::Unknown, |holds| {
+            feed.lineage(DatabaseId::CATALOGUE, holds.catalogue)
+        }),
+        parent: Some(Parent {
+            leader: leader.node,
+            has_catalogue: stream.holds_catalogue,
+        }),
+        ..leader.introduction
+    };
+    let config = ShipperConfig {
+        node: state.config.node,
+        region: leader.region.clone(),
+        regions: state.config.regions.clone(),
+        heartbeat: leader.heartbeat,
+    };
+    let source = ParentSource::new(state, stream, &feed, introduction.term, outbox.ending());
+    let (threads, metrics) = (
+        Arc::clone(&state.resources.threads),
+        children.metrics.clone(),
+    );
+    let shipper = Shipper::of_parent(
+        config,
+        Box::new(source),
+        feed,
+        threads,
+        outbox.ending(),
+        metrics,
+    );
+    Ok(Arc::new(shipper).upgrade(introduction, admitted, headers, upgrade))
+}
+
+/// Waits until this node has received all that the cell had committed when the child asked. Returns the connection to the leader.
+///
+/// So no child leaves a working source for a parent that is cut off, and a catalogue that is ahead of the feed is ahead of the cell.
+async fn catch_up(state: &ReplicaState, stream: &CellStream, feed: &Arc<Feed>) -> Arc<Outbox> {
+    let catalogue = state
+        .catalogue_copy
+        .as_ref()
+        .filter(|_| stream.holds_catalogue);
+    let mut is_first = true;
+    loop {
+        stream
+            .probes
+            .later_answer(std::mem::take(&mut is_first))
+            .await;
+        if catalogue.is_none_or(|copy| copy.relay_to(feed))
+            && let Some(outbox) = stream.outbox().clone()
+        {
+            return outbox;
+        }
+    }
+}

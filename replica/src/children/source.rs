@@ -1,0 +1,227 @@
+//! A parent as the source of one child's stream.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tidemark_engine::Database;
+use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Term};
+use tidemark_replication::stream::Lineage;
+use tidemark_replication::{Feed, OpenDatabase, Source, Withheld};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::cell_stream::StreamUse;
+use crate::config::WAKE_WAIT;
+use crate::copy::{DatabaseCopy, OpenCopy};
+use crate::copy_status::Condition;
+use crate::demand::{self, Kept};
+use crate::sabotage;
+use crate::state::ReplicaState;
+
+/// The time for the leader's answer to a probe. A late answer still proves something, and shows the child that the stream moves.
+const CONFIRM_WAIT: Duration = Duration::from_secs(30);
+/// How long the feed and the copies of a child are kept after its stream has ended. Each election ends it.
+const LINGER: Duration = Duration::from_secs(15);
+
+pub(super) struct ParentSource {
+    state: Arc<ReplicaState>,
+    stream: StreamUse,
+    feed: Arc<Feed>,
+    term: watch::Sender<Option<Term>>,
+    /// It is cancelled when the connection to the leader ends.
+    ended: CancellationToken,
+    wanted: Mutex<BTreeMap<DatabaseId, Wanted>>,
+}
+
+/// A database that the child has asked for.
+enum Wanted {
+    LookingUp(JoinHandle<Result<Kept, Withheld>>),
+    Kept(Kept),
+}
+
+impl ParentSource {
+    pub(super) fn new(
+        state: &Arc<ReplicaState>,
+        stream: StreamUse,
+        feed: &Arc<Feed>,
+        term: Term,
+        ended: CancellationToken,
+    ) -> Self {
+        Self {
+            state: Arc::clone(state),
+            stream,
+            feed: Arc::clone(feed),
+            term: watch::Sender::new(Some(term)),
+            ended,
+            wanted: Mutex::default(),
+        }
+    }
+
+    /// Returns the copy of a database that may lie in `region`, and keeps it for the child. Begins to fetch one that is not here.
+    fn copy(&self, database: DatabaseId, region: &Region) -> Result<Arc<DatabaseCopy>, Withheld> {
+        if database == DatabaseId::CATALOGUE {
+            let copy = self.state.catalogue_copy.clone();
+            return copy
+                .filter(|_| self.stream.holds_catalogue)
+                .ok_or(Withheld::Dropped);
+        }
+        let is_gone = |kept: &Kept| {
+            matches!(
+                kept.copy.status().condition,
+                Condition::Dropped | Condition::Closed
+            )
+        };
+        let mut wanted = self.wanted.lock();
+        let found = match wanted.remove(&database) {
+            Some(Wanted::Kept(kept)) if !is_gone(&kept) => Ok(Ok(kept)),
+            Some(Wanted::LookingUp(mut task)) => {
+                let done = (&mut task).now_or_never();
+                done.map(|done| done.unwrap_or(Err(Withheld::NotYet)))
+                    .ok_or(task)
+            }
+            Some(Wanted::Kept(_)) | None => {
+                let mut lookup = self.look_up(database);
+                (&mut lookup)
+                    .now_or_never()
+                    .ok_or_else(|| tokio::spawn(lookup))
+            }
+        };
+        let kept = found.unwrap_or_else(|task| {
+            wanted.insert(database, Wanted::LookingUp(task));
+            Err(Withheld::NotYet)
+        })?;
+        let may_leave = self
+            .state
+            .config
+            .regions
+            .allow(kept.jurisdiction.as_deref(), region);
+        // Another cell's probes prove nothing about this copy.
+        if !may_leave || kept.copy.stream().cell != self.stream.cell {
+            return Err(Withheld::Dropped);
+        }
+        let copy = Arc::clone(&kept.copy);
+        wanted.insert(database, Wanted::Kept(kept));
+        Ok(copy)
+    }
+
+    fn look_up(&self, database: DatabaseId) -> BoxFuture<'static, Result<Kept, Withheld>> {
+        // The child may have read of a new database in the catalogue before this node has.
+        let received = self.feed.newest(DatabaseId::CATALOGUE);
+        let is_read = received.is_none() || received == *self.state.catalogue_read_at.borrow();
+        let (state, cell) = (Arc::clone(&self.state), self.state.cell_of(&self.stream));
+        Box::pin(async move {
+            match demand::keep(&state, cell, database).await {
+                Ok(Some(kept)) => Ok(kept),
+                Ok(None) if is_read => Err(Withheld::Dropped),
+                Ok(None) | Err(_) => Err(Withheld::NotYet),
+            }
+        })
+    }
+}
+
+#[async_trait]
+impl Source for ParentSource {
+    fn term(&self) -> watch::Receiver<Option<Term>> {
+        self.term.subscribe()
+    }
+
+    fn confirm(&self, _: Term, is_urgent: bool) -> BoxFuture<'_, bool> {
+        let answer = self.stream.probes.later_answer(is_urgent);
+        Box::pin(async move {
+            sabotage::answers_probes_itself()
+                || (timeout(CONFIRM_WAIT, answer).await.is_ok() && !self.ended.is_cancelled())
+        })
+    }
+
+    fn voters(&self) -> Vec<(NodeId, String)> {
+        self.stream.sources.voters()
+    }
+
+    fn follow(
+        &self,
+        database: DatabaseId,
+        position: Option<Position>,
+        region: &Region,
+    ) -> Result<(), Withheld> {
+        let is_complete = self.copy(database, region)?.relay_to(&self.feed);
+        let is_ahead = position.is_some_and(|at| self.feed.lineage(database, at) == Lineage::Lacks);
+        if !is_complete || (is_ahead && !sabotage::takes_older_images()) {
+            return Err(Withheld::NotYet);
+        }
+        Ok(())
+    }
+
+    fn unfollow(&self, database: DatabaseId) {
+        self.wanted.lock().remove(&database);
+    }
+
+    async fn open(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>> {
+        let copy = self.state.copy(database)?;
+        let open = copy.awake(Instant::now() + WAKE_WAIT).await?;
+        Some(Arc::new(Opened { copy, open }))
+    }
+
+    async fn went_through(&self, _: DatabaseId, _: Position, _: Option<Position>) -> Option<bool> {
+        None
+    }
+}
+
+impl Drop for ParentSource {
+    fn drop(&mut self) {
+        let wanted = std::mem::take(self.wanted.get_mut());
+        linger(
+            &self.state,
+            (wanted, self.stream.begin_use(), Arc::clone(&self.feed)),
+        );
+    }
+}
+
+impl std::fmt::Debug for ParentSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ParentSource")
+    }
+}
+
+/// Holds something for a child that is likely to come back.
+pub(super) fn linger(state: &ReplicaState, held: impl Send + 'static) {
+    let stop = state.stop.clone();
+    state.resources.runtime.spawn(async move {
+        let _ = timeout(LINGER, stop.cancelled()).await;
+        drop(held);
+    });
+}
+
+/// The files from which an image is read.
+struct Opened {
+    copy: Arc<DatabaseCopy>,
+    open: Arc<OpenCopy>,
+}
+
+impl OpenDatabase for Opened {
+    fn database(&self) -> &Arc<Database> {
+        &self.open.database
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.open.database.damage().is_some()
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.copy
+            .peek()
+            .is_none_or(|open| !Arc::ptr_eq(&open, &self.open))
+    }
+}
+
+impl Drop for Opened {
+    fn drop(&mut self) {
+        self.copy.report_damage(&self.open.database);
+    }
+}

@@ -1,0 +1,56 @@
+//! How a parent's copy passes its transactions on to the feed of the children.
+//!
+//! While a child follows the database, the feed has all that the leader has sent of it, and the leader is sending all that it
+//! commits. Whatever ends that calls [`Relay::interrupt`] first: before the next message of the leader is read, or before the leader
+//! is told. All of it happens under the lock of the inbox.
+
+use std::sync::{Arc, Weak};
+
+use tidemark_protocol::{DatabaseId, Transaction};
+use tidemark_replication::{Feed, Withheld};
+
+use super::DatabaseCopy;
+
+/// The feed of the children, if one of them has asked for this database.
+#[derive(Debug, Default)]
+pub(super) struct Relay(Weak<Feed>);
+
+impl Relay {
+    pub(super) fn push(&self, transaction: &Transaction) {
+        let Some(feed) = self.0.upgrade() else { return };
+        let header = transaction.header();
+        if feed.newest(header.database) != Some(header.base) {
+            feed.withhold(header.database, Withheld::NotYet);
+        }
+        feed.push(transaction.clone());
+    }
+
+    /// Makes the children ask for the database again.
+    pub(super) fn interrupt(&self, database: DatabaseId) {
+        if let Some(feed) = self.0.upgrade() {
+            feed.withhold(database, Withheld::NotYet);
+        }
+    }
+
+    /// Like [`Self::interrupt`], and takes the database out of the feed.
+    pub(super) fn end(&mut self, database: DatabaseId) {
+        self.interrupt(database);
+        if let Some(feed) = std::mem::take(&mut self.0).upgrade() {
+            feed.forget(database);
+        }
+    }
+}
+
+impl DatabaseCopy {
+    /// Pushes all further transactions into `feed`. Returns whether a child can follow now: the copy is sound, and a probe has
+    /// shown that the leader sends it.
+    pub(crate) fn relay_to(&self, feed: &Arc<Feed>) -> bool {
+        let proof = self.stream.probes.proof();
+        let mut inbox = self.inbox.lock();
+        inbox.relay = Relay(Arc::downgrade(feed));
+        let newest = self.with_status(|status| inbox.tracker.newest_without_gap(status, proof));
+        newest
+            .inspect(|newest| feed.begin(self.id, *newest))
+            .is_some()
+    }
+}

@@ -1,0 +1,136 @@
+//! How a child chooses its source.
+//!
+//! 1. A new child asks its upstream which cluster and cell that is, because a parent serves any cell.
+//! 2. It tries its parents in their order. The next one is tried too after a moment, and the first that accepts is followed.
+//! 3. Once each has failed, it also searches for the leader.
+//! 4. While it follows anything but its first parent, it keeps trying the earlier ones.
+//! 5. It leaves a parent that answers no probes.
+//!
+//! A parent that fails is never reported as a refused source, and disputes nothing. The leader decides that in step 3.
+
+use std::future::pending;
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use tidemark_host::{Backoff, jitter};
+use tidemark_protocol::with_causes;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use super::StreamClient;
+use super::byte_counter::ByteCounter;
+use super::error::ConnectionError;
+use super::handshake::{OpenStream, known_cell, open_stream};
+use crate::sources::Source;
+
+/// The time that one parent gets before the next is tried too.
+const ALONE_WAIT: Duration = Duration::from_millis(200);
+/// The first and the longest pause between two tries of one parent.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// The time for a parent's next answer to a probe.
+const ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// A parent that sends this much in that time is not cut off. Its answer waits behind data on a slow link.
+const BUSY_BYTES: u64 = 16 << 10;
+
+impl StreamClient {
+    /// Searches until a parent or the leader accepts this replica. Begins after `pause`.
+    pub(super) async fn find_source(&self, pause: Duration, backoff: &mut Backoff) -> OpenStream {
+        let parents = self.state.resources.parents.as_slice();
+        if parents.is_empty() {
+            return self.search(pause, None, backoff).await;
+        }
+        sleep(pause).await;
+        if known_cell(&self.state, &self.stream).is_none() {
+            let leader = self.search(Duration::ZERO, None, backoff).await;
+            let Some(introduction) = leader.introduction else {
+                return leader;
+            };
+            self.stream.upstream.get_or_init(|| introduction);
+            self.stream.sources.follow(&Source {
+                node: Some(leader.node),
+                ..leader.source
+            });
+        }
+        let failed = Semaphore::new(0);
+        let leader = async {
+            let all = u32::try_from(parents.len()).unwrap_or(u32::MAX);
+            drop(timeout(ANSWER_WAIT, failed.acquire_many(all)).await);
+            self.search(Duration::ZERO, None, backoff).await
+        };
+        tokio::select! {
+            biased;
+            parent = self.first_of(parents, &failed) => parent,
+            leader = leader => leader,
+        }
+    }
+
+    /// Resolves when a parent accepts this replica that it prefers to `current`.
+    pub(super) async fn better_parent(&self, current: &Source) -> OpenStream {
+        let parents = &self.state.resources.parents;
+        let rank = parents
+            .iter()
+            .position(|parent| current.is_parent && parent.is(current));
+        let better = &parents[..rank.unwrap_or(parents.len())];
+        if better.is_empty() {
+            return pending().await;
+        }
+        sleep(PAUSES.0).await;
+        self.first_of(better, &Semaphore::new(0)).await
+    }
+
+    /// Tries these parents until one accepts. Each adds a permit to `failed` at its first failure.
+    async fn first_of(&self, parents: &[Source], failed: &Semaphore) -> OpenStream {
+        let mut tries = Vec::new();
+        for (rank, parent) in (0..).zip(parents) {
+            tries.push(Box::pin(self.keep_trying(
+                parent,
+                ALONE_WAIT * rank,
+                failed,
+            )));
+        }
+        select_all(tries).await.0
+    }
+
+    async fn keep_trying(
+        &self,
+        parent: &Source,
+        mut pause: Duration,
+        failed: &Semaphore,
+    ) -> OpenStream {
+        let connector = &*self.environment.connector;
+        let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
+        let mut last_reason = None;
+        loop {
+            sleep(pause).await;
+            let error =
+                match open_stream(&self.state, &self.stream, connector, parent.clone()).await {
+                    Ok(opened) => return opened,
+                    Err(error) => error,
+                };
+            self.state.metrics().disconnect(error.reason());
+            failed.add_permits(usize::from(last_reason.is_none()));
+            let reason = with_causes(&error);
+            if last_reason.as_ref() != Some(&reason) {
+                tracing::warn!(parent = parent.url, reason, "no stream from a parent");
+            }
+            last_reason = Some(reason);
+            pause = jitter(backoff.pause(), &*self.environment.random);
+        }
+    }
+
+    /// Resolves when the parent has answered no probe for too long.
+    pub(super) async fn unanswered(&self, read: ByteCounter) -> ConnectionError {
+        let mut answers = self.stream.probes.answers();
+        loop {
+            let before = read.moved();
+            if timeout(ANSWER_WAIT, answers.changed()).await.is_err()
+                && read.moved() - before < BUSY_BYTES
+            {
+                return ConnectionError::Slow {
+                    doing: "the parent's answer to a probe",
+                    wait: ANSWER_WAIT,
+                };
+            }
+        }
+    }
+}
