@@ -31,7 +31,10 @@ const HISTORY: Group = (
     "History and backup",
     "history archive archive-key archive-jurisdiction archive-test-size",
 );
-const REPLICATION: Group = ("Replicas", "upstream stream-compression");
+const REPLICATION: Group = (
+    "Replicas",
+    "upstream copies copies-disk copies-idle pin stream-compression",
+);
 const NODE: [Group; 7] = [
     (
         "Cluster",

@@ -18,7 +18,9 @@ use tidemark_gateway::{Limits, Origin, SpoolConfig};
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{NodeId, Region, Regions, render::AnswerBounds};
 
-pub use self::choices::{LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCompression};
+pub use self::choices::{
+    Copies, LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCompression,
+};
 pub use self::jurisdiction_store::JurisdictionStore;
 pub use self::quantity::Period;
 pub use self::secret::{Secret, SecretFileError};
@@ -157,6 +159,14 @@ pub struct Config {
     pub archive_key: Option<PathBuf>,
     /// The bytes a day that a voter downloads to test the backup. Zero turns the test off.
     pub archive_test_bytes: u64,
+    /// Which databases a replica holds.
+    pub copies: Copies,
+    /// The most bytes of a replica's copies on demand.
+    pub copies_disk: Option<u64>,
+    /// Time without a read after which such a copy is no longer followed.
+    pub copies_idle: Duration,
+    /// The databases that a replica always holds.
+    pub pins: Vec<String>,
     /// The compression that a replica asks for.
     pub stream_compression: StreamCompression,
     /// Bounds of SQL statements: parameters, columns, lengths and so on.
@@ -250,6 +260,10 @@ impl Default for Config {
             archive_key: None,
             archive_test_bytes: tidemark_primary::BACKUP_TEST_BYTES,
             stream_compression: StreamCompression::default(),
+            copies: Copies::default(),
+            copies_disk: None,
+            copies_idle: tidemark_replica::COPIES_IDLE,
+            pins: Vec::new(),
             sql_limits: SqlLimits::default(),
             answer_rows: answer.rows_max,
             answer_bytes: answer.bytes_max as u64,

@@ -21,7 +21,7 @@ use tidemark_protocol::node::Role;
 use tidemark_replica::{Replica, ReplicaConfig};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Config, JurisdictionStore, NodeCertificates, StreamCompression};
+use crate::config::{Config, Copies, JurisdictionStore, NodeCertificates, StreamCompression};
 use crate::data_directory::Identity;
 use crate::metrics::ProcessCollector;
 use crate::secrets::Secrets;
@@ -261,6 +261,10 @@ impl Setup<'_> {
             open_max: config.open_databases,
             audit_every: config.audit_every,
             audit_rate: config.audit_bytes_per_second,
+            holds_all: config.copies == Copies::All,
+            copies_disk: config.copies_disk,
+            copies_idle: config.copies_idle,
+            pins: config.pins.clone(),
             compress: config.stream_compression == StreamCompression::Zstd,
             ..ReplicaConfig::new(
                 config.data.clone(),

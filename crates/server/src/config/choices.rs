@@ -35,6 +35,17 @@ pub enum StreamCompression {
     None,
 }
 
+/// Which databases a replica holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Copies {
+    /// All of its upstream's cell, and others once they are read
+    #[default]
+    All,
+    /// Only those that are read here or pinned
+    Asked,
+}
+
 /// Who may speak plain HTTP to a node that has a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]

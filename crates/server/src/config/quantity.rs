@@ -91,6 +91,12 @@ impl From<Size> for u64 {
     }
 }
 
+impl From<Size> for Option<u64> {
+    fn from(size: Size) -> Self {
+        Some(size.0)
+    }
+}
+
 impl TryFrom<String> for Period {
     type Error = PeriodError;
 

@@ -16,7 +16,7 @@ use super::jurisdiction_store::JurisdictionStore;
 use super::quantity::{Period, Size};
 use super::secret::Secret;
 use super::voter::{HexNodeId, Voter};
-use super::{Config, LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCompression};
+use super::{Config, Copies, LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCompression};
 
 /// Settings that one source gives. What it does not give is left to the next.
 #[derive(Clone, Default, Debug, clap::Args, Deserialize)]
@@ -338,6 +338,27 @@ pub struct Settings {
     #[arg(long, env = "TIDEMARK_AUDIT_RATE", value_name = "SIZE")]
     pub(crate) audit_rate: Option<Size>,
 
+    /// Which databases to hold [default: all]
+    #[arg(long, env = "TIDEMARK_COPIES", value_name = "WHICH")]
+    pub(crate) copies: Option<Copies>,
+
+    /// Disk space for copies on demand [default: no limit]
+    ///
+    /// Above it, the least recently read copies are removed. Pinned ones stay.
+    #[arg(long, env = "TIDEMARK_COPIES_DISK", value_name = "SIZE")]
+    pub(crate) copies_disk: Option<Size>,
+
+    /// How long an unread copy is followed [default: 1h]
+    #[arg(long, env = "TIDEMARK_COPIES_IDLE", value_name = "TIME")]
+    pub(crate) copies_idle: Option<Period>,
+
+    /// Databases to hold even if nobody reads them
+    ///
+    /// Each is a name, a UUID, or the beginning of names and `*`. Repeat the flag, or separate by commas.
+    #[arg(long, env = "TIDEMARK_PIN", value_name = "NAME", value_delimiter = ',')]
+    #[serde(deserialize_with = "one_or_several")]
+    pub(crate) pin: Option<Vec<String>>,
+
     /// Compression of replication [default: zstd]
     #[arg(long, env = "TIDEMARK_STREAM_COMPRESSION", value_name = "METHOD")]
     pub(crate) stream_compression: Option<StreamCompression>,
@@ -386,8 +407,8 @@ impl Settings {
             otlp_endpoint, otlp_ratio, stop_delay, stop_deadline, statements_deadline, requests,
             token_requests, token_rows, database_rows, readers, idle_wait, audit_every,
             stream_compression, open_databases, history, archive, archive_key, sql_limits,
-            answer_rows, spool_age;
-            voter: voters, upstream: upstreams, token_audience: token_audiences,
+            answer_rows, copies, copies_disk, copies_idle, spool_age;
+            voter: voters, pin: pins, upstream: upstreams, token_audience: token_audiences,
             body_size: body_bytes, allow_origin: origins, checkpoint_every: checkpoint_every_bytes,
             page_cache: page_cache_bytes, audit_rate: audit_bytes_per_second,
             archive_jurisdiction: archive_jurisdictions, archive_test_size: archive_test_bytes,

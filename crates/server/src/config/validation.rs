@@ -75,6 +75,8 @@ pub(crate) enum Problem {
     UpstreamMissing,
     #[error("upstream: is set to '{url}', but a primary has no upstream")]
     UpstreamOfPrimary { url: String },
+    #[error("pin: '{pin}' is not a name, a UUID, or the beginning of names followed by '*'")]
+    Pin { pin: String },
     #[error(
         "cluster: '{name}' is not a cluster name: want 1 to {max} ASCII letters, digits, '-' or '_'",
         max = CLUSTER_LENGTH_MAX
@@ -164,6 +166,14 @@ impl Config {
         if role == Role::Replica && self.upstreams.is_empty() {
             problems.push(Problem::UpstreamMissing);
         }
+        for pin in self.pins.iter().filter(|pin| *pin != "*") {
+            let name = pin.strip_suffix('*').unwrap_or(pin);
+            if tidemark_protocol::d1::check_name(name).is_err()
+                && pin.parse::<tidemark_protocol::DatabaseId>().is_err()
+            {
+                problems.push(Problem::Pin { pin: pin.clone() });
+            }
+        }
         for url in &self.upstreams {
             match role {
                 Role::Primary => problems.push(Problem::UpstreamOfPrimary { url: url.clone() }),
@@ -247,6 +257,12 @@ impl Config {
                 self.audit_every.as_secs(),
                 1,
                 31 * 86_400,
+            ),
+            (
+                "copies-idle (seconds)",
+                self.copies_idle.as_secs(),
+                1,
+                366 * 86_400,
             ),
             ("audit-rate", self.audit_bytes_per_second, 1 << 16, 1 << 34),
             ("open-databases", self.open_databases as u64, 1, 1 << 20),
