@@ -50,7 +50,7 @@ async fn stream(
     headers: HeaderMap,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
-    let Some(admitted) = primary.config.cluster_secret.admit(&headers) else {
+    let Some(admitted) = primary.config.cluster_secret.admit_replica(&headers) else {
         return unauthorized();
     };
     let Some(cluster) = primary.catalogue.get().map(|catalogue| catalogue.cluster()) else {
@@ -66,7 +66,7 @@ async fn ancestry(
     headers: HeaderMap,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
-    let Some(admitted) = primary.config.cluster_secret.admit(&headers) else {
+    let Some(admitted) = primary.config.cluster_secret.admit_replica(&headers) else {
         return unauthorized();
     };
     match upgrade {
