@@ -304,29 +304,12 @@ impl Cell {
 
     /// The place of the voter that says now that it leads, if any does; of several the one of the newest term.
     pub async fn says_it_leads(&self) -> Option<usize> {
-        let mut leaders = Vec::new();
-        for (at, voter) in self.voters.iter().enumerate() {
-            // A process that is stopped keeps its connections open and answers none.
-            let status = tokio::time::timeout(LOOK_WAIT, voter.api().status()).await;
-            if let Ok(Ok(status)) = status {
-                leaders.extend(status.leading.then_some((status.term, at)));
-            }
-        }
-        leaders.into_iter().max().map(|(_, at)| at)
+        says_it_leads(&self.voters).await
     }
 
     /// The Rust client with all nodes to choose from, this one first.
     pub fn client(&self, first: usize) -> Client {
-        let urls: Vec<_> = self.nodes().map(Node::url).collect();
-        let later = (1..urls.len()).map(|more| &urls[(first + more) % urls.len()]);
-        let mut builder = Client::builder(urls[first % urls.len()].clone());
-        if let Some(roots) = self.voters[0].roots() {
-            builder = builder.root_certificates(roots);
-        }
-        later
-            .fold(builder, |builder: ClientBuilder, url| builder.url(url))
-            .build()
-            .expect("a client of loopback URLs")
+        client_of(&Vec::from_iter(self.nodes()), first)
     }
 
     /// See [`Cluster::verified`](crate::Cluster::verified).
@@ -344,6 +327,31 @@ impl Cell {
             self.voters[at].stop().await;
         }
     }
+}
+
+pub(crate) async fn says_it_leads(voters: &[Node]) -> Option<usize> {
+    let mut leaders = Vec::new();
+    for (at, voter) in voters.iter().enumerate() {
+        // A process that is stopped keeps its connections open and answers none.
+        let status = tokio::time::timeout(LOOK_WAIT, voter.api().status()).await;
+        if let Ok(Ok(status)) = status {
+            leaders.extend(status.leading.then_some((status.term, at)));
+        }
+    }
+    leaders.into_iter().max().map(|(_, at)| at)
+}
+
+pub(crate) fn client_of(nodes: &[&Node], first: usize) -> Client {
+    let urls: Vec<_> = nodes.iter().map(|node| node.url()).collect();
+    let later = (1..urls.len()).map(|more| &urls[(first + more) % urls.len()]);
+    let mut builder = Client::builder(urls[first % urls.len()].clone());
+    if let Some(roots) = nodes[0].roots() {
+        builder = builder.root_certificates(roots);
+    }
+    later
+        .fold(builder, |builder: ClientBuilder, url| builder.url(url))
+        .build()
+        .expect("a client of loopback URLs")
 }
 
 /// An open relay before everybody who listens on these addresses.

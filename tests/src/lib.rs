@@ -8,7 +8,7 @@
 //!
 //! A [`Cell`] has several voters, and optionally relays between them ([`Links`]). A [`Workload`] writes and reads there, and
 //! records a [`history`] that is checked at the end. [`Sessions`] do the same on a [`LaggingCluster`]. A [`soak`] runs
-//! random faults for hours.
+//! random faults for hours. [`Cells`] is a cluster of several cells.
 //!
 //! Every wait has a deadline ([`wait`]), and every random choice comes from a [`Seed`].
 
@@ -16,6 +16,7 @@ mod agreement;
 mod api;
 mod authority;
 mod cell;
+mod cells;
 mod changing_cell;
 mod clocks;
 mod cluster;
@@ -45,6 +46,7 @@ mod workload;
 pub use api::{Api, Query, Reply, figure};
 pub use authority::Authority;
 pub use cell::{Cell, Layout};
+pub use cells::Cells;
 pub use changing_cell::ChangingCell;
 pub use clocks::Clocks;
 pub use cluster::{Cluster, Place};

@@ -75,7 +75,7 @@ impl Node {
     }
 
     /// Sets the words of its command line, once those are known that depend on the addresses of others.
-    pub(crate) fn set_arguments(&mut self, arguments: Vec<String>) {
+    pub fn set_arguments(&mut self, arguments: Vec<String>) {
         self.arguments = arguments;
     }
 
@@ -88,6 +88,11 @@ impl Node {
     pub fn secure(&mut self, arguments: Vec<String>, roots: PathBuf) {
         self.set_arguments(arguments);
         self.encrypt(roots);
+    }
+
+    /// Sets the program that it runs from its next start on.
+    pub fn set_program(&mut self, program: &Path) {
+        program.clone_into(&mut self.program);
     }
 
     /// Adds words to its command line.

@@ -18,7 +18,8 @@ use tidemark_protocol::Bookmark;
 use tokio::task::JoinSet;
 
 use crate::api::Api;
-use crate::cell::Cell;
+use crate::cell::{Cell, client_of};
+use crate::cells::Cells;
 use crate::history::{
     Check, Contradiction, Entry, History, Recorder, Summary, check, check_values,
 };
@@ -104,23 +105,39 @@ pub struct Workload {
 }
 
 impl Workload {
+    /// The name of its database.
+    pub const DATABASE: &str = DATABASE;
+
     /// Makes the table and sets the clients to work. Half the writers, the sessions and the readers speak to
     /// one node at a time and hear of every fault.
     pub async fn start(cell: &Cell, seed: Seed, load: Load) -> Self {
         let leader = cell.leader().await;
         let api = cell.voters[leader].api();
         api.create(DATABASE).await;
-        // The padding makes the database large enough for stored hashes.
-        let padding = "CREATE TABLE IF NOT EXISTS padding AS SELECT zeroblob(270000) AS bytes";
-        let create = format!("{}; {padding}", Table::of(0).create);
-        api.query(DATABASE, &create).ok().await;
+        create_tables(&api).await;
         Self::of_epoch(cell, seed, load, &Epoch::default())
+    }
+
+    /// Like [`Workload::start`], at these nodes. The database must exist.
+    pub async fn at(nodes: &[&Node], seed: Seed, load: Load) -> Self {
+        create_tables(&nodes[0].api()).await;
+        // A copy that is a moment behind lacks the table.
+        for node in nodes {
+            wait::soon("all nodes have the table", async || {
+                let read = node.api().query(DATABASE, &Table::of(0).all);
+                let reply = read.bookmark("first-unconstrained").send().await.ok()?;
+                (reply.status == 200).then_some(())
+            })
+            .await;
+        }
+        let alone = nodes.iter().copied().map(one_node).collect();
+        Self::with_clients(nodes, seed, load, &Epoch::default(), &alone)
     }
 
     /// Starts clients that continue from the previous epoch. The epoch's table must exist on all nodes.
     pub fn of_epoch(cell: &Cell, seed: Seed, load: Load, epoch: &Epoch) -> Self {
         let alone = cell.nodes().map(one_node).collect();
-        Self::with_clients(cell, seed, load, epoch, &alone)
+        Self::with_clients(&Vec::from_iter(cell.nodes()), seed, load, epoch, &alone)
     }
 
     /// Like [`Workload::start`], with clients as applications have them: each has all nodes to choose from, and the default
@@ -131,11 +148,17 @@ impl Workload {
         let api = cell.voters[leader].api();
         api.create(DATABASE).await;
         api.query(DATABASE, &Table::of(0).create).ok().await;
-        Self::with_clients(cell, seed, load, &Epoch::default(), &all.collect())
+        Self::with_clients(
+            &Vec::from_iter(cell.nodes()),
+            seed,
+            load,
+            &Epoch::default(),
+            &all.collect(),
+        )
     }
 
     fn with_clients(
-        cell: &Cell,
+        all: &[&Node],
         seed: Seed,
         load: Load,
         epoch: &Epoch,
@@ -151,7 +174,7 @@ impl Workload {
             transactors,
             rest,
         } = load;
-        let nodes: Arc<[Api]> = cell.nodes().map(|node| Api::new(&node.url())).collect();
+        let nodes: Arc<[Api]> = all.iter().map(|node| Api::new(&node.url())).collect();
         let carried = |number: u32| epoch.carried.get(number as usize).copied();
         let worker = |number: u32, random: fastrand::Rng| Worker {
             number,
@@ -171,7 +194,7 @@ impl Workload {
             let worker = worker(number, random);
             let even = number % 2 == 0;
             if number < writers {
-                let own = even.then(|| cell.client(first));
+                let own = even.then(|| client_of(all, first));
                 clients.spawn(async move { (number, writer::run(worker, own).await) });
             } else if number < writers + sessions {
                 clients.spawn(async move { (number, session::run(worker).await) });
@@ -287,6 +310,30 @@ impl Workload {
         assert_sound(&history, &rows);
         summary
     }
+
+    /// Like [`Workload::check`], for several cells. Returns the record.
+    pub async fn check_cells(self, cells: &Cells) -> History {
+        let history = self.stop().await;
+        eprintln!("{}", Summary::of(&history));
+        let rows = wait::soon("all nodes have the same rows", async || {
+            let mut all = Vec::new();
+            for node in cells.nodes() {
+                all.push(entries(node, 0).await);
+            }
+            all.dedup();
+            all.pop().filter(|_| all.is_empty())
+        });
+        assert_sound(&history, &rows.await);
+        cells.verified().await;
+        history
+    }
+}
+
+async fn create_tables(api: &Api) {
+    // The padding makes the database large enough for stored hashes.
+    let padding = "CREATE TABLE IF NOT EXISTS padding AS SELECT zeroblob(270000) AS bytes";
+    let create = format!("{}; {padding}", Table::of(0).create);
+    api.query(DATABASE, &create).ok().await;
 }
 
 /// The rows of an epoch, which must be the same on all nodes.

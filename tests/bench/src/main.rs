@@ -28,6 +28,7 @@ mod median;
 mod new_replica;
 mod paced;
 mod page;
+mod placement;
 mod plot;
 mod postgres;
 mod rate;
@@ -178,6 +179,8 @@ enum What {
     NewReplica(new_replica::Args),
     /// Random one-row updates beside PostgreSQL's: rate, and bytes in the log, to the disk and between voters.
     Updates(updates::Args),
+    /// Two cells far apart: a near write, a far write, and what writers wait during moves.
+    Placement(placement::Args),
     /// Start time and memory.
     Footprint,
     /// Many databases on one node, few of them in use: memory, start, first queries.
@@ -360,6 +363,7 @@ async fn main() -> anyhow::Result<()> {
         What::Branch(args) => branch::run(args).await,
         What::NewReplica(args) => new_replica::run(args).await,
         What::Updates(args) => updates::run(args).await,
+        What::Placement(args) => placement::run(args).await,
         What::Footprint => lag::footprint().await,
         What::Density {
             databases,
