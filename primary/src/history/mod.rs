@@ -48,6 +48,11 @@ pub(crate) async fn open_archive(
     let archive = Archive::open(&own, index, environment.clone(), registry);
     let archive = archive.map_err(PrimaryError::History)?;
     if let Some(store) = &config.backup {
+        if config.home.is_some() && index.is_none() {
+            backup::admit_new_cell(store)
+                .await
+                .map_err(PrimaryError::Backup)?;
+        }
         let admitted = backup::admit(&archive, store).await;
         admitted
             .map_err(PrimaryError::History)?

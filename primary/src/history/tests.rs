@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod epochs;
+mod given;
 mod window;
 
 use std::sync::Arc;

@@ -9,6 +9,7 @@ mod fill;
 mod tests;
 
 use tidemark_host::Deadline;
+use tidemark_moves::past::CellHistory as _;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::{Branch, DatabaseInfo};
 use tidemark_protocol::{Failure, Seq};
@@ -17,7 +18,6 @@ use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
 use crate::failures::{no_database, within};
 use crate::sabotage;
-use crate::standstill::one_step;
 
 impl Leader<'_> {
     pub(crate) async fn branch(
@@ -25,8 +25,7 @@ impl Leader<'_> {
         branch: Branch,
         deadline: Deadline,
     ) -> Result<DatabaseInfo, Failure> {
-        let step = one_step(deadline);
-        let plan = within(step, self.plan_branch(branch, step)).await??;
+        let plan = within(deadline, self.plan_branch(branch, deadline)).await??;
         if sabotage::holds_back_content()
             && let Plan::Create(new) = plan
         {
@@ -47,22 +46,25 @@ impl Leader<'_> {
         if let Some(created) = self.created_before(&branch.name, request).await? {
             return Ok(Plan::Done(created));
         }
-        let (catalogue, handle) = self.open(source, deadline).await?;
+        let (catalogue, handle, found) = self.find_past(source, branch.at, deadline).await?;
         let entry = catalogue.get(source);
         let entry = entry.ok_or_else(|| no_database(source))?;
-        let found = match branch.at {
-            Some(past) => {
-                self.history
-                    .find(&catalogue, &handle, past, deadline)
-                    .await?
-            }
-            None => self.history.present(&catalogue, &handle, deadline).await?,
-        };
         let (database, position) = (found.stay.id, found.position);
+        let mut content = None;
+        if database != source && position.seq != Seq::ZERO {
+            match catalogue
+                .cells()
+                .is_some_and(|cells| cells.own != found.stay.cell)
+            {
+                true => content = Some(self.history.pages(&handle, &found, deadline).await?),
+                // If the state is not kept, this failure names the UUID. Later steps know only the local id.
+                false => _ = self.history.size(&found).await?,
+            }
+        }
         Ok(Plan::Create(NewDatabase {
             create: with_settings_of(entry, branch.name, request),
             origin: (position.seq != Seq::ZERO).then_some(Origin { database, position }),
-            content: None,
+            content,
             former: None,
             settings: Vec::new(),
         }))

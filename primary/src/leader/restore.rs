@@ -183,20 +183,24 @@ impl Leader<'_> {
         Ok(restored(written.position, previous))
     }
 
-    /// Opens a database and finds a past state of it.
-    async fn find_past(
+    /// Opens a database and finds a past state of it, or without a moment the present one.
+    pub(super) async fn find_past(
         &self,
         database: DatabaseId,
-        moment: Moment,
+        moment: impl Into<Option<Moment>>,
         deadline: Deadline,
     ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>, FoundState), Failure> {
         let deadline = one_step(deadline);
         let found = async {
             let (catalogue, handle) = self.open(database, deadline).await?;
-            let found = self
-                .history
-                .find(&catalogue, &handle, moment, deadline)
-                .await?;
+            let found = match moment.into() {
+                Some(moment) => {
+                    self.history
+                        .find(&catalogue, &handle, moment, deadline)
+                        .await?
+                }
+                None => self.history.present(&catalogue, &handle, deadline).await?,
+            };
             Ok((catalogue, handle, found))
         };
         within(deadline, found).await?

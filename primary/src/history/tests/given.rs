@@ -1,0 +1,80 @@
+//! The history of a copy that was given to another cell.
+
+use tidemark_cells::{Voter, statement, text};
+use tidemark_moves::past::{CellHistory, End, Stay};
+use tidemark_protocol::catalogue::{Deletion, Hidden};
+use tidemark_protocol::node::Undelete;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{DatabaseId, Statement};
+
+use super::*;
+use crate::testing::{DEADLINE, Ticking, start_by};
+
+/// At stake: a second owner by an undeletion, and the last state given out for a time whose history has expired.
+#[tokio::test(flavor = "multi_thread")]
+async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed() {
+    let (home, clock) = (tempfile::tempdir().unwrap(), Arc::new(Ticking::default()));
+    let primary = start_by(home.path(), Arc::clone(&clock)).await;
+    let term = serving_after(&primary, Default::default()).await;
+    let handle = database_in(&primary, "shop", Some("us")).await;
+    let (id, history) = (handle.id(), &*primary.history);
+    let first = write(&handle, TABLE, term).await.unwrap();
+    let then_ms = archive(&primary).now_ms();
+    clock.pass(Duration::from_secs(1));
+    write(&handle, INSERT, term).await.unwrap();
+    // The history misses the last write.
+    archive(&primary).pause();
+    let last = write(&handle, INSERT, term).await.unwrap();
+    archive(&primary).resume().await;
+    drop(handle);
+
+    let commit = async |statements: Vec<Statement>| {
+        let written = Voter::write(
+            &*primary.catalogue,
+            term,
+            DatabaseId::CATALOGUE,
+            statements,
+            None,
+        );
+        written.await.unwrap();
+    };
+    let late_deletion = history.record_deletion(id).unwrap();
+    let hidden = text(Hidden::Given(CellId(1)).name(id, "shop"));
+    commit(vec![statement("UPDATE databases SET name = ?", [hidden])]).await;
+    commit(late_deletion).await;
+    let mut removal = history.record_removal(id).await.unwrap();
+    removal.push(statement("DELETE FROM databases", []));
+    commit(removal).await;
+
+    let stay = Stay {
+        cell: CellId::HOME,
+        id,
+        uuid: id,
+        created_at: String::new(),
+        arrival: None,
+        end: End::Moved(last),
+    };
+    assert_eq!(history.position_at(&stay, then_ms).await, Ok(first));
+    let now_ms = archive(&primary).now_ms();
+    assert_eq!(history.position_at(&stay, now_ms).await, Ok(last));
+    assert_eq!(history.jurisdiction(id).await.unwrap().unwrap(), "us");
+    let undelete = || {
+        primary.undelete(Undelete {
+            database: id,
+            new_name: None,
+            request: None,
+            deadline: DEADLINE,
+        })
+    };
+    assert_eq!(primary.deleted(DEADLINE).await.unwrap(), []);
+    assert_eq!(undelete().await.unwrap_err().kind, FailureKind::NoDatabase);
+    commit(Deletion::reveal(id).into()).await;
+    assert_eq!(primary.deleted(DEADLINE).await.unwrap().len(), 1);
+    assert_eq!(undelete().await.unwrap().name, "shop");
+
+    archive(&primary).pins.forget_requests();
+    archive(&primary).sweep_older(history, Duration::ZERO).await;
+    let expired = history.position_at(&stay, now_ms).await.unwrap_err();
+    assert!(expired.message.contains("not in its history"), "{expired}");
+    primary.stop().await;
+}
