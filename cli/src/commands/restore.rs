@@ -2,7 +2,9 @@
 //! them as [`crate::commands::recover`] does.
 //!
 //! It reads files alone: the node that wrote them may run, be stopped, or be lost but for its history. Names are those of the
-//! catalogue at the time that is asked for.
+//! catalogue at the time that is asked for. The sources are of one cell, and have the states from a database's time there.
+
+mod moves;
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -12,6 +14,7 @@ use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Moment, Seq};
 
+use self::moves::Moves;
 use crate::commands::recover::{Abandoned, Found, Goal, Options, Recovery, Remains, make_cell};
 use crate::terminal;
 
@@ -70,22 +73,23 @@ fn write_files(args: &Args, remains: &Remains<'_>, goal: Goal) -> anyhow::Result
     let (options, data) = (&args.options, &args.data);
     let (names, catalogue) = remains.catalogue(goal)?;
     let catalogue = catalogue.as_ref();
+    let moves = Moves::read(remains).context("read the catalogue's record of moves")?;
     let mut out = terminal::stdout();
     for name in &args.database {
         let path = data.join(format!("{name}.db"));
         ensure!(!path.exists(), "'{}' is there already", path.display());
-        let (database, mut losses) = resolve(name, remains, &names, catalogue)?;
+        let (uuid, mut losses) = match resolve(name, remains, &names, catalogue) {
+            Ok(resolved) => resolved,
+            Err(unknown) => (moves.absent(name, goal).ok_or(unknown)?, Vec::new()),
+        };
         let draft = remains.workspace.new_path();
+        let state =
+            |uuid, goal| remains.state(moves.local(uuid, goal)?, catalogue, goal, Some(&draft));
         let found = match args.at {
             Some(Moment::Bookmark(bookmark)) => {
-                let database = owner(bookmark, database, catalogue)?;
+                let uuid = owner(bookmark, uuid, catalogue, &moves)?;
                 let wanted = bookmark.claimed();
-                let found = remains.state(
-                    database,
-                    catalogue,
-                    Goal::Exactly(wanted.into()),
-                    Some(&draft),
-                )?;
+                let found = state(uuid, Goal::Exactly(wanted.into()))?;
                 // The bookmark of a branch that has no content yet stands for its first state.
                 ensure!(
                     found.proved.position == wanted || wanted.seq == Seq::ZERO,
@@ -96,8 +100,7 @@ fn write_files(args: &Args, remains: &Remains<'_>, goal: Goal) -> anyhow::Result
                 found
             }
             Some(Moment::Short(wanted)) => {
-                let found =
-                    remains.state(database, catalogue, Goal::Exactly(wanted), Some(&draft))?;
+                let found = state(uuid, Goal::Exactly(wanted))?;
                 let nearest = found.proved.position;
                 ensure!(
                     wanted == nearest.into(),
@@ -105,9 +108,7 @@ fn write_files(args: &Args, remains: &Remains<'_>, goal: Goal) -> anyhow::Result
                 );
                 found
             }
-            Some(Moment::Time(_) | Moment::Ago(_)) | None => {
-                remains.state(database, catalogue, goal, Some(&draft))?
-            }
+            Some(Moment::Time(_) | Moment::Ago(_)) | None => state(uuid, goal)?,
         };
         losses.extend(remains.losses(&found));
         let lacking = losses.join("; ");
@@ -142,7 +143,7 @@ fn resolve(
     }
     let loss = remains.certain_loss(names);
     let loss = loss.map(|loss| format!("the catalogue, which has the names: {loss}"));
-    let database = catalogue.and_then(|catalogue| catalogue.resolve(name));
+    let database = catalogue.and_then(|catalogue| Some(catalogue.find(name)?.uuid));
     let database = database.with_context(|| match (&loss, names.earliest()) {
         (Some(loss), _) => format!("no database '{name}' is known ({loss}): name it by its UUID"),
         (None, Some(earliest)) => format!("there was no database '{name}' then: {earliest}"),
@@ -156,6 +157,7 @@ fn owner(
     bookmark: Bookmark,
     database: DatabaseId,
     catalogue: Option<&Catalogue>,
+    moves: &Moves,
 ) -> anyhow::Result<DatabaseId> {
     // Without a catalogue the checksum alone shows that the state is the right one.
     let Some(catalogue) = catalogue else {
@@ -166,6 +168,8 @@ fn owner(
             .verify(catalogue.bookmark_key(), uuid)
             .map(|_| uuid)
     };
-    let mut former = catalogue.former(database).map(|former| verify(former.uuid));
+    let before = |uuid: &DatabaseId| Some(moves.uuid_of(catalogue.former(*uuid).next()?.uuid));
+    let former = std::iter::successors(before(&database), before);
+    let mut former = former.take(catalogue.undeleted().count()).map(verify);
     Ok(verify(database).or_else(|error| former.find_map(Result::ok).ok_or(error))?)
 }

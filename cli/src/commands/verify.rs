@@ -8,9 +8,11 @@
 //!
 //! With `--data`, the command checks the files of a stopped node instead: see `offline`.
 //!
-//! The primary is included if the given nodes know it.
+//! The primary is included if the given nodes know it. With several cells, each has a catalogue and a primary of its own.
 
+mod cells;
 mod copies;
+mod local_ids;
 mod offline;
 
 use std::collections::BTreeMap;
@@ -19,7 +21,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tidemark_client::{Client, NodeStatus, ReplicationMode, Role};
+use tidemark_client::{CellId, Client, NodeStatus, ReplicationMode, Role};
 use tidemark_engine::Depth;
 use tidemark_host::Deadline;
 use tidemark_protocol::{DatabaseId, NodeId};
@@ -93,7 +95,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     for url in &urls {
         nodes.push(Node::reach(url, &access).await?);
     }
-    add_primary(&mut nodes, &access).await;
+    match cells::map(&nodes, &access).await {
+        Some(map) => cells::assign(&mut nodes, &map, &access).await?,
+        None => add_primary(&mut nodes, &access).await,
+    }
 
     let mut databases = list(&nodes).await;
     loop {
@@ -140,6 +145,8 @@ struct Node {
     status: NodeStatus,
     /// Why the last refresh of the status failed.
     silent: Option<String>,
+    /// The cell whose catalogue it has, in a cluster of several.
+    cell: Option<CellId>,
 }
 
 impl Node {
@@ -155,6 +162,7 @@ impl Node {
             client,
             status,
             silent: None,
+            cell: None,
         })
     }
 
@@ -170,6 +178,19 @@ impl Node {
 
     fn id(&self) -> NodeId {
         self.status.node
+    }
+
+    fn is_voter(&self) -> bool {
+        self.status.role == Role::Primary
+    }
+
+    fn lists(&self, database: DatabaseId) -> bool {
+        self.status.databases.iter().any(|it| it.uuid == database)
+    }
+
+    /// A replica that holds only what is read there has none.
+    fn has_catalogue(&self) -> bool {
+        self.is_voter() || self.lists(DatabaseId::CATALOGUE)
     }
 
     fn title(&self) -> String {
@@ -221,6 +242,9 @@ fn name_to_ask(id: DatabaseId) -> String {
     }
 }
 
+/// A UUID, and for a catalogue or a copy without a name the cell.
+type Key = (DatabaseId, Option<CellId>);
+
 /// A database on all nodes.
 struct Database {
     id: DatabaseId,
@@ -232,19 +256,25 @@ struct Database {
 }
 
 /// All databases that any node has, as the nodes' statuses show them.
-async fn list(nodes: &[Node]) -> BTreeMap<DatabaseId, Database> {
+async fn list(nodes: &[Node]) -> BTreeMap<Key, Database> {
     let mut databases = BTreeMap::new();
     for (index, node) in nodes.iter().enumerate() {
         for status in &node.status.databases {
-            let database = databases.entry(status.uuid).or_insert_with(|| Database {
-                id: status.uuid,
-                name: match status.uuid {
-                    DatabaseId::CATALOGUE => CATALOGUE.to_owned(),
-                    _ => status.name.clone(),
-                },
-                copies: vec![Copy::Missing; nodes.len()],
-                verdict: Verdict::Open,
-            });
+            let cell = node.cell.filter(|_| status.name.is_empty());
+            let database = databases
+                .entry((status.uuid, cell))
+                .or_insert_with(|| Database {
+                    id: status.uuid,
+                    name: match (status.uuid, cell) {
+                        (DatabaseId::CATALOGUE, Some(cell)) => {
+                            format!("{CATALOGUE} of cell {cell}")
+                        }
+                        (DatabaseId::CATALOGUE, None) => CATALOGUE.to_owned(),
+                        _ => status.name.clone(),
+                    },
+                    copies: vec![Copy::Missing; nodes.len()],
+                    verdict: Verdict::Open,
+                });
             if database.name.is_empty() {
                 database.name.clone_from(&status.name);
             }
@@ -255,34 +285,80 @@ async fn list(nodes: &[Node]) -> BTreeMap<DatabaseId, Database> {
             };
         }
     }
-    let leader = nodes.iter().position(|node| node.status.leading);
-    databases.retain(|_, database| !database.is_deleted(leader));
-    for (uuid, database) in &mut databases {
-        if database.copies.contains(&Copy::Missing) && !replicated(nodes, *uuid).await {
-            for (copy, node) in database.copies.iter_mut().zip(nodes) {
-                if *copy == Copy::Missing && node.status.role == Role::Replica {
-                    *copy = Copy::Elsewhere;
-                }
+    let leader = |cell| {
+        nodes
+            .iter()
+            .position(|it| it.status.leading && it.cell == cell)
+    };
+    databases.retain(|(_, cell), database| !database.is_deleted(leader(*cell)));
+    // A token for some databases sees no catalogue on any node.
+    let sees_all = nodes.iter().any(|node| node.lists(DatabaseId::CATALOGUE));
+    let holds_all = Vec::from_iter(nodes.iter().map(|node| !sees_all || node.has_catalogue()));
+    for ((_, cell), database) in &mut databases {
+        database.excuse_missing(*cell, nodes, &holds_all).await;
+    }
+    let of_home = |node: &Node| node.is_voter() && node.cell == Some(CellId::HOME);
+    if sees_all && nodes.iter().any(of_home) {
+        let copy = |node| {
+            if of_home(node) {
+                Copy::Missing
+            } else {
+                Copy::NotHeld
             }
-        }
+        };
+        let registry = Database {
+            id: DatabaseId::REGISTRY,
+            name: "registry of names".to_owned(),
+            copies: nodes.iter().map(copy).collect(),
+            verdict: Verdict::Open,
+        };
+        databases.insert((registry.id, None), registry);
     }
     databases
 }
 
-/// Whether replicas hold a database. This is assumed unless a voter says otherwise.
-async fn replicated(nodes: &[Node], database: DatabaseId) -> bool {
-    let Some(node) = nodes.iter().find(|node| node.status.role == Role::Primary) else {
-        return true;
-    };
-    match node.client.describe_database(&database.to_string()).await {
-        Ok(info) => info
-            .read_replication
-            .is_none_or(|replication| replication.mode == ReplicationMode::Auto),
-        Err(_) => true,
-    }
-}
-
 impl Database {
+    /// Marks the copies that nodes need not have. Replicas are assumed to hold a database unless a voter says otherwise.
+    async fn excuse_missing(&mut self, cell: Option<CellId>, nodes: &[Node], holds_all: &[bool]) {
+        let mut owner = cell;
+        for (copy, node) in self.copies.iter_mut().zip(nodes) {
+            if let Some(own) = node
+                .cell
+                .filter(|_| node.is_voter() && *copy != Copy::Missing)
+            {
+                let first = *owner.get_or_insert(own);
+                if first != own {
+                    // The statuses may be from both sides of a move.
+                    *copy = Copy::Unread(format!("cell {first} has it too"));
+                }
+            }
+        }
+        let mut described = None;
+        let voter = nodes.iter().find(|node| node.is_voter());
+        for ((copy, node), holds_all) in self.copies.iter_mut().zip(nodes).zip(holds_all) {
+            let is_foreign = |owner: Option<CellId>| owner.is_some() && owner != node.cell;
+            if *copy != Copy::Missing {
+                continue;
+            }
+            if !holds_all || is_foreign(owner) {
+                *copy = Copy::NotHeld;
+                continue;
+            }
+            if let Some(voter) = voter.filter(|_| described.is_none()) {
+                described = Some(voter.client.describe_database(&self.id.to_string()).await);
+            }
+            let Some(Ok(info)) = &described else {
+                continue;
+            };
+            let mode = info.read_replication.as_ref().map(|it| it.mode);
+            if is_foreign(info.cell) {
+                *copy = Copy::NotHeld;
+            } else if !node.is_voter() && mode.is_some_and(|mode| mode != ReplicationMode::Auto) {
+                *copy = Copy::Elsewhere;
+            }
+        }
+    }
+
     /// Whether no node has a name for it, and the leader has no copy. A follower that replays its log after a restart makes
     /// the files of deleted databases again, until it reaches their deletion.
     fn is_deleted(&self, leader: Option<usize>) -> bool {
@@ -292,10 +368,14 @@ impl Database {
     /// Makes the nodes read their pages, if that can decide the verdict or this is the last round.
     async fn inspect(&mut self, nodes: &[Node], is_last_round: bool, late: &mut [bool]) {
         self.verdict = judge(&self.copies);
-        if self.verdict == Verdict::Open && (all_at_one_position(&self.copies) || is_last_round) {
+        // No status lists the registry.
+        let is_unlisted = self.id == DatabaseId::REGISTRY;
+        let is_due = is_unlisted || all_at_one_position(&self.copies) || is_last_round;
+        if self.verdict == Verdict::Open && is_due {
             let mut reading = JoinSet::new();
             for (index, node) in nodes.iter().enumerate() {
-                if self.copies[index].position().is_none() {
+                let copy = &self.copies[index];
+                if copy.position().is_none() && !(is_unlisted && *copy == Copy::Missing) {
                     continue;
                 }
                 if late[index] {
@@ -325,7 +405,7 @@ impl Database {
     }
 }
 
-fn report(nodes: &[Node], databases: &BTreeMap<DatabaseId, Database>) -> anyhow::Result<()> {
+fn report(nodes: &[Node], databases: &BTreeMap<Key, Database>) -> anyhow::Result<()> {
     let mut table = blank_table();
     table.set_header(["database", "node", "position", "checksum", "intact"]);
     for database in databases.values() {
@@ -340,6 +420,7 @@ fn report(nodes: &[Node], databases: &BTreeMap<DatabaseId, Database>) -> anyhow:
                 }
                 Copy::Missing => (String::new(), "missing".to_owned()),
                 Copy::Elsewhere => (String::new(), "not replicated".to_owned()),
+                Copy::NotHeld => continue,
                 Copy::Damaged(reason) => (String::new(), format!("damaged: {reason}")),
                 Copy::Unread(reason) => (String::new(), reason.clone()),
             };

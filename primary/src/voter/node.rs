@@ -121,13 +121,16 @@ impl Node for Primary {
     }
 
     async fn verify(&self, database: DatabaseId) -> Result<Verification, Failure> {
-        if database != DatabaseId::CATALOGUE && self.name(database).is_none() {
+        // Hidden copies count too.
+        let local = self.catalogue.local(database);
+        let is_listed = self
+            .catalogue
+            .get()
+            .is_some_and(|it| it.get(local).is_some());
+        if database != DatabaseId::CATALOGUE && !is_listed {
             return Err(no_database(database));
         }
-        let handle = self
-            .databases
-            .handle(self.catalogue.local(database))
-            .await?;
+        let handle = self.databases.handle(local).await?;
         let source = Arc::clone(handle.database());
         let verified = self
             .context

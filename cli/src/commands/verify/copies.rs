@@ -12,6 +12,8 @@ pub(crate) enum Copy {
     Missing,
     /// The node is a replica, and the database is not replicated.
     Elsewhere,
+    /// The node need not have it: it is of another cell, or a replica that holds only what is read there.
+    NotHeld,
     /// The node does not answer from it.
     Damaged(String),
     /// The node reports this position, but its pages were not read.
@@ -39,7 +41,11 @@ impl Copy {
         match self {
             Self::Claimed(position) => Some(*position),
             Self::Verified(verification) => Some(verification.position),
-            Self::Missing | Self::Elsewhere | Self::Damaged(_) | Self::Unread(_) => None,
+            Self::Missing
+            | Self::Elsewhere
+            | Self::NotHeld
+            | Self::Damaged(_)
+            | Self::Unread(_) => None,
         }
     }
 }
@@ -53,7 +59,7 @@ pub(crate) fn judge(copies: &[Copy]) -> Verdict {
     let mut verified = Vec::new();
     for copy in copies {
         match copy {
-            Copy::Elsewhere => {}
+            Copy::Elsewhere | Copy::NotHeld => {}
             Copy::Verified(verification) => verified.push(verification.position),
             Copy::Missing | Copy::Damaged(_) | Copy::Claimed(_) | Copy::Unread(_) => {
                 return Verdict::Open;
@@ -72,7 +78,7 @@ pub(crate) fn all_at_one_position(copies: &[Copy]) -> bool {
     let mut first = None;
     copies
         .iter()
-        .filter(|copy| **copy != Copy::Elsewhere)
+        .filter(|copy| !matches!(copy, Copy::Elsewhere | Copy::NotHeld))
         .all(|copy| {
             let position = copy.position();
             position.is_some() && *first.get_or_insert(position) == position

@@ -7,14 +7,14 @@
 //!    journal, and on a voter that position must not be before the one in `chain`. SQLite then checks its own structures.
 //!
 //! A finding names the file, the offset, what was found and what was expected. What a kill leaves is reported, but is no damage.
-//! The only file written is a temporary copy of a WAL that is not empty, for SQLite's check.
+//! The only files written are temporary copies: of the catalogue, and of a WAL that is not empty, for SQLite's check.
 //!
 //! A repair discards nothing. A replica's damaged copy is set aside, since the primary has all of it. A voter's damaged copy is
 //! marked, so that the node fetches it before it answers from it. That requires another voter to confirm now that its copy is
 //! sound and no older. The damaged files stay until they are replaced. A voter's log is never repaired, because a voter that lost
 //! a part of it has forgotten its promises. Such a voter must be replaced (`--join --replace`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,8 +31,8 @@ use crate::access::Access;
 use crate::output::{blank_table, fitted};
 use crate::terminal;
 
-/// The file of a voter that its next start writes anew.
-const SYNCED: &str = "log.synced";
+/// A node writes these files anew. Without the first, a voter is only less sure where its log ends. A replica fetches the others.
+const REWRITTEN: [&str; 3] = ["log.synced", "settings", "listing"];
 /// Time that another voter has for reading all pages of one database.
 const PEER_WAIT: Duration = Duration::from_secs(120);
 /// How long another voter may take to report its status.
@@ -60,6 +60,8 @@ struct Inspected {
     /// The findings in the files that only a replica has.
     findings: Vec<Finding>,
     databases: BTreeMap<DatabaseId, Inspection>,
+    /// What the folders are whose names no client knows.
+    local_ids: Vec<String>,
 }
 
 /// Inspects, reports, and repairs if asked to. Fails if damage remains.
@@ -139,7 +141,16 @@ fn inspect(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result
         }
         databases.insert(id, seen);
     }
+    let catalogue = databases.get(&DatabaseId::CATALOGUE);
+    let sound = catalogue.filter(|it| {
+        it.findings
+            .iter()
+            .all(|it| it.severity == Severity::Unfinished)
+    });
+    // The verdict does not depend on these lines, and a new node has no catalogue yet.
+    let local_ids = sound.and_then(|_| super::local_ids::explain(&root).ok());
     Ok(Inspected {
+        local_ids: local_ids.unwrap_or_default(),
         identity,
         voter,
         findings,
@@ -185,6 +196,9 @@ fn report(seen: &Inspected) -> anyhow::Result<()> {
         ]);
     }
     writeln!(out, "{}", fitted(table))?;
+    for line in &seen.local_ids {
+        writeln!(out, "{line}")?;
+    }
     if let Some(voter) = &seen.voter {
         writeln!(
             out,
@@ -231,7 +245,7 @@ async fn repair(options: &Options<'_>, seen: &Inspected) -> anyhow::Result<()> {
     let own: Vec<_> = of_voter.chain(&seen.findings).collect();
     let damage = own.iter().filter(|f| f.severity == Severity::Damage);
     let (rewritten, lasting): (Vec<&Finding>, Vec<&Finding>) =
-        damage.partition(|finding| finding.path.file_name() == Some(SYNCED.as_ref()));
+        damage.partition(|finding| REWRITTEN.iter().any(|name| finding.path.ends_with(name)));
     if let Some(finding) = lasting.first() {
         let path = finding.path.display();
         match seen.identity.role {
@@ -251,13 +265,15 @@ async fn repair(options: &Options<'_>, seen: &Inspected) -> anyhow::Result<()> {
         let text = format!("'{path}' cannot be read; nothing is repaired that may be sound");
         return Err(Unread(text).into());
     }
-    if let Some(finding) = rewritten.first() {
-        // Without this file, a start is only less sure where the log ends, and writes the file again.
-        let path = finding.path.display();
-        std::fs::remove_file(&finding.path).with_context(|| format!("remove '{path}'"))?;
+    for file in BTreeSet::from_iter(rewritten.iter().map(|finding| &finding.path)) {
+        let path = file
+            .strip_prefix(options.directory)
+            .unwrap_or(file)
+            .display();
+        std::fs::remove_file(file).with_context(|| format!("remove '{path}'"))?;
         writeln!(
             out,
-            "{SYNCED}: removed; the voter writes it anew when it starts"
+            "{path}: removed; the node writes it anew when it starts"
         )?;
     }
     for (id, inspection) in seen.damaged() {

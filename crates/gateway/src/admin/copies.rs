@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::{DatabaseId, FailureKind, Right};
 
 use crate::gateway::Shared;
 use crate::http::envelope;
@@ -33,6 +33,16 @@ pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) ->
             return verify().await;
         }
         check_database(&name)?;
+        // `tidemark verify` also names folders: a local id, or the registry.
+        if gateway.directory.has_cells()
+            && let Ok(id) = name.parse()
+            && gateway.node.rights(id).has(Right::Administer)
+        {
+            match options.within_deadline(gateway.node.verify(id)).await {
+                Err(failure) if failure.kind == FailureKind::NoDatabase => {}
+                verification => return Ok(envelope::success(&verification?, None)),
+            }
+        }
         let route = gateway.route(Some(&name));
         route.at_copy(&head, &Bytes::new(), &options, verify).await
     };

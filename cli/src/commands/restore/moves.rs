@@ -1,0 +1,91 @@
+//! Finds the local id under which one cell has a state of a database that moved.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use tidemark_cells::moves_table::{MoveRow, RowState};
+use tidemark_cells::statement;
+use tidemark_engine::{Control, Database, Options, Prepared};
+use tidemark_host::timestamp;
+use tidemark_protocol::render::RowCollector;
+use tidemark_protocol::{DatabaseId, Seq, ShortBookmark};
+
+use crate::commands::recover::{Goal, Remains};
+
+const READ_WAIT: Duration = Duration::from_secs(60);
+
+/// The moves into and out of a cell, oldest first.
+#[derive(Default)]
+pub(super) struct Moves(Vec<MoveRow>);
+
+impl Moves {
+    /// Reads them from the newest catalogue. It also knows where a database was before it came here.
+    pub(super) fn read(remains: &Remains<'_>) -> anyhow::Result<Self> {
+        let (directory, id) = (remains.workspace.new_path(), DatabaseId::CATALOGUE);
+        std::fs::create_dir(&directory)?;
+        let file = Prepared::path_in(&directory);
+        let position = remains
+            .state(id, None, Goal::Newest, Some(&file))?
+            .proved
+            .position;
+        if position.seq == Seq::ZERO {
+            return Ok(Self::default());
+        }
+        Prepared::verified(&directory, id, position)?.install()?;
+        let opened = Database::open(&directory, id, &Options::default())?;
+        let select = |sql| {
+            let (mut found, control) = (
+                RowCollector::default(),
+                Control::until(Instant::now() + READ_WAIT),
+            );
+            let read = opened
+                .database
+                .read(&[statement(sql, [])], &control, &mut found);
+            read.map(|_| found.rows)
+        };
+        if select("SELECT 1 FROM sqlite_schema WHERE name = 'moves'")?.is_empty() {
+            return Ok(Self::default());
+        }
+        let rows =
+            select("SELECT * FROM moves WHERE state IN ('given', 'open', 'done') ORDER BY rowid")?;
+        let rows: Option<_> = rows.iter().map(|row| MoveRow::parse(row)).collect();
+        rows.map(Self).context("a row is malformed")
+    }
+
+    pub(super) fn uuid_of(&self, local: DatabaseId) -> DatabaseId {
+        let arrival = self.0.iter().find(|row| row.target == local);
+        arrival.map_or(local, |row| row.uuid)
+    }
+
+    /// The last database of this name that moved, if it was in another cell at `goal`.
+    pub(super) fn absent(&self, name: &str, goal: Goal) -> Option<DatabaseId> {
+        let uuid = self.0.iter().rfind(|row| row.name == name)?.uuid;
+        self.local(uuid, goal).is_err().then_some(uuid)
+    }
+
+    /// Fails if the state is another cell's. Both cells of a move have the state that was handed over.
+    pub(super) fn local(&self, uuid: DatabaseId, goal: Goal) -> anyhow::Result<DatabaseId> {
+        let is_departure = |row: &MoveRow| row.state == RowState::Given;
+        let handed_over = |row: &MoveRow| row.position.map(ShortBookmark::from);
+        let has_happened = |row: &&MoveRow| match goal {
+            Goal::Newest => true,
+            Goal::Time(time_ms) => row.at_ms <= time_ms,
+            Goal::Exactly(state) if is_departure(row) => handed_over(row) < Some(state),
+            Goal::Exactly(state) => handed_over(row) <= Some(state),
+        };
+        let rows = || self.0.iter().filter(|row| row.uuid == uuid);
+        let (row, way, side) = match (rows().take_while(has_happened).last(), rows().next()) {
+            (None, None) => return Ok(uuid),
+            (Some(last), _) if is_departure(last) => (last, "to", "later"),
+            (Some(last), _) => return Ok(last.target),
+            (None, Some(first)) if is_departure(first) => return Ok(first.source),
+            (None, Some(first)) => (first, "here from", "earlier"),
+        };
+        let (name, cell, time) = (&row.name, row.cell, timestamp(row.at_ms));
+        let state = handed_over(row).context("the move has no position")?;
+        bail!(
+            "database '{name}' ({uuid}) moved {way} cell {cell} at {time}: restore {side} states from the history or backup of \
+             that cell. `--at {state}` gives the state in which it moved"
+        )
+    }
+}

@@ -1,0 +1,46 @@
+//! Explains the folders of a stopped node that are not named by a UUID which clients know.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use tidemark_engine::{Control, Database, Options};
+use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading, Hidden};
+use tidemark_protocol::{CatalogueEntry, DatabaseId};
+
+const READ_WAIT: Duration = Duration::from_secs(60);
+
+/// Returns a line for each moved or hidden database. It reads a temporary copy of the catalogue, because opening writes.
+pub(super) fn explain(databases: &Path) -> anyhow::Result<Vec<String>> {
+    let copy = tempfile::tempdir()?;
+    for file in std::fs::read_dir(databases.join(DatabaseId::CATALOGUE.to_string()))? {
+        let file = file?;
+        std::fs::copy(file.path(), copy.path().join(file.file_name()))?;
+    }
+    let opened = Database::open(copy.path(), DatabaseId::CATALOGUE, &Options::default())?;
+    let (mut reader, control) = (
+        CatalogueReader::default(),
+        Control::until(Instant::now() + READ_WAIT),
+    );
+    opened
+        .database
+        .read(&reader.statements(), &control, &mut reader)?;
+    let CatalogueReading::Whole(catalogue) = reader.finish()? else {
+        anyhow::bail!("the catalogue was read in part");
+    };
+    let here = catalogue
+        .entries()
+        .filter(|it| databases.join(it.id.to_string()).exists());
+    Ok(here.filter_map(line).collect())
+}
+
+fn line(entry: &CatalogueEntry) -> Option<String> {
+    let (id, uuid, name) = (entry.id, entry.uuid, entry.final_name());
+    let state = match entry.hidden() {
+        Some(Hidden::Registry) => return Some(format!("{id} is the registry of names")),
+        Some(Hidden::Given(cell)) => &format!("has moved to cell {cell}"),
+        Some(_) => "is moving here",
+        None if id == uuid => return None,
+        None => "has moved here",
+    };
+    Some(format!("{id} is database '{name}' ({uuid}), which {state}"))
+}
