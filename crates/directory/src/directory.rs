@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::{HeaderMap, Method, Response, StatusCode};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use crate::cache::Cache;
+use crate::crc::{check_crc, with_crc};
 use crate::messages::SETTINGS_PATH;
 use crate::reply::to_json;
 
@@ -179,7 +180,7 @@ impl Directory {
     /// Sends a request to the leader of a cell, and returns the head of a successful answer.
     ///
     /// The request is repeated until a leader answers or the deadline passes, so it must be safe to repeat. After
-    /// [`FailureKind::Unavailable`] it may have run.
+    /// [`FailureKind::Unavailable`] it may have run. The caller checks the body of the answer, for example by [`check_crc`].
     pub async fn send(
         &self,
         cell: CellId,
@@ -204,7 +205,7 @@ impl Directory {
             }
             let target = format!("{}{path}", url.trim_end_matches('/'));
             let request = self.client.request(method.clone(), &target);
-            let request = request.header(headers::CELL, cell.0);
+            let request = with_crc(request.header(headers::CELL, cell.0), &body);
             let sent = deadline.timeout(self.client.send(request, body.clone()));
             let sent = tokio::select! {
                 biased;
@@ -268,10 +269,15 @@ fn is_not_leader(answer: &Answer) -> bool {
 }
 
 async fn read_body(cell: CellId, answer: Answer, deadline: Deadline) -> Result<Bytes, Failure> {
-    let body = deadline.timeout(read_whole(answer.into_body(), ANSWER_BYTES_MAX));
+    let (head, body) = answer.into_parts();
+    let body = deadline.timeout(read_whole(body, ANSWER_BYTES_MAX));
     let late = |_| unreachable(cell, "its answer did not end in time");
     let body = body.await.map_err(late)?;
-    body.map_err(|error| unreachable(cell, &with_causes(&error)))
+    let body = body.map_err(|error| unreachable(cell, &with_causes(&error)))?;
+    let answer = Response::from_parts(head, body);
+    check_crc(&answer)
+        .map_err(|error| unreachable(cell, &format!("its answer was damaged: {error}")))?;
+    Ok(answer.into_body())
 }
 
 async fn read_json<A: DeserializeOwned>(
@@ -286,7 +292,10 @@ async fn read_json<A: DeserializeOwned>(
 async fn failure_of(cell: CellId, url: &str, answer: Answer, deadline: Deadline) -> Failure {
     let (status, kind) = (answer.status(), answer.headers().get(headers::FAILURE));
     let kind = kind.and_then(|kind| FailureKind::from_name(kind.to_str().ok()?));
-    let body = read_body(cell, answer, deadline).await.unwrap_or_default();
+    let body = match read_body(cell, answer, deadline).await {
+        Ok(body) => body,
+        Err(failure) => return failure,
+    };
     let text = String::from_utf8_lossy(&body);
     match kind.filter(|kind| kind.status() == status.as_u16()) {
         Some(kind) => Failure::new(kind, text),

@@ -6,17 +6,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
-use axum::http::{Method, Response, request};
+use axum::http::header::{CONTENT_TYPE, HeaderValue};
+use axum::http::{Method, request};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use tidemark_directory::{check_crc, with_crc};
 use tidemark_host::Connector;
 use tidemark_net::PeerClient;
 use tidemark_protocol::cell::{
     CELL_PATH, CellIntroduction, CellRefusal, CellRefusalCode, JOIN_PATH, JoinAnswer, JoinRequest,
 };
-use tidemark_protocol::crc::{BodyCrc, CrcError, MessageCrc, body_crc};
-use tidemark_protocol::headers::{GUARD, LEADER, SERVED_BY};
+use tidemark_protocol::headers::{LEADER, SERVED_BY};
 use tidemark_protocol::{NodeId, Region};
 
 use crate::config::PrimaryConfig;
@@ -121,10 +121,10 @@ impl Peers {
             url: url.to_owned(),
             reason,
         };
-        let request = guarded(request, &body);
+        let request = with_crc(request, &body);
         let answer = client.exchange(request, body, within, ANSWER_BYTES_MAX);
         let response = answer.await.map_err(|error| silent(error.to_string()))?;
-        check(&response).map_err(|damaged| silent(damaged.to_string()))?;
+        check_crc(&response).map_err(|damaged| silent(damaged.to_string()))?;
         let status = response.status();
         let leader = response.headers().get(LEADER);
         let leader = leader
@@ -151,38 +151,6 @@ impl PeerError {
     pub(super) fn stranger(&self) -> bool {
         matches!(self, Self::Refused { refusal, .. } if refusal.code == CellRefusalCode::Unauthenticated)
     }
-}
-
-fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &[u8])> {
-    let pairs = headers.iter();
-    pairs.map(|(name, value)| (name.as_str(), value.as_bytes()))
-}
-
-/// Adds a CRC to a request that has no query.
-fn guarded(request: request::Builder, body: &Bytes) -> request::Builder {
-    let (Some(method), Some(url)) = (request.method_ref(), request.uri_ref()) else {
-        // The URL is invalid. Sending the request reports that.
-        return request;
-    };
-    let words = [method.as_str(), url.path()];
-    let headers = request.headers_ref().into_iter().flat_map(pairs);
-    let guard = MessageCrc::of(&words, headers, Some(body_crc([&body[..]])));
-    request.header(GUARD, guard.to_string())
-}
-
-/// Checks the CRC of an answer. One without a CRC passes: another program listens there, or the header's name was damaged.
-fn check(response: &Response<Bytes>) -> Result<(), CrcError> {
-    let Some(text) = response.headers().get(GUARD) else {
-        return Ok(());
-    };
-    let guard: MessageCrc = text.to_str().map_err(|_| CrcError::Missing)?.parse()?;
-    let status = response.status();
-    let Some(expected) = guard.check_head(&[status.as_str()], pairs(response.headers()))? else {
-        return Ok(());
-    };
-    let mut crc = BodyCrc::default();
-    crc.update(response.body());
-    crc.check(expected)
 }
 
 fn at(url: &str, path: &str) -> String {

@@ -1,0 +1,41 @@
+//! The CRC of a node's own requests. The other node's server checks it, and adds one to its answer.
+
+use axum::http::{HeaderMap, Response, request};
+use bytes::Bytes;
+use tidemark_protocol::crc::{BodyCrc, CrcError, MessageCrc, body_crc};
+use tidemark_protocol::headers::GUARD;
+
+fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &[u8])> {
+    let pairs = headers.iter();
+    pairs.map(|(name, value)| (name.as_str(), value.as_bytes()))
+}
+
+/// Adds a CRC to a request.
+pub fn with_crc(request: request::Builder, body: &Bytes) -> request::Builder {
+    let (Some(method), Some(url)) = (request.method_ref(), request.uri_ref()) else {
+        // The URL is invalid. Sending the request reports that.
+        return request;
+    };
+    let words = [
+        method.as_str(),
+        url.path_and_query().map_or("/", |it| it.as_str()),
+    ];
+    let headers = request.headers_ref().into_iter().flat_map(pairs);
+    let guard = MessageCrc::of(&words, headers, Some(body_crc([&body[..]])));
+    request.header(GUARD, guard.to_string())
+}
+
+/// Checks the CRC of an answer. One without a CRC passes: another program listens there, or the header's name was damaged.
+pub fn check_crc(response: &Response<Bytes>) -> Result<(), CrcError> {
+    let Some(text) = response.headers().get(GUARD) else {
+        return Ok(());
+    };
+    let guard: MessageCrc = text.to_str().map_err(|_| CrcError::Missing)?.parse()?;
+    let status = response.status();
+    let Some(expected) = guard.check_head(&[status.as_str()], pairs(response.headers()))? else {
+        return Ok(());
+    };
+    let mut crc = BodyCrc::default();
+    crc.update(response.body());
+    crc.check(expected)
+}
