@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_directory::{NAMES_PATH, SETTINGS_PATH, not_leader, refusal, reply};
 use tidemark_host::Deadline;
 use tidemark_net::unauthorized;
+use tidemark_protocol::cluster::{CELL_MAP_PATH, ClusterMap, Counted};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind, Node, Term, headers};
 use tokio::time::timeout;
@@ -46,6 +47,7 @@ impl Cluster {
             .route(SETTINGS_PATH, get(settings))
             .route(NAMES_PATH, get(names))
             .route(&format!("{NAMES_PATH}/{{name}}"), get(name))
+            .route(CELL_MAP_PATH, get(map))
             .route(HOME_PATH, post(home))
             .route(JOIN_PATH, post(join))
             .with_state((Arc::clone(self), node))
@@ -169,6 +171,15 @@ async fn name(
         }
     };
     cluster.serve_read(&headers, found).await
+}
+
+async fn map(State((cluster, node)): Shared, headers: HeaderMap) -> Response {
+    let map = async {
+        let (status, commits) = (node.summary().await, node.commits(Counted::All).await);
+        let map = ClusterMap::drawn(&status, commits, node.cluster(), None);
+        Ok(map.with_children(&node.children()))
+    };
+    cluster.serve_read(&headers, map).await
 }
 
 async fn home(State((cluster, _)): Shared, request: Request) -> Response {

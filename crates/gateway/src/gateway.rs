@@ -22,6 +22,7 @@ use tracing::{Instrument, error, warn};
 use crate::access::audit::{Audit, Principal};
 use crate::access::context::with_context;
 use crate::access::{Authenticator, AuthorizedNode, Permissions, TokenPermit, required_right};
+use crate::admin::map::CellMaps;
 use crate::config::GatewayConfig;
 use crate::http::admission::{Admission, HeldBody};
 use crate::http::compression::Compressor;
@@ -62,6 +63,7 @@ pub(crate) struct Gateway {
     pub(crate) compressor: Compressor,
     pub(crate) forwarder: Forwarder,
     pub(crate) directory: Arc<Directory>,
+    pub(crate) maps: CellMaps,
     pub(crate) region: Region,
     pub(crate) regions: Regions,
     pub(crate) environment: Environment,
@@ -112,6 +114,7 @@ impl Gateway {
             compressor: Compressor::new(Arc::clone(&environment.threads)),
             forwarder: Forwarder::new(identity.node, &directory, &environment, metrics.clone()),
             directory,
+            maps: CellMaps::default(),
             region: identity.region,
             regions,
             authenticator: Authenticator::new(keyring, &urls),

@@ -653,11 +653,21 @@ impl AuthorizedNode {
     pub(crate) async fn map(&self, url: Option<&str>) -> ClusterMap {
         let (summary, commits) = (self.node.summary().await, self.commits().await);
         ClusterMap::drawn(&summary, commits, self.node.cluster(), url)
+            .with_children(&self.node.children())
+    }
+
+    pub(crate) fn parent(&self) -> Option<String> {
+        self.node.parent()
+    }
+
+    /// Whether the request has a right on every database.
+    pub(crate) fn sees_all(&self) -> bool {
+        rights_by(|_, grants| grants.everywhere()) != Rights::NONE
     }
 
     /// Counts the transactions of the databases on which the request has a right.
     async fn commits(&self) -> u64 {
-        if rights_by(|_, grants| grants.everywhere()) != Rights::NONE {
+        if self.sees_all() {
             return self.node.commits(Counted::All).await;
         }
         let permissions = CONTEXT.try_with(|context| context.permissions.clone());
