@@ -11,8 +11,11 @@ use std::time::Duration;
 use tidemark_checker::{Asked, Check, Entry, History, Read, check, check_values};
 use tidemark_protocol::Term;
 
+use crate::family::{COUNT, Family, ROW};
 use crate::world::{DB, World, eventually};
 
+#[path = "it/family.rs"]
+mod family;
 #[path = "it/source.rs"]
 mod source;
 #[path = "it/world.rs"]
@@ -53,4 +56,25 @@ async fn replica_that_takes_an_old_term_is_found() {
     let checks: Vec<_> = check(&history, &[]).iter().map(|one| one.check()).collect();
     assert_eq!(checks, [Check::Uncommitted]);
     assert_eq!(check_values(&history, &[]).len(), 1);
+}
+
+/// With the check in place: `child_leaves_a_parent_whose_probes_are_not_answered_and_returns`.
+#[tokio::test(flavor = "multi_thread")]
+async fn parent_that_answers_probes_itself_lets_its_child_miss_a_write() {
+    let family = Family::new().await;
+    fail::cfg("sabotage::parent_answers", "return").unwrap();
+    // The last honest probe must be answered before the leader stalls.
+    family.proves(0).await;
+    family.parent.source.pause();
+    family.parent.write(ROW);
+    family.proves(0).await;
+}
+
+/// With the checks in place: `child_that_is_ahead_waits_for_its_parent_and_gets_no_image`, and the test after it.
+#[tokio::test(flavor = "multi_thread")]
+async fn child_that_takes_an_older_image_loses_a_row() {
+    fail::cfg("sabotage::older_image", "return").unwrap();
+    let family = Family::with_child_ahead().await;
+    family.proves(0).await;
+    assert_eq!(family.child.read(COUNT).await, 0);
 }

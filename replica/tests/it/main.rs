@@ -3,9 +3,11 @@
 #![allow(clippy::unwrap_used, unreachable_pub, missing_debug_implementations)]
 
 mod contracts;
+mod family;
 mod faults;
 mod finding;
 mod following;
+mod parents;
 mod reading;
 mod refusing;
 mod relisting;

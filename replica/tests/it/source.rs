@@ -21,7 +21,7 @@ use tidemark_protocol::{
     Transaction, Value,
 };
 use tidemark_replication::stream::{
-    ASKS, Holds, Introduction, Lineage, PACKED, PAGES_PER_MESSAGE_MAX, PagesBuilder,
+    ASKS, Holds, Introduction, Lineage, PACKED, PAGES_PER_MESSAGE_MAX, PagesBuilder, Parent,
     ReplicaMessage, SourceMessage, says,
 };
 use tokio::net::TcpListener;
@@ -52,6 +52,8 @@ pub struct State {
     pub term: Term,
     /// Whether it says in the handshake who it is. Earlier versions do not.
     pub introduces: bool,
+    /// With this it says that it is a parent.
+    pub parent: Option<Parent>,
     /// Whether committed transactions are shipped.
     pub shipping: bool,
     /// Whether it gives signs of life: heartbeats, and answers to questions.
@@ -156,6 +158,7 @@ impl Source {
                 key: BookmarkKey::new([byte; 16]),
                 term: Term(1),
                 introduces: true,
+                parent: None,
                 shipping: true,
                 beating: true,
                 asks: true,
@@ -262,6 +265,16 @@ impl Source {
         let row = "INSERT INTO databases VALUES (?, ?, '2026-01-01T00:00:00.000Z', NULL, NULL, 1)";
         let params = vec![Value::Text(id.to_string()), Value::Text(name.into())];
         self.write_with(DatabaseId::CATALOGUE, row, params);
+    }
+
+    /// Ships no more of a database that the catalogue still lists.
+    pub fn drop_database(&self, database: DatabaseId) {
+        let mut state = self.state();
+        state.databases.remove(&database);
+        for connection in state.connections.values_mut() {
+            connection.following.remove(&database);
+            connection.send(SourceMessage::Dropped { database }.encode());
+        }
     }
 
     /// Deletes a database from the catalogue.
@@ -399,7 +412,7 @@ impl State {
             epoch: catalogue.owner.position().unwrap().epoch,
             catalogue: next.map_or(Lineage::Unknown, |_| Lineage::Contains),
             cell: CellId::HOME,
-            parent: None,
+            parent: self.parent,
         })
     }
 

@@ -37,6 +37,7 @@ pub struct World {
     pub idle_wait: Duration,
     /// Where the replica looks for its source. Empty: at the source alone.
     pub upstreams: Vec<String>,
+    pub parents: Vec<String>,
     temporary: Vec<tempfile::TempDir>,
 }
 
@@ -79,6 +80,7 @@ impl World {
             directory: temporary.path().join("data"),
             idle_wait: Duration::from_millis(40),
             upstreams: Vec::new(),
+            parents: Vec::new(),
             temporary: vec![temporary],
         }
     }
@@ -93,6 +95,7 @@ impl World {
         if !self.upstreams.is_empty() {
             config.upstreams = self.upstreams.clone();
         }
+        config.parents = self.parents.clone();
         config.cluster_secret = ClusterSecret::new(&[SECRET]).expect("plain text");
         config.backoff_max = Duration::from_millis(200);
         // Smaller than some transactions: back-pressure is at work in every test.
