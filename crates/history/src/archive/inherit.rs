@@ -59,7 +59,11 @@ pub fn inherit_history(
 
     let mut positions = old_positions.clone();
     positions.retain(|_, at| at.seq != Seq::ZERO);
-    for database in catalogue.finished().map(|entry| entry.id) {
+    for database in catalogue
+        .finished()
+        .chain(catalogue.hidden())
+        .map(|entry| entry.id)
+    {
         if catalogue.origin(database).is_none() {
             positions.entry(database).or_insert_with(genesis_position);
         }
