@@ -163,6 +163,16 @@ impl NodeClient {
         json(self.post(TRANSFER_PATH, request)).await
     }
 
+    /// Posts to a route that only the `tidemark` program uses.
+    #[doc(hidden)]
+    pub async fn post_json<A: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<A, NodeError> {
+        json(self.post(path, body)).await
+    }
+
     pub(crate) fn post(&self, path: &str, body: &impl Serialize) -> RequestBuilder {
         let body = serde_json::to_vec(body).expect("plain fields");
         let request = self.request(Method::POST, path);

@@ -13,6 +13,8 @@
 //! first leader copies it into the catalogue before it serves, and then removes both files. From that record every node
 //! recognises the bookmarks of lost writes.
 //!
+//! In a cluster of several cells, `restored` stays until the cell has rejoined. Until then the node leads, but does not serve.
+//!
 //! The first start writes the voter's own manifest last. Without that, the node has never served, and the start begins
 //! again.
 
@@ -71,7 +73,11 @@ pub fn end_restore(
     let mut positions: HashMap<_, _> = old.iter().map(begins).collect();
     let files_of = |database: DatabaseId| directory.join("databases").join(database.to_string());
     let (_, catalogue) = read_catalogue(&files_of(DatabaseId::CATALOGUE))?;
-    for database in catalogue.finished().map(|entry| entry.id) {
+    for database in catalogue
+        .finished()
+        .chain(catalogue.hidden())
+        .map(|entry| entry.id)
+    {
         // A branch that still lacks its first state must not be read as empty.
         if !old.contains_key(&database) && catalogue.origin(database).is_none() {
             positions.insert(database, begin_empty(&files_of(database), database, epoch)?);

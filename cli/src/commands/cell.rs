@@ -88,7 +88,7 @@ struct TransferArgs {
 }
 
 #[derive(clap::Args, Debug)]
-struct MembersArgs {
+pub(super) struct MembersArgs {
     /// Base URL of a member of the cell; repeat it for more, in case one is down [default: the saved connection]
     #[arg(
         long = "url",
@@ -101,7 +101,7 @@ struct MembersArgs {
 }
 
 #[derive(clap::Args, Debug)]
-struct AccessArgs {
+pub(super) struct SecretArgs {
     /// Secret that the nodes of the cluster share; prefer --cluster-secret-file
     #[arg(
         long,
@@ -117,19 +117,31 @@ struct AccessArgs {
 
     #[command(flatten)]
     trust: TrustArgs,
+}
+
+#[derive(clap::Args, Debug)]
+struct AccessArgs {
+    #[command(flatten)]
+    secret: SecretArgs,
 
     /// How long it may take
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
     deadline: Duration,
 }
 
-impl AccessArgs {
-    fn leader(&self, members: &MembersArgs) -> anyhow::Result<Leader> {
+impl SecretArgs {
+    pub(super) fn nodes(&self, members: &MembersArgs) -> anyhow::Result<Nodes> {
         let secret = first_secret(
             self.cluster_secret_file.as_deref(),
             self.cluster_secret.as_ref(),
         )?;
-        let Nodes { urls, access } = self.trust.nodes(&members.urls, secret)?;
+        self.trust.nodes(&members.urls, secret)
+    }
+}
+
+impl AccessArgs {
+    fn leader(&self, members: &MembersArgs) -> anyhow::Result<Leader> {
+        let Nodes { urls, access } = self.secret.nodes(members)?;
         Leader::new(access, urls, Deadline::after(self.deadline))
     }
 }

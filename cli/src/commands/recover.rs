@@ -2,7 +2,8 @@
 //! `tidemark restore` runs on the same code.
 //!
 //! 1. [`source`] opens the directories of voters and replicas, folders of histories, and backups. It only reads them.
-//! 2. [`surviving_copies`] tells clusters apart by their catalogues, and merges the logs of the voters.
+//! 2. [`surviving_copies`] tells clusters apart by their catalogues, and merges the logs of the voters. [`cells`] leaves out
+//!    what belongs to other cells.
 //! 3. For each database, [`evidence`] lists what the sources have: whole states, the transactions between states, and positions
 //!    that are only mentioned.
 //! 4. [`rebuild`] begins at a whole state and applies transactions from any source. Each state must give the checksum of its position.
@@ -10,6 +11,7 @@
 //!    [`forks`] finds sources that contradict each other, and [`uncatalogued`] databases that the catalogue lacks.
 //! 6. [`new_cell`] prints the result, and fills the data directory of a new node.
 
+mod cells;
 mod evidence;
 mod forks;
 mod losses;
@@ -24,6 +26,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use tidemark_protocol::ClusterId;
+use tidemark_protocol::placement::CellId;
 
 pub(crate) use self::evidence::Goal;
 pub(crate) use self::new_cell::{Abandoned, Recovery, make_cell};
@@ -56,6 +59,9 @@ pub(crate) struct Options {
     /// Use only the sources of this cluster, if they are of several
     #[arg(long, value_name = "ID")]
     cluster_id: Option<ClusterId>,
+    /// Use only what the sources have of this cell, if they are of several
+    #[arg(long, value_name = "NUMBER")]
+    cell: Option<CellId>,
     /// Leave out the sources of cells that began after this epoch, and give up their writes. This undoes an earlier restore
     #[arg(long, value_name = "NUMBER")]
     epoch: Option<u32>,

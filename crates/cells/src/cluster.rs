@@ -69,6 +69,8 @@ pub struct Cluster {
     pub(crate) naming: RwLock<()>,
     /// When this leader last had the home's settings, or else began to ask for them.
     pub(crate) settings_at: Mutex<Option<Instant>>,
+    /// The term in which this node leads a recovered cell that has yet to rejoin.
+    pub(crate) rejoining: watch::Sender<Option<Term>>,
     pub(crate) stopping: watch::Sender<bool>,
 }
 
@@ -90,6 +92,7 @@ impl Cluster {
             changing: tokio::sync::Mutex::default(),
             naming: RwLock::default(),
             settings_at: Mutex::default(),
+            rejoining: watch::Sender::default(),
             stopping: watch::Sender::default(),
         })
     }

@@ -52,6 +52,15 @@ impl Cluster {
         message: Message,
     ) -> Result<serde_json::Value, Failure> {
         self.check_sender(&message)?;
+        // Its registry may lack names.
+        if self.awaits_rejoin()
+            && matches!(
+                message.question,
+                Question::Rival { .. } | Question::Claim(_)
+            )
+        {
+            return Err(crate::not_rejoined(CellId::HOME));
+        }
         let (registry, now_ms) = (self.registry(), self.clock.unix_ms());
         let sender = (message.cell, message.epoch);
         Ok(match message.question {

@@ -2,13 +2,17 @@
 
 mod claims;
 mod cluster;
+mod drain;
 mod generations;
 mod home;
 mod join;
 mod metrics;
 pub mod moves_table;
 mod names;
+mod operations;
 mod registry;
+mod rejoin;
+mod remove;
 mod routes;
 mod settings;
 mod statements;
@@ -17,8 +21,11 @@ mod voter;
 
 pub use claims::{Claimed, deleted_since, name_exists};
 pub use cluster::{Cluster, ClusterConfig, OwnCell};
+pub use drain::{Drain, DrainProgress};
 pub use generations::GenerationRange;
 pub use names::Names;
+pub use operations::{CellSummary, OPERATIONS_PATH, Operation, Operations, OwnDatabases};
+pub use rejoin::not_rejoined;
 pub use settings::set_revoked;
 pub use statements::{SET_SETTING, integer, remove_setting, set_setting, statement, text};
 pub use untold::note_deleted_by;

@@ -54,8 +54,9 @@ impl Cluster {
     }
 
     /// Answers a question in JSON, if it has the cluster secret and this node leads the cell that it is meant for.
-    pub async fn serve<Q, A, F>(
+    pub(crate) async fn serve<Q, A, F>(
         &self,
+        term_of: fn(&Self) -> Option<Term>,
         request: Request,
         work: impl FnOnce(Term, Q) -> F,
     ) -> Response
@@ -64,25 +65,33 @@ impl Cluster {
         A: Serialize,
         F: Future<Output = Result<A, Failure>>,
     {
+        let cell = meant_for(request.headers());
+        match self.question(request).await {
+            Ok(question) => {
+                self.as_leader(term_of, cell, |term| work(term, question))
+                    .await
+            }
+            Err(response) => *response,
+        }
+    }
+
+    /// Reads a question in JSON, if it has the cluster secret.
+    pub(crate) async fn question<Q: DeserializeOwned>(
+        &self,
+        request: Request,
+    ) -> Result<Q, Box<Response>> {
         let (head, body) = request.into_parts();
         if self.config.secret.admit(&head.headers).is_none() {
-            return unauthorized();
+            return Err(unauthorized().into());
         }
         let Ok(Ok(body)) = timeout(REQUEST_WAIT, to_bytes(body, REQUEST_BYTES_MAX)).await else {
             let text = "the request did not arrive whole";
-            return refusal(Failure::new(FailureKind::Unavailable, text));
+            return Err(refusal(Failure::new(FailureKind::Unavailable, text)).into());
         };
-        let work = |term| async move {
-            let bad = |error| {
-                Failure::new(
-                    FailureKind::BadRequest,
-                    format!("malformed request: {error}"),
-                )
-            };
-            let question = serde_json::from_slice(&body).map_err(bad)?;
-            work(term, question).await
-        };
-        self.as_leader(meant_for(&head.headers), work).await
+        serde_json::from_slice(&body).map_err(|error| {
+            let text = format!("malformed request: {error}");
+            refusal(Failure::new(FailureKind::BadRequest, text)).into()
+        })
     }
 
     /// Like [`Self::serve`], for a read that a replica may ask for too.
@@ -94,15 +103,17 @@ impl Cluster {
         if self.config.secret.admit_replica(headers).is_none() {
             return unauthorized();
         }
-        self.as_leader(meant_for(headers), |_| read).await
+        self.as_leader(Self::serving, meant_for(headers), |_| read)
+            .await
     }
 
     async fn as_leader<A: Serialize, F: Future<Output = Result<A, Failure>>>(
         &self,
+        term_of: fn(&Self) -> Option<Term>,
         cell: Option<CellId>,
         work: impl FnOnce(Term) -> F,
     ) -> Response {
-        let serving = || *self.voter.term().borrow();
+        let serving = || term_of(self);
         let elsewhere = || not_leader(self.voter.other_leader());
         let Some(term) = serving() else {
             return elsewhere();
@@ -143,7 +154,7 @@ async fn settings(
         return not_leader(cluster.voter.other_leader());
     }
     cluster
-        .as_leader(None, |_| async { cluster.settings() })
+        .as_leader(Cluster::serving, None, |_| async { cluster.settings() })
         .await
 }
 
@@ -184,10 +195,10 @@ async fn map(State((cluster, node)): Shared, headers: HeaderMap) -> Response {
 
 async fn home(State((cluster, _)): Shared, request: Request) -> Response {
     let answer = |term, message| cluster.answer(term, message);
-    cluster.serve(request, answer).await
+    cluster.serve(Cluster::leading, request, answer).await
 }
 
 async fn join(State((cluster, _)): Shared, request: Request) -> Response {
     let admit = |term, join| Arc::clone(&cluster).admit(term, join);
-    cluster.serve(request, admit).await
+    cluster.serve(Cluster::serving, request, admit).await
 }

@@ -1,6 +1,7 @@
 //! Connects this voter to the crates that work between cells.
 
 pub(crate) mod moves;
+pub(crate) mod operations;
 
 use std::sync::Arc;
 

@@ -23,6 +23,7 @@ mod undelete;
 use std::collections::HashSet;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use tidemark_cells::Cluster;
@@ -42,6 +43,7 @@ use crate::history::PastStates;
 use crate::leader_tracker::LeaderTracker;
 use crate::membership::Membership;
 use crate::pipeline::{DatabaseHandle, PipelineContext, WriteResult};
+use crate::recovered_cell::RESTORED_FILE;
 
 pub(crate) use self::embedded::pull_timed_out;
 
@@ -61,6 +63,8 @@ pub(crate) struct LeaderResources {
     /// The databases that requests are creating now.
     creating: Mutex<HashSet<DatabaseId>>,
     copying: Semaphore,
+    /// Whether this node began with restored databases, and has not served yet.
+    is_restored: AtomicBool,
     /// Notified when the catalogue was read again, or this node has begun to serve.
     refreshed: Notify,
     embedded: EmbeddedReplicas,
@@ -74,6 +78,7 @@ impl LeaderResources {
         cluster: Arc<Cluster>,
     ) -> Self {
         Self {
+            is_restored: history.config.directory.join(RESTORED_FILE).exists().into(),
             config: Arc::clone(&history.config),
             consensus: history.consensus.clone(),
             context: Arc::clone(&history.databases.context),

@@ -2,12 +2,14 @@
 //!
 //! 1. It waits until every writer has applied what earlier leaders committed. A read before that could miss a write.
 //! 2. It writes the catalogue if the cell is new, and reads it. A new cell with a home joins that cluster first.
-//! 3. If the cell was restored, it records that ([`crate::recovered_cell`]).
+//! 3. If the cell was restored, it records that ([`crate::recovered_cell`]). One cell of several then waits until it has rejoined.
 //! 4. It removes the files of databases that were deleted while it was down.
+
+use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use tidemark_protocol::catalogue::{BOOKMARK_KEY, CHANGES_SCHEMA, PRIMARY_REGION, SCHEMA};
-use tidemark_protocol::{BookmarkKey, DatabaseId, Seq, Statement, Term, Value};
+use tidemark_protocol::{BookmarkKey, DatabaseId, Failure, Seq, Statement, Term, Value};
 
 use super::{Leader, LeaderResources};
 use crate::catalogue::{statement, text};
@@ -15,6 +17,17 @@ use crate::error::PrimaryError;
 use crate::recovered_cell::{ENDS_FILE, RESTORED_FILE, read_ends, record_ends};
 
 impl LeaderResources {
+    /// Fails in a recovered cell that has yet to rejoin its cluster. Other cells may own what it lists.
+    pub(crate) fn check_rejoined(&self) -> Result<(), Failure> {
+        if !self.is_restored.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        match self.catalogue.require()?.cells() {
+            Some(cells) => Err(tidemark_cells::not_rejoined(cells.own)),
+            None => Ok(()),
+        }
+    }
+
     /// Begins to serve in `term`, unless this node is stopping.
     pub(crate) async fn begin_term(&self, term: Term) -> Result<(), PrimaryError> {
         let resources = self;
@@ -99,7 +112,13 @@ impl Leader<'_> {
         if !catalogue.is_some_and(|known| self.membership.is_member_in(&known)) {
             self.record(self.membership.record_alone()).await?;
         }
-        std::fs::remove_file(&mark).map_err(PrimaryError::Restored)
+        if self.check_rejoined().is_err() {
+            // No voter can join before this one serves, so the term lasts.
+            self.cluster.wait_for_rejoin(self.term).await;
+        }
+        std::fs::remove_file(&mark).map_err(PrimaryError::Restored)?;
+        self.is_restored.store(false, Ordering::Release);
+        tidemark_host::sync_directory(&self.config.directory).map_err(PrimaryError::Restored)
     }
 
     async fn record(&self, statements: Vec<Statement>) -> Result<(), PrimaryError> {

@@ -39,6 +39,7 @@ use crate::leader_tracker::OUTAGE_WAIT;
 #[async_trait]
 impl Node for Primary {
     async fn execute(&self, mut request: Execute) -> Result<Executed, Failure> {
+        self.resources.check_rejoined()?;
         let deadline = Deadline::after(request.deadline);
         request.database = self.catalogue.local(request.database);
         // A follower cannot prove how old its copy is, so it leaves reads with a freshness bound to the leader.
@@ -79,6 +80,7 @@ impl Node for Primary {
     }
 
     async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
+        self.resources.check_rejoined()?;
         let catalogue = self.catalogue.require()?;
         let Some(entry) = catalogue.find(name_or_id) else {
             return Ok(None);
@@ -97,10 +99,12 @@ impl Node for Primary {
     }
 
     async fn locate(&self, name_or_id: &str, limit: Duration) -> Result<Option<CellId>, Failure> {
+        self.resources.check_rejoined()?;
         self.moves.locate(name_or_id, Deadline::after(limit)).await
     }
 
     async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
+        self.resources.check_rejoined()?;
         if self.resources.cluster.uses_registry() {
             return self.resources.cluster.list(&list).await;
         }
@@ -145,6 +149,7 @@ impl Node for Primary {
         limit: Duration,
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
+        self.resources.check_rejoined()?;
         self.export_database(self.catalogue.local(database), options, limit, output)
             .await
     }
@@ -231,6 +236,7 @@ impl Node for Primary {
     }
 
     fn ready(&self) -> Result<(), Failure> {
+        self.resources.check_rejoined()?;
         if self.membership.is_retiring() {
             // The node still serves requests. This only tells load balancers to send no more.
             return Err(shut_down());
@@ -461,6 +467,7 @@ impl Primary {
     }
 
     async fn require_leader(&self) -> Result<Leader<'_>, Failure> {
+        self.resources.check_rejoined()?;
         let leader = self.leader_soon(None).await;
         leader.ok_or_else(|| self.tracker.no_leader())
     }

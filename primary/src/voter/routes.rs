@@ -9,13 +9,14 @@ use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use tidemark_cells::Voter;
+use tidemark_cells::{Operations, Voter};
 use tidemark_directory::not_leader;
 use tidemark_net::{require_certificate, unauthorized};
 use tidemark_replication::stream::STREAM_PATH;
 use tidemark_replication::stream::ancestry::PATH_SUFFIX;
 
 use super::Primary;
+use crate::cells::operations::VoterDatabases;
 use crate::databases::ImageServer;
 use crate::history::history_routes;
 
@@ -28,6 +29,11 @@ impl Primary {
             Arc::clone(&self.shipper),
             self.config.cluster_secret.clone(),
         );
+        let databases = VoterDatabases {
+            history: Arc::clone(&self.history),
+            moves: Arc::clone(&self.moves),
+        };
+        let operations = Operations::new(Arc::clone(&self.resources.cluster), Box::new(databases));
         let mut of_nodes = Router::new()
             .route(STREAM_PATH, get(stream))
             .route(&format!("{STREAM_PATH}{PATH_SUFFIX}"), get(ancestry))
@@ -37,11 +43,14 @@ impl Primary {
             .merge(self.resources.cluster.routes(self.clone()))
             .merge(history_routes(&self.history))
             .merge(self.moves.routes(self.config.cluster_secret.clone()))
+            .merge(operations.node_routes())
             .merge(images);
         if self.config.node_certificates {
             of_nodes = require_certificate(of_nodes);
         }
-        of_nodes.merge(self.membership.operator_routes())
+        of_nodes
+            .merge(self.membership.operator_routes())
+            .merge(operations.operator_routes())
     }
 }
 

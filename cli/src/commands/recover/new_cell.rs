@@ -19,7 +19,7 @@ use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
 
 use super::evidence::{Goal, age, begins_with};
 use super::surviving_copies::install;
-use super::{Found, Options, Remains, Source, Workspace};
+use super::{Found, Options, Remains, Source, Workspace, cells};
 use crate::terminal::{self, note};
 
 /// Databases that a message names.
@@ -28,6 +28,9 @@ const NAMES_MAX: usize = 10;
 const BLOCK_COUNT_MAX: usize = 1024;
 /// A block ends once it has so many bytes.
 const BLOCK_BYTES: usize = 8 << 20;
+
+const BEFORE_CELLS: &str = "it is from before other cells joined. It makes a cluster of its own, which they cannot rejoin and \
+     which must not run beside them";
 
 /// How to treat writes that a source has and that an earlier restore left behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -164,11 +167,15 @@ fn find_all(
         (found, None) => return Err(no_catalogue(remains, &found)?),
     };
     // A database that lacked its content then never gets it: the first leader removes it from the catalogue.
-    let listed = catalogue.finished().map(|it| (it.id, it.name.as_str()));
-    let all = std::iter::once((DatabaseId::CATALOGUE, "the catalogue")).chain(listed);
+    let listed = catalogue
+        .finished()
+        .chain(catalogue.hidden())
+        .map(|it| (it.id, cells::label(it)));
+    let all =
+        std::iter::once((DatabaseId::CATALOGUE, ("the catalogue".to_owned(), true))).chain(listed);
     let (mut positions, mut lacking) = (HashMap::new(), Vec::new());
     let mut out = terminal::stdout();
-    for (database, name) in all {
+    for (database, (name, is_needed)) in all {
         let found = find(remains, database, &catalogue, goal, target);
         let found = found.with_context(|| format!("recover {name}"))?;
         let mut losses = remains.losses(&found);
@@ -180,10 +187,14 @@ fn find_all(
             (None, _) => {}
         }
         writeln!(out, "{name}: {}", found.describe(!losses.is_empty()))?;
+        if database == DatabaseId::CATALOGUE && remains.has_cells && catalogue.cells().is_none() {
+            losses.push(BEFORE_CELLS.to_owned());
+        }
+        losses.retain(|_| is_needed);
         for loss in &losses {
             writeln!(out, "{name}: MISSING: {loss}")?;
         }
-        lacking.extend(losses.first().map(|_| name.to_owned()));
+        lacking.extend(losses.first().map(|_| name));
         if found.proved.position.seq != Seq::ZERO {
             positions.insert(database, found.proved.position);
         }
@@ -207,6 +218,9 @@ fn find_all(
     if !gone.is_empty() {
         let why = match goal {
             Goal::Time(_) => "deleted, or written to only after that time",
+            _ if remains.has_cells => {
+                "moved away, deleted, empty, or given up by an earlier restore"
+            }
             Goal::Newest | Goal::Exactly(_) => "deleted, empty, or given up by an earlier restore",
         };
         remains.workspace.note(format!(
@@ -220,6 +234,13 @@ fn find_all(
          --accept-loss",
         some_of(&lacking)
     );
+    if let Some(cell) = catalogue.cells().map(|cells| cells.own) {
+        writeln!(
+            out,
+            "this is cell {cell} of several. Its new voter serves nothing until you run `tidemark cells rejoin --url URL`, which \
+             also names the databases that were created, moved or deleted after these states"
+        )?;
+    }
     Ok(positions)
 }
 

@@ -15,7 +15,7 @@ use tidemark_engine::Stored;
 use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup};
 use tidemark_history::history_is_whole;
 use tidemark_primary::restore_is_unfinished;
-use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position};
+use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Epoch, Position};
 use tidemark_server::config::JurisdictionStore;
 use tokio::runtime::Handle;
 
@@ -46,6 +46,10 @@ pub(crate) struct Source {
     pub(super) catalogue_at: Option<Position>,
     /// The transactions of each database in its own log, in their order.
     pub(super) links: HashMap<DatabaseId, Vec<Link>>,
+    /// A replica's copies on demand, each with its entry and a state of the catalogue that has it.
+    pub(super) listings: HashMap<DatabaseId, (CatalogueEntry, Position)>,
+    /// A replica's copies of other cells, which count as absent.
+    pub(super) foreign: BTreeSet<DatabaseId>,
     /// Whether it is the directory of a recovery that did not end.
     is_unfinished: bool,
     backup: Option<Backup>,
@@ -232,6 +236,10 @@ impl Source {
         }
     }
 
+    pub(super) fn is_replica(&self) -> bool {
+        self.databases.is_some() && self.log.is_none() && self.history.is_none()
+    }
+
     pub(super) fn is_backup(&self) -> bool {
         self.backup.is_some()
     }
@@ -253,7 +261,7 @@ impl Source {
         for folder in self.databases.iter().chain(&self.history) {
             all.extend(databases_in(folder)?);
         }
-        Ok(all)
+        Ok(&all - &self.foreign)
     }
 
     /// When the newest transaction in its history was committed, or an earlier time, in milliseconds since 1970.
@@ -272,7 +280,8 @@ impl Source {
 
     /// The directory of a database on a node.
     pub(super) fn directory_of(&self, database: DatabaseId) -> Option<PathBuf> {
-        Some(self.databases.as_ref()?.join(database.to_string()))
+        let directory = self.databases.as_ref()?.join(database.to_string());
+        (!self.foreign.contains(&database)).then_some(directory)
     }
 
     /// The folder of a database in its history, if that is on this machine and has one.

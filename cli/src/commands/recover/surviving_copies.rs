@@ -18,7 +18,7 @@ use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, Epoch, Position,
 
 use super::evidence::{Age, Evidence, Goal, Logs, age};
 use super::rebuild::{self, Proved};
-use super::{Options, Source, Workspace, forks, uncatalogued};
+use super::{Options, Source, Workspace, cells, forks, uncatalogued};
 use crate::terminal::note;
 
 /// Time for reading a catalogue.
@@ -35,6 +35,8 @@ pub(crate) struct Remains<'s> {
     pub(super) epoch: Option<Epoch>,
     /// The newest epoch, including the cells that the operator has left out.
     pub(super) last_epoch: Option<Epoch>,
+    /// Whether any source shows that the cluster has several cells.
+    pub(super) has_cells: bool,
     pub(crate) workspace: &'s Workspace,
 }
 
@@ -74,8 +76,23 @@ impl<'s> Remains<'s> {
             (source.epoch, source.catalogue) = (epoch.or(source.epoch), catalogue);
             (source.catalogue_at, source.links) = (at, links);
         }
+        let of_cluster = choose(sources, options)?;
+        let has_cells = of_cluster
+            .iter()
+            .filter_map(|it| it.catalogue.as_ref())
+            .any(|it| it.cells().is_some());
+        let meant = cells::choose(&of_cluster, options.cell)?;
+        if let Some((cluster, cell)) = meant {
+            for replica in sources.iter_mut().filter(|it| it.is_replica()) {
+                cells::narrow(replica, cluster, cell)?;
+            }
+        }
         let sources: &'s [Source] = sources;
         let mut chosen = choose(sources, options)?;
+        let cell = meant.map(|(_, cell)| cell);
+        for other in chosen.extract_if(.., |it| cells::cell_of(it).or(cell) != cell) {
+            workspace.note(format!("{} is left out: it is of another cell", other.name));
+        }
         for source in &chosen {
             let (name, kind) = (&source.name, source.kind());
             match source
@@ -86,6 +103,12 @@ impl<'s> Remains<'s> {
             {
                 Some((id, epoch)) => {
                     note!("source {name}: {kind} of cluster {id}, epoch {epoch}")
+                }
+                None if !(source.listings.is_empty() && source.foreign.is_empty()) => {
+                    note!(
+                        "source {name}: a replica with {} copies of this cell",
+                        source.listings.len()
+                    )
                 }
                 None => note!("source {name}: {kind} without a sound catalogue"),
             }
@@ -103,6 +126,7 @@ impl<'s> Remains<'s> {
         }
         Ok(Self {
             last_epoch,
+            has_cells,
             ..Self::of(chosen, workspace)?
         })
     }
@@ -133,6 +157,7 @@ impl<'s> Remains<'s> {
         Ok(Self {
             epoch,
             last_epoch: epoch,
+            has_cells: false,
             sources,
             logs,
             workspace,

@@ -60,6 +60,9 @@ impl Remains<'_> {
             chosen.reached(&at) && !is_abandoned(&listing.evidence, catalogue, age(at))
         };
         let listed = self.sources.iter().filter_map(|source| {
+            if let Some((entry, at)) = source.listings.get(&database) {
+                return Some((*source, entry, *at));
+            }
             let entry = source.catalogue.as_ref()?.get(database)?;
             Some((*source, entry, source.catalogue_at?))
         });

@@ -1,0 +1,97 @@
+//! Narrows the sources of a cluster to one of its cells.
+//!
+//! Voters, histories and backups belong to one cell. A replica has the catalogue of its upstream, or none, and may have copies
+//! of any cell. The listing beside such a copy names its cell.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+
+use anyhow::bail;
+use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{CatalogueEntry, ClusterId};
+
+use super::Source;
+
+/// Returns the cell whose catalogue a source has. The home had no number while it was alone.
+pub(super) fn cell_of(source: &Source) -> Option<CellId> {
+    let cells = source.catalogue.as_ref()?.cells();
+    Some(cells.map_or(CellId::HOME, |cells| cells.own))
+}
+
+/// Returns the cell that is meant, unless no source has a catalogue. Replicas decide only if nothing else does.
+pub(super) fn choose(
+    sources: &[&Source],
+    wanted: Option<CellId>,
+) -> anyhow::Result<Option<(ClusterId, CellId)>> {
+    let Some(catalogue) = sources.iter().find_map(|it| it.catalogue.as_ref()) else {
+        return Ok(None);
+    };
+    let known = sources.iter().filter_map(|it| Some((*it, cell_of(it)?)));
+    let replicas_count = wanted.is_some() || known.clone().all(|(it, _)| it.is_replica());
+    let deciding = known
+        .clone()
+        .filter(|(it, _)| replicas_count || !it.is_replica());
+    let cells: BTreeSet<_> = deciding.map(|(_, cell)| cell).collect();
+    let mut text = match wanted.or(cells.first().copied().filter(|_| cells.len() == 1)) {
+        Some(cell) if cells.contains(&cell) => return Ok(Some((catalogue.cluster(), cell))),
+        Some(cell) => format!("no source has the catalogue of cell {cell}"),
+        None => format!(
+            "the sources are of {} cells: choose one with --cell",
+            cells.len()
+        ),
+    };
+    for (source, cell) in known {
+        write!(text, "\n  cell {cell}: {}", source.name)?;
+    }
+    bail!(text)
+}
+
+/// Hides all that a replica has of other cells.
+pub(super) fn narrow(replica: &mut Source, cluster: ClusterId, cell: CellId) -> anyhow::Result<()> {
+    if replica
+        .catalogue
+        .as_ref()
+        .is_some_and(|it| it.cluster() != cluster)
+    {
+        return Ok(());
+    }
+    let follows_another = cell_of(replica).is_some_and(|own| own != cell);
+    for database in replica.all_databases()? {
+        // A copy whose listing is damaged counts as one of the replica's own cell.
+        let listing = replica
+            .directory_of(database)
+            .and_then(|it| tidemark_replica::stored_listing(&it).ok()?);
+        match listing {
+            Some(it) if (it.cluster, it.cell) == (cluster, cell) => {
+                replica.listings.insert(database, (it.entry, it.catalogue));
+            }
+            None if !follows_another => {}
+            Some(_) | None => drop(replica.foreign.insert(database)),
+        }
+    }
+    if follows_another {
+        (replica.catalogue, replica.catalogue_at, replica.epoch) = (None, None, None);
+    }
+    replica.epoch = replica
+        .epoch
+        .or(replica.listings.values().map(|(_, at)| at.epoch).max());
+    Ok(())
+}
+
+/// Returns what the report calls a row of the catalogue, and whether a gap in it may lose a client's writes.
+pub(super) fn label(entry: &CatalogueEntry) -> (String, bool) {
+    let name = entry.final_name();
+    match entry.hidden() {
+        None => (name.to_owned(), true),
+        Some(Hidden::Given(cell)) => (format!("{name} (was leaving for cell {cell})"), true),
+        Some(Hidden::Arriving) => (
+            format!("{name} (was arriving; rejoining drops this copy)"),
+            false,
+        ),
+        Some(Hidden::Registry) => (
+            "the registry of names (rejoining completes it)".to_owned(),
+            false,
+        ),
+    }
+}

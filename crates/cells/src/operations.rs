@@ -1,0 +1,395 @@
+//! The requests of `tidemark cells`. Any voter takes one. The home's leader carries it out, by sending [`Step`]s to the leaders
+//! of the cells. Only the list needs no home. Every request and every step is safe to repeat.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::response::Response;
+use axum::routing::post;
+use futures_util::future::{BoxFuture, join_all};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tidemark_directory::{ClusterSettings, reply};
+use tidemark_host::Deadline;
+use tidemark_protocol::placement::{CellEntry, CellId, CellState, MoveAction, MoveStatus};
+use tidemark_protocol::{
+    ClusterId, DatabaseId, Epoch, Failure, FailureKind, Regions, Statement, Term,
+};
+
+use crate::cluster::{Cluster, HOME_WAIT, malformed};
+use crate::drain::Drain;
+use crate::moves_table;
+use crate::registry::read_json;
+use crate::rejoin::{Change, Rejoin};
+use crate::settings::{set_cell, set_revoked};
+
+/// The path to which an [`Operation`] is posted, with the cluster secret.
+pub const OPERATIONS_PATH: &str = "/tidemark/v1/cells";
+const STEP_PATH: &str = "/tidemark/v1/cells/step";
+/// The time for a step that does work, at a cell that has just answered.
+const STEP_WAIT: Duration = Duration::from_secs(60);
+/// The time for a step whose work grows with the number of databases.
+const LONG_WAIT: Duration = Duration::from_secs(3600);
+
+/// What an operator asks for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Operation {
+    /// Gives a [`CellSummary`] of each cell.
+    List,
+    /// Gives a [`DrainProgress`](crate::DrainProgress).
+    Drain(Drain),
+    /// Opens a cell again, and cancels the moves from it.
+    Reopen {
+        cell: CellId,
+    },
+    Remove {
+        cell: CellId,
+        forget_history: bool,
+    },
+    /// Removes a cell with all that it has. Gives the lines of a report.
+    RemoveLost {
+        cell: CellId,
+    },
+    /// Lets the recovered cell of the asked voter serve. Gives the lines of a report.
+    Rejoin {
+        /// Voters of cells whose URLs on record are out of date.
+        peers: BTreeMap<CellId, String>,
+    },
+}
+
+/// One line of the list of cells.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CellSummary {
+    #[serde(flatten)]
+    pub entry: CellEntry,
+    /// This is `None` if the cell did not answer, or was removed.
+    pub databases: Option<usize>,
+    /// The unfinished moves from and to it.
+    pub moves: Option<usize>,
+    /// Why it does not serve.
+    pub problem: Option<String>,
+}
+
+/// What [`Operations`] need of their voter's databases.
+#[async_trait]
+pub trait OwnDatabases: Send + Sync + 'static {
+    /// Starts, reports on or cancels the move of the database with this UUID.
+    async fn act(
+        &self,
+        uuid: DatabaseId,
+        action: MoveAction,
+        deadline: Deadline,
+    ) -> Result<MoveStatus, Failure>;
+
+    /// Makes the history of a hidden copy durable, and returns the statements that record its deletion.
+    async fn record_removal(&self, local: DatabaseId) -> Result<Vec<Statement>, Failure>;
+
+    fn regions(&self) -> &Regions;
+}
+
+/// What one leader asks of another. The first five go to the home, and most others come from it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Step {
+    Drain(Drain),
+    Reopen(CellId),
+    Remove { cell: CellId, forget_history: bool },
+    RemoveLost(CellId),
+    Rejoin(Rejoin),
+    Describe,
+    Adopt(ClusterSettings),
+    MoveAway(Drain),
+    CancelMoves,
+    Obstacles { cell: CellId, forget_history: bool },
+    Fence { cell: CellId, epoch: Epoch },
+    Stays(Vec<DatabaseId>),
+    Apply(Change),
+    TellAgain,
+    Serve(Epoch),
+}
+
+/// The answer to [`Step::Describe`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Description {
+    pub(crate) entry: CellEntry,
+    pub(crate) settings: ClusterSettings,
+    pub(crate) awaits_rejoin: bool,
+    databases: usize,
+    moves: usize,
+}
+
+impl Description {
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.settings.position.epoch
+    }
+}
+
+/// One voter's part in listing, draining, removing and rejoining cells.
+pub struct Operations {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) databases: Box<dyn OwnDatabases>,
+    /// Held at the home during a rejoin, a removal, or another change of a cell's state.
+    running: tokio::sync::Mutex<()>,
+}
+
+impl Operations {
+    pub fn new(cluster: Arc<Cluster>, databases: Box<dyn OwnDatabases>) -> Arc<Self> {
+        Arc::new(Self {
+            cluster,
+            databases,
+            running: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Returns the route for `tidemark cells`.
+    pub fn operator_routes(self: &Arc<Self>) -> Router {
+        Router::new()
+            .route(OPERATIONS_PATH, post(operation))
+            .with_state(Arc::clone(self))
+    }
+
+    /// Returns the route for other voters.
+    pub fn node_routes(self: &Arc<Self>) -> Router {
+        Router::new()
+            .route(STEP_PATH, post(step))
+            .with_state(Arc::clone(self))
+    }
+
+    async fn operate(&self, operation: Operation) -> Result<serde_json::Value, Failure> {
+        let step = match operation {
+            Operation::List => return Ok(json!(self.list().await?)),
+            Operation::Drain(drain) => Step::Drain(drain),
+            Operation::Reopen { cell } => Step::Reopen(cell),
+            Operation::Remove {
+                cell,
+                forget_history,
+            } => Step::Remove {
+                cell,
+                forget_history,
+            },
+            Operation::RemoveLost { cell } => Step::RemoveLost(cell),
+            Operation::Rejoin { peers } => Step::Rejoin(self.rejoin_request(peers)?),
+        };
+        self.cluster.cells()?;
+        self.describe(CellId::HOME).await?;
+        self.ask_within(CellId::HOME, step, LONG_WAIT).await
+    }
+
+    async fn list(&self) -> Result<Vec<CellSummary>, Failure> {
+        let summary = |it: Description| CellSummary {
+            problem: it
+                .awaits_rejoin
+                .then(|| crate::not_rejoined(it.entry.id).message),
+            entry: it.entry,
+            databases: Some(it.databases),
+            moves: Some(it.moves),
+        };
+        let Some(cells) = self.cluster.directory.cells() else {
+            return Ok(vec![summary(self.description().await?)]);
+        };
+        let lines = cells.all.values().cloned().map(|entry| async move {
+            let problem = match entry.state {
+                CellState::Removed => None,
+                CellState::Open | CellState::Draining => match self.describe(entry.id).await {
+                    Ok(description) => return summary(description),
+                    Err(failure) => Some(failure.message),
+                },
+            };
+            CellSummary {
+                entry,
+                databases: None,
+                moves: None,
+                problem,
+            }
+        });
+        Ok(join_all(lines).await)
+    }
+
+    /// Also shows soon whether a cell answers.
+    pub(crate) async fn describe(&self, cell: CellId) -> Result<Description, Failure> {
+        self.ask_within(cell, Step::Describe, HOME_WAIT).await
+    }
+
+    /// Gives a cell the home's settings now, ahead of its own poll.
+    pub(crate) async fn send_settings(&self, cell: CellId) -> Result<(), Failure> {
+        if cell == CellId::HOME {
+            return Ok(());
+        }
+        self.ask_within(cell, Step::Adopt(self.cluster.settings()?), HOME_WAIT)
+            .await
+    }
+
+    /// Has a cell tell the home all its names. Returns some names that several databases have.
+    pub(crate) async fn hear_again(&self, cell: CellId) -> Result<Vec<String>, Failure> {
+        self.ask_within(cell, Step::TellAgain, LONG_WAIT).await
+    }
+
+    pub(crate) async fn ask<A: DeserializeOwned>(
+        &self,
+        cell: CellId,
+        step: Step,
+    ) -> Result<A, Failure> {
+        self.ask_within(cell, step, STEP_WAIT).await
+    }
+
+    async fn ask_within<A: DeserializeOwned>(
+        &self,
+        cell: CellId,
+        step: Step,
+        limit: Duration,
+    ) -> Result<A, Failure> {
+        let cluster = &self.cluster;
+        let Some(term) = cluster.leading().filter(|_| cell == cluster.own()) else {
+            return self.send(cell, step, limit).await;
+        };
+        cluster.confirm(term, Deadline::after(HOME_WAIT)).await?;
+        serde_json::from_value(self.take(term, step).await?).map_err(malformed)
+    }
+
+    /// Sends a step to the voters on record for a cell, even if that is this node's own.
+    pub(crate) async fn send<A: DeserializeOwned>(
+        &self,
+        cell: CellId,
+        step: Step,
+        limit: Duration,
+    ) -> Result<A, Failure> {
+        let message = (self.cluster.catalogue()?.cluster(), step);
+        let directory = &self.cluster.directory;
+        directory
+            .call(cell, STEP_PATH, &message, Deadline::after(limit))
+            .await
+    }
+
+    fn take(&self, term: Term, step: Step) -> BoxFuture<'_, Result<serde_json::Value, Failure>> {
+        Box::pin(async move {
+            Ok(match step {
+                Step::Drain(drain) => json!(self.drain(term, drain).await?),
+                Step::Reopen(cell) => json!(self.reopen(term, cell).await?),
+                Step::Remove {
+                    cell,
+                    forget_history,
+                } => json!(self.remove(term, cell, forget_history).await?),
+                Step::RemoveLost(cell) => json!(self.remove_lost(term, cell).await?),
+                Step::Rejoin(rejoin) => json!(self.rejoin(term, rejoin).await?),
+                Step::Describe => json!(self.description().await?),
+                Step::Adopt(settings) => json!(self.adopt(term, &settings).await?),
+                Step::MoveAway(drain) => json!(self.move_away(&drain).await?),
+                Step::CancelMoves => json!(self.cancel_moves(term).await?),
+                Step::Obstacles {
+                    cell,
+                    forget_history,
+                } => json!(self.obstacles(term, cell, forget_history).await?),
+                Step::Fence { cell, epoch } => json!(self.fence(term, cell, epoch).await?),
+                Step::Stays(uuids) => json!(self.stays(term, &uuids).await?),
+                Step::Apply(change) => json!(self.apply(term, change).await?),
+                Step::TellAgain => {
+                    self.cluster.report(term).await?;
+                    json!(self.cluster.tell_all_again(term).await?)
+                }
+                Step::Serve(epoch) => json!(self.begin_to_serve(epoch).await?),
+            })
+        })
+    }
+
+    async fn description(&self) -> Result<Description, Failure> {
+        let cluster = &self.cluster;
+        let moves = moves_table::unfinished(&*cluster.voter).await?.len();
+        let catalogue = cluster.catalogue()?;
+        Ok(Description {
+            entry: cluster.own_entry()?,
+            settings: cluster.settings()?,
+            awaits_rejoin: cluster.awaits_rejoin(),
+            databases: catalogue.len() - catalogue.invisible().count(),
+            moves,
+        })
+    }
+
+    /// If these settings come late, the next poll of the home corrects them.
+    async fn adopt(&self, term: Term, settings: &ClusterSettings) -> Result<(), Failure> {
+        let (cluster, known) = (&self.cluster, self.cluster.cells()?);
+        let cells = || settings.cells.iter().flat_map(|cells| cells.all.values());
+        let statements = cells()
+            .map(set_cell)
+            .chain(settings.revoked.iter().map(set_revoked))
+            .collect();
+        cluster.write_catalogue(term, statements).await?;
+        for cell in cells() {
+            // A request to a lost machine could take all of its time.
+            if known
+                .all
+                .get(&cell.id)
+                .is_some_and(|it| it.voters != cell.voters)
+                && let Some(url) = cluster.directory.urls(cell.id).into_iter().next()
+            {
+                cluster.directory.note_leader(cell.id, url);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn take_turn(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
+        let turn = tokio::time::timeout(STEP_WAIT, self.running.lock()).await;
+        turn.map_err(|_| unavailable("the home is busy with another `tidemark cells` command"))
+    }
+
+    pub(crate) fn entry_of(&self, cell: CellId) -> Result<CellEntry, Failure> {
+        let entry = self.cluster.cells()?.all.get(&cell).cloned();
+        entry.ok_or_else(|| refused(format!("cell {cell} does not exist")))
+    }
+
+    pub(crate) fn check_rejoined(&self) -> Result<(), Failure> {
+        match self.cluster.awaits_rejoin() {
+            true => Err(crate::not_rejoined(self.cluster.own())),
+            false => Ok(()),
+        }
+    }
+
+    /// Runs a query of the catalogue whose one column is JSON.
+    pub(crate) async fn read<T: DeserializeOwned>(
+        &self,
+        query: Statement,
+    ) -> Result<Vec<T>, Failure> {
+        read_json(&*self.cluster.voter, DatabaseId::CATALOGUE, query).await
+    }
+}
+
+impl std::fmt::Debug for Operations {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Operations")
+    }
+}
+
+async fn operation(State(this): State<Arc<Operations>>, request: Request) -> Response {
+    match this.cluster.question(request).await {
+        Ok(operation) => reply(this.operate(operation).await),
+        Err(response) => *response,
+    }
+}
+
+async fn step(State(this): State<Arc<Operations>>, request: Request) -> Response {
+    let this = &*this;
+    let take = |term, (wanted, step): (ClusterId, Step)| async move {
+        let own = this.cluster.catalogue()?.cluster();
+        if own != wanted {
+            return Err(refused(format!(
+                "a voter of cluster {own} was asked in place of one of cluster {wanted}"
+            )));
+        }
+        this.take(term, step).await
+    };
+    this.cluster.serve(Cluster::leading, request, take).await
+}
+
+pub(crate) fn refused(text: impl Into<String>) -> Failure {
+    Failure::new(FailureKind::BadRequest, text)
+}
+
+pub(crate) fn unavailable(text: impl Into<String>) -> Failure {
+    Failure::new(FailureKind::Unavailable, text)
+}

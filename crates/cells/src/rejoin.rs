@@ -1,0 +1,369 @@
+//! Brings recovered cells back into their cluster.
+//!
+//! A recovered cell has forgotten its last seconds, so it may list databases that others own. Its one voter leads, but does not
+//! serve. The home's leader, which may be that voter, settles all such cells at once:
+//!
+//! 1. It reaches every cell, and gives all the new list of voters. A recovered home learns the cells that it forgot.
+//! 2. Each cell ends its undecided moves with the recovered ones. No database can enter or leave those afterwards.
+//! 3. For each database that a recovered cell has or had, every cell reports its stays, and [`decision`] finds the owner.
+//! 4. The home stores the lines of the report, and the cells make the changes.
+//! 5. The cells tell the home their names again. If two databases now have one name, one is renamed.
+//! 6. The recovered cells begin to serve.
+//!
+//! | event | what follows |
+//! |---|---|
+//! | a node is killed, or a message lost | the operator repeats the command. A half-applied decision is reached again |
+//! | step 2 comes late | it acts once for each recovery, so it cannot end a newer move |
+//! | a change comes late or twice | it names a local id or an attempt, and the state that it expects |
+//! | step 6 of an earlier try comes late | stays count only if the recovered cells still wait after they were read |
+//! | living cells move a database meanwhile | its first stay after the recovered cell is on record, and that is enough |
+
+mod changes;
+mod decision;
+mod gather;
+mod stays;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::placement::{CellId, CellState};
+use tidemark_protocol::{DatabaseId, Epoch, Failure, FailureKind, Statement, Term};
+use tokio::time::timeout;
+
+pub(crate) use self::changes::Change;
+use self::decision::{Action, Registered, decide};
+use self::stays::Stay;
+use crate::cluster::{Cluster, HOME_WAIT, PAUSE_MAX, not_serving};
+use crate::operations::{Description, Operations, Step, refused, unavailable};
+use crate::registry::{json, read_json};
+use crate::statements::{remove_setting, statement, text};
+
+/// The prefix of the home's settings for cells that were removed as lost, until the others have dealt with that.
+pub(crate) const LOST: &str = "lost/";
+/// Stands for the epoch of such a cell.
+pub(crate) const NEVER: Epoch = Epoch(u32::MAX);
+/// The databases that are decided at a time.
+const BATCH: usize = 1000;
+
+const REPORTS: &str = "CREATE TABLE IF NOT EXISTS reports(cell INTEGER NOT NULL, epoch INTEGER NOT NULL, \
+     line TEXT NOT NULL, PRIMARY KEY(cell, epoch, line)) STRICT, WITHOUT ROWID";
+const REGISTERED: &str = "SELECT json_object('uuid', uuid, 'name', name, 'state', state, 'cell', cell, 'moves', moves) FROM names";
+
+/// The recovered and the lost cells, with their new epochs.
+type Recovered = BTreeMap<CellId, Epoch>;
+
+/// What a recovered cell asks of the home.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Rejoin {
+    cell: CellId,
+    epoch: Epoch,
+    /// The cell itself is among them.
+    peers: BTreeMap<CellId, String>,
+}
+
+/// The failure of any request to a cell that has yet to rejoin.
+pub fn not_rejoined(cell: CellId) -> Failure {
+    let text = format!(
+        "cell {cell} was recovered, and serves nothing until `tidemark cells rejoin` has succeeded"
+    );
+    Failure::new(FailureKind::Unavailable, text).retry_after(2 * PAUSE_MAX)
+}
+
+impl Cluster {
+    /// Takes part in a rejoin as the leader of `term`, and returns when this recovered cell may serve.
+    pub async fn wait_for_rejoin(&self, term: Term) {
+        tracing::warn!("{}", not_rejoined(self.own()));
+        self.rejoining.send_replace(Some(term));
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.rejoining.subscribe().wait_for(Option::is_none).await;
+    }
+
+    pub(crate) fn awaits_rejoin(&self) -> bool {
+        self.rejoining.borrow().is_some()
+    }
+
+    pub(crate) fn serving(&self) -> Option<Term> {
+        *self.voter.term().borrow()
+    }
+
+    /// Returns the term in which this node serves, or waits to rejoin.
+    pub(crate) fn leading(&self) -> Option<Term> {
+        self.serving().or(*self.rejoining.borrow())
+    }
+}
+
+impl Operations {
+    pub(crate) fn rejoin_request(
+        &self,
+        mut peers: BTreeMap<CellId, String>,
+    ) -> Result<Rejoin, Failure> {
+        let cluster = &self.cluster;
+        let (cell, epoch) = (cluster.cells()?.own, cluster.position()?.epoch);
+        if epoch == Epoch::FIRST {
+            return Err(refused(format!(
+                "this voter is of cell {cell}, which was not recovered: name the recovered voter with --url"
+            )));
+        }
+        if cluster.leading().is_none() && cluster.voter.other_leader().is_none() {
+            return Err(not_serving());
+        }
+        if let Some(home) = peers.get(&CellId::HOME).filter(|_| cell != CellId::HOME) {
+            self.reach_at(CellId::HOME, home);
+        }
+        let own = cluster.own_entry()?.voters.pop().ok_or_else(not_serving)?;
+        peers.entry(cell).or_insert(own.url);
+        Ok(Rejoin { cell, epoch, peers })
+    }
+
+    /// Runs all steps at the home, and returns the report. For a cell that has rejoined, it is the same as before.
+    pub(crate) async fn rejoin(
+        &self,
+        term: Term,
+        Rejoin { cell, epoch, peers }: Rejoin,
+    ) -> Result<Vec<String>, Failure> {
+        let _turn = self.take_turn().await?;
+        self.check_is_lost(cell, epoch).await?;
+        for (cell, url) in &peers {
+            self.reach_at(*cell, url);
+        }
+        let cells = self.gather(term, peers.into_keys().collect()).await?;
+        match cells.get(&cell).map(Description::epoch) {
+            Some(found) if found == epoch => self.reconcile(term, cells).await?,
+            Some(_) => return Err(gather::still_runs(cell)),
+            None => {
+                return Err(refused(format!(
+                    "cell {cell} was removed, and cannot return: get its databases as files with `tidemark restore --database`"
+                )));
+            }
+        }
+        self.report_of(term, cell, epoch).await
+    }
+
+    /// Steps 2 to 6.
+    pub(crate) async fn reconcile(
+        &self,
+        term: Term,
+        cells: BTreeMap<CellId, Description>,
+    ) -> Result<(), Failure> {
+        let waiting = cells.values().filter(|it| it.awaits_rejoin);
+        let waiting: Recovered = waiting.map(|it| (it.entry.id, it.epoch())).collect();
+        let lost = statement(
+            "SELECT value FROM settings WHERE key GLOB ?",
+            [text(format!("{LOST}*"))],
+        );
+        let lost: Vec<CellId> = self.read(lost).await?;
+        let mut recovered = waiting.clone();
+        recovered.extend(lost.iter().map(|cell| (*cell, NEVER)));
+        let all: Vec<_> = cells.into_keys().collect();
+
+        let (mut uuids, mut partners) = (BTreeSet::new(), BTreeSet::new());
+        for &asked in &all {
+            self.send_settings(asked).await?;
+            let lives = !waiting.contains_key(&asked);
+            for (&cell, &epoch) in &recovered {
+                let known: Vec<DatabaseId> = self.ask(asked, Step::Fence { cell, epoch }).await?;
+                partners.extend((lives && !known.is_empty()).then_some(asked));
+                uuids.extend(known);
+            }
+            if lives && waiting.contains_key(&CellId::HOME) {
+                self.hear_again(asked).await?;
+            }
+        }
+        for cell in recovered.keys() {
+            let there = statement(
+                "SELECT json_quote(uuid) FROM names WHERE cell = ? AND forget_ms IS NULL",
+                [cell.0.into()],
+            );
+            uuids.extend(self.read_registry::<DatabaseId>(there).await?);
+        }
+        for batch in Vec::from_iter(uuids).chunks(BATCH) {
+            let asked = all
+                .iter()
+                .map(|cell| self.ask::<Vec<Stay>>(*cell, Step::Stays(batch.to_vec())));
+            let stays = try_join_all(asked).await?.concat();
+            for (&cell, &epoch) in &waiting {
+                let now = self.describe(cell).await?;
+                if !now.awaits_rejoin || now.epoch() != epoch {
+                    return Err(unavailable(format!(
+                        "cell {cell} has changed meanwhile: try again"
+                    )));
+                }
+            }
+            self.settle(term, &recovered, batch, stays).await?;
+        }
+
+        for cell in self.cluster.cells()?.all.values() {
+            if cell.state == CellState::Removed {
+                self.cluster.take_state(term, cell.id, cell.state).await?;
+            }
+        }
+        for cell in waiting.keys().chain(&partners) {
+            self.hear_again(*cell).await?;
+        }
+        self.rename_duplicates(term, &recovered).await?;
+        for cell in lost {
+            self.cluster
+                .write_catalogue(term, vec![remove_setting(LOST, cell)])
+                .await?;
+        }
+        for (cell, epoch) in waiting {
+            // A recovered home has learnt of revoked tokens since step 1.
+            self.send_settings(cell).await?;
+            let () = self.ask(cell, Step::Serve(epoch)).await?;
+        }
+        Ok(())
+    }
+
+    /// Step 4 for some databases.
+    async fn settle(
+        &self,
+        term: Term,
+        recovered: &Recovered,
+        uuids: &[DatabaseId],
+        stays: Vec<Stay>,
+    ) -> Result<(), Failure> {
+        let sql = format!("{REGISTERED} WHERE uuid IN (SELECT value FROM json_each(?))");
+        let rows: Vec<Registered> = self.read_registry(statement(&sql, [json(&uuids)])).await?;
+        let mut known: BTreeMap<_, _> = rows
+            .into_iter()
+            .map(|row| (row.uuid, (Some(row), Vec::new())))
+            .collect();
+        for stay in stays {
+            known.entry(stay.uuid).or_default().1.push(stay);
+        }
+        let cells = recovered.keys().copied().collect();
+        for (uuid, (registered, stays)) in known {
+            let decision = decide(stays, registered.as_ref(), &cells);
+            for line in &decision.report {
+                self.note(term, recovered, line).await?;
+            }
+            if decision.unregisters {
+                self.write_registry(
+                    term,
+                    statement("DELETE FROM names WHERE uuid = ?", [text(uuid)]),
+                )
+                .await?;
+            }
+            for (stay, mut action) in decision.actions {
+                // In a living cell, it would at once get the requests for another database of its name.
+                if let Action::TakeBack { name, .. } = &mut action
+                    && self.holders(name).await?.iter().any(|it| it.uuid != uuid)
+                {
+                    *name = self.note_new_name(term, recovered, name, uuid).await?;
+                }
+                let () = self
+                    .ask(stay.cell, Step::Apply(Change::Settle(stay.into(), action)))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A name stays with the database of a living cell, and otherwise with the youngest.
+    async fn rename_duplicates(&self, term: Term, recovered: &Recovered) -> Result<(), Failure> {
+        let mut names = self.cluster.registry().duplicates().await?;
+        while let Some(first) = names.first().cloned() {
+            let mut changed = BTreeSet::new();
+            for name in &names {
+                let mut holders = self.holders(name).await?;
+                holders.sort_by_key(|it| recovered.contains_key(&it.cell));
+                for Registered { uuid, cell, .. } in holders.into_iter().skip(1) {
+                    let (from, to) = (
+                        name.clone(),
+                        self.note_new_name(term, recovered, name, uuid).await?,
+                    );
+                    let () = self
+                        .ask(cell, Step::Apply(Change::Rename { uuid, from, to }))
+                        .await?;
+                    changed.insert(cell);
+                }
+            }
+            for cell in changed {
+                self.hear_again(cell).await?;
+            }
+            names = self.cluster.registry().duplicates().await?;
+            if names.contains(&first) {
+                return Err(unavailable(format!(
+                    "two databases still have the name '{first}': try again"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the databases that have a name, the youngest first.
+    async fn holders(&self, name: &str) -> Result<Vec<Registered>, Failure> {
+        let sql = format!(
+            "{REGISTERED} WHERE name = ? AND forget_ms IS NULL ORDER BY entry ->> 'created_at' DESC"
+        );
+        self.read_registry(statement(&sql, [text(name)])).await
+    }
+
+    async fn note_new_name(
+        &self,
+        term: Term,
+        recovered: &Recovered,
+        name: &str,
+        uuid: DatabaseId,
+    ) -> Result<String, Failure> {
+        // It begins with the old name, so that tokens for a prefix still match.
+        let new = format!("{name:.100}-recovered-{:08x}", uuid.tag());
+        let line =
+            format!("{name}: another database has this name now, so {uuid} is named '{new}'");
+        self.note(term, recovered, &line).await.map(|()| new)
+    }
+
+    async fn note(&self, term: Term, recovered: &Recovered, line: &str) -> Result<(), Failure> {
+        self.write_registry(term, statement(REPORTS, [])).await?;
+        for (cell, epoch) in recovered {
+            let row = [cell.0.into(), epoch.0.into(), text(line)];
+            self.write_registry(
+                term,
+                statement("INSERT OR IGNORE INTO reports VALUES (?, ?, ?)", row),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn report_of(
+        &self,
+        term: Term,
+        cell: CellId,
+        epoch: Epoch,
+    ) -> Result<Vec<String>, Failure> {
+        self.write_registry(term, statement(REPORTS, [])).await?;
+        let sql = "SELECT json_quote(line) FROM reports WHERE cell = ? AND epoch = ? ORDER BY line";
+        self.read_registry(statement(sql, [cell.0.into(), epoch.0.into()]))
+            .await
+    }
+
+    /// Step 6, at a recovered cell.
+    pub(crate) async fn begin_to_serve(&self, epoch: Epoch) -> Result<(), Failure> {
+        let cluster = &self.cluster;
+        if cluster.position()?.epoch != epoch {
+            return Err(gather::still_runs(cluster.own()));
+        }
+        cluster.rejoining.send_replace(None);
+        let mut term = cluster.voter.term();
+        let serves = timeout(HOME_WAIT, term.wait_for(Option::is_some)).await;
+        serves.map(drop).map_err(|_| not_serving())
+    }
+
+    async fn read_registry<T: DeserializeOwned>(
+        &self,
+        query: Statement,
+    ) -> Result<Vec<T>, Failure> {
+        read_json(&*self.cluster.voter, DatabaseId::REGISTRY, query).await
+    }
+
+    async fn write_registry(&self, term: Term, change: Statement) -> Result<(), Failure> {
+        let written = self
+            .cluster
+            .voter
+            .write(term, DatabaseId::REGISTRY, vec![change], None);
+        written.await.map(drop)
+    }
+}

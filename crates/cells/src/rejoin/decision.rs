@@ -1,0 +1,192 @@
+//! Decides what becomes of one database, from its stays in all cells. The last stay counts:
+//!
+//! | its cell | result |
+//! |---|---|
+//! | owns the database, or has deleted it | it stays so |
+//! | gave it away, and neither cell was recovered | the move continues |
+//! | gave it away and still has the copy | it takes the database back: the target never opened it, or has lost it |
+//! | gave it to a recovered cell, and has only its history | it can be undeleted there |
+//! | gave it to a recovered cell, and has nothing | the stay before counts. Without one, the database is lost |
+//!
+//! Recovered cells give up the copies of earlier stays. The actions are ordered so that the same stay counts after any of them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::DatabaseId;
+use tidemark_protocol::placement::CellId;
+
+use super::stays::{Content, Neighbour, Stay};
+use crate::registry::NameState;
+
+/// A row of the registry.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Registered {
+    pub(super) uuid: DatabaseId,
+    name: String,
+    state: NameState,
+    pub(super) cell: CellId,
+    moves: u32,
+}
+
+/// What a cell does about one stay.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Action {
+    /// Counts more moves than any lost stay had, so that no record of those can win later.
+    Raise {
+        moves: u32,
+    },
+    TakeBack {
+        moves: u32,
+        name: String,
+    },
+    /// The stay now ends with a deletion.
+    UndoMove,
+    /// Deletes the copy as one that was given away. Its history stays.
+    GiveUp(Neighbour),
+}
+
+#[derive(PartialEq, Eq, Debug, Default)]
+pub(super) struct Decision {
+    pub(super) actions: Vec<(Stay, Action)>,
+    /// Whether the registry's row holds a name for a database that no cell has.
+    pub(super) unregisters: bool,
+    pub(super) report: Vec<String>,
+}
+
+pub(super) fn decide(
+    mut stays: Vec<Stay>,
+    registered: Option<&Registered>,
+    recovered: &BTreeSet<CellId>,
+) -> Decision {
+    let forgot = |cell: CellId| recovered.contains(&cell);
+    let is_touched = |stay: &Stay| forgot(stay.cell) || stay.to.is_some_and(|to| forgot(to.cell));
+    let is_owned = |stay: &Stay| stay.content == Content::Held && stay.to.is_none();
+    // Whatever an old backup says, a database that is being served stays where it is.
+    stays.sort_by_key(|it| {
+        Reverse((
+            is_owned(it) && !forgot(it.cell),
+            it.moves,
+            !forgot(it.cell),
+            it.cell,
+        ))
+    });
+    let state = registered.map(|row| row.state);
+    let was_deleted = state == Some(NameState::Deleted);
+    let holds_name = matches!(state, Some(NameState::Claimed | NameState::Named));
+    let is_lost = |stay: &Stay| !was_deleted && stay.to.is_some_and(|to| forgot(to.cell));
+    let lost = stays
+        .iter()
+        .take_while(|it| is_lost(it) && it.content == Content::Gone);
+    let (lost, rest) = stays.split_at(lost.count());
+    let undone = lost
+        .iter()
+        .rev()
+        .map(|stay| (stay.clone(), Action::UndoMove));
+
+    let mut decision = Decision::default();
+    let Some((last, earlier)) = rest.split_first() else {
+        let row = registered.filter(|row| holds_name && (forgot(row.cell) || !lost.is_empty()));
+        let known = row
+            .map(|it| (&it.name, it.uuid))
+            .or(lost.first().map(|it| (&it.name, it.uuid)));
+        decision.report.extend(known.map(|(name, uuid)| {
+            format!("{name}: LOST: no cell has database {uuid}. Its name is free")
+        }));
+        (decision.unregisters, decision.actions) = (row.is_some(), undone.collect());
+        return decision;
+    };
+    let Stay {
+        name, uuid, cell, ..
+    } = last;
+    let mut say = |text: String| decision.report.push(format!("{name}: {text}"));
+    let numbers = stays.iter().map(|it| it.moves + u32::from(it.to.is_some()));
+    let highest = numbers
+        .chain(registered.map(|row| row.moves))
+        .max()
+        .unwrap_or(0);
+    let (exists, moves) = (last.content == Content::Held, highest + 1);
+    let action = match last.to {
+        _ if !is_touched(last) => None,
+        Some(to) if exists => {
+            say(format!(
+                "its move to cell {0} is undone, and cell {cell} serves it. Any writes that cell {0} took are lost",
+                to.cell
+            ));
+            Some(Action::TakeBack {
+                moves,
+                name: name.clone(),
+            })
+        }
+        Some(to) if is_lost(last) => {
+            say(format!(
+                "LOST in cell {}. `tidemark db undelete {uuid}` brings it back as it left cell {cell}",
+                to.cell
+            ));
+            Some(Action::UndoMove)
+        }
+        None if exists && highest > last.moves => {
+            say(format!(
+                "LOST after it left cell {cell}, which serves it again without the later writes"
+            ));
+            Some(Action::Raise { moves })
+        }
+        Some(_) | None => None,
+    };
+    if exists && was_deleted && is_touched(last) {
+        say(format!(
+            "its deletion was lost, and it is back. `tidemark db delete {uuid}` deletes it again"
+        ));
+    }
+    if let (Some(from), Some(at)) = (last.from, last.recovered_at)
+        && let Some(arrived) = from.at.filter(|arrived| !at.reached(arrived))
+    {
+        say(format!(
+            "LOST writes: it was recovered at {at}, and had arrived at {arrived}. `tidemark restore --database {uuid}` gets \
+             that state from the history of cell {}",
+            from.cell
+        ));
+    }
+    let is_gone = !exists && (last.to.is_none() || is_lost(last));
+    decision.unregisters = is_gone && holds_name && registered.is_some_and(|row| forgot(row.cell));
+    decision
+        .actions
+        .extend(action.map(|action| (last.clone(), action)));
+    decision.actions.extend(undone);
+
+    for stay in earlier {
+        // Two stays of living cells can both look owned, because the cells answered at different times.
+        if stay.content != Content::Held || !is_touched(stay) {
+            continue;
+        }
+        let next = stays
+            .iter()
+            .find(|it| it.from.is_some_and(|from| from.local == stay.local));
+        let (at, next) = (next.and_then(|it| it.from?.at), next.unwrap_or(last));
+        let to = Neighbour {
+            cell: next.cell,
+            local: next.local,
+            at,
+        };
+        if is_owned(stay) {
+            let fate = if last.to.is_none() && !exists {
+                ", and was deleted there"
+            } else {
+                ""
+            };
+            say(format!(
+                "it had moved to cell {cell}{fate}. Cell {} has dropped its older copy",
+                stay.cell
+            ));
+        }
+        decision
+            .actions
+            .push((stay.clone(), Action::GiveUp(stay.to.unwrap_or(to))));
+    }
+    decision
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,140 @@
+//! Step 1: the home finds all cells, and corrects its list of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidemark_protocol::placement::{CellEntry, CellId, CellState};
+use tidemark_protocol::{Epoch, Failure, Term};
+
+use crate::operations::{Description, Operations, Step, refused};
+use crate::settings::set_cell;
+use crate::statements::statement;
+
+/// How long the old voters of a recovered cell have to show that they still serve.
+const OLD_VOTERS_WAIT: Duration = Duration::from_secs(1);
+
+impl Operations {
+    /// Catches a backup that was recovered beside its living cell. It cannot see a cell that is only cut off.
+    pub(super) async fn check_is_lost(&self, cell: CellId, epoch: Epoch) -> Result<(), Failure> {
+        match self
+            .send::<Description>(cell, Step::Describe, OLD_VOTERS_WAIT)
+            .await
+        {
+            Ok(other) if other.epoch() != epoch => Err(still_runs(cell)),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    pub(super) fn reach_at(&self, cell: CellId, url: &str) {
+        self.cluster.directory.seed(cell, vec![url.to_owned()]);
+        self.cluster.directory.note_leader(cell, url.to_owned());
+    }
+
+    /// Describes every cell that was not removed. `named` are those whose URLs the operator gave.
+    pub(crate) async fn gather(
+        &self,
+        term: Term,
+        named: BTreeSet<CellId>,
+    ) -> Result<BTreeMap<CellId, Description>, Failure> {
+        let cluster = &self.cluster;
+        // Replicas, which may be all that was left of the home, lack the registry.
+        cluster.registry().create(term).await?;
+        let with_names = statement(
+            "SELECT DISTINCT json(cell) FROM names WHERE forget_ms IS NULL",
+            [],
+        );
+        let mut wanted = named.clone();
+        wanted.extend(self.read_registry::<CellId>(with_names).await?);
+        let mut found = BTreeMap::from([(CellId::HOME, self.describe(CellId::HOME).await?)]);
+        loop {
+            let lists = found.values().filter_map(|it| it.settings.cells.as_ref());
+            let listed: Vec<_> = lists.flat_map(|it| it.all.values().cloned()).collect();
+            let removed: Vec<_> = listed
+                .iter()
+                .filter(|it| it.state == CellState::Removed)
+                .collect();
+            let is_removed = |cell: &CellId| removed.iter().any(|it| it.id == *cell);
+            wanted.extend(listed.iter().map(|it| it.id));
+            wanted.retain(|cell| !found.contains_key(cell) && !is_removed(cell));
+            if wanted.is_empty() {
+                found.retain(|cell, _| !is_removed(cell));
+                return self
+                    .record_cells(term, &found, &removed)
+                    .await
+                    .map(|()| found);
+            }
+            for cell in wanted
+                .difference(&named)
+                .filter(|_| cluster.awaits_rejoin())
+            {
+                let voters = listed
+                    .iter()
+                    .filter(|it| it.id == *cell)
+                    .flat_map(|it| &it.voters);
+                cluster
+                    .directory
+                    .seed(*cell, voters.map(|it| it.url.clone()).collect());
+            }
+            // A cell that answers may know where a silent one is, or that it was removed.
+            let answers = join_all(wanted.iter().map(|cell| self.describe(*cell))).await;
+            if answers.iter().all(Result::is_err) {
+                let silent: Vec<_> = answers
+                    .into_iter()
+                    .filter_map(|it| Some(it.err()?.message))
+                    .collect();
+                return Err(refused(format!(
+                    "every cell must answer, and {}. Start or recover it, name a new voter of it with \
+                     `tidemark cells rejoin --peer`, or give it up with `tidemark cells remove --lost`. Then repeat this command",
+                    silent.join("; ")
+                )));
+            }
+            found.extend(answers.into_iter().flatten().map(|it| (it.entry.id, it)));
+        }
+    }
+
+    async fn record_cells(
+        &self,
+        term: Term,
+        found: &BTreeMap<CellId, Description>,
+        removed: &[&CellEntry],
+    ) -> Result<(), Failure> {
+        let mut cell_of = BTreeMap::new();
+        for (cell, description) in found {
+            for node in description.entry.voters.iter().map(|it| it.node) {
+                if let Some(other) = cell_of.insert(node, cell) {
+                    return Err(refused(format!(
+                        "cells {other} and {cell} both have a node {node}: recover again, and start the voter with an unused id"
+                    )));
+                }
+            }
+        }
+        let cluster = &self.cluster;
+        let _changing = cluster.lock_cells(term).await?;
+        let own = cluster.cells()?;
+        // The list of a living cell is newer than that of a recovered home.
+        let living = found
+            .values()
+            .find(|it| cluster.awaits_rejoin() && !it.awaits_rejoin);
+        let newest = living
+            .and_then(|it| it.settings.cells.as_ref())
+            .unwrap_or(&own);
+        let entries = found.values().map(|Description { entry, .. }| {
+            let state = newest.all.get(&entry.id).unwrap_or(entry).state;
+            set_cell(&CellEntry {
+                state,
+                ..entry.clone()
+            })
+        });
+        let statements = entries
+            .chain(removed.iter().copied().map(set_cell))
+            .collect();
+        cluster.write_catalogue(term, statements).await
+    }
+}
+
+pub(super) fn still_runs(cell: CellId) -> Failure {
+    refused(format!(
+        "cell {cell} still runs on other voters: stop those for good, or do not use this recovery"
+    ))
+}

@@ -1,0 +1,153 @@
+//! Takes a cell out of the cluster for good.
+//!
+//! The cell is draining and knows it, so it gets no name and accepts no move. A move that it accepted earlier has a row at its
+//! source. So the other cells are asked for unfinished moves first, and then the cell itself for all that it has.
+
+use std::collections::BTreeSet;
+
+use tidemark_host::Deadline;
+use tidemark_protocol::placement::{CellEntry, CellId, CellState};
+use tidemark_protocol::{Failure, Term};
+
+use crate::cluster::HOME_WAIT;
+use crate::moves_table;
+use crate::operations::{Operations, Step, refused};
+use crate::rejoin::{LOST, NEVER};
+use crate::settings::set_cell;
+use crate::statements::set_setting;
+
+/// The databases that a refusal names.
+const NAMES_MAX: usize = 10;
+
+impl Operations {
+    /// Removes an empty cell, at the home.
+    pub(crate) async fn remove(
+        &self,
+        term: Term,
+        cell: CellId,
+        forget_history: bool,
+    ) -> Result<(), Failure> {
+        self.check_rejoined()?;
+        let _turn = self.take_turn().await?;
+        let refuse = |why: &str| Err(refused(format!("cell {cell} cannot be removed: {why}")));
+        match self.removable(cell)?.state {
+            CellState::Open => return refuse(&format!("run `tidemark cells drain {cell}` first")),
+            CellState::Removed => {}
+            CellState::Draining => {
+                let cells = self.cluster.cells()?;
+                let others: Vec<_> = cells
+                    .living()
+                    .map(|it| it.id)
+                    .filter(|id| *id != cell)
+                    .collect();
+                self.send_settings(cell).await?;
+                let mut obstacles: Vec<String> = Vec::new();
+                for asked in others.into_iter().chain([cell]) {
+                    self.describe(asked).await?;
+                    obstacles.append(
+                        &mut self
+                            .ask(
+                                asked,
+                                Step::Obstacles {
+                                    cell,
+                                    forget_history,
+                                },
+                            )
+                            .await?,
+                    );
+                }
+                if !obstacles.is_empty() {
+                    return refuse(&obstacles.join("; "));
+                }
+            }
+        }
+        self.cluster
+            .take_state(term, cell, CellState::Removed)
+            .await
+    }
+
+    /// Removes a cell of which nothing is left, at the home. The others treat it like one that was recovered empty.
+    pub(crate) async fn remove_lost(
+        &self,
+        term: Term,
+        cell: CellId,
+    ) -> Result<Vec<String>, Failure> {
+        let _turn = self.take_turn().await?;
+        let entry = self.removable(cell)?;
+        if entry.state != CellState::Removed {
+            if self.describe(cell).await.is_ok() {
+                return Err(refused(format!(
+                    "cell {cell} answers, so it is not lost: drain it, and remove it without --lost"
+                )));
+            }
+            let _changing = self.cluster.lock_cells(term).await?;
+            let entry = CellEntry {
+                state: CellState::Removed,
+                ..entry
+            };
+            self.cluster
+                .write_catalogue(term, vec![set_cell(&entry), set_setting(LOST, cell, cell)])
+                .await?;
+        }
+        self.reconcile(term, self.gather(term, BTreeSet::new()).await?)
+            .await?;
+        self.report_of(term, cell, NEVER).await
+    }
+
+    fn removable(&self, cell: CellId) -> Result<CellEntry, Failure> {
+        match cell {
+            CellId::HOME => Err(refused("cell 0 is the home, which cannot be removed")),
+            _ => self.entry_of(cell),
+        }
+    }
+
+    /// Returns what this cell has that keeps `cell` in the cluster.
+    pub(crate) async fn obstacles(
+        &self,
+        term: Term,
+        cell: CellId,
+        forget_history: bool,
+    ) -> Result<Vec<String>, Failure> {
+        self.check_rejoined()?;
+        let (cluster, own) = (&self.cluster, self.cluster.own());
+        cluster.await_writes(term).await?;
+        let mut moves = moves_table::unfinished(&*cluster.voter).await?;
+        // The target of an open move needs nothing more from its source.
+        moves.retain(|row| {
+            own == cell || (row.cell == cell && row.state != moves_table::RowState::Open)
+        });
+        let moving = some_of(moves.iter().map(|row| row.name.as_str()));
+        let mut obstacles =
+            Vec::from_iter(moving.map(|it| format!("cell {own} has yet to finish moving {it}")));
+        if own != cell {
+            return Ok(obstacles);
+        }
+        let held = some_of(cluster.catalogue()?.entries().map(|it| it.final_name()));
+        obstacles.extend(held.map(|it| format!("it still has {it}")));
+        cluster.wait_told(Deadline::after(HOME_WAIT)).await?;
+        if !forget_history {
+            let kept_ms = u64::try_from(cluster.config.history.as_millis()).unwrap_or(u64::MAX);
+            let mut gone = cluster.cell.deletions().await?;
+            gone.retain(|it| it.deleted_ms.saturating_add(kept_ms) > cluster.clock.unix_ms());
+            let names = some_of(gone.iter().map(|it| it.entry.final_name()));
+            obstacles.extend(names.map(|it| {
+                format!("it has history of {it}: wait until that is older than --history, or give it up with --forget-history")
+            }));
+        }
+        Ok(obstacles)
+    }
+}
+
+fn some_of<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
+    let all: BTreeSet<_> = names.collect();
+    let named: Vec<_> = all
+        .iter()
+        .take(NAMES_MAX)
+        .map(|name| format!("'{name}'"))
+        .collect();
+    match all.len() - named.len() {
+        _ if all.is_empty() => None,
+        0 => Some(named.join(", ")),
+        more => Some(format!("{} and {more} more", named.join(", "))),
+    }
+}
