@@ -33,12 +33,12 @@ const HISTORY: Group = (
 );
 const REPLICATION: Group = (
     "Replicas",
-    "upstream copies copies-disk copies-idle pin stream-compression",
+    "upstream parent copies copies-disk copies-idle pin stream-compression",
 );
 const NODE: [Group; 7] = [
     (
         "Cluster",
-        "advertise credentials cluster cluster-secret-file cluster-secret via",
+        "advertise credentials cluster cluster-secret-file cluster-secret replica-secret-file replica-secret via",
     ),
     (
         "Access",

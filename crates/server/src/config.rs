@@ -86,6 +86,8 @@ pub struct Config {
     pub via: Vec<Voter>,
     /// The voters among which a replica searches for the leader.
     pub upstreams: Vec<String>,
+    /// The replicas that a replica follows instead of the leaders, the preferred one first.
+    pub parents: Vec<String>,
     /// The node's region.
     pub region: Region,
     /// The jurisdictions of each region. They must be the same on all nodes.
@@ -104,6 +106,10 @@ pub struct Config {
     pub cluster_secret: Option<Secret>,
     /// A file with the cluster secret.
     pub cluster_secret_file: Option<PathBuf>,
+    /// The secret that replicas present instead. It opens no route of voters or operators.
+    pub replica_secret: Option<Secret>,
+    /// A file with the replica secret.
+    pub replica_secret_file: Option<PathBuf>,
     /// The log filter. The default is `RUST_LOG`, and then `info`.
     pub log: Option<String>,
     /// The format of log lines.
@@ -224,6 +230,7 @@ impl Default for Config {
             lead_in: None,
             via: Vec::new(),
             upstreams: Vec::new(),
+            parents: Vec::new(),
             region: REGION_DEFAULT.parse().expect("a region name"),
             regions: Regions::default(),
             cluster: CLUSTER_DEFAULT.to_owned(),
@@ -233,6 +240,8 @@ impl Default for Config {
             token_audiences: Vec::new(),
             cluster_secret: None,
             cluster_secret_file: None,
+            replica_secret: None,
+            replica_secret_file: None,
             log: None,
             log_format: LogFormat::default(),
             otlp_endpoint: None,

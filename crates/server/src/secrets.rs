@@ -12,21 +12,22 @@ use tracing::{info, warn};
 
 use crate::config::{Config, Secret};
 
-/// The current tokens, token keys and cluster secret.
+/// The current tokens, token keys and secrets of nodes.
 #[derive(Debug)]
 pub struct Secrets {
-    /// The secret that other nodes must present.
+    /// The cluster secret and the replica secret.
     pub cluster: ClusterSecret,
     /// The tokens and keys that admit clients.
     pub(crate) clients: Keyring,
     /// The one token that is given directly.
     token: Option<Secret>,
-    files: [Option<File>; 3],
+    files: [Option<File>; 4],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     ClusterSecret,
+    ReplicaSecret,
     Tokens,
     TokenKeys,
 }
@@ -56,6 +57,7 @@ impl Secrets {
             token: config.token.clone(),
             files: [
                 open(Kind::ClusterSecret, &config.cluster_secret_file)?,
+                open(Kind::ReplicaSecret, &config.replica_secret_file)?,
                 open(Kind::Tokens, &config.token_file)?,
                 open(Kind::TokenKeys, &config.token_key_file)?,
             ],
@@ -64,6 +66,9 @@ impl Secrets {
         secrets.clients.set_audiences(audiences);
         if let Some(secret) = &config.cluster_secret {
             secrets.cluster.change(&[secret.reveal()])?;
+        }
+        if let Some(secret) = &config.replica_secret {
+            secrets.cluster.change_replica(&[secret.reveal()])?;
         }
         if let Some(token) = &config.token {
             secrets.clients.set_tokens(vec![token.reveal().to_owned()]);
@@ -77,9 +82,10 @@ impl Secrets {
 
     /// Reloads each file whenever it changes.
     pub(crate) async fn reload_on_change(&self) -> Infallible {
-        let [cluster, tokens, keys] = self.files.each_ref();
+        let [cluster, replica, tokens, keys] = self.files.each_ref();
         tokio::select! {
             never = self.reload_one(cluster) => never,
+            never = self.reload_one(replica) => never,
             never = self.reload_one(tokens) => never,
             never = self.reload_one(keys) => never,
         }
@@ -109,10 +115,14 @@ impl Secrets {
         let text = std::str::from_utf8(content);
         let text = text.with_context(|| format!("'{}' is no text", path.display()))?;
         match kind {
-            Kind::ClusterSecret => {
+            Kind::ClusterSecret | Kind::ReplicaSecret => {
                 let secrets = Secret::read(path, text)?;
                 let secrets: Vec<_> = secrets.iter().map(Secret::reveal).collect();
-                self.cluster.change(&secrets)?;
+                if kind == Kind::ClusterSecret {
+                    self.cluster.change(&secrets)?;
+                } else {
+                    self.cluster.change_replica(&secrets)?;
+                }
             }
             Kind::Tokens => {
                 let tokens = Secret::read(path, text)?;
@@ -131,6 +141,7 @@ impl Kind {
     fn setting(self) -> &'static str {
         match self {
             Self::ClusterSecret => "cluster-secret-file",
+            Self::ReplicaSecret => "replica-secret-file",
             Self::Tokens => "token-file",
             Self::TokenKeys => "token-key-file",
         }

@@ -90,6 +90,7 @@ impl Server {
                         Replica::start(setup.replica_config()?, environment, &mut registry);
                     let replica = replica.await.context("start the replica")?;
                     let router = setup.router(replica.clone(), replica.directory(), registry)?;
+                    let router = setup.with_children(router, &replica);
                     (RunningNode::Replica(replica), router)
                 }
             };
@@ -252,6 +253,7 @@ impl Setup<'_> {
         Ok(ReplicaConfig {
             advertise: config.advertise.clone().or_else(own),
             upstreams: config.upstreams.clone(),
+            parents: config.parents.clone(),
             via: config.routes(),
             regions: config.regions.clone(),
             cluster_secret: self.secrets.cluster.clone(),
@@ -326,6 +328,19 @@ impl Setup<'_> {
             environment.clone(),
             registry,
         ))
+    }
+
+    /// Adds the route for children. A replica with tokens and no secret has none, because it would open all data to everybody.
+    fn with_children(&self, router: Dispatch, replica: &Replica) -> Dispatch {
+        let config = self.config;
+        if !(config.has_cluster_secret() || config.has_replica_secret() || config.is_open()) {
+            return router;
+        }
+        router.merge(if config.node_certificates == NodeCertificates::Required {
+            tidemark_net::require_certificate(replica.routes())
+        } else {
+            replica.routes()
+        })
     }
 
     /// Returns this node's URL in the list of voters, then the one that it advertises.

@@ -79,21 +79,25 @@ impl Secured {
         token.expect("the first token").trim_end().to_owned()
     }
 
-    /// Writes this into a file of each node, and waits until it counts there.
-    async fn change(&self, file: &str, content: &str) {
+    /// Writes these files at each node that has them, and waits until they count there.
+    async fn change(&self, files: &[(&str, &str)]) {
         const SAID: &str = "was changed, and counts as it is now";
 
         let times = |node: &Node| node.log().matches(SAID).count();
-        let before: Vec<_> = self.nodes.iter().map(times).collect();
-        for node in &self.nodes {
+        let mut wanted: Vec<_> = self.nodes.iter().map(times).collect();
+        for (node, wanted) in self.nodes.iter().zip(&mut wanted) {
             let folder = node.address().to_string().replace(':', "-");
-            let path = self.dir().join("nodes").join(folder).join(file);
-            std::fs::write(path, content).expect("write a file of a node");
+            let folder = self.dir().join("nodes").join(folder);
+            for (file, content) in files.iter().filter(|(file, _)| folder.join(file).exists()) {
+                std::fs::write(folder.join(file), content).expect("write a file of a node");
+                *wanted += 1;
+            }
         }
-        for (node, before) in self.nodes.iter().zip(before) {
-            wait::soon(&format!("{} reads {file} again", node.name()), async || {
-                (times(node) > before).then_some(())
-            })
+        for (node, wanted) in self.nodes.iter().zip(wanted) {
+            wait::soon(
+                &format!("{} reads its files again", node.name()),
+                async || (times(node) >= wanted).then_some(()),
+            )
             .await;
         }
     }
@@ -218,7 +222,7 @@ async fn secrets_change_under_load_without_a_failed_request() {
         async move {
             let write = format!("INSERT INTO visit (node) VALUES ({at}) RETURNING id");
             let written = query(&write).ok().await;
-            // At a replica this waits for the stream, which nodes let each other have by the cluster secret.
+            // At a replica this waits for the stream, which nodes let each other have by the replica secret.
             let read = format!(
                 "SELECT node FROM visit WHERE id = {}",
                 written.rows()[0]["id"]
@@ -234,21 +238,25 @@ async fn secrets_change_under_load_without_a_failed_request() {
     let key = cluster.home.path().join("key.pem").display().to_string();
     let new = tidemark(&["token", "key", "--out", &key]);
     let both = std::fs::read_to_string(cluster.path("token-keys.pem")).expect("the key") + &new;
-    cluster.change("token-keys.pem", &both).await;
+    cluster.change(&[("token-keys.pem", &both)]).await;
     let successor = ["token", "create", "--key", &key, "--schema", "shop"];
     let successor = tidemark(&successor).trim_end().to_owned();
     token.lock().expect("a token").clone_from(&successor);
     load.goes_on().await;
-    cluster.change("token-keys.pem", &new).await;
+    cluster.change(&[("token-keys.pem", &new)]).await;
 
-    let first = std::fs::read_to_string(cluster.path("cluster-secret")).expect("the secret");
-    let second = "the-second-secret\n";
-    for secrets in [
-        first.clone() + second,
-        second.to_owned() + &first,
-        second.to_owned(),
-    ] {
-        cluster.change("cluster-secret", &secrets).await;
+    let [of_voters, of_replicas] = ["cluster-secret", "replica-secret"].map(|file| {
+        let first = std::fs::read_to_string(cluster.path(file)).expect("the secret");
+        let second = format!("the-second-{file}\n");
+        [first.clone() + &second, second.clone() + &first, second]
+    });
+    for (of_voters, of_replicas) in of_voters.iter().zip(&of_replicas) {
+        cluster
+            .change(&[
+                ("cluster-secret", of_voters),
+                ("replica-secret", of_replicas),
+            ])
+            .await;
         load.goes_on().await;
     }
     let served = load.end().await;

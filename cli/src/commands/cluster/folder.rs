@@ -6,12 +6,14 @@
 //! token-key.pem         makes tokens                  of the owner alone
 //! token-keys.pem        for the nodes, which check them
 //! cluster-secret        of the owner alone
+//! replica-secret        of the owner alone
 //! administrator.token   opens everything              of the owner alone
 //! names                 by which clients reach all nodes, beside each one's own; one a line
 //! nodes/HOST/           what that node needs, and no more; copied there
 //!     tidemark.toml     where it is and whom it knows
 //!     certificate.pem   and its key
-//!     authorities.pem, token-keys.pem, cluster-secret
+//!     authorities.pem, token-keys.pem, replica-secret
+//!     cluster-secret    on voters only
 //! ```
 //!
 //! The folders of the nodes are also the list of them.
@@ -29,7 +31,9 @@ use tidemark_gateway::{Claims, SigningKey};
 use tidemark_host::SystemClock;
 use tidemark_protocol::Right;
 use tidemark_protocol::env::Clock as _;
-use tidemark_server::config::credentials::{AUTHORITIES, CERTIFICATE, CLUSTER_SECRET, TOKEN_KEYS};
+use tidemark_server::config::credentials::{
+    AUTHORITIES, CERTIFICATE, CLUSTER_SECRET, REPLICA_SECRET, TOKEN_KEYS,
+};
 use tidemark_server::config::{self, REGION_DEFAULT};
 
 use super::authority::Authority;
@@ -181,13 +185,14 @@ impl Folder {
             tidemark: Some(BTreeMap::from(rights)),
             ..Claims::default()
         };
-        let secret = token::random_hex() + &token::random_hex();
+        let secret = || token::random_hex() + &token::random_hex() + "\n";
         for (name, content) in [
             (AUTHORITY_KEY, self.authority.key()),
             (AUTHORITIES, self.authority.certificate()?),
             (TOKEN_KEY, tokens.private_pem()),
             (TOKEN_KEYS, tokens.public_pem()),
-            (CLUSTER_SECRET, secret + "\n"),
+            (CLUSTER_SECRET, secret()),
+            (REPLICA_SECRET, secret()),
             (ADMINISTRATOR, tokens.sign(&administrator) + "\n"),
         ] {
             private_file::create(&self.path.join(name), &content)?;
@@ -199,7 +204,15 @@ impl Folder {
     pub(super) fn add(&self, site: &Site, node: &Node, valid: Duration) -> anyhow::Result<()> {
         let nodes = self.path.join(NODES);
         let staging = staging(&nodes)?;
-        for name in [AUTHORITIES, TOKEN_KEYS, CLUSTER_SECRET] {
+        // The voters of a cluster that an earlier version made know no replica secret.
+        let secrets: &[&str] = if !self.path.join(REPLICA_SECRET).try_exists()? {
+            &[CLUSTER_SECRET]
+        } else if matches!(node.peers, Peers::Upstream { .. }) {
+            &[REPLICA_SECRET]
+        } else {
+            &[CLUSTER_SECRET, REPLICA_SECRET]
+        };
+        for name in [AUTHORITIES, TOKEN_KEYS].iter().chain(secrets) {
             let from = self.path.join(name);
             let content = std::fs::read_to_string(&from);
             let content = content.with_context(|| format!("read '{}'", from.display()))?;

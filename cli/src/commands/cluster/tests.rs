@@ -82,9 +82,10 @@ fn each_node_gets_what_it_needs_and_no_more() {
     assert_eq!(d.region.as_str(), "WEUR");
     let voters = b.voters.iter().map(|voter| voter.url.clone());
     assert_eq!(d.upstreams, voters.collect::<Vec<_>>());
-    let shown = |config| Secrets::open(config).unwrap().cluster.shown();
-    assert_eq!(shown(&d), shown(&b));
-    assert!(!shown(&d).is_empty());
+    let [voter, replica] = [&b, &d].map(|config| Secrets::open(config).unwrap().cluster);
+    assert!(voter.admit_replica(&replica.shown()).is_some());
+    assert!(voter.admit(&replica.shown()).is_none());
+    assert!(!dir.join("nodes/d.example/cluster-secret").exists());
 
     let all = files(&dir);
     for path in all.keys() {
@@ -103,6 +104,27 @@ fn each_node_gets_what_it_needs_and_no_more() {
             path.display()
         );
     }
+}
+
+#[test]
+fn replica_gets_the_cluster_secret_where_the_voters_know_no_other() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("cluster");
+    output(&dir, &["init", "--primary", "ENAM=a.example"]).unwrap();
+    for file in ["replica-secret", "nodes/a.example/replica-secret"] {
+        std::fs::remove_file(dir.join(file)).unwrap();
+    }
+    output(&dir, &["add", "--replica", "WEUR=b.example"]).unwrap();
+    let shown = |node, role| {
+        Secrets::open(&config(&dir, node, role))
+            .unwrap()
+            .cluster
+            .shown()
+    };
+    assert_eq!(
+        shown("b.example", Role::Replica),
+        shown("a.example", Role::Primary)
+    );
 }
 
 #[test]

@@ -12,6 +12,8 @@ pub const AUTHORITIES: &str = "authorities.pem";
 pub const TOKEN_KEYS: &str = "token-keys.pem";
 /// The secret that the nodes present to each other.
 pub const CLUSTER_SECRET: &str = "cluster-secret";
+/// The secret that replicas present. Folders of earlier versions lack it.
+pub const REPLICA_SECRET: &str = "replica-secret";
 
 /// Uses the files of this folder for the settings that are not set individually.
 pub(super) fn fill_in(config: &mut Config, folder: &Path) {
@@ -26,7 +28,12 @@ pub(super) fn fill_in(config: &mut Config, folder: &Path) {
     if config.token_key_file.is_none() {
         config.token_key_file = file(TOKEN_KEYS);
     }
-    if config.cluster_secret.is_none() && config.cluster_secret_file.is_none() {
-        config.cluster_secret_file = file(CLUSTER_SECRET);
+    if !config.has_replica_secret() {
+        config.replica_secret_file = file(REPLICA_SECRET).filter(|file| file.exists());
+    }
+    if !config.has_cluster_secret() {
+        // A folder without any secret fails when this file is read.
+        let is_needed = !config.has_replica_secret();
+        config.cluster_secret_file = file(CLUSTER_SECRET).filter(|file| is_needed || file.exists());
     }
 }

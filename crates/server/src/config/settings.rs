@@ -139,6 +139,18 @@ pub struct Settings {
     #[serde(deserialize_with = "one_or_several")]
     pub upstream: Option<Vec<String>>,
 
+    /// URL of a replica to follow instead of the leaders
+    ///
+    /// For more, repeat the flag, or separate by commas. The first that works is followed.
+    #[arg(
+        long,
+        env = "TIDEMARK_PARENT",
+        value_name = "URL",
+        value_delimiter = ','
+    )]
+    #[serde(deserialize_with = "one_or_several")]
+    pub(crate) parent: Option<Vec<String>>,
+
     /// Region of this node, such as ENAM, WEUR or APAC [default: ENAM]
     #[arg(long, env = "TIDEMARK_REGION", value_name = "REGION")]
     pub region: Option<Region>,
@@ -198,6 +210,21 @@ pub struct Settings {
     /// File of the secret that all nodes share
     #[arg(long, env = "TIDEMARK_CLUSTER_SECRET_FILE", value_name = "FILE")]
     pub(crate) cluster_secret_file: Option<PathBuf>,
+
+    /// Secret that replicas use instead; prefer the file
+    #[arg(
+        long,
+        env = "TIDEMARK_REPLICA_SECRET",
+        hide_env_values = true,
+        value_name = "SECRET"
+    )]
+    pub(crate) replica_secret: Option<Secret>,
+
+    /// File of the secret that replicas use instead
+    ///
+    /// It opens all data, but no route of voters or operators. Voters need both secrets.
+    #[arg(long, env = "TIDEMARK_REPLICA_SECRET_FILE", value_name = "FILE")]
+    pub(crate) replica_secret_file: Option<PathBuf>,
 
     /// Log level, or levels by module [default: RUST_LOG, or info]
     #[arg(long, env = "TIDEMARK_LOG", value_name = "FILTER")]
@@ -404,11 +431,12 @@ impl Settings {
             data, listen, advertise, credentials, tls_cert, tls_key, tls_ca, plain_http,
             node_certificates, node_id, join, replace, home, lead_in, via, region, regions, cluster,
             token, token_file, token_key_file, cluster_secret, cluster_secret_file, log, log_format,
+            replica_secret, replica_secret_file,
             otlp_endpoint, otlp_ratio, stop_delay, stop_deadline, statements_deadline, requests,
             token_requests, token_rows, database_rows, readers, idle_wait, audit_every,
             stream_compression, open_databases, history, archive, archive_key, sql_limits,
             answer_rows, copies, copies_disk, copies_idle, spool_age;
-            voter: voters, pin: pins, upstream: upstreams, token_audience: token_audiences,
+            voter: voters, pin: pins, upstream: upstreams, parent: parents, token_audience: token_audiences,
             body_size: body_bytes, allow_origin: origins, checkpoint_every: checkpoint_every_bytes,
             page_cache: page_cache_bytes, audit_rate: audit_bytes_per_second,
             archive_jurisdiction: archive_jurisdictions, archive_test_size: archive_test_bytes,

@@ -38,6 +38,10 @@ pub(crate) enum Problem {
     )]
     OpenStream { listen: SocketAddr },
     #[error(
+        "replica-secret: is set, and no cluster secret is: a voter needs both; set cluster-secret-file"
+    )]
+    ReplicaSecretAlone,
+    #[error(
         "advertise: is not set, and other nodes cannot reach {listen}: set it to this node's URL"
     )]
     AdvertiseMissing { listen: SocketAddr },
@@ -75,6 +79,8 @@ pub(crate) enum Problem {
     UpstreamMissing,
     #[error("upstream: is set to '{url}', but a primary has no upstream")]
     UpstreamOfPrimary { url: String },
+    #[error("parent: is set to '{url}', but only a replica has parents")]
+    ParentOfPrimary { url: String },
     #[error("pin: '{pin}' is not a name, a UUID, or the beginning of names followed by '*'")]
     Pin { pin: String },
     #[error(
@@ -117,12 +123,24 @@ impl fmt::Display for Problems {
 }
 
 impl Config {
+    pub(crate) fn has_cluster_secret(&self) -> bool {
+        self.cluster_secret.is_some() || self.cluster_secret_file.is_some()
+    }
+
+    pub(crate) fn has_replica_secret(&self) -> bool {
+        self.replica_secret.is_some() || self.replica_secret_file.is_some()
+    }
+
+    /// Whether clients need no token.
+    pub(crate) fn is_open(&self) -> bool {
+        self.token.is_none() && self.token_file.is_none() && self.token_key_file.is_none()
+    }
+
     /// Reports every problem that the configuration has for a node of this role.
     pub(crate) fn validate(&self, role: Role) -> Result<(), Problems> {
         let mut problems = Vec::new();
         let listen = self.listen;
-        let is_open =
-            self.token.is_none() && self.token_file.is_none() && self.token_key_file.is_none();
+        let is_open = self.is_open();
         if is_open && self.origins.iter().any(Origin::is_any) {
             problems.push(Problem::OpenToAllPages);
         }
@@ -130,8 +148,7 @@ impl Config {
             if is_open {
                 problems.push(Problem::OpenToAll { listen });
             }
-            let secret = self.cluster_secret.is_some() || self.cluster_secret_file.is_some();
-            if role == Role::Primary && !secret {
+            if role == Role::Primary && !self.has_cluster_secret() {
                 problems.push(Problem::OpenStream { listen });
             }
         }
@@ -184,6 +201,16 @@ impl Config {
                 Role::Replica => {}
             }
         }
+        for url in self.parents.iter().cloned() {
+            match role {
+                Role::Primary => problems.push(Problem::ParentOfPrimary { url }),
+                Role::Replica if !is_base_url(&url) => problems.push(Problem::Url {
+                    setting: "parent",
+                    url,
+                }),
+                Role::Replica => {}
+            }
+        }
         let name_fits = (1..=CLUSTER_LENGTH_MAX).contains(&self.cluster.len())
             && self
                 .cluster
@@ -198,6 +225,14 @@ impl Config {
             problems.push(Problem::TwoSecrets {
                 setting: "cluster-secret",
             });
+        }
+        if self.replica_secret.is_some() && self.replica_secret_file.is_some() {
+            problems.push(Problem::TwoSecrets {
+                setting: "replica-secret",
+            });
+        }
+        if role == Role::Primary && self.has_replica_secret() && !self.has_cluster_secret() {
+            problems.push(Problem::ReplicaSecretAlone);
         }
         self.validate_archive(&mut problems);
         if let Some(url) = self.otlp_endpoint.as_ref().filter(|url| !is_base_url(url)) {
