@@ -115,6 +115,14 @@ impl Server {
         }
     }
 
+    /// Returns the voter behind the gateway, unless the node is a replica.
+    pub fn voter(&self) -> Option<Arc<Primary>> {
+        match &self.node {
+            RunningNode::Primary(primary) => Some(Arc::clone(primary)),
+            RunningNode::Replica(_) => None,
+        }
+    }
+
     /// Serves requests until `stop` is cancelled or the node fails.
     ///
     /// To stop, a leader first hands over, and the gateway forwards the requests that arrive meanwhile. Then the gateway
@@ -208,6 +216,7 @@ impl Setup<'_> {
         let mut primary = PrimaryConfig {
             voters: voters.collect(),
             join,
+            home: config.home.clone(),
             lead_in: config.lead_in.clone(),
             via: config.routes(),
             regions: config.regions.clone(),
