@@ -22,12 +22,13 @@ use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DatabaseStatus,
     DeletedDatabase, EditDatabase, HistoryEntry, HistoryQuery, Import, ListDatabases, Moment,
-    NodeStatus, Preview, Restore, Restored, RevokedToken, Role, Undelete, Verification,
+    NodeStatus, Preview, ReplicaStatus, Restore, Restored, RevokedToken, Role, Undelete,
+    Verification,
 };
 use tidemark_protocol::placement::{CellId, MoveAction, MoveStatus};
 use tidemark_protocol::{
     Bookmark, ClusterId, DatabaseId, Execute, Executed, Exported, Failure, FailureKind, Freshness,
-    Node, ReadContract, RequestId,
+    Node, NodeId, ReadContract, RequestId,
 };
 
 use super::Primary;
@@ -217,6 +218,10 @@ impl Node for Primary {
     fn revoked(&self) -> Vec<RevokedToken> {
         let catalogue = self.catalogue.get();
         catalogue.map_or_else(Vec::new, |catalogue| catalogue.revoked().collect())
+    }
+
+    fn children(&self) -> Vec<(NodeId, ReplicaStatus)> {
+        self.context.feed.children()
     }
 
     fn cluster(&self) -> Option<ClusterId> {

@@ -13,12 +13,15 @@ use crate::PROGRAM;
 
 /// What can be broken. `sabotage::term` needs a source that was deposed and ships what was never committed, which no
 /// primary does: `replica/tests/saboteur.rs`. `sabotage::snapshot` is found by the simulation.
+/// The points of parents and children are in that file too.
 pub(super) const POINTS: &[&str] = &[
     "sabotage::bookmark",
     "sabotage::fsync",
     "sabotage::gate",
     "sabotage::lease",
     "sabotage::frames",
+    "sabotage::older_image",
+    "sabotage::parent_answers",
     "sabotage::retry",
     "sabotage::snapshot",
     "sabotage::term",
