@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod cell;
+pub(crate) mod cells;
 pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod convert;

@@ -27,8 +27,8 @@ use tidemark_protocol::node::Role;
 
 pub use crate::access::use_configuration_folder;
 use crate::commands::{
-    audit, cell, cluster, completions, db, dev, health, login, migrations, recover, restore, serve,
-    token, transfer, verify, wan,
+    audit, cell, cells, cluster, completions, db, dev, health, login, migrations, recover, restore,
+    serve, token, transfer, verify, wan,
 };
 use crate::progress::during;
 use crate::terminal::note;
@@ -57,6 +57,8 @@ enum Command {
     Cluster(cluster::Args),
     /// Show the voters, remove one, or change the leader
     Cell(cell::Args),
+    /// List the cells; drain, remove or rejoin one
+    Cells(cells::Args),
     /// Run SQL, interactively or from a script
     Shell(shell::Args),
     /// Create, list and apply numbered SQL files, as wrangler does
@@ -126,6 +128,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Replica(args)) => serve::run(Role::Replica, args).await,
             Some(Command::Cluster(args)) => cluster::run(&args),
             Some(Command::Cell(args)) => during("waiting for the cell", cell::run(args)).await,
+            Some(Command::Cells(args)) => cells::run(args).await,
             Some(Command::Db(args)) => db::run(args).await,
             Some(Command::Login(args)) => login::login(args).await,
             Some(Command::Logout) => login::logout(),
