@@ -203,3 +203,36 @@ fn if_there<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
         outcome => outcome.map(Some),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOLDEN: [&[u8]; 2] = [
+        include_bytes!("../../testdata/listing-1"),
+        include_bytes!("../../testdata/settings-1"),
+    ];
+
+    #[test]
+    fn files_of_version_1_are_read_and_written_alike() {
+        let stored: StoredListing = decode(GOLDEN[0]).expect("a listing");
+        let settings: ClusterSettings = decode(GOLDEN[1]).expect("settings");
+        assert_eq!(
+            [&stored.listing.entry.name, &settings.revoked[0].id],
+            ["shop", "lost"]
+        );
+        assert_eq!([encode(&stored), encode(&settings)], GOLDEN);
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_cut_is_noticed() {
+        for golden in GOLDEN {
+            for bit in 0..golden.len() * 8 {
+                let mut bytes = golden.to_vec();
+                bytes[bit / 8] ^= 1 << (bit % 8);
+                assert!(!is_stored_file(&bytes), "bit {bit}");
+                assert!(!is_stored_file(&golden[..bit / 8]), "cut at {}", bit / 8);
+            }
+        }
+    }
+}

@@ -89,7 +89,7 @@ pub(super) fn place(
     } else if before.is_some_and(|it| it.was_followed) || (is_cheap && want == Want::IfCheap) {
         want = want.max(Want::IfRoom);
     }
-    let bytes = held.bytes().max(held.listing.file_size);
+    let bytes = held.bytes().max(held.expected_bytes());
     let follows = was_followed
         || (want >= Want::IfRoom && (make_room(state, table, bytes) || want == Want::Always));
     match before {

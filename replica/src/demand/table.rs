@@ -39,6 +39,8 @@ pub(super) struct Held {
     /// When it was last paused, in milliseconds since 1970.
     pub(super) paused_ms: u64,
     pub(super) read: Age,
+    /// When it came into the table.
+    pub(super) added: Instant,
     /// When it was last looked up, or queued for that.
     pub(super) checked: Instant,
     pub(super) is_pinned: bool,
@@ -90,6 +92,7 @@ impl Held {
             followed: None,
             paused_ms: 0,
             read: Age::new(),
+            added: Instant::now(),
             checked: Instant::now(),
             keepers: Arc::default(),
             is_doubted: false,
@@ -104,6 +107,12 @@ impl Held {
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Estimates its files from its listing: the pages, their hashes or frames, and the small files.
+    pub(super) fn expected_bytes(&self) -> u64 {
+        let pages = self.listing.file_size;
+        pages.saturating_add(pages / 128 + 5 * 1024)
     }
 
     /// Whether it serves, or will as soon as it has arrived.
@@ -199,7 +208,7 @@ impl Table {
             return;
         };
         if held.is_expected() && !held.serves() {
-            bytes = bytes.max(held.listing.file_size);
+            bytes = bytes.max(held.expected_bytes());
         }
         self.bytes = self.bytes - held.bytes + bytes;
         held.bytes = bytes;

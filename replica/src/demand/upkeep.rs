@@ -230,6 +230,8 @@ fn pause_and_check(state: &ReplicaState, table: &mut Table) {
 }
 
 /// Removes the least recently read copies while all are above the budget. Returns whether they fit now.
+///
+/// Among those in use the newest goes first, so one that is larger than expected displaces no other.
 fn keep_budget(state: &ReplicaState, table: &mut Table) -> bool {
     let Some(budget) = state.config.copies_disk else {
         return true;
@@ -237,11 +239,13 @@ fn keep_budget(state: &ReplicaState, table: &mut Table) -> bool {
     let (now, in_use) = (Instant::now(), state.config.idle_wait);
     let rank = |held: &Held| {
         let paused_ms = held.followed.as_ref().map_or(held.paused_ms, |_| u64::MAX);
+        let is_used = held.is_used(in_use);
+        let added = is_used.then_some(Reverse(held.added));
         (
-            paused_ms,
+            (paused_ms, added),
             Reverse(held.read.get()),
             held.id(),
-            held.is_used(in_use),
+            is_used,
         )
     };
     let mut order: Vec<_> = table
