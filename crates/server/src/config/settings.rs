@@ -108,7 +108,7 @@ pub struct Settings {
     ///
     /// Give it to every voter of the new cell. They need empty directories, unused ids and the cluster's secret.
     #[arg(long, env = "TIDEMARK_HOME", value_name = "URL")]
-    pub(crate) home: Option<String>,
+    pub home: Option<String>,
 
     /// Preferred region of the leader
     ///
