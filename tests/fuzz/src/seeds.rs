@@ -7,7 +7,15 @@ use tidemark_replication::stream::ENVELOPE_BYTES;
 use crate::{files, raft};
 
 /// Messages and records of the formats' first version, as other tests have them.
-const STREAM: [(&str, &[u8]); 18] = [
+const STREAM: [(&str, &[u8]); 20] = [
+    (
+        "follower-children",
+        include_bytes!("../../../crates/replication/testdata/v1/follower-children.bin"),
+    ),
+    (
+        "source-not-yet",
+        include_bytes!("../../../crates/replication/testdata/v1/source-not-yet.bin"),
+    ),
     (
         "follower-applied",
         include_bytes!("../../../crates/replication/testdata/v1/follower-applied.bin"),
