@@ -7,8 +7,8 @@
 //! 3. A node that gets a forwarded request and cannot run it answers 503. `tidemark-leader` names the leader of its cell.
 //!    `tidemark-cell` names the other cell of a move, or is `unknown`. The first few pointers are followed without a pause.
 //! 4. After `unknown` it asks the home. The database does not exist only if the home's answer leads to no cell that has it.
-//! 5. If the cell has no leader, or pointers lead in a circle, it asks the home once, because the hint may be old. Then it
-//!    waits for as long as an election takes.
+//! 5. If the cell has no leader, or pointers lead in a circle, it waits. Meanwhile it asks the home once a second, because
+//!    the hint may be old.
 //!
 //! A request that may have run takes the same steps once more. The table of requests moves with its database, so the owner
 //! repeats the first answer. Only a success ends the doubt.
@@ -38,6 +38,7 @@ use crate::trace;
 const HOP_PAUSE: Duration = Duration::from_millis(40);
 /// Bounds the look-up of step 5, which must not delay the wait for an election much.
 const RECHECK_MAX: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A database may arrive between a try at this node and the question where it is.
 const TRIES_HERE_MAX: usize = 3;
 
@@ -127,17 +128,24 @@ impl<'r, R: Routable> CellSearch<'r, R> {
     async fn answer_client(&mut self, held: Option<CellId>) -> Result<R::Output, Failure> {
         let (directory, deadline) = (self.route.directory(), self.options.deadline);
         let hint = match (held, self.route.database) {
-            (Some(cell), _) => Some(cell),
+            (Some(cell), _) => {
+                // A refusal by the leader would show that the database exists.
+                if R::NEEDS_LEADER {
+                    self.route.authorize(deadline).await?;
+                }
+                Some(cell)
+            }
             (None, Some(database)) => Box::pin(self.hint(database)).await?,
             (None, None) => Some(self.route.cell.unwrap_or_else(|| directory.own())),
         };
-        let mut asked_home = hint.is_none();
         let mut cell = match hint {
             Some(cell) => cell,
             None => Box::pin(self.look_up(deadline)).await?,
         };
+        let mut named_by_home = hint.is_none().then_some(cell);
+        let mut recheck_at = self.begun;
         let mut tries_copy = held.is_some() && !R::NEEDS_LEADER;
-        let mut may_recheck = self.route.database.is_some() && directory.has_cells();
+        let may_recheck = self.route.database.is_some() && directory.has_cells();
         let mut election = LeaderSearch::new(deadline);
         let mut hops = 0;
         loop {
@@ -148,11 +156,14 @@ impl<'r, R: Routable> CellSearch<'r, R> {
                 Tried::Next(_) => hops >= HOPS_UNPAUSED,
                 Tried::Done(_) | Tried::Absent => false,
             };
-            if is_stuck && !asked_home && std::mem::take(&mut may_recheck) {
+            if is_stuck && may_recheck && Instant::now() >= recheck_at {
                 let soon = Deadline::after(RECHECK_MAX.min(deadline.remaining() / 2));
-                match Box::pin(self.look_up(soon)).await {
-                    Ok(other) if other != cell => {
-                        (cell, asked_home) = (other, true);
+                let named = Box::pin(self.look_up(soon)).await;
+                recheck_at = Instant::now() + RECHECK_INTERVAL;
+                match named {
+                    Ok(other) if other != cell && named_by_home != Some(other) => {
+                        (cell, named_by_home) = (other, Some(other));
+                        election = LeaderSearch::new(deadline);
                         continue;
                     }
                     Err(failure) if held.is_none() && !failure.kind.retryable() => {
@@ -177,9 +188,10 @@ impl<'r, R: Routable> CellSearch<'r, R> {
                         (cell, election) = (next, LeaderSearch::new(deadline));
                     }
                 }
-                Tried::Absent if asked_home => return Err(self.missing()),
+                Tried::Absent if named_by_home.is_some() => return Err(self.missing()),
                 Tried::Absent => {
-                    (cell, asked_home) = (Box::pin(self.look_up(deadline)).await?, true);
+                    cell = Box::pin(self.look_up(deadline)).await?;
+                    named_by_home = Some(cell);
                 }
                 Tried::NoLeader(outcome) => {
                     let has_wait = |it: &Response| it.headers().contains_key(RETRY_AFTER);
@@ -198,9 +210,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
     async fn hint(&mut self, database: &str) -> Result<Option<CellId>, Failure> {
         let (node, directory) = (self.route.node, self.route.directory());
         self.route.authorize(self.options.deadline).await?;
-        if !R::NEEDS_LEADER {
-            self.note_why(Why::UnknownDatabase);
-        }
+        self.note_why(Why::UnknownDatabase);
         if node.is_replica() && self.request.suits_a_copy(self.options) {
             node.missed(database);
         }
@@ -234,7 +244,9 @@ impl<'r, R: Routable> CellSearch<'r, R> {
     }
 
     fn note_why(&mut self, why: Why) {
-        trace::forwarded(*self.why.get_or_insert(why));
+        if R::HAS_CONTRACT {
+            trace::forwarded(*self.why.get_or_insert(why));
+        }
     }
 
     /// Step 2.
@@ -314,9 +326,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
             return Ok(None);
         }
         route.authorize(self.options.deadline).await?;
-        if !R::NEEDS_LEADER {
-            self.note_why(Why::UnknownDatabase);
-        }
+        self.note_why(Why::UnknownDatabase);
         Ok(Some(cell.map_or(Tried::Absent, Tried::Next)))
     }
 

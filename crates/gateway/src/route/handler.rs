@@ -107,6 +107,7 @@ impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
     type Output = Result<Response, Failure>;
 
     const NEEDS_LEADER: bool = NEEDS_LEADER;
+    const HAS_CONTRACT: bool = false;
 
     async fn run_here(
         &mut self,

@@ -55,8 +55,11 @@ pub(crate) struct DatabaseRoute<'r> {
 pub(crate) trait Routable: Send {
     type Output: Send;
 
-    /// Only the leader can run such a request. The answer does not say why it was forwarded.
+    /// Only the leader can run such a request.
     const NEEDS_LEADER: bool = false;
+
+    /// The request has a read contract, and its answer says why it was forwarded.
+    const HAS_CONTRACT: bool = !Self::NEEDS_LEADER;
 
     /// Tries the request at this node.
     fn run_here(
