@@ -37,9 +37,9 @@ impl Client {
     ///
     /// ```no_run
     /// # async fn example(client: tidemark_client::Client) -> Result<(), tidemark_client::Error> {
-    /// client.move_database("shop", "weur").await?;
+    /// let begun = client.move_database("shop", "weur").await?;
     /// let limit = std::time::Duration::from_secs(600);
-    /// client.wait_for_move("shop", limit, |status| println!("{} bytes", status.copied_bytes)).await?;
+    /// client.wait_for_move("shop", begun, limit, |status| println!("{} bytes", status.copied_bytes)).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -78,21 +78,23 @@ impl Client {
             .result()
     }
 
-    /// Waits until a database is no longer moving, and reports to `progress` meanwhile.
+    /// Waits until a database is no longer moving, and reports to `progress` meanwhile. `known` is what
+    /// [`Self::move_database`] or [`Self::move_status`] returned.
     ///
-    /// If the newest move was refused or cancelled, this fails with the reason. After `limit` it fails with
+    /// If the move was refused or cancelled, this fails with the reason. After `limit` it fails with
     /// [`FailureKind::Deadline`], and the move continues.
     pub async fn wait_for_move(
         &self,
         name_or_uuid: &str,
+        known: MoveStatus,
         limit: Duration,
         mut progress: impl FnMut(&MoveStatus),
     ) -> Result<MoveStatus, Error> {
         let mut obstacle = None;
         let polling = async {
-            let mut pause = POLL_MIN;
+            let (mut newest, mut pause) = (Ok::<_, Error>(known), POLL_MIN);
             loop {
-                match self.move_status(name_or_uuid).await {
+                match newest {
                     Ok(status) => match status.state {
                         MoveState::None | MoveState::Done => return Ok(status),
                         MoveState::Refused => {
@@ -113,6 +115,7 @@ impl Client {
                 }
                 sleep(pause).await;
                 pause = POLL_MAX.min(pause * 2);
+                newest = self.move_status(name_or_uuid).await;
             }
         };
         timeout(limit, polling).await.unwrap_or_else(|_| {

@@ -1,6 +1,7 @@
 //! `tidemark db` manages databases. Results go to standard output, and questions to standard error.
 
 mod display;
+mod moves;
 mod restore;
 
 use std::fmt::Display;
@@ -9,7 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use serde::Serialize;
-use tidemark_client::{Client, DatabaseInfo, FailureKind, HistoryQuery, Moment, NewDatabase, Past};
+use tidemark_client::{
+    CellId, Client, DatabaseInfo, FailureKind, HistoryQuery, Moment, NewDatabase, Past,
+};
 
 pub(crate) use self::display::{history_text, preview_text};
 use crate::access::NodeArgs;
@@ -49,6 +52,8 @@ enum Command {
     },
     /// Show a database's size, settings and current bookmark
     Info(OptionalDatabase),
+    /// Move a database to another region while it is in use
+    Move(moves::Args),
     /// Delete a database
     Delete {
         /// Name or UUID
@@ -88,9 +93,12 @@ struct CreateArgs {
     /// Keep the data in the regions of this jurisdiction, such as eu
     #[arg(long, value_name = "NAME")]
     jurisdiction: Option<String>,
-    /// D1's location hint, such as weur. It is only recorded
+    /// Take its writes in this region, such as weur, if that has a cell [default: the node's region]
     #[arg(long, value_name = "REGION")]
     location: Option<String>,
+    /// Create it in the cell of this number
+    #[arg(long, value_name = "NUMBER", conflicts_with = "location")]
+    cell: Option<CellId>,
     /// Keep no copies on replicas
     #[arg(long)]
     no_replicas: bool,
@@ -144,6 +152,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Create(args) => databases.create(args).await,
         Command::List { deleted } => databases.list(deleted).await,
         Command::Info(database) => databases.info(database.name()).await,
+        Command::Move(args) => databases.move_database(args).await,
         Command::Delete { database, yes } => databases.delete(&database, yes).await,
         Command::Undelete { database, new_name } => {
             databases.undelete(&database, new_name.as_deref()).await
@@ -163,11 +172,27 @@ impl Databases {
         if let Some(jurisdiction) = args.jurisdiction {
             new = new.jurisdiction(jurisdiction);
         }
-        if let Some(location) = args.location {
+        if let Some(location) = &args.location {
             new = new.location_hint(location);
         }
+        if let Some(cell) = args.cell {
+            new = new.cell(cell);
+        }
         let made = during("creating", self.client.create_database(new)).await?;
-        self.print(&made, format!("created {} ({})", made.name, made.uuid))
+        if let (Some(wanted), Some(region)) = (&args.location, &made.running_in_region)
+            && !wanted.eq_ignore_ascii_case(region)
+        {
+            terminal::note!(
+                "{} takes its writes in {region}, not in {wanted}",
+                made.name
+            );
+        }
+        let place = display::place(&made).map(|place| format!(" in {place}"));
+        let place = place.unwrap_or_default();
+        self.print(
+            &made,
+            format!("created {} ({}){place}", made.name, made.uuid),
+        )
     }
 
     async fn list(&self, deleted: bool) -> anyhow::Result<()> {

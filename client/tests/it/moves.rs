@@ -52,10 +52,11 @@ async fn waiting_reports_progress_and_outlasts_an_outage() {
         status("done", 9, None),
     ];
     let server = MockServer::start(script).await;
+    let known = server.client().move_status("shop").await.unwrap();
     let mut seen = Vec::new();
     let ended = server
         .client()
-        .wait_for_move("shop", LIMIT, |it| seen.push(it.copied_bytes))
+        .wait_for_move("shop", known, LIMIT, |it| seen.push(it.copied_bytes))
         .await;
     assert_eq!((ended.unwrap().state, seen), (MoveState::Done, vec![0, 4]));
 }
@@ -70,8 +71,9 @@ async fn waiting_fails_at_a_refusal_and_at_its_limit() {
     )
     .await;
     let client = server.client();
+    let known = client.move_status("shop").await.unwrap();
     let refused = client
-        .wait_for_move("shop", LIMIT, |_| ())
+        .wait_for_move("shop", known, LIMIT, |_| ())
         .await
         .unwrap_err();
     assert!(
@@ -80,8 +82,9 @@ async fn waiting_fails_at_a_refusal_and_at_its_limit() {
             .contains("stays in ENAM: it is too large"),
         "{refused}"
     );
+    let known = client.move_status("shop").await.unwrap();
     let late = client
-        .wait_for_move("shop", Duration::from_millis(30), |_| ())
+        .wait_for_move("shop", known, Duration::from_millis(30), |_| ())
         .await;
     assert_eq!(late.unwrap_err().kind(), Some(FailureKind::Deadline));
 }

@@ -24,12 +24,20 @@ pub(super) fn list_text(databases: &[DatabaseInfo], deleted: bool) -> String {
         return none.to_owned();
     }
     let mut table = blank_table();
-    table.set_header(["name", "uuid", when]);
+    let region = databases.iter().find_map(place).map(|_| "region");
+    table.set_header(["name", "uuid", when].into_iter().chain(region));
     for database in databases {
         let time = database.deleted_at.as_ref().unwrap_or(&database.created_at);
-        table.add_row([escape(&database.name), escape(&database.uuid), local(time)]);
+        let row = [escape(&database.name), escape(&database.uuid), local(time)];
+        table.add_row(row.into_iter().chain(place(database)));
     }
     fitted(table).to_string()
+}
+
+/// Names the region and the cell of a database, in a cluster of several cells.
+pub(super) fn place(info: &DatabaseInfo) -> Option<String> {
+    let region = escape(info.running_in_region.as_ref()?);
+    Some(format!("{region} (cell {})", info.cell?))
 }
 
 pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark) -> String {
@@ -43,7 +51,10 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark) -> String {
         ("created", Some(local(&info.created_at))),
         ("size", info.file_size.map(|it| HumanBytes(it).to_string())),
         ("tables", info.num_tables.map(|it| it.to_string())),
-        ("leader in", info.running_in_region.clone()),
+        (
+            "leader in",
+            place(info).or_else(|| info.running_in_region.clone()),
+        ),
         ("on replicas", replicated),
         ("jurisdiction", info.jurisdiction.clone()),
         (
