@@ -11,6 +11,9 @@
 //! place, and no lock, lease or second system is needed. The price is a trip to the primary for every request that
 //! asks; the README has it per region, beside what limiters that count by themselves would give.
 //!
+//! With [`Limiter::per_key`] each key has a database of its own, which begins in the region that first saw the key and moves
+//! after its user. That trip is then a short one.
+//!
 //! - **Once.** The client sends a request again under the same id when contact was lost; it takes one place.
 //! - **Refusals write nothing.** A flood of them fills neither the log nor the way to the replicas.
 //! - **One clock.** The primary's, unless one is handed in. Windows are not aligned to minutes: *any* window holds
@@ -18,15 +21,18 @@
 //! - **No keys in the database.** It holds their SHA-256: whoever reads a copy of it can use none.
 
 mod layer;
+mod placement;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
-use tidemark_client::{Client, Database, Error, FailureKind, Statement, Value};
+use tidemark_client::{Client, Database, Error, FailureKind, NewDatabase, Statement, Value};
 
 pub use crate::layer::{API_KEY, LEFT, limit};
+pub use crate::placement::MOVE_AFTER;
+use crate::placement::PerKey;
 
 const SCHEMA: &str = "
 CREATE TABLE IF NOT EXISTS taken (id INTEGER PRIMARY KEY, key BLOB NOT NULL, at INTEGER NOT NULL) STRICT;
@@ -49,11 +55,18 @@ pub type Clock = dyn Fn() -> i64 + Send + Sync;
 /// Limits the requests of each key. Cheap to clone.
 #[derive(Clone)]
 pub struct Limiter {
-    database: Database,
+    store: Store,
     requests: u32,
     window: Duration,
     deadline: Duration,
     clock: Option<Arc<Clock>>,
+}
+
+/// Where the rows are.
+#[derive(Clone, Debug)]
+enum Store {
+    Shared(Database),
+    PerKey(PerKey),
 }
 
 /// What became of a request.
@@ -82,26 +95,40 @@ impl Limiter {
         requests: u32,
         window: Duration,
     ) -> Result<Self, Error> {
-        match client.create_database(database).await {
-            Ok(_) => {}
-            Err(Error::Failed {
-                kind: FailureKind::DatabaseExists,
-                ..
-            }) => {}
-            Err(error) => return Err(error),
-        }
+        create(client, database.into()).await?;
         let database = client.database(database);
         database.exec(SCHEMA).await?;
-        Ok(Self {
-            database,
+        Ok(Self::new(Store::Shared(database), requests, window))
+    }
+
+    /// A limiter that runs in `region`, and gives each key a database whose name begins with `prefix`. Check keys before they
+    /// get here: every new one makes a database.
+    pub fn per_key(
+        client: &Client,
+        prefix: &str,
+        region: &str,
+        requests: u32,
+        window: Duration,
+    ) -> Self {
+        let store = Store::PerKey(PerKey {
+            client: client.clone(),
+            prefix: prefix.to_owned(),
+            region: region.to_ascii_uppercase(),
+        });
+        Self::new(store, requests, window)
+    }
+
+    fn new(store: Store, requests: u32, window: Duration) -> Self {
+        Self {
+            store,
             requests,
             window,
             deadline: Duration::from_secs(2),
             clock: None,
-        })
+        }
     }
 
-    /// How long a verdict may take, retries included. Default 2 s.
+    /// How long a verdict may take, retries included. Default 2 s. Making the database of a new key comes on top.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
@@ -119,7 +146,8 @@ impl Limiter {
     ///
     /// An error says that there is no verdict; the request may have taken a place all the same.
     pub async fn take(&self, key: &str) -> Result<Verdict, Error> {
-        let key = Value::from(Sha256::digest(key).to_vec());
+        let digest = Sha256::digest(key);
+        let key = Value::from(digest.to_vec());
         let now = Value::from(self.clock.as_ref().map(|clock| clock()));
         let window_ms = i64::try_from(self.window.as_millis()).unwrap_or(i64::MAX);
         let statement = |sql: &str, params: Vec<Value>| Statement {
@@ -128,15 +156,18 @@ impl Limiter {
         };
         let window = Value::from(window_ms);
         let places = Value::from(i64::from(self.requests));
-        let batch = self.database.batch([
+        let statements = vec![
             statement(TAKE, vec![key.clone(), now.clone(), window.clone(), places]),
             statement(SWEEP, vec![now.clone(), window.clone()]),
             statement(REPORT, vec![key, now, window]),
-        ]);
-        let answers = batch.deadline(self.deadline).await?;
+        ];
+        let answers = match &self.store {
+            Store::Shared(database) => database.batch(statements).deadline(self.deadline).await?,
+            Store::PerKey(keys) => keys.run(&digest, statements, self.deadline).await?,
+        };
 
         let mut results = answers.results.into_iter();
-        let (taken, report) = (results.next(), results.nth(1));
+        let (taken, report) = (results.next(), results.next_back());
         let taken = taken.unwrap_or_default().typed::<i64>()?.rows;
         let report = report.unwrap_or_default().typed::<(u32, i64)>()?.rows;
         let (used, oldest_leaves_in) = report.first().copied().unwrap_or_default();
@@ -152,10 +183,18 @@ impl Limiter {
     }
 }
 
+/// Creates a database, unless another limiter has.
+async fn create(client: &Client, database: NewDatabase) -> Result<(), Error> {
+    match client.create_database(database).await {
+        Err(error) if error.kind() != Some(FailureKind::DatabaseExists) => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 impl fmt::Debug for Limiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Limiter")
-            .field("database", &self.database)
+            .field("store", &self.store)
             .field("requests", &self.requests)
             .field("window", &self.window)
             .finish_non_exhaustive()

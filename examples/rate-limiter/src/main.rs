@@ -11,10 +11,13 @@ use rate_limiter::Limiter;
 use tidemark_client::Client;
 use tokio::net::TcpListener;
 
+/// The name of the one database, or how the names of all begin.
+const NAME: &str = "rate-limits";
+
 /// A service that answers each API key at most so often, in all regions together
 #[derive(Parser)]
 struct Args {
-    /// A node of the cluster; the nearest is asked
+    /// A node in the region of this service; the nearest is asked
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8787")]
     node: String,
     /// Token of the cluster, if it wants one
@@ -26,6 +29,9 @@ struct Args {
     /// In any so many seconds
     #[arg(long, default_value = "60")]
     seconds: u64,
+    /// Keep all keys in one database, instead of each in its own near its user
+    #[arg(long)]
+    one_database: bool,
     /// Where to listen
     #[arg(long, default_value = "127.0.0.1:3001")]
     listen: SocketAddr,
@@ -39,11 +45,20 @@ async fn main() -> anyhow::Result<()> {
         builder = builder.token(token);
     }
     let client = builder.build()?;
-    client.look_around().await;
+    let nodes = client.look_around().await;
     let window = Duration::from_secs(args.seconds);
-    let limiter = Limiter::open(&client, "rate-limits", args.requests, window)
-        .await
-        .with_context(|| format!("open the limiter's database at {}", args.node))?;
+    let limiter = if args.one_database {
+        Limiter::open(&client, NAME, args.requests, window)
+            .await
+            .with_context(|| format!("open the limiter's database at {}", args.node))?
+    } else {
+        let given = nodes
+            .into_iter()
+            .find(|node| node.url == args.node.trim_end_matches('/'));
+        let region = given.and_then(|node| node.region);
+        let region = region.with_context(|| format!("no node is ready at {}", args.node))?;
+        Limiter::per_key(&client, NAME, &region, args.requests, window)
+    };
 
     let router = Router::new()
         .route("/", get(async || "served\n"))
