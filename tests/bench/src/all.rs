@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use crate::plot::{self, Series};
 
 /// What is run, as words of this program's command line.
-const RUNS: [&[&str]; 20] = [
+const RUNS: [&[&str]; 21] = [
     &["http"],
     &["steady"],
     &["secured"],
@@ -32,6 +32,7 @@ const RUNS: [&[&str]; 20] = [
     &["sizes"],
     &["branch"],
     &["new-replica"],
+    &["on-demand"],
 ];
 
 /// Connections of the rows that are drawn.

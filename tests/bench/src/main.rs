@@ -26,6 +26,7 @@ mod large;
 mod load;
 mod median;
 mod new_replica;
+mod on_demand;
 mod paced;
 mod page;
 mod placement;
@@ -177,6 +178,8 @@ enum What {
     Branch(branch::Args),
     /// A new replica of a large, busy database, behind a narrow link that keeps breaking.
     NewReplica(new_replica::Args),
+    /// A replica that holds only what is read there: first reads, memory, a small disk.
+    OnDemand(on_demand::Args),
     /// Random one-row updates beside PostgreSQL's: rate, and bytes in the log, to the disk and between voters.
     Updates(updates::Args),
     /// Two cells far apart: a near write, a far write, and what writers wait during moves.
@@ -362,6 +365,7 @@ async fn main() -> anyhow::Result<()> {
         What::Sizes(args) => sizes::run(args).await,
         What::Branch(args) => branch::run(args).await,
         What::NewReplica(args) => new_replica::run(args).await,
+        What::OnDemand(args) => on_demand::run(args).await,
         What::Updates(args) => updates::run(args).await,
         What::Placement(args) => placement::run(args).await,
         What::Footprint => lag::footprint().await,
