@@ -4,7 +4,8 @@
 //! 1. every write that a sound survivor has is there, and no row is wrong;
 //! 2. a write that only a damaged survivor has is there too, or the recovery is refused and names a loss;
 //! 3. the bookmark of every other write is refused as lost, at the new voter and at the replica;
-//! 4. no source has changed, and the replica has not dropped a write that only it has.
+//! 4. no source has changed, and the replica has not dropped a write that only it has;
+//! 5. if a second cell lives, the database that moved there has no other owner.
 //!
 //! The cluster runs once ([`World`]). Each seed writes its files to a directory of its own.
 
@@ -45,9 +46,18 @@ struct Given {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_has_all_that_survived_and_names_the_rest() {
+    disasters(World::build(false).await, 9).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_beside_a_second_cell_has_all_that_survived_and_nothing_twice() {
+    disasters(World::build(true).await, 3).await;
+}
+
+async fn disasters(world: World, count: usize) {
     let first = Seed::of("disaster").number();
-    let world = Arc::new(World::build().await);
-    let seeds = (0..rounds(9) as u64).map(|round| first.wrapping_add(round));
+    let world = Arc::new(world);
+    let seeds = (0..rounds(count) as u64).map(|round| first.wrapping_add(round));
     let run = |seed| {
         let (world, runtime) = (Arc::clone(&world), tokio::runtime::Handle::current());
         tokio::task::spawn_blocking(move || runtime.block_on(disaster(&world, Seed::given(seed))))
@@ -104,7 +114,17 @@ async fn disaster(world: &World, seed: Seed) -> &'static str {
         return "nothing left";
     }
 
-    start(&mut voter).await;
+    voter.start();
+    // A catalogue from before the second cell makes a cluster of its own.
+    let _other = match world
+        .other_cell
+        .as_ref()
+        .filter(|_| story.contains("cells rejoin"))
+    {
+        Some(files) => Some(rejoin(&voter, files, home.path(), &mut story).await),
+        None => None,
+    };
+    voter.ready().await;
     let kept = kept_writes(world, &voter, &story).await;
     let damaged = has(&[Fate::Flipped]);
     let least = sound.max(if plain.is_ok { damaged } else { 0 });
@@ -127,6 +147,36 @@ async fn disaster(world: &World, seed: Seed) -> &'static str {
         (true, true) => "all that any source knew of",
         (false, _) => "a named loss",
     }
+}
+
+/// Starts the second cell, and has the recovered one rejoin it.
+async fn rejoin(
+    voter: &Node,
+    files: &BTreeMap<PathBuf, Vec<u8>>,
+    home: &Path,
+    story: &mut String,
+) -> Node {
+    let mut other = node(
+        home,
+        "other",
+        &[&["primary", "--region", "APAC"][..], &SECRET].concat(),
+    );
+    write_files(&other.data(), files);
+    start(&mut other).await;
+    let (url, peer) = (voter.url(), format!("1={}", other.url()));
+    let ran = tidemark(
+        [
+            &["cells", "rejoin", "--url", &url, "--peer", &peer][..],
+            &SECRET,
+        ]
+        .concat(),
+    )
+    .await;
+    *story += &ran.said;
+    assert!(ran.is_ok, "{story}");
+    let read = voter.api().query("gone", "SELECT n FROM t").ok().await;
+    assert_eq!(read.rows().len(), 1, "{story}");
+    other
 }
 
 /// Writes what the disaster leaves. At least one survivor is given, if only as an empty directory.
@@ -237,14 +287,8 @@ async fn replica_comes_back(
     let mut replica = node(home, "replica", &[&words[..], &SECRET].concat());
     write_files(&replica.data(), &snapshot.files);
     start(&mut replica).await;
-    let positions = async |node: &Node| {
-        let databases = node.api().status().await.ok()?.databases;
-        let mut all: Vec<_> = databases.iter().map(|it| it.position.to_string()).collect();
-        all.sort_unstable();
-        Some(all)
-    };
     wait::soon(&format!("the replica follows: {story}"), async || {
-        (positions(voter).await? == positions(&replica).await?).then_some(())
+        (world.positions(voter).await? == world.positions(&replica).await?).then_some(())
     })
     .await;
     check_sessions(world, &replica, kept, story).await;

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use tidemark_tests::{Cell, Layout, Node, wait};
+use tidemark_protocol::{DatabaseId, Position};
+use tidemark_tests::{Api, Cell, Cells, Layout, Node, wait};
 
-use super::{copied, copied_until, files};
+use super::{copied, copied_until, files, node};
 use crate::PROGRAM;
 
 /// The databases that are written to. The last is made late, and the database `idle` stays empty.
@@ -50,6 +51,8 @@ pub(super) struct World {
     pub(super) uuids: BTreeMap<&'static str, String>,
     /// Three voters, two replicas, three copies.
     pub(super) survivors: Vec<Survivor>,
+    /// The files of a second cell, which outlives the disaster. It gave `two` before the stale moment, and got `gone` after it.
+    pub(super) other_cell: Option<BTreeMap<PathBuf, Vec<u8>>>,
 }
 
 /// The value of the row of a write. Some take more than a page.
@@ -58,9 +61,9 @@ pub(super) fn value(number: usize) -> String {
 }
 
 impl World {
-    pub(super) async fn build() -> Self {
-        let places = tempfile::tempdir().expect("a directory");
-        let places = ["1", "2", "3"].map(|name| places.path().join(name));
+    pub(super) async fn build(has_other_cell: bool) -> Self {
+        let home = tempfile::tempdir().expect("a directory");
+        let places = ["1", "2", "3"].map(|name| home.path().join(name));
         let layout = Layout {
             replicas: 2,
             ..Layout::default()
@@ -74,7 +77,28 @@ impl World {
                 .await;
             world.uuids.insert(database, uuid);
         }
-        world.write(&cell, 8, 2).await;
+        let first = cell.voters[0].url();
+        let words = [
+            "primary",
+            "--region",
+            "APAC",
+            "--home",
+            &first,
+            "--cluster-secret",
+            Cells::SECRET,
+        ];
+        let mut other = has_other_cell.then(|| node(home.path(), "other", &words));
+        world.write(&cell, 4, 2).await;
+        if let Some(other) = &mut other {
+            super::start(other).await;
+            let api = cell.voters[cell.leader().await].api();
+            world.uuids.insert("gone", api.create("gone").await);
+            api.query("gone", "CREATE TABLE t(n)").ok().await;
+            move_to(&api, "two", 1).await;
+            world.write(&cell, 2, 2).await;
+            move_to(&api, "two", 0).await;
+        }
+        world.write(&cell, 4, 2).await;
         // A stop persists the chains and the histories. The next start copies them.
         cell.stop().await;
         for (voter, place) in cell.voters.iter_mut().zip(&places) {
@@ -99,6 +123,14 @@ impl World {
         world.write(&cell, 9, 3).await;
         has[5..].fill(world.settle(&cell, cell.nodes()).await);
         futures_util::future::join_all(cell.voters.iter().map(copied)).await;
+        if let Some(other) = &other {
+            move_to(&other.api(), "gone", 1).await;
+            other
+                .api()
+                .query("gone", "INSERT INTO t VALUES (1)")
+                .ok()
+                .await;
+        }
         world.write(&cell, 3, 3).await;
         has[..5].fill(world.settle(&cell, cell.nodes()).await);
         let follower = (cell.leader().await + 1) % 3;
@@ -113,6 +145,10 @@ impl World {
             has[voter] = world.writes.len();
         }
         let last = kill(&mut cell, &places, has);
+        world.other_cell = other.map(|mut other| {
+            other.kill();
+            files(&other.data())
+        });
 
         let kinds = [
             [Kind::Voter; 3].as_slice(),
@@ -151,11 +187,26 @@ impl World {
         }
     }
 
+    /// Returns the positions of a node's databases. A replica may have a copy of `gone` from the other cell, which is left out.
+    pub(super) async fn positions(&self, node: &Node) -> Option<Vec<Position>> {
+        let mut databases = node.api().status().await.ok()?.databases;
+        databases.retain(|it| {
+            it.uuid != DatabaseId::REGISTRY && self.uuids.get("gone") != Some(&it.uuid.to_string())
+        });
+        databases.sort_by_key(|it| it.uuid);
+        Some(databases.iter().map(|it| it.position).collect())
+    }
+
     /// Waits until these nodes have applied all writes so far. Returns their number.
     async fn settle(&self, cell: &Cell, nodes: impl IntoIterator<Item = &Node>) -> usize {
         let commits = async |node: &Node| {
-            let databases = node.api().status().await.ok()?.databases;
-            Some(databases.iter().map(|it| it.position.seq.0).sum::<u64>())
+            Some(
+                self.positions(node)
+                    .await?
+                    .iter()
+                    .map(|at| at.seq.0)
+                    .sum::<u64>(),
+            )
         };
         let leader = &cell.voters[cell.leader().await];
         for node in nodes {
@@ -166,6 +217,15 @@ impl World {
         }
         self.writes.len()
     }
+}
+
+async fn move_to(api: &Api, database: &str, cell: usize) {
+    wait::soon("the move has ended", async || {
+        let reply = Cells::begin_move(api, database, cell).await.ok()?;
+        let unfinished = api.metric("tidemark_primary_moves_unfinished").await.ok()?;
+        (reply.json["result"]["cell"] == cell && unfinished == Some(0.0)).then_some(())
+    })
+    .await;
 }
 
 async fn start(cell: &mut Cell) {
