@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Cell, Description, Node, Reply, wait};
+use tidemark_tests::{Cell, Cells, Description, Node, Reply, wait};
 
 use crate::PROGRAM;
 
@@ -385,6 +385,7 @@ async fn everything_that_is_described_succeeds_as_described() {
         }
         the_rest(&mut walk, node).await;
     }
+    moves(&mut walk).await;
     the_cell(&mut walk, &cell, leader).await;
     // A fault of a server's own is not had for the asking.
     let of_the_cell = |status: u16, path: &str| {
@@ -392,6 +393,15 @@ async fn everything_that_is_described_succeeds_as_described() {
     };
     let missing = walk.missing(of_the_cell);
     assert_eq!(missing, Vec::<String>::new());
+}
+
+async fn moves(walk: &mut Walk) {
+    let cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    cells.create("shop", 0).await;
+    let (node, path) = (&cells.voters[1][0], format!("{D}/shop/move"));
+    walk.post(node, &path, json!({ "to": "weur" })).await;
+    walk.get(node, &path).await;
+    walk.ask(node, Method::DELETE, &path, &[], "").await;
 }
 
 /// All that a cell says of itself, until one voter is left.

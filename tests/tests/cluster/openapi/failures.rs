@@ -18,6 +18,7 @@ use tidemark_protocol::node::{
     EditDatabase, HistoryEntry, HistoryQuery, Import, ListDatabases, Moment, NodeStatus, Preview,
     Restore, Restored, RevokedToken, Role, Undelete, Verification,
 };
+use tidemark_protocol::placement::{MoveAction, MoveStatus};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Executed, Exported, Failure, FailureKind, Leader, Node, NodeId,
     RequestId, Why,
@@ -168,6 +169,15 @@ impl Leader for Failing {
         self.fail()
     }
 
+    async fn move_database(
+        &self,
+        _: DatabaseId,
+        _: MoveAction,
+        _: Duration,
+    ) -> Result<MoveStatus, Failure> {
+        self.fail()
+    }
+
     async fn deleted(&self, _: Duration) -> Result<Vec<DeletedDatabase>, Failure> {
         self.fail()
     }
@@ -315,6 +325,7 @@ fn body(operation: &Operation, kind: FailureKind) -> String {
         Some("cursor" | "batch") => {
             r#"{"batch":{"steps":[{"stmt":{"sql":"SELECT 1"}}]}}"#.to_owned()
         }
+        Some("move") => r#"{"cell":1}"#.to_owned(),
         Some("revoked") => r#"{"id":"0123"}"#.to_owned(),
         _ => r#"{"sql":"SELECT 1"}"#.to_owned(),
     }
