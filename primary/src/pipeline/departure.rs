@@ -152,3 +152,6 @@ impl DatabaseHandle {
         self.notify_readers();
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,121 @@
+//! The rules of `docs/internals/moves.md` that depend on the order in which a writer runs its jobs.
+
+#![allow(clippy::unwrap_used)]
+
+use std::pin::pin;
+
+use tidemark_protocol::catalogue::Hidden;
+use tidemark_protocol::node::EditDatabase;
+use tidemark_protocol::placement::Cells;
+use tidemark_protocol::{CellId, FailureKind, Leader};
+
+use super::*;
+use crate::catalogue::{statement, text};
+use crate::testing::{INSERT, TABLE, start_with_database, write};
+use crate::voter::Primary;
+
+/// Hides the row of the only database, as the decision does.
+async fn give(primary: &Primary, database: DatabaseId, term: Term) {
+    let name = text(Hidden::Given(CellId(1)).name(database, "orders"));
+    let hide = vec![statement("UPDATE databases SET name = ?", [name])];
+    primary.catalogue.write(hide, None, term).await.unwrap();
+    primary.catalogue.refresh().await.unwrap();
+    primary
+        .databases
+        .close_given(&primary.catalogue.get().unwrap());
+}
+
+/// Runs `request` until the blocked writer has so many jobs.
+async fn queue(handle: &DatabaseHandle, request: impl Future, jobs: usize) {
+    tokio::select! {
+        biased;
+        _ = request => panic!("the writer is blocked"),
+        () = handle.has_queued(jobs) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_1_the_position_is_read_after_all_earlier_writes_are_committed() {
+    let (_directory, _primary, handle, term) = start_with_database().await;
+    let blocked = handle.hold_writer().await;
+    let mut written = pin!(write(&handle, TABLE, term));
+    queue(&handle, &mut written, 1).await;
+    let mut held = pin!(WriterHold::take(Arc::clone(&handle), term));
+    queue(&handle, &mut held, 2).await;
+    drop(blocked);
+    let (written, held) = (written.await, held.await);
+    assert_eq!(held.unwrap().position, written.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_2_a_hold_that_ends_in_doubt_lets_no_write_run_in_its_term() {
+    let (_directory, _primary, handle, term) = start_with_database().await;
+    for (sql, is_in_doubt) in [(TABLE, false), (INSERT, true)] {
+        let held = WriterHold::take(Arc::clone(&handle), term).await.unwrap();
+        held.hold.set_in_doubt(true);
+        let (written, ()) = tokio::join!(write(&handle, sql, term), async {
+            assert!(handle.drained().await);
+            held.hold.set_in_doubt(is_in_doubt);
+            drop(held);
+        });
+        assert_eq!(
+            written.err(),
+            is_in_doubt.then_some(FailureKind::Unavailable)
+        );
+    }
+    assert_eq!(
+        handle
+            .context
+            .departures
+            .check(handle.id(), Term(term.0 + 1)),
+        Ok(())
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_3_the_writer_refuses_a_write_that_was_admitted_before_the_decision() {
+    let (_directory, primary, handle, term) = start_with_database().await;
+    let held = WriterHold::take(Arc::clone(&handle), term).await.unwrap();
+    let (written, ()) = tokio::join!(write(&handle, TABLE, term), async {
+        give(&primary, handle.id(), term).await;
+        drop(held);
+    });
+    assert_eq!(written, Err(FailureKind::NoDatabase));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
+    let (_directory, primary, handle, term) = start_with_database().await;
+    let (database, catalogue) = (
+        handle.id(),
+        primary.databases.get(DatabaseId::CATALOGUE).unwrap(),
+    );
+    let edit = EditDatabase {
+        replicated: Some(false),
+        request: None,
+    };
+    let cells = Cells {
+        own: CellId::HOME,
+        all: BTreeMap::new(),
+    };
+    primary.directory().set_cells(Arc::new(cells));
+    let blocked = catalogue.hold_writer().await;
+    let mut given = pin!(give(&primary, database, term));
+    queue(&catalogue, &mut given, 1).await;
+    let mut behind =
+        pin!(async { tokio::join!(primary.edit(database, edit), primary.delete(database, None)) });
+    queue(&catalogue, &mut behind, 3).await;
+    drop(blocked);
+    let ((), (edited, deleted)) = tokio::join!(given, behind);
+    assert_eq!(edited.unwrap_err().kind, FailureKind::NoDatabase);
+    assert_eq!(deleted.unwrap_err().kind, FailureKind::NoDatabase);
+    assert!(
+        primary
+            .catalogue
+            .get()
+            .unwrap()
+            .get(database)
+            .unwrap()
+            .replicated
+    );
+}
