@@ -28,6 +28,13 @@ services:
   enam-3:
     environment: *voter
     volumes: ["${TIDEMARK_SECRETS:-./secrets}/cluster/nodes/enam-3:/credentials:ro"]
+  weur-1:
+    command: ["primary", "--home", "https://enam-1:8781"]
+    environment:
+      <<: *environment
+      TIDEMARK_NODE_CERTIFICATES: required
+      TIDEMARK_ADVERTISE: https://weur-1:8789
+    volumes: ["${TIDEMARK_SECRETS:-./secrets}/cluster/nodes/weur-1:/credentials:ro"]
   wnam:
     environment:
       <<: *replica

@@ -1,15 +1,17 @@
-# Six regions on one machine: a cell of three voters in ENAM, a replica in each of the other five, and between
-# them ways as long as real ones. Works with `docker compose` (v2) and docker-compose 1.29.
+# Six regions on one machine: a cell of three voters in ENAM, a replica in each of the other five, a second cell of
+# one voter in WEUR, and between them ways as long as real ones.
+# Works with `docker compose` (v2) and docker-compose 1.29.
 #
 #     deploy/up                  makes secrets, builds the image if there is none, waits until all are healthy
 #     deploy/compose logs -f     or any other command of compose
 #     deploy/down                stops cleanly and keeps the data; --wipe deletes it
 #
-# Every region has a network of its own. Only `wan` is in all of them: in the networks of the replicas it goes by
-# the names of the voters, so that a replica, whatever URL it is told, takes the long way. Nodes listen on the
+# Every region has a network of its own. Only `wan` is in all of them: in each it goes by the names of the other
+# regions' voters, so that a node, whatever URL it is told, takes the long way. Nodes listen on the
 # ports under which this machine has them: ENAM 8781 to 8783, WNAM 8784, WEUR 8785, EEUR 8786, APAC 8787, OC 8788.
+# The second cell has 8789.
 # Links are shown and changed on 8780 (wan.toml; docs/run/containers.md says how). TIDEMARK_PORTS=1234 makes it 12340 to
-# 12348 on this machine.
+# 12349 on this machine.
 
 x-service: &service
   image: ${TIDEMARK_IMAGE:-tidemark:local}
@@ -97,6 +99,22 @@ services:
     networks:
       enam: {aliases: [voter-3]}
 
+  # `--home` is a flag, so that an older image refuses it and does not begin a cluster of its own.
+  weur-1:
+    <<: *node
+    command: ["primary", "--home", "http://enam-1:8781"]
+    depends_on: [wan, enam-1, enam-2, enam-3]
+    environment:
+      <<: *environment
+      TIDEMARK_REGION: WEUR
+      TIDEMARK_NODE_ID: "11"
+      TIDEMARK_LISTEN: 0.0.0.0:8789
+      TIDEMARK_ADVERTISE: http://weur-1:8789
+    ports: ["127.0.0.1:${TIDEMARK_PORTS:-878}9:8789"]
+    volumes: ["weur-1:/data"]
+    networks:
+      weur: {aliases: [voter-11]}
+
   wnam:
     <<: *replica
     environment:
@@ -163,12 +181,12 @@ services:
     volumes: ["./wan.toml:/etc/tidemark/wan.toml:ro"]
     tmpfs: ["/data"]
     networks:
-      enam: {}
-      wnam: {aliases: [wan-wnam, enam-1, enam-2, enam-3]}
+      enam: {aliases: [wan-enam, weur-1]}
+      wnam: {aliases: [wan-wnam, enam-1, enam-2, enam-3, weur-1]}
       weur: {aliases: [wan-weur, enam-1, enam-2, enam-3]}
-      eeur: {aliases: [wan-eeur, enam-1, enam-2, enam-3]}
-      apac: {aliases: [wan-apac, enam-1, enam-2, enam-3]}
-      oc: {aliases: [wan-oc, enam-1, enam-2, enam-3]}
+      eeur: {aliases: [wan-eeur, enam-1, enam-2, enam-3, weur-1]}
+      apac: {aliases: [wan-apac, enam-1, enam-2, enam-3, weur-1]}
+      oc: {aliases: [wan-oc, enam-1, enam-2, enam-3, weur-1]}
 
 networks:
   enam: {}
@@ -182,6 +200,7 @@ volumes:
   enam-1: {}
   enam-2: {}
   enam-3: {}
+  weur-1: {}
   wnam: {}
   weur: {}
   eeur: {}

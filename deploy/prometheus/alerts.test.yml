@@ -30,6 +30,23 @@ tests:
         eval_time: 10m
         exp_samples: [{labels: '{instance="tidemark-primary-0"}', value: 1}]
 
+  - name: each cell has a leader and a log of its own, and needs the home's settings
+    interval: 1m
+    input_series:
+      - {series: 'tidemark_log_leading{cell="0"}', values: 0x5}
+      - {series: 'tidemark_log_leading{cell="1"}', values: 1x5}
+      - {series: 'tidemark_log_leading{cell="2"}', values: 1x5}
+      - {series: 'tidemark_log_committed_index{cell="1"}', values: 90000x5}
+      - {series: 'tidemark_log_applied_index{cell="2"}', values: 7x5}
+      - {series: 'tidemark_primary_settings_age_seconds{cell="1"}', values: 0+60x5}
+      - {series: 'tidemark_primary_settings_age_seconds{cell="2"}', values: 4x5}
+    promql_expr_test:
+      - expr: count by (alertname, cell) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="TidemarkNoLeader", cell="0"}', value: 1}
+          - {labels: '{alertname="TidemarkSettingsOld", cell="1"}', value: 1}
+
   - name: a copy that has stopped, one that stopped for a moment, and one that only grows
     interval: 1m
     input_series:

@@ -22,18 +22,25 @@ groups:
           summary: "{{ $labels.instance }}{{ with $labels.region }} in {{ . }}{{ end }} does not answer"
 
       - alert: TidemarkNoLeader
-        expr: sum by (cluster) (tidemark_log_leading) < 1
+        expr: sum by (cluster, cell) (tidemark_log_leading) < 1
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "nobody leads the cell of {{ $labels.cluster }}: no write is answered"
+          summary: "nobody leads the cell{{ with $labels.cell }} {{ . }}{{ end }} of {{ $labels.cluster }}: no write is answered"
 
       - alert: TidemarkTwoLeaders
-        expr: sum by (cluster) (tidemark_log_leading) > 1
+        expr: sum by (cluster, cell) (tidemark_log_leading) > 1
         for: 1m
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} voters of {{ $labels.cluster }} say that they lead"
+
+      - alert: TidemarkSettingsOld
+        expr: tidemark_primary_settings_age_seconds > 60
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has not heard the home for {{ $value | humanizeDuration }}, and may accept revoked tokens"
 
       - alert: TidemarkLeaderChanges
         expr: changes(tidemark_log_term[15m]) > 3
@@ -43,8 +50,8 @@ groups:
 
       - alert: TidemarkVoterBehind
         expr: |
-          max by (cluster) (tidemark_log_committed_index)
-            - on (cluster) group_right () tidemark_log_applied_index > 10000
+          max by (cluster, cell) (tidemark_log_committed_index)
+            - on (cluster, cell) group_right () tidemark_log_applied_index > 10000
         for: 2m
         labels: {severity: ticket}
         annotations:
@@ -103,11 +110,11 @@ groups:
       - alert: TidemarkReplicaMissing
         expr: |
           count by (cluster) (tidemark_replica_databases)
-            > max by (cluster) (tidemark_primary_replicas)
+            > sum by (cluster) (tidemark_primary_replicas or tidemark_replica_children)
         for: 2m
         labels: {severity: ticket}
         annotations:
-          summary: "of {{ $value }} replicas that run, some do not follow the leader"
+          summary: "of {{ $value }} replicas that run, some follow no leader or parent"
 
       - alert: TidemarkResyncs
         expr: sum by (instance, region) (increase(tidemark_replica_resyncs_total{reason=~"damaged|diverged"}[1h])) > 0

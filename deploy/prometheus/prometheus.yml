@@ -1,5 +1,5 @@
-# Scrapes the cluster of docker-compose.yml from this machine. For a cluster of your own give each target its region:
-# dashboards and alerts group by it.
+# Scrapes the cluster of docker-compose.yml from this machine. For a cluster of your own give each target its region,
+# and each voter its cell if there are several: dashboards and alerts group by them.
 #
 #     prometheus --config.file deploy/prometheus/prometheus.yml --storage.tsdb.path /tmp/prometheus
 global:
@@ -11,7 +11,8 @@ rule_files: [alerts.yml]
 scrape_configs:
   - job_name: tidemark
     static_configs:
-      - {targets: ["127.0.0.1:8781", "127.0.0.1:8782", "127.0.0.1:8783"], labels: {region: ENAM, cluster: tidemark}}
+      - {targets: ["127.0.0.1:8781", "127.0.0.1:8782", "127.0.0.1:8783"], labels: {region: ENAM, cluster: tidemark, cell: "0"}}
+      - {targets: ["127.0.0.1:8789"], labels: {region: WEUR, cluster: tidemark, cell: "1"}}
       - {targets: ["127.0.0.1:8784"], labels: {region: WNAM, cluster: tidemark}}
       - {targets: ["127.0.0.1:8785"], labels: {region: WEUR, cluster: tidemark}}
       - {targets: ["127.0.0.1:8786"], labels: {region: EEUR, cluster: tidemark}}

@@ -32,7 +32,13 @@ enum Command {
     /// Make the keys, the certificates, the first token and each node's configuration of a new cluster with TLS
     Init(NodesArgs),
     /// Make the same for nodes that the cluster gets later
-    Add(NodesArgs),
+    Add {
+        /// The voters begin a further cell, and the replicas follow it [default: they belong to the first cell]
+        #[arg(long)]
+        new_cell: bool,
+        #[command(flatten)]
+        nodes: NodesArgs,
+    },
     /// Make new certificates for all nodes, in the place of the former
     Renew(FolderArgs),
 }
@@ -92,7 +98,7 @@ fn host(text: &str) -> Result<String, String> {
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let output = match &args.command {
         Command::Init(args) => init(args)?,
-        Command::Add(args) => add(args)?,
+        Command::Add { new_cell, nodes } => add(nodes, *new_cell)?,
         Command::Renew(args) => renew(args)?,
     };
     terminal::stdout().write_all(output.as_bytes())?;
@@ -105,26 +111,7 @@ fn init(args: &NodesArgs) -> anyhow::Result<String> {
         replica,
         folder: FolderArgs { dir, names, valid },
     } = args;
-    if !matches!(primary.len(), 1 | 3 | 5) {
-        let got = primary.len();
-        bail!("--primary: {got} nodes are named, and a cell begins with 1, 3 or 5");
-    }
-    check_names(primary.iter().chain(replica))?;
-    let urls: Vec<_> = primary.iter().map(Site::url).collect();
-    let ids = (1..=urls.len()).map(|id| format!("{id:x}"));
-    let ids: Vec<_> = ids.collect();
-    let voter = ids.iter().zip(&urls);
-    let voter: Vec<_> = voter.map(|(id, url)| format!("{id}={url}")).collect();
-    let voters = primary.iter().zip(ids).map(|(site, node_id)| {
-        let voter = voter.clone();
-        (site, Peers::Voters { node_id, voter })
-    });
-    let upstream = Peers::Upstream { upstream: urls };
-    let replicas = replica.iter().map(|site| (site, upstream.clone()));
-    let nodes = voters.chain(replicas);
-    let nodes: Vec<_> = nodes
-        .map(|(site, peers)| (site.clone(), Node::new(site, peers)))
-        .collect();
+    let nodes = new_cell(args, 1, None)?;
     Folder::create(dir, &nodes, names, *valid)?;
 
     let shown = dir.display();
@@ -142,7 +129,43 @@ fn init(args: &NodesArgs) -> anyhow::Result<String> {
     Ok(output)
 }
 
-fn add(args: &NodesArgs) -> anyhow::Result<String> {
+/// Returns the nodes with which a cell begins.
+fn new_cell(
+    args: &NodesArgs,
+    first_id: u64,
+    home: Option<&str>,
+) -> anyhow::Result<Vec<(Site, Node)>> {
+    let (primary, replica) = (&args.primary, &args.replica);
+    if !matches!(primary.len(), 1 | 3 | 5) {
+        let got = primary.len();
+        bail!("--primary: {got} nodes are named, and a cell begins with 1, 3 or 5");
+    }
+    check_names(primary.iter().chain(replica))?;
+    let urls: Vec<_> = primary.iter().map(Site::url).collect();
+    let ids = (first_id..).take(urls.len()).map(|id| format!("{id:x}"));
+    let ids: Vec<_> = ids.collect();
+    let voter = ids.iter().zip(&urls);
+    let voter: Vec<_> = voter.map(|(id, url)| format!("{id}={url}")).collect();
+    let voters = primary.iter().zip(ids).map(|(site, node_id)| {
+        let (voter, home) = (voter.clone(), home.map(str::to_owned));
+        (
+            site,
+            Peers::Voters {
+                node_id,
+                voter,
+                home,
+            },
+        )
+    });
+    let upstream = Peers::Upstream { upstream: urls };
+    let replicas = replica.iter().map(|site| (site, upstream.clone()));
+    let nodes = voters.chain(replicas);
+    Ok(nodes
+        .map(|(site, peers)| (site.clone(), Node::new(site, peers)))
+        .collect())
+}
+
+fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
     let NodesArgs {
         primary,
         replica,
@@ -155,7 +178,7 @@ fn add(args: &NodesArgs) -> anyhow::Result<String> {
     let made = folder.nodes()?;
     let known = made.iter().map(|node| &node.site);
     check_names(known.chain(primary).chain(replica))?;
-    let voters = made.iter().filter(|node| !node.is_replica);
+    let voters = made.iter().filter(|node| node.is_home_voter);
     let upstream: Vec<_> = voters.map(|node| node.site.url()).collect();
     let Some(first) = upstream.first() else {
         bail!(
@@ -164,6 +187,14 @@ fn add(args: &NodesArgs) -> anyhow::Result<String> {
         );
     };
     folder.add_names(names)?;
+    if is_new_cell {
+        // Ids are never used again, and the folder does not know all that were.
+        let first_id = fastrand::u64(1 << 20..1 << 28) << 4 | 1;
+        for (site, node) in new_cell(args, first_id, Some(first))? {
+            folder.add(&site, &node, *valid)?;
+        }
+        return Ok(next(dir, primary, replica));
+    }
     for site in primary {
         let join = first.clone();
         folder.add(site, &Node::new(site, Peers::Cell { join }), *valid)?;

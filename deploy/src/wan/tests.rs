@@ -284,14 +284,14 @@ async fn what_is_wrong_with_a_list_is_named() {
 fn shipped_list_joins_every_replica_to_every_voter() {
     let config = config(SHIPPED);
     let links = config.validate().unwrap();
-    assert_eq!(links.len(), 15);
+    assert_eq!(links.len(), 20);
     let mut pairs: Vec<_> = config
         .links
         .iter()
         .map(|link| (link.from.to_string(), link.target.clone()))
         .collect();
     pairs.dedup();
-    assert_eq!(pairs.len(), 15, "{pairs:?}");
+    assert_eq!(pairs.len(), 20, "{pairs:?}");
     let oc = config
         .links
         .iter()

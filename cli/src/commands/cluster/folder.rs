@@ -78,7 +78,11 @@ pub(super) struct Node {
 #[serde(untagged, rename_all_fields = "kebab-case")]
 pub(super) enum Peers {
     /// The voters with which its cell begins, itself among them.
-    Voters { node_id: String, voter: Vec<String> },
+    Voters {
+        node_id: String,
+        voter: Vec<String>,
+        home: Option<String>,
+    },
     /// A member of the cell that it joins.
     Cell { join: String },
     /// The voters that a replica follows.
@@ -102,7 +106,7 @@ impl Node {
 pub(super) struct ExistingNode {
     pub(super) folder: PathBuf,
     pub(super) site: Site,
-    pub(super) is_replica: bool,
+    pub(super) is_home_voter: bool,
 }
 
 impl Folder {
@@ -275,7 +279,7 @@ impl ExistingNode {
         Ok(Self {
             folder,
             site,
-            is_replica: settings.upstream.is_some(),
+            is_home_voter: settings.upstream.is_none() && settings.home.is_none(),
         })
     }
 }

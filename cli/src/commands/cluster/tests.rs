@@ -23,7 +23,7 @@ fn output(dir: &Path, words: &[&str]) -> anyhow::Result<String> {
     let line = [&["cluster", words[0], "--dir", dir], &words[1..]].concat();
     match Line::try_parse_from(line)?.args.command {
         Command::Init(args) => init(&args),
-        Command::Add(args) => add(&args),
+        Command::Add { new_cell, nodes } => add(&nodes, new_cell),
         Command::Renew(args) => renew(&args),
     }
 }
@@ -104,6 +104,26 @@ fn each_node_gets_what_it_needs_and_no_more() {
             path.display()
         );
     }
+}
+
+#[test]
+fn further_cell_names_the_home_and_has_its_own_replicas() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("cluster");
+    let run = |line: &str| output(&dir, &Vec::from_iter(line.split(' ')));
+    run("init --primary ENAM=z.example").unwrap();
+    run("add --new-cell --replica WEUR=b.example").unwrap_err();
+    run("add --new-cell --primary WEUR=a.example --replica WEUR=b.example").unwrap();
+    run("add --replica OC=c.example").unwrap();
+    let voter = config(&dir, "a.example", Role::Primary);
+    assert_eq!(voter.home.as_deref(), Some("https://z.example:8787"));
+    assert_ne!(
+        voter.node_id,
+        config(&dir, "z.example", Role::Primary).node_id
+    );
+    let upstreams = |node| config(&dir, node, Role::Replica).upstreams;
+    assert_eq!(upstreams("b.example"), ["https://a.example:8787"]);
+    assert_eq!(upstreams("c.example"), ["https://z.example:8787"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The nine services, by way of `deploy/up`, `deploy/compose` and `deploy/down`.
+//! The ten services, by way of `deploy/up`, `deploy/compose` and `deploy/down`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -32,11 +32,12 @@ pub(crate) enum Service {
     Eeur = 6,
     Apac = 7,
     Oc = 8,
+    Weur1 = 9,
 }
 
 impl Service {
     pub(crate) const VOTERS: [Self; 3] = [Self::Enam1, Self::Enam2, Self::Enam3];
-    pub(crate) const NODES: [Self; 8] = [
+    pub(crate) const NODES: [Self; 9] = [
         Self::Enam1,
         Self::Enam2,
         Self::Enam3,
@@ -45,6 +46,7 @@ impl Service {
         Self::Eeur,
         Self::Apac,
         Self::Oc,
+        Self::Weur1,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -58,6 +60,7 @@ impl Service {
             Self::Eeur => "eeur",
             Self::Apac => "apac",
             Self::Oc => "oc",
+            Self::Weur1 => "weur-1",
         }
     }
 }

@@ -32,9 +32,9 @@ pub(crate) async fn check(cluster: &Cluster<'_>) {
         let answer = prometheus.ask(&query.text).await;
         assert!(answer.is_some(), "{}: {} is refused", query.of, query.text);
     }
-    // One leader, five replicas that it sees, in their own regions.
+    // A leader in each cell, and five replicas that the home sees, in their own regions.
     for (query, expected) in [
-        ("sum(tidemark_log_leading)", 1.0),
+        ("sum(tidemark_log_leading)", 2.0),
         (
             "count(count by (region) (tidemark_primary_replica_confirm_lag_seconds))",
             5.0,

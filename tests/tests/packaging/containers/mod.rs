@@ -24,19 +24,17 @@ const OC_ROUND_TRIP: Duration = Duration::from_millis(201);
 const FAILOVER_WAIT: Duration = Duration::from_secs(40);
 
 #[tokio::test]
-async fn nine_containers_serve_survive_and_stop() {
+async fn ten_containers_serve_survive_and_stop() {
     let Some(engine) = Engine::of_this_machine().await else {
         return;
     };
     let cluster = Cluster::up(&engine).await;
-    assert_eq!(cluster.healthy().await, 9);
+    assert_eq!(cluster.healthy().await, 10);
     assert_eq!(cluster.users().await, ["65532:65532"], "nobody is root");
 
     // Written in Oceania, over the whole ocean; read in Europe at once, by the bookmark.
     let [oc, weur] = [Service::Oc, Service::Weur].map(|service| cluster.client(service));
-    weur.create_database("shop")
-        .await
-        .expect("create a database");
+    oc.create_database("shop").await.expect("create a database");
     let session = oc.database("shop").session(SessionStart::Primary);
     let create = session.prepare("CREATE TABLE customers (name TEXT)");
     create.run().await.expect("create a table");
@@ -53,16 +51,28 @@ async fn nine_containers_serve_survive_and_stop() {
     );
 
     // What every node shows is what alerts and dashboard ask for, and what Prometheus understands.
-    metrics::check(&cluster).await;
+    tokio::join!(metrics::check(&cluster), second_cell_serves(&cluster));
 
     leader_is_killed(&cluster, &oc, &weur).await;
     region_is_cut_off(&cluster, &oc, &weur).await;
 
     let exits = cluster.stop().await;
     assert!(exits.iter().all(|(_, code)| *code == 0), "{exits:?}");
-    assert_eq!(exits.len(), 9, "{exits:?}");
+    assert_eq!(exits.len(), 10, "{exits:?}");
     backup_is_a_copy(&cluster).await;
     cluster.wipe().await;
+}
+
+async fn second_cell_serves(cluster: &Cluster<'_>) {
+    let [near, far] = [Service::Weur1, Service::Enam1].map(|service| cluster.client(service));
+    near.create_database("local")
+        .await
+        .expect("create a database");
+    let session = far.database("local").session(SessionStart::Primary);
+    let create = session.prepare("CREATE TABLE orders (n)");
+    create.run().await.expect("write by way of the home");
+    let held = near.node_status().await.expect("a status").databases;
+    assert!(held.iter().any(|it| it.name == "local"), "{held:?}");
 }
 
 async fn leader_is_killed(cluster: &Cluster<'_>, oc: &Client, weur: &Client) {
@@ -92,7 +102,7 @@ async fn region_is_cut_off(cluster: &Cluster<'_>, oc: &Client, weur: &Client) {
     let links = cluster
         .wan("PATCH", "/regions/OC", json!({ "cut": "both" }))
         .await;
-    assert_eq!(links.as_array().map(Vec::len), Some(3), "{links}");
+    assert_eq!(links.as_array().map(Vec::len), Some(4), "{links}");
     let session = weur.database("shop").session(SessionStart::Unconstrained);
     insert(&session, "Edsger").await;
     let bookmark = session.bookmark().expect("a write leaves a bookmark");

@@ -21,12 +21,16 @@ const KUSTOMIZE_WAIT: Duration = Duration::from_secs(60);
 fn made(words: &str) -> (TempDir, PathBuf) {
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("cluster");
-    let mut init = Command::new(PROGRAM);
-    init.args(["cluster", "init", "--dir"]).arg(&dir);
-    let words = words.split_whitespace().filter(|word| *word != "\\");
-    let done = init.args(words).output().expect("the program runs");
-    assert!(done.status.success(), "{done:?}");
+    cluster("init", &dir, words);
     (home, dir)
+}
+
+fn cluster(command: &str, dir: &Path, words: &str) {
+    let mut program = Command::new(PROGRAM);
+    program.args(["cluster", command, "--dir"]).arg(dir);
+    let words = words.split_whitespace().filter(|word| *word != "\\");
+    let done = program.args(words).output().expect("the program runs");
+    assert!(done.status.success(), "{done:?}");
 }
 
 /// What stands between the two in a file of `deploy/`.
@@ -50,6 +54,7 @@ fn assert_for(file: &Path, names: &[&str]) {
 #[test]
 fn each_container_has_the_certificate_of_its_name() {
     let (_home, dir) = made(&between("up", "\nnodes=\"", "\""));
+    cluster("add", &dir, &between("up", "\nsecond_cell=\"", "\""));
     let services = yaml("docker-compose.yml").remove(0)["services"].take();
     let secured = yaml("docker-compose.tls.yml").remove(0)["services"].take();
     let secured = secured.as_object().expect("services");

@@ -25,10 +25,10 @@ pub(super) fn assert_known<'a>(what: &str, command: &str, named: impl Iterator<I
 }
 
 #[test]
-fn nine_services_are_bounded_restarted_checked_and_not_root() {
+fn ten_services_are_bounded_restarted_checked_and_not_root() {
     let compose = yaml("docker-compose.yml").remove(0);
     let services = compose["services"].as_object().expect("services");
-    assert_eq!(services.len(), 9);
+    assert_eq!(services.len(), 10);
     let mut ports = BTreeSet::new();
     for (name, service) in services {
         for key in [
@@ -72,7 +72,15 @@ fn nine_services_are_bounded_restarted_checked_and_not_root() {
     for network in compose["networks"].as_object().expect("networks").keys() {
         let wan = &services["wan"]["networks"][network];
         let aliases = wan["aliases"].as_array().map_or(0, Vec::len);
-        assert_eq!(aliases, if network == "enam" { 0 } else { 4 }, "{network}");
+        // Its own name, and that of each voter elsewhere.
+        let is_far = |it: &&serde_json::Value| {
+            it["command"][0] == "primary" && it["networks"][network].is_null()
+        };
+        assert_eq!(
+            aliases,
+            1 + services.values().filter(is_far).count(),
+            "{network}"
+        );
     }
 }
 
