@@ -38,10 +38,6 @@ pub(crate) enum Question {
     },
     Sweep(Sweep),
     Report(Report),
-    SetState {
-        cell: CellId,
-        state: CellState,
-    },
 }
 
 impl Cluster {
@@ -82,7 +78,6 @@ impl Cluster {
                 json!(registry.duplicates().await?)
             }
             Question::Report(report) => json!(self.take_report(term, sender, report).await?),
-            Question::SetState { cell, state } => json!(self.take_state(term, cell, state).await?),
         })
     }
 
@@ -96,9 +91,7 @@ impl Cluster {
             ));
         }
         let state = self.cells()?.all.get(&cell).map(|entry| entry.state);
-        // A cell may repeat the request for its own removal.
-        let sets_state = matches!(message.question, Question::SetState { .. });
-        if state == Some(CellState::Removed) && !sets_state {
+        if state == Some(CellState::Removed) {
             return refuse(format!(
                 "cell {cell} was removed from the cluster: stop its nodes"
             ));

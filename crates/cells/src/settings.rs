@@ -196,17 +196,6 @@ impl Cluster {
     }
 
     /// Changes the state of a cell at the home. A removal is final, and frees the names that the cell still has.
-    pub async fn set_state(
-        &self,
-        term: Term,
-        cell: CellId,
-        state: CellState,
-    ) -> Result<(), Failure> {
-        let question = Question::SetState { cell, state };
-        self.ask_home(term, question, Deadline::after(HOME_WAIT))
-            .await
-    }
-
     pub(crate) async fn take_state(
         &self,
         term: Term,

@@ -20,6 +20,8 @@ mod kill;
 mod large;
 mod majority;
 mod members;
+mod move_points;
+mod name_points;
 mod pause;
 mod points;
 mod power;

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use tidemark_tests::{Cell, ChangingCell, Layout, Load, Node, Point, Seed, Workload, signal, wait};
 
+use super::move_points::{CANCEL, SOURCE, TARGET};
+use super::name_points::{CLAIMING, GRANTING, JOINING};
 use super::segments::{spares, with_small_segments, write_until};
 use super::{PATIENCE, rounds};
 use crate::PROGRAM;
@@ -406,7 +408,7 @@ fn every_point_has_its_test() {
     found.dedup();
     let lists = [
         LEADER, VOTER, WAL, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
-        REMOVAL, BEGIN, BRANCH,
+        REMOVAL, BEGIN, BRANCH, JOINING, GRANTING, CLAIMING, SOURCE, TARGET, CANCEL,
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
     known.extend(

@@ -1,0 +1,280 @@
+//! A name belongs to one database in the whole cluster, whichever cells create and delete it.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use tidemark_tests::{Api, Cells, Point, Reply, wait};
+
+use crate::PROGRAM;
+
+const TWO: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
+
+fn id(number: u32) -> String {
+    format!("00000000-0000-4000-8000-{number:012}")
+}
+
+/// Sends a request below the collection of databases, under the request id of this number.
+async fn send(api: &Api, method: Method, rest: &str, body: Value, request: u32) -> Reply {
+    let (path, request) = (Api::path(rest), id(request));
+    let headers = [
+        ("content-type", "application/json"),
+        (tidemark_protocol::headers::REQUEST_ID, &request),
+    ];
+    api.send(method, &path, &headers, body.to_string())
+        .await
+        .unwrap()
+}
+
+async fn create(api: &Api, name: &str, cell: u32, request: u32) -> Reply {
+    send(
+        api,
+        Method::POST,
+        "",
+        json!({ "name": name, "cell": cell }),
+        request,
+    )
+    .await
+}
+
+async fn delete(api: &Api, name: &str, request: u32) {
+    result(&send(api, Method::DELETE, name, json!({}), request).await);
+}
+
+#[track_caller]
+fn result(reply: &Reply) -> Value {
+    assert_eq!(reply.status, 200, "{}", reply.text);
+    reply.json["result"].clone()
+}
+
+/// Lists the databases as `NAME@CELL`.
+pub(crate) async fn listed(api: &Api, query: &str) -> Vec<String> {
+    let list = result(&api.get(&format!("{}{query}", Api::path(""))).await.unwrap());
+    let line = |it: &Value| format!("{}@{}", it["name"].as_str().unwrap(), it["cell"]);
+    list.as_array().unwrap().iter().map(line).collect()
+}
+
+/// Asks as another node does: with a POST if there is a body.
+pub(crate) async fn as_node(url: &str, path: &str, body: Option<Value>) -> (u16, Value) {
+    let (path, secret) = (
+        format!("/tidemark/v1/{path}"),
+        format!("Bearer {}", Cells::SECRET),
+    );
+    let (method, body) = body.map_or((Method::GET, String::new()), |it| {
+        (Method::POST, it.to_string())
+    });
+    let reply = Api::new(url)
+        .send(method, &path, &[("authorization", &secret)], body)
+        .await
+        .unwrap();
+    (
+        reply.status,
+        serde_json::from_str(&reply.text).unwrap_or(reply.text.into()),
+    )
+}
+
+/// Asks the home in the name of cell 1.
+async fn ask_home(cells: &Cells, epoch: u32, question: Value) -> Value {
+    let url = cells.voters[0][0].url();
+    let key = as_node(&url, "settings", None).await.1["bookmark_key"].take();
+    let cluster = serde_json::from_value::<tidemark_protocol::BookmarkKey>(key)
+        .unwrap()
+        .cluster();
+    let message = json!({ "cluster": cluster, "cell": 1, "epoch": epoch, "question": question });
+    let (status, answer) = as_node(&url, "home", Some(message)).await;
+    assert_eq!(status, 200, "{answer}");
+    answer
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_cells_that_race_for_a_name_create_one_database() {
+    let mut cells = Cells::start(PROGRAM, TWO).await;
+    let (home, far) = (cells.api(0).await, cells.api(1).await);
+    for n in 0..4 {
+        let name = format!("rivals-{n}");
+        let (a, b) = tokio::join!(
+            create(&home, &name, 0, 10 + n),
+            create(&far, &name, 1, 20 + n)
+        );
+        let (won, lost) = if a.status == 200 { (a, b) } else { (b, a) };
+        assert_eq!((won.status, lost.error().0), (200, 7502), "{}", lost.text);
+
+        let name = format!("retry-{n}");
+        let (a, b) = tokio::join!(
+            create(&home, &name, 0, 30 + n),
+            create(&far, &name, 1, 30 + n)
+        );
+        assert_eq!(result(&a), result(&b));
+    }
+    assert_eq!(listed(&far, "").await.len(), 8);
+    assert_eq!(listed(&far, "?name=try&per_page=3&page=2").await.len(), 1);
+    assert!(listed(&far, "?deleted=true").await.is_empty());
+    let page = as_node(
+        &cells.voters[0][0].url(),
+        "names?prefix=re&after=retry-1",
+        None,
+    )
+    .await;
+    assert_eq!(page, (200, json!(["retry-2", "retry-3"])));
+
+    // It is the home's consent that keeps them apart.
+    let (name, actions) = ("sabotage::name", "return");
+    cells.voters[1][0]
+        .set_point(&Point::Set { name, actions })
+        .await;
+    assert_ne!(
+        cells.create("twice", 0).await,
+        cells.create("twice", 1).await
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_name_passes_to_another_cell_with_its_generations() {
+    let cells = Cells::start(PROGRAM, TWO).await;
+    let (home, far) = (cells.api(0).await, cells.api(1).await);
+    let generation = async |api: &Api| {
+        api.query("shop", "CREATE TABLE t(n)").ok().await;
+        let info = api.get("/db/shop/info").await.unwrap();
+        info.json["current_generation"].as_u64().unwrap()
+    };
+    let first = result(&create(&far, "shop", 1, 1).await);
+    let before = generation(&far).await;
+    delete(&far, "shop", 2).await;
+    assert_eq!(
+        create(&home, "shop", 0, 1).await.status,
+        424,
+        "a late retry"
+    );
+    result(&create(&home, "shop", 0, 3).await);
+    assert_eq!(generation(&home).await, before + 2);
+    // A late retry of the deletion spares the new database.
+    delete(&home, "shop", 2).await;
+    assert_eq!(listed(&home, "").await, ["shop@0"]);
+
+    let undelete = format!("{}/undelete", first["uuid"].as_str().unwrap());
+    let taken = send(&far, Method::POST, &undelete, json!({}), 4).await;
+    assert_eq!(taken.error().0, 7502, "{}", taken.text);
+    result(
+        &send(
+            &home,
+            Method::POST,
+            &undelete,
+            json!({ "new_name": "old" }),
+            5,
+        )
+        .await,
+    );
+    let branch = async |name, request| {
+        send(
+            &far,
+            Method::POST,
+            "old/branch",
+            json!({ "name": name }),
+            request,
+        )
+        .await
+    };
+    assert_eq!(branch("shop", 6).await.error().0, 7502);
+    assert_eq!(
+        result(&branch("copy", 7).await),
+        result(&branch("copy", 7).await)
+    );
+    home.query("copy", "SELECT * FROM t").ok().await;
+    assert_eq!(listed(&home, "").await, ["copy@1", "old@1", "shop@0"]);
+
+    let drain = ["cells", "drain", "1", "--cluster-secret", Cells::SECRET];
+    let drained = cells.voters[0][0].command(cells.directory(), &drain).await;
+    assert!(drained.status.success(), "{drained:?}");
+    // Retries find a database that has moved since, at the cell that has it now.
+    assert_eq!(result(&branch("copy", 7).await)["cell"], 0);
+    let refused = send(
+        &far,
+        Method::POST,
+        &undelete,
+        json!({ "new_name": "more" }),
+        8,
+    )
+    .await;
+    assert!(
+        refused.text.contains("cell 1 is being drained"),
+        "{}",
+        refused.text
+    );
+    assert_ne!(create(&far, "more", 1, 9).await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_the_home_a_cell_serves_and_deletes_but_does_not_create() {
+    let mut cells = Cells::start(PROGRAM, TWO).await;
+    for name in ["kept", "gone"] {
+        cells.create(name, 1).await;
+    }
+    cells.kill_cell(0);
+    cells.voters[1][0].kill_and_restart().await;
+    let (far, all) = (cells.api(1).await, Api::path(""));
+    far.query("kept", "CREATE TABLE t(n)").ok().await;
+    let edit = json!({ "read_replication": { "mode": "disabled" } });
+    let (created, (), edited, list) = tokio::join!(
+        create(&far, "new", 1, 1),
+        delete(&far, "gone", 2),
+        send(&far, Method::PATCH, "kept", edit, 3),
+        far.get(&all),
+    );
+    assert_eq!(
+        (created.status, edited.status, list.unwrap().status),
+        (503, 200, 503)
+    );
+    assert!(created.text.contains("cell 0"), "{}", created.text);
+    let age = far.metric("tidemark_primary_settings_age_seconds").await;
+    assert!(age.unwrap() > Some(0.0));
+
+    cells.start_cell(0).await;
+    let home = cells.api(0).await;
+    let heard = async || (listed(&home, "").await == ["kept@1"]).then_some(());
+    wait::soon("the home hears of the deletion", heard).await;
+    result(&create(&far, "new", 1, 1).await);
+}
+
+/// The messages are written out, so that a change of their form shows here.
+#[tokio::test(flavor = "multi_thread")]
+async fn late_and_repeated_messages_do_not_change_the_registry() {
+    let cells = Cells::start(PROGRAM, TWO).await;
+    let home = cells.api(0).await;
+    let entry = |n: u32, moves: u32| {
+        json!({
+            "id": id(n), "uuid": id(n), "moves": moves, "name": format!("d{n}"),
+            "created_at": "2026-01-01T00:00:00.000Z", "replicated": true,
+        })
+    };
+    let tell = async |n, state: &str, (moves, epoch, change): (u32, u32, u64)| {
+        let notice = json!({ "entry": entry(n, moves), "state": state, "change": change });
+        ask_home(
+            &cells,
+            epoch,
+            json!({ "tell": { "notices": [notice], "history_ms": 0 } }),
+        )
+        .await;
+    };
+    let claim = async |n| {
+        let claim = json!({ "claim": { "entry": entry(n, 0), "change": 1 } });
+        ask_home(&cells, 1, claim).await["holder"]["state"].take()
+    };
+    tell(1, "withdrawn", (0, 1, 2)).await;
+    assert_eq!(claim(1).await, Value::Null);
+    assert_eq!([claim(2).await, claim(2).await], ["claimed", "claimed"]);
+    tell(2, "deleted", (0, 1, 3)).await;
+    tell(2, "named", (0, 1, 2)).await;
+    tell(3, "deleted", (1, 1, 1)).await;
+    tell(3, "named", (0, 2, 9)).await;
+    assert!(listed(&home, "").await.is_empty());
+
+    // The cell is restored: it has 2 again, has lost 4, and has given 5 away.
+    tell(4, "named", (0, 1, 4)).await;
+    tell(5, "named", (0, 1, 1)).await;
+    tell(2, "named", (0, 2, 2)).await;
+    ask_home(
+        &cells,
+        2,
+        json!({ "sweep": { "change": 2, "except": [[id(5), 1]] } }),
+    )
+    .await;
+    assert_eq!(listed(&home, "").await, ["d2@1", "d5@1"]);
+}
