@@ -29,6 +29,7 @@ mod new_replica;
 mod on_demand;
 mod paced;
 mod page;
+mod parents;
 mod placement;
 mod plot;
 mod postgres;
@@ -178,6 +179,8 @@ enum What {
     Branch(branch::Args),
     /// A new replica of a large, busy database, behind a narrow link that keeps breaking.
     NewReplica(new_replica::Args),
+    /// The leader's CPU and bytes with two replicas, and with many more under those two.
+    Parents(parents::Args),
     /// A replica that holds only what is read there: first reads, memory, a small disk.
     OnDemand(on_demand::Args),
     /// Random one-row updates beside PostgreSQL's: rate, and bytes in the log, to the disk and between voters.
@@ -366,6 +369,7 @@ async fn main() -> anyhow::Result<()> {
         What::Branch(args) => branch::run(args).await,
         What::NewReplica(args) => new_replica::run(args).await,
         What::OnDemand(args) => on_demand::run(args).await,
+        What::Parents(args) => parents::run(args).await,
         What::Updates(args) => updates::run(args).await,
         What::Placement(args) => placement::run(args).await,
         What::Footprint => lag::footprint().await,
