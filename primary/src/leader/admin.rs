@@ -117,3 +117,41 @@ impl Leader<'_> {
         self.catalogue.refresh_after_write().await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::catalogue::Hidden;
+    use tidemark_protocol::placement::CellId;
+
+    use super::*;
+    use crate::testing::start_with_database;
+
+    /// Both requests find the database, and then queue behind the decision of a move.
+    #[tokio::test]
+    async fn a_deletion_or_an_edit_behind_a_move_fails_and_changes_nothing() {
+        let (_directory, primary, handle, _) = start_with_database().await;
+        let (leader, id) = (primary.resources.leader().unwrap(), handle.id());
+        let cells = statement("INSERT INTO settings VALUES ('cell', 0)", []);
+        leader.write_catalogue(vec![cells], None).await.unwrap();
+        primary.catalogue.refresh().await.unwrap();
+
+        let given = text(Hidden::Given(CellId(1)).name(id, "orders"));
+        let give = statement("UPDATE databases SET name = ?", [given]);
+        let request = Some(RequestId::from_bytes([1; 16]));
+        let edit = EditDatabase {
+            replicated: Some(false),
+            request: None,
+        };
+        let (gave, deleted, edited) = tokio::join!(
+            leader.write_catalogue(vec![give], None),
+            leader.delete(id, request),
+            leader.edit(id, edit),
+        );
+        assert!(gave.unwrap().wrote);
+        let retried = leader.delete(id, request).await;
+        for result in [deleted, edited.map(drop), retried] {
+            assert_eq!(result, Err(no_database(id)));
+        }
+        assert!(primary.catalogue.get().unwrap().get(id).unwrap().replicated);
+    }
+}
