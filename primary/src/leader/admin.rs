@@ -119,6 +119,7 @@ impl Leader<'_> {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use tidemark_protocol::catalogue::Hidden;
     use tidemark_protocol::placement::CellId;

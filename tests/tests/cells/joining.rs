@@ -1,5 +1,7 @@
 //! Cells join a running cluster, and keep its settings.
 
+#![allow(clippy::unwrap_used)]
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use reqwest::Method;

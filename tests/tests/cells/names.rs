@@ -1,5 +1,7 @@
 //! A name belongs to one database in the whole cluster, whichever cells create and delete it.
 
+#![allow(clippy::unwrap_used)]
+
 use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, Point, Reply, wait};

@@ -1,5 +1,7 @@
 //! A leader crashes at each commit by which a cell joins or a database gets its name.
 
+#![allow(clippy::unwrap_used)]
+
 use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_protocol::headers::REQUEST_ID;
