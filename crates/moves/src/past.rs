@@ -180,7 +180,7 @@ impl<'h> Search<'h> {
     }
 
     /// Lists the transactions that led to a state, newest first. The list leaves out what no cell keeps any more, and follows
-    /// no move from before `horizon_ms`. It fails if a cell is away.
+    /// no move from before `horizon_ms`. It fails if a cell is away. This search must have found `until`.
     pub async fn transactions(
         &mut self,
         entry: &CatalogueEntry,

@@ -155,16 +155,16 @@ impl PastStates {
         catalogue: &Catalogue,
         handle: &DatabaseHandle,
         past: Moment,
-        deadline: Deadline,
+        search: &mut Search<'_>,
     ) -> Result<FoundState, Failure> {
-        let (entry, mut search) = (entry_of(catalogue, handle)?, Search::new(self, deadline));
+        let entry = entry_of(catalogue, handle)?;
         match past {
             Moment::Time(_) | Moment::Ago(_) => {
                 let time_ms = past.time_ms(self.archive()?.now_ms()).expect("a time");
                 search.at_time(entry, time_ms).await
             }
             Moment::Short(short) => {
-                let present = self.present(catalogue, handle, deadline).await?;
+                let present = self.present(catalogue, handle, search).await?;
                 match ShortBookmark::from(present.position) {
                     newest if short == newest => Ok(present),
                     newest if short < newest => search.at_short(entry, short).await,
@@ -189,11 +189,9 @@ impl PastStates {
         &self,
         catalogue: &Catalogue,
         handle: &DatabaseHandle,
-        deadline: Deadline,
+        search: &mut Search<'_>,
     ) -> Result<FoundState, Failure> {
-        let stay = Search::new(self, deadline)
-            .present(entry_of(catalogue, handle)?)
-            .await?;
+        let stay = search.present(entry_of(catalogue, handle)?).await?;
         handle.caught_up().await?;
         present_position(handle).map(|position| FoundState { stay, position })
     }
@@ -206,14 +204,13 @@ impl PastStates {
         query: HistoryQuery,
         deadline: Deadline,
     ) -> Result<Vec<HistoryEntry>, Failure> {
+        let search = &mut Search::new(self, deadline);
         let until = match query.until {
-            Some(moment) => self.find(catalogue, handle, moment, deadline).await?,
-            None => self.present(catalogue, handle, deadline).await?,
+            Some(moment) => self.find(catalogue, handle, moment, search).await?,
+            None => self.present(catalogue, handle, search).await?,
         };
         let (entry, horizon_ms) = (entry_of(catalogue, handle)?, self.archive()?.horizon_ms());
-        Search::new(self, deadline)
-            .transactions(entry, until, query, horizon_ms)
-            .await
+        search.transactions(entry, until, query, horizon_ms).await
     }
 
     /// Makes sure that the history has the present state of a database.

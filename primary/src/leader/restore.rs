@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidemark_engine::{Control, ReadError, genesis_position};
 use tidemark_host::Deadline;
-use tidemark_moves::past::FoundState;
+use tidemark_moves::past::{FoundState, Search};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
     Answer, HistoryEntry, HistoryQuery, Moment, Preview, Restore, Restored,
@@ -28,7 +28,8 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Bookmark, Failure> {
         let (catalogue, handle) = self.open(database, deadline).await?;
-        let found = self.history.find(&catalogue, &handle, moment, deadline);
+        let search = &mut Search::new(&*self.history, deadline);
+        let found = self.history.find(&catalogue, &handle, moment, search);
         Ok(found.await?.bookmark(catalogue.bookmark_key()))
     }
 
@@ -193,13 +194,14 @@ impl Leader<'_> {
         let deadline = one_step(deadline);
         let found = async {
             let (catalogue, handle) = self.open(database, deadline).await?;
+            let search = &mut Search::new(&*self.history, deadline);
             let found = match moment.into() {
                 Some(moment) => {
                     self.history
-                        .find(&catalogue, &handle, moment, deadline)
+                        .find(&catalogue, &handle, moment, search)
                         .await?
                 }
-                None => self.history.present(&catalogue, &handle, deadline).await?,
+                None => self.history.present(&catalogue, &handle, search).await?,
             };
             Ok((catalogue, handle, found))
         };

@@ -128,7 +128,12 @@ impl LocalCopy for FollowerCopy<'_> {
                     (Err(_), OnMiss::Forward) => return Err(Declined::Forward(Why::Behind)),
                     (Err(_), OnMiss::Stale) if !target.is_pending_branch => {}
                     (Err(reached), OnMiss::Error | OnMiss::Stale) => {
-                        return Err(stale(request.database, reached, wanted).into());
+                        let uuid = self
+                            .primary
+                            .catalogue
+                            .get()
+                            .map(|it| it.uuid_of(request.database));
+                        return Err(stale(uuid.unwrap_or(request.database), reached, wanted).into());
                     }
                 }
             }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures_util::future::join_all;
 use serde_json::json;
 use tidemark_client::{Bookmark, Client, HistoryEntry, HistoryQuery, Moment, Past};
 use tidemark_tests::program::{self, Ran};
@@ -219,7 +220,7 @@ async fn states_from_before_two_moves_are_found_read_branched_and_restored() {
     cluster.kill_cell(1);
     let owner = cluster.api(2).await;
     let travel = |rest: &str| Api::path(&format!("shop/time_travel/{rest}"));
-    for (method, path) in [
+    let needing_it = [
         (
             "GET",
             travel(&format!("bookmark?timestamp={}", marks[0].time_ms)),
@@ -230,13 +231,14 @@ async fn states_from_before_two_moves_are_found_read_branched_and_restored() {
             travel(&format!("restore?bookmark={}", marks[0].bookmark)),
         ),
         ("GET", format!("{}?deleted=true", Api::path(""))),
-    ] {
+    ];
+    join_all(needing_it.iter().map(async |(method, path)| {
         let (method, headers) = (
             method.parse().expect("a method"),
-            [("tidemark-deadline", "1500ms")],
+            [("tidemark-deadline", "3s")],
         );
         let away = owner
-            .send(method, &path, &headers, "")
+            .send(method, path, &headers, "")
             .await
             .expect("the node answers");
         assert!(
@@ -244,7 +246,8 @@ async fn states_from_before_two_moves_are_found_read_branched_and_restored() {
             "{path}: {}",
             away.text
         );
-    }
+    }))
+    .await;
     marks[4].check(&read_at(&api, marks[4].moments()[0]).await);
 }
 
@@ -305,6 +308,33 @@ async fn moved_database_is_deleted_once_and_comes_back_with_its_past() {
         }
     }
     assert_eq!(local_ids, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_cell_takes_only_its_own_part_of_the_past() {
+    let cluster = Cells::start(PROGRAM, TWO).await;
+    let (uuid, mut marks) = (cluster.create("shop", 0).await, Vec::new());
+    travel(&cluster, &[1, 0], &mut marks).await;
+    let home = &cluster.voters[0][0];
+    let rest = ["1", "--url", &home.url(), "--cluster-secret", Cells::SECRET];
+    for command in [
+        &["cells", "drain"][..],
+        &["cells", "remove", "--forget-history"],
+    ] {
+        output(tidemark(&[command, &rest].concat()).await);
+    }
+    for (kept, gone) in marks[0].moments().into_iter().zip(marks[2].moments()) {
+        marks[0].check(&read_at(&home.api(), kept).await);
+        let gone = read_at(&home.api(), gone).await;
+        let reason = format!("{uuid} is from before its move out of cell 1, which was removed");
+        assert!(
+            gone.status == 400 && gone.text.contains(&reason),
+            "{}",
+            gone.text
+        );
+    }
+    marks.drain(2..4);
+    check_lists(&history(&client(home), None, 100).await, &marks);
 }
 
 #[tokio::test(flavor = "multi_thread")]
