@@ -1,11 +1,13 @@
 //! The past of a database stays within reach when it moves.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::json;
 use tidemark_client::{Bookmark, Client, HistoryEntry, HistoryQuery, Moment, Past};
+use tidemark_host::SystemClock;
+use tidemark_protocol::env::Clock as _;
 use tidemark_tests::program::{self, Ran};
 use tidemark_tests::{Api, Cells, Node, Reply, wait};
 
@@ -54,17 +56,12 @@ impl Mark {
 
 /// Returns the present millisecond once it is over.
 async fn quiet_moment() -> u64 {
-    let now = || {
-        SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .expect("after 1970")
-            .as_millis()
-    };
+    let now = || SystemClock.unix_ms();
     let moment = now();
     while now() == moment {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    moment.try_into().expect("a time")
+    moment
 }
 
 fn client(node: &Node) -> Client {
