@@ -2,9 +2,10 @@
 //!
 //! Nothing is simulated but the distance: every node has its own directory, listener and sockets, and
 //! between each replica and the primary lies a [`Relay`] with the delay of a long way. The data stays
-//! in the directory between runs.
+//! in the directory between runs. With `--cells` each region has a cell instead of a replica.
 #![allow(clippy::print_stdout)]
 
+mod cells;
 mod sample;
 mod wan;
 
@@ -42,6 +43,9 @@ pub(crate) struct Args {
     /// Replicas, by region, and the one-way delay between each and the primary
     #[arg(long, value_name = "REGION=TIME,...", default_value = WAN_DEFAULT)]
     wan: Wan,
+    /// Give each region a cell instead of a replica, and show a database moving between two
+    #[arg(long)]
+    cells: bool,
     /// Port of the primary; the replicas take the next ones
     #[arg(long, default_value_t = PORT_DEFAULT)]
     port: u16,
@@ -60,6 +64,7 @@ impl Default for Args {
     fn default() -> Self {
         Self {
             wan: WAN_DEFAULT.parse().expect("the default is well-formed"),
+            cells: false,
             port: PORT_DEFAULT,
             data: PathBuf::from(DATA_DEFAULT),
             allow_origin: Vec::new(),
@@ -74,6 +79,23 @@ struct Site {
     address: SocketAddr,
     /// The one-way delay to the primary.
     delay: Duration,
+}
+
+impl Site {
+    fn client(&self) -> anyhow::Result<Client> {
+        let client = Client::builder(format!("http://{}", self.address));
+        Ok(client.deadline(READY_DEADLINE).build()?)
+    }
+
+    /// Starts a relay for the way to another node, and returns its URL. All ways lead through the primary's region.
+    async fn way_to(&self, other: &Self, relays: &mut Vec<Relay>) -> anyhow::Result<String> {
+        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let link = Link::with_delay(self.delay + other.delay);
+        let relay = Relay::start(any, other.address, link, relays.len() as u64).await?;
+        let url = format!("http://{}", relay.address());
+        relays.push(relay);
+        Ok(url)
+    }
 }
 
 /// Runs a dev cluster until a signal stops it.
@@ -93,14 +115,19 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         stop_primary,
     } = cluster;
 
+    let greet = async {
+        if args.cells {
+            return cells::demonstrate(&sites, &args.data).await;
+        }
+        prepare(&sites).await?;
+        println!("{}", lines_to_try(&sites, &args.data, started.elapsed()));
+        Ok(())
+    };
     let prepared = tokio::select! {
-        prepared = prepare(&sites) => prepared,
+        prepared = greet => prepared,
         ended = first_end(&mut nodes) => ended,
         () = stop.cancelled() => Ok(()),
     };
-    if prepared.is_ok() && !stop.is_cancelled() {
-        println!("{}", lines_to_try(&sites, &args.data, started.elapsed()));
-    }
     let ended = match prepared {
         Ok(()) => tokio::select! {
             ended = first_end(&mut nodes) => ended,
@@ -145,55 +172,55 @@ impl Cluster {
         for number in 0..=replicas.len() {
             listeners.push(listen(at(number)?).await?);
         }
-        let mut listeners = listeners.into_iter();
-        let primary_listener = listeners.next().context("the primary's listener")?;
 
         let primary_region: Region = REGION_DEFAULT.parse()?;
         ensure!(
             replicas.iter().all(|(region, _)| *region != primary_region),
             "region {primary_region} is the primary's: name others in --wan"
         );
-        let primary = Site {
-            region: primary_region,
-            address: primary_listener.local_addr()?,
-            delay: Duration::ZERO,
-        };
-        let config = |region: &Region, upstream: Option<String>| Config {
-            data: args.data.join(region.as_str().to_ascii_lowercase()),
-            region: region.clone(),
-            upstreams: upstream.into_iter().collect(),
-            origins: args.allow_origin.clone(),
-            converter: super::convert::program(),
-            ..Config::default()
-        };
-        let (stop_primary, stop_replicas) = (CancellationToken::new(), CancellationToken::new());
-        let mut nodes = JoinSet::new();
-        nodes.spawn(tidemark_server::run(
-            Role::Primary,
-            config(&primary.region, None),
-            primary_listener,
-            stop_primary.clone(),
-        ));
-
-        let mut relays = Vec::new();
-        let mut sites = vec![primary];
-        for (seed, ((region, delay), listener)) in (0..).zip(replicas.iter().zip(listeners)) {
-            let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-            let link = Relay::start(any, sites[0].address, Link::with_delay(*delay), seed).await?;
-            let upstream = format!("http://{}", link.address());
-            relays.push(link);
+        ensure!(
+            !args.cells || !replicas.is_empty(),
+            "--cells needs a second region: name one in --wan"
+        );
+        let places = [(primary_region, Duration::ZERO)]
+            .into_iter()
+            .chain(replicas.clone());
+        let mut sites = Vec::new();
+        for ((region, delay), listener) in places.zip(&listeners) {
+            let address = listener.local_addr()?;
             sites.push(Site {
-                region: region.clone(),
-                address: listener.local_addr()?,
-                delay: *delay,
+                region,
+                address,
+                delay,
             });
-            let config = config(region, Some(upstream));
-            nodes.spawn(tidemark_server::run(
-                Role::Replica,
-                config,
-                listener,
-                stop_replicas.clone(),
-            ));
+        }
+
+        let (stop_primary, stop_replicas) = (CancellationToken::new(), CancellationToken::new());
+        let (mut nodes, mut relays) = (JoinSet::new(), Vec::new());
+        for (number, (site, listener)) in sites.iter().zip(listeners).enumerate() {
+            let folder = site.region.as_str().to_ascii_lowercase();
+            let mut config = Config {
+                data: args.data.join(&folder),
+                region: site.region.clone(),
+                origins: args.allow_origin.clone(),
+                converter: super::convert::program(),
+                ..Config::default()
+            };
+            let mut role = Role::Primary;
+            if args.cells {
+                // This is another cluster than the one with replicas.
+                config.data = args.data.join(format!("cell_{folder}"));
+                cells::connect(&mut config, site, &sites, &mut relays).await?;
+            } else if number > 0 {
+                role = Role::Replica;
+                config.upstreams = vec![site.way_to(&sites[0], &mut relays).await?];
+            }
+            let stop = if number == 0 {
+                &stop_primary
+            } else {
+                &stop_replicas
+            };
+            nodes.spawn(tidemark_server::run(role, config, listener, stop.clone()));
         }
         Ok(Self {
             sites,
@@ -221,13 +248,8 @@ async fn first_end(nodes: &mut JoinSet<anyhow::Result<()>>) -> anyhow::Result<()
 
 /// Loads the sample and waits until all replicas have it.
 async fn prepare(sites: &[Site]) -> anyhow::Result<()> {
-    let client = |site: &Site| {
-        Client::builder(format!("http://{}", site.address))
-            .deadline(READY_DEADLINE)
-            .build()
-    };
     let (primary, replicas) = sites.split_first().context("a cluster has a primary")?;
-    let primary = client(primary)?;
+    let primary = primary.client()?;
     sample::ensure(&primary).await?;
     let uuid = primary.describe_database(SAMPLE).await?.uuid;
     let position = |status: tidemark_client::NodeStatus| {
@@ -239,7 +261,7 @@ async fn prepare(sites: &[Site]) -> anyhow::Result<()> {
     let newest = position(primary.node_status().await?).context("the sample is on the primary")?;
     let deadline = Instant::now() + READY_DEADLINE;
     for site in replicas {
-        let replica = client(site)?;
+        let replica = site.client()?;
         while position(replica.node_status().await?) != Some(newest) {
             if Instant::now() > deadline {
                 bail!(

@@ -19,6 +19,10 @@ struct Dev {
 
 impl Dev {
     async fn start(directory: &Path, port: u16) -> Self {
+        Self::start_with(directory, port, &[]).await
+    }
+
+    async fn start_with(directory: &Path, port: u16, flags: &[&str]) -> Self {
         let printed = directory.join("printed");
         let output = File::create(&printed).expect("make a file for what dev prints");
         let process = Command::new(PROGRAM)
@@ -29,6 +33,7 @@ impl Dev {
                 "--wan",
                 "WEUR=20ms,APAC=50ms",
             ])
+            .args(flags)
             .arg("--data")
             .arg(directory.join("data"))
             .stdin(Stdio::null())
@@ -174,6 +179,21 @@ async fn second_dev_cluster_on_the_same_ports_says_what_to_do() {
     let error = String::from_utf8_lossy(&second.stderr);
     assert!(error.contains("--port takes other ports"), "{error}");
     dev.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cells_show_writes_before_and_after_a_move_at_every_start() {
+    let directory = tempfile::tempdir().expect("make a temporary directory");
+    let port = free_ports(3);
+    for command in ["create", "move"] {
+        let dev = Dev::start_with(directory.path(), port, &["--cells"]).await;
+        let text = dev.text();
+        let leaders = text.split(" commits in ").skip(1).map(|rest| &rest[..4]);
+        assert_eq!(Vec::from_iter(leaders), ["ENAM", "ENAM", "WEUR", "WEUR"]);
+        let shown = shell(&dev.command(&format!("{PROGRAM} db {command}")));
+        assert!(shown.contains(" in WEUR (cell "), "{shown}");
+        dev.stop().await;
+    }
 }
 
 /// Runs commands as a user would; returns what they print, errors included.

@@ -66,8 +66,12 @@ impl Databases {
         let bar = Progress::bytes("copying", begun.total_bytes);
         let mut obstacle = None;
         let show = |status: &MoveStatus| {
-            let is_queued = status.state == MoveState::Queued;
-            bar.set_message(if is_queued { "queued" } else { "copying" });
+            let is_copied = status.copied_bytes >= status.total_bytes;
+            bar.set_message(match (status.state, is_copied) {
+                (MoveState::Queued, _) => "queued",
+                (_, false) => "copying",
+                (_, true) => "finishing",
+            });
             bar.set_length(status.total_bytes);
             bar.set_position(status.copied_bytes.min(status.total_bytes));
             if let Some(reason) = &status.reason
