@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use tidemark_deploy::Link;
 use tidemark_skip::skipped;
-use tidemark_tests::{Cell, Cluster, Layout, Node, Place};
+use tidemark_tests::{Cell, Cells, Cluster, Layout, Node, Place};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -239,4 +239,20 @@ async fn console_of_a_voter_shows_the_state_of_its_history() {
     if let Some(script) = Script::start("backup", &node.url()).await {
         script.ends().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn console_shows_cells_a_far_database_and_its_move() {
+    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    cells.create("far", 1).await;
+    let Some(script) = Script::start("cells", &cells.voters[0][0].url()).await else {
+        return;
+    };
+    let mut script = script.wants("move").await;
+    cells.move_to("far", 0).await;
+    script.done();
+    let mut script = script.wants("kill").await;
+    cells.kill_cell(1);
+    script.done();
+    script.ends().await;
 }

@@ -1,6 +1,8 @@
 // What is known of the cluster: polled once a second, remembered for as long as the plots show.
 
 import { ask, send, served } from "./api.js";
+import { awayText } from "./cells.js";
+import { allDatabases } from "./listing.js";
 
 const EVERY_MS = 1000;
 /** The plots show five minutes. */
@@ -18,7 +20,7 @@ export const cluster = {
   map: null,
   /** When each known node was last on a complete map, and what it was like: by node. */
   known: new Map(),
-  /** This node's databases, the catalogue left out. @type {{ name: string, uuid: string, position: { seq: number } }[]} */
+  /** The databases, the catalogue left out. @type {{ name: string, uuid: string, position?: { seq: number } }[]} */
   databases: [],
   /** Seconds since the epoch, oldest first. */
   times: [],
@@ -97,9 +99,9 @@ async function look() {
   for (const listener of listeners) listener();
 }
 
-function takeStatus({ headers, result }) {
+async function takeStatus({ headers, result }) {
   cluster.here = served(headers.get("tidemark-served-by")) ?? cluster.here;
-  cluster.databases = result.databases.filter((database) => database.name !== "");
+  cluster.databases = await allDatabases(result);
   for (const listener of early.splice(0)) listener();
 }
 
@@ -107,9 +109,10 @@ function take(map, now) {
   if (map.complete) newest = now;
   for (const node of map.nodes) {
     // A node that does not lead knows less of others than was known before.
-    if (map.complete || !cluster.known.has(node.node)) cluster.known.set(node.node, { node, seen: now });
+    if (map.complete || map.cells || !cluster.known.has(node.node)) cluster.known.set(node.node, { node, seen: now });
   }
-  if (!map.complete) {
+  if (map.cells) cluster.trouble ??= awayText(map.cells);
+  else if (!map.complete) {
     cluster.trouble = "No node is known to lead";
     for (const { node } of cluster.known.values()) node.leading = false;
   }
@@ -130,7 +133,7 @@ function take(map, now) {
 function sample(now, queries) {
   const { map } = cluster;
   const complete = map?.complete ? map : null;
-  const seqs = new Map(cluster.databases.map(({ uuid, position }) => [uuid, position.seq]));
+  const seqs = new Map(cluster.databases.filter(({ position }) => position).map(({ uuid, position }) => [uuid, position.seq]));
   const next = { now, queries, commits: complete?.commits, by: complete?.drawn_by, seqs };
   const seconds = last ? now - last.now : null;
   const per = (to, from) => (to == null || from == null || !seconds ? null : Math.max(to - from, 0) / seconds);

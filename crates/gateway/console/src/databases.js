@@ -5,6 +5,7 @@ import { ask, databasesPath } from "./api.js";
 import { cluster, onDatabases, onLook } from "./cluster.js";
 import { $, el, say, svg } from "./dom.js";
 import { bytes, count, counted, rate } from "./format.js";
+import { showPlacement } from "./placement.js";
 
 /** Sizes are asked for one by one; of more databases than this, only names and activity are shown. */
 const SIZED_MAX = 40;
@@ -78,12 +79,14 @@ function show() {
     list.replaceChildren(...[...rows.values()].map(({ item }) => item));
     if (databases.length === 0) list.append(el("li.hint", {}, "There are none yet."));
   }
-  for (const { uuid, name, position, damaged } of databases) {
-    const { button, detail, curve, now } = rows.get(uuid);
+  for (const listed of databases) {
+    const { uuid, name, position, damaged } = listed;
+    const { button, detail, curve, now, place } = rows.get(uuid);
+    showPlacement(place, listed);
     if (name === chosen) button.setAttribute("aria-current", "true");
     else button.removeAttribute("aria-current");
     const size = sizes.get(uuid);
-    const known = size ? `${bytes(size.file_size)}, ${counted(size.num_tables, "table")}` : `at ${count(position.seq)}`;
+    const known = size ? `${bytes(size.file_size)}, ${counted(size.num_tables, "table")}` : position ? `at ${count(position.seq)}` : "";
     say(detail, damaged ? `damaged: ${damaged}` : known);
     const rates = (cluster.databaseRates.get(uuid) ?? []).slice(-CURVE_POINTS);
     const newest = rates.at(-1) ?? 0;
@@ -95,11 +98,12 @@ function show() {
 function row(name) {
   const detail = el("span.detail");
   const now = el("span.now");
+  const place = el("span.place");
   const curve = svg("path");
   const picture = svg("svg.curve", { viewBox: `0 0 ${CURVE.width} ${CURVE.height}`, "aria-hidden": "true", preserveAspectRatio: "none" }, curve);
-  const button = el("button.database", { type: "button", onclick: () => go({ page: "tables", database: name }) }, el("b", {}, name), now, detail, picture);
+  const button = el("button.database", { type: "button", onclick: () => go({ page: "tables", database: name }) }, el("b", {}, name), now, detail, picture, place);
   const remove = el("button.danger", { type: "button", "data-delete": name, "aria-label": `Delete ${name}` }, "Delete");
-  return { item: el("li", {}, button, remove), button, detail, curve, now };
+  return { item: el("li", {}, button, remove), button, detail, curve, now, place };
 }
 
 function path(rates) {
@@ -116,7 +120,8 @@ async function measure() {
   sizing = true;
   sizedAt = Date.now();
   try {
-    for (const { uuid } of cluster.databases.slice(0, SIZED_MAX)) {
+    for (const { uuid, cell } of cluster.databases.slice(0, SIZED_MAX)) {
+      if (cluster.map?.cells?.some(({ id, away }) => away && id === cell)) continue;
       const { result } = await ask(databasesPath(`/${uuid}`));
       sizes.set(uuid, result);
     }

@@ -3,6 +3,7 @@
 // It is a picture for the eye; the table beside it has everything in words.
 
 import land from "land";
+import { sourceOf, withCells } from "./cells.js";
 import { cluster, isGone, isSilent, onLook } from "./cluster.js";
 import { colourOf } from "./colours.js";
 import { $, el, svg } from "./dom.js";
@@ -81,20 +82,20 @@ function summary(nodes) {
   else if (answering < voters) text = `${answering} of ${counted(voters, "voter")}`;
   else if (voters > 0) text = counted(voters, "voter");
   else if (nodes.some((node) => !node.gone)) text = "";
-  return { leading, lag, text, gone: nodes.every((node) => node.gone), here: nodes.some((node) => node.here) };
+  return { lag, text: withCells(nodes, text), gone: nodes.every((node) => node.gone), here: nodes.some((node) => node.here) };
 }
 
 const inWords = ({ region, text, here }) => `${region}${here ? ", here" : ""}, ${text}`;
 
 function draw(regions) {
-  const home = regions.find((region) => region.leading);
+  for (const region of regions) region.home = sourceOf(region, regions);
   // Elements stay as long as nothing but figures changed.
   const shape = JSON.stringify(
-    regions.map(({ region, nodes, here, gone }) => [region, here, gone, nodes.map((node) => markOf(node))]).concat([home?.region]),
+    regions.map(({ region, nodes, here, gone }) => [region, here, gone, nodes.map((node) => markOf(node))]).concat(regions.map(({ home }) => home?.region)),
   );
   if (shape !== drawn) {
     drawn = shape;
-    redraw(regions, home);
+    redraw(regions);
   }
   for (const { region, text, lag } of regions) {
     const figure = stations.querySelector(`[data-region="${CSS.escape(region)}"] .figure`);
@@ -103,14 +104,13 @@ function draw(regions) {
   }
 }
 
-function redraw(regions, home) {
+function redraw(regions) {
   lines = new Map();
   routes.replaceChildren();
   pulses.replaceChildren();
   stations.replaceChildren(...regions.map(station));
-  if (!home) return;
-  for (const { region, place, gone } of regions) {
-    if (region === home.region) continue;
+  for (const { region, place, gone, home } of regions) {
+    if (!home) continue;
     const route = svg(gone ? "path.route.gone" : "path.route", { d: arc(home.place, place) });
     route.style.stroke = colourOf(region);
     routes.append(route);

@@ -1,5 +1,6 @@
 // The table of nodes, and the lines of text about the cluster and this node.
 
+import { rowsByCell, sourceText } from "./cells.js";
 import { cluster, consoleOf, isGone, isSilent, onLook } from "./cluster.js";
 import { colourOf } from "./colours.js";
 import { $, el, say } from "./dom.js";
@@ -28,7 +29,7 @@ $("nodes").append(
 onLook(() => {
   const now = Date.now() / 1000;
   const nodes = sorted();
-  body.replaceChildren(...nodes.map(({ node, seen }) => row(node, seen, now)));
+  body.replaceChildren(...rowsByCell(cluster.map?.cells, nodes, ({ node, seen }) => row(node, seen, now)));
   const { here, map, trouble } = cluster;
   if (here) {
     $("here").replaceChildren("at ", el("b", {}, here.region), ` ${part(here.node, here.role)} `, el("code", {}, short(here.node)));
@@ -72,7 +73,7 @@ function row(node, seen, now) {
     { "aria-current": isHere ? "true" : null, "data-node": node.node, "data-region": node.region },
     el("th", { scope: "row" }, swatch, node.region, isHere ? el("em", {}, "here") : null),
     el("td.code", {}, named),
-    el("td", {}, gone ? "" : node.leading ? el("b.leads", {}, "leads") : part(node.node, node.role)),
+    el("td", {}, gone ? "" : node.leading ? el("b.leads", {}, "leads") : part(node.node, node.role) + sourceText(node)),
     el("td.number.lag", {}, gone ? el("span.bad", {}, `gone ${time((now - seen) * 1000)}`) : lag(node)),
     el("td.number", {}, gone || node.behind == null ? "" : count(node.behind)),
   );

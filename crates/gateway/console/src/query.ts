@@ -200,7 +200,7 @@ export function refresh(): void {
 
 /** Notices when another client changes the schema. A database without new commits gets no query. */
 async function watchSchema(name: string): Promise<void> {
-  const seq = cluster.databases.find((known) => known.name === name)?.position.seq ?? watched.seq;
+  const seq = cluster.databases.find((known) => known.name === name)?.position?.seq ?? watched.seq;
   if (!announced || seq === watched.seq || Date.now() - watched.at < SCHEMA_EVERY_MS) return;
   watched = { seq, at: Date.now() };
   const read = schemaReads;
