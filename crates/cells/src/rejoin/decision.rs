@@ -76,7 +76,16 @@ pub(super) fn decide(
     let state = registered.map(|row| row.state);
     let was_deleted = state == Some(NameState::Deleted);
     let holds_name = matches!(state, Some(NameState::Claimed | NameState::Named));
-    let is_lost = |stay: &Stay| !was_deleted && stay.to.is_some_and(|to| forgot(to.cell));
+    // The registry also knows of moves by way of a cell that was removed since.
+    let is_outrun = |stay: &Stay| {
+        registered.is_some_and(|row| holds_name && forgot(row.cell) && row.moves > stay.moves)
+    };
+    let ends_in_loss = stays.first().is_some_and(|newest| {
+        newest
+            .to
+            .is_some_and(|to| forgot(to.cell) || is_outrun(newest))
+    });
+    let is_lost = |stay: &Stay| ends_in_loss && !was_deleted && stay.to.is_some();
     let lost = stays
         .iter()
         .take_while(|it| is_lost(it) && it.content == Content::Gone);
@@ -109,7 +118,7 @@ pub(super) fn decide(
         .unwrap_or(0);
     let (exists, moves) = (last.content == Content::Held, highest + 1);
     let action = match last.to {
-        _ if !is_touched(last) => None,
+        _ if !is_touched(last) && !is_lost(last) => None,
         Some(to) if exists => {
             say(format!(
                 "its move to cell {0} is undone, and cell {cell} serves it. Any writes that cell {0} took are lost",
@@ -120,10 +129,9 @@ pub(super) fn decide(
                 name: name.clone(),
             })
         }
-        Some(to) if is_lost(last) => {
+        Some(_) if is_lost(last) => {
             say(format!(
-                "LOST in cell {}. `tidemark db undelete {uuid}` brings it back as it left cell {cell}",
-                to.cell
+                "LOST after it left cell {cell}. `tidemark db undelete {uuid}` brings it back as it was then"
             ));
             Some(Action::UndoMove)
         }

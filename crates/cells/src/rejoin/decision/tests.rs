@@ -88,7 +88,7 @@ fn check(truth: &[Stay], known: &[Stay], recovered: &BTreeSet<CellId>) {
         moves: last.moves,
     };
     let decision = decide(known.to_vec(), Some(&row), recovered);
-    let story = || format!("{recovered:?}\n{known:#?}\n{decision:#?}");
+    let story = || format!("{recovered:?}\n{known:?}\n{decision:?}");
     let after = apply(known.to_vec(), &decision.actions);
     let found = owners(&after, recovered);
     assert!(found.len() <= 1, "two owners: {}", story());
