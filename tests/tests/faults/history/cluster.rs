@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tidemark_tests::{Cell, Layout, Node, wait};
+use tidemark_tests::{Cell, Cells, Layout, Node, wait};
 
 use super::restore_out_of;
 use crate::PROGRAM;
@@ -77,6 +77,55 @@ async fn cluster_begins_again_without_any_of_its_nodes() {
         add(&cell.voters[0]).await;
     }
     assert_eq!(count(&cell.replicas[0], &new).await, rows + 1);
+}
+
+/// The history of a second cell is from before the database left it. The cell gives it up again, and still has its past.
+#[tokio::test(flavor = "multi_thread")]
+async fn second_cell_begins_again_from_a_history_that_lacks_a_move() {
+    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    cluster.create("shop", 0).await;
+    cluster
+        .api(0)
+        .await
+        .query("shop", "CREATE TABLE t(n INTEGER PRIMARY KEY)")
+        .ok()
+        .await;
+    let first = add(&cluster.voters[0][0]).await;
+    cluster.move_to("shop", 1).await;
+    let second = add(&cluster.voters[1][0]).await;
+    cluster.voters[1][0].stop().await;
+    let copy = cluster.directory().join("copy");
+    std::fs::rename(cluster.voters[1][0].data().join("archive"), &copy)
+        .expect("the history was copied elsewhere");
+    cluster.start_cell(1).await;
+    add(&cluster.voters[1][0]).await;
+    cluster.move_to("shop", 0).await;
+    let last = add(&cluster.voters[0][0]).await;
+    cluster.kill_cell(1);
+
+    let mut voter = cluster.node("restored", &["primary", "--region", "WEUR"]);
+    restore_out_of(&copy, &voter.data(), &[]).expect("a cell");
+    voter.start();
+    let url = voter.url();
+    let mut joiner = cluster.node("joiner", &["primary", "--region", "WEUR", "--join", &url]);
+    joiner.start();
+    let mut rejoin = tokio::process::Command::new(PROGRAM);
+    rejoin.args([
+        "cells",
+        "rejoin",
+        "--url",
+        &url,
+        "--cluster-secret",
+        Cells::SECRET,
+    ]);
+    let ran = rejoin.output().await.expect("run the program");
+    assert!(ran.status.success(), "{ran:?}");
+    joiner.ready().await;
+    assert_eq!(count(&joiner, &last).await, 4);
+    for (mark, rows) in [(second, 2), (first, 1)] {
+        let done = super::restored(&voter, "shop", &format!("bookmark={mark}")).await;
+        assert_eq!(count(&voter, super::text(&done["bookmark"])).await, rows);
+    }
 }
 
 fn beside(node: &Node, name: &str) -> PathBuf {
