@@ -49,6 +49,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const DROPPED_PAUSE: Duration = Duration::from_secs(1);
 /// The first pause before a parent is asked again. It doubles up to [`DROPPED_PAUSE`], or for a dropped database to [`PAUSE_MAX`].
 const PARENT_PAUSE_MIN: Duration = Duration::from_millis(20);
+/// After so many tries, which take half a minute, reads are forwarded. The parent's disk may have failed.
+const WITHHELD_MAX: u8 = 35;
 
 /// The part of a copy that changes its files.
 #[derive(Debug)]

@@ -168,7 +168,7 @@ impl FreshnessTracker {
         self.gap = Gap::Start;
     }
 
-    /// Records that a parent has dropped the database.
+    /// Records that a parent does not send the database.
     pub(crate) fn refused(&mut self) {
         (self.is_refused, self.behind) = (true, None);
     }

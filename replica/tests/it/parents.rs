@@ -1,11 +1,21 @@
 //! Replicas that feed replicas. At stake: a child goes back in time, or claims to be fresher than it is.
 
 use tidemark_protocol::node::Node;
-use tidemark_protocol::{NodeId, Term};
+use tidemark_protocol::{Executed, NodeId, Term};
 use tidemark_replication::stream::{Parent, SourceMessage};
 
 use crate::family::{COUNT, Family, ROW, stopped_with_a_row};
-use crate::world::{DB, World, eventually};
+use crate::world::{DB, World, eventually, unconstrained};
+
+/// A scripted source that says that it is a parent.
+async fn scripted_parent() -> World {
+    let world = World::without_replica().await;
+    world.source.state().parent = Some(Parent {
+        leader: NodeId(1),
+        has_catalogue: true,
+    });
+    world
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn child_that_is_ahead_waits_for_its_parent_and_gets_no_image() {
@@ -21,11 +31,7 @@ async fn child_that_is_ahead_waits_for_its_parent_and_gets_no_image() {
 #[tokio::test(flavor = "multi_thread")]
 async fn child_refuses_an_older_image_and_disputes_nothing() {
     let mut child = stopped_with_a_row().await;
-    let late = World::without_replica().await;
-    late.source.state().parent = Some(Parent {
-        leader: NodeId(1),
-        has_catalogue: true,
-    });
+    let late = scripted_parent().await;
     child.parents = vec![late.source.url()];
     child.start().await;
     eventually("a second image", async || {
@@ -51,6 +57,29 @@ async fn child_proves_nothing_while_its_parent_awaits_an_image() {
     leader.release_images();
     family.parent.write(ROW);
     family.proves(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn child_forwards_reads_of_a_database_that_its_parent_keeps_withholding() {
+    let mut child = World::without_replica().await;
+    let parent = scripted_parent().await;
+    child.parents = vec![parent.source.url()];
+    child.start().await;
+    child.caught_up(DB).await;
+    let is_forwarded = async || {
+        matches!(
+            child.execute(unconstrained(COUNT)).await,
+            Ok(Executed::Forward(_))
+        )
+    };
+    parent.source.pause();
+    eventually("forwarded", async || {
+        parent.source.send(&SourceMessage::NotYet { database: DB });
+        is_forwarded().await
+    })
+    .await;
+    parent.source.resume();
+    eventually("read again", async || !is_forwarded().await).await;
 }
 
 /// The database may have moved, and be written in another cell.

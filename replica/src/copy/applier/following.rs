@@ -9,7 +9,7 @@ use tidemark_protocol::{DatabaseId, Transaction};
 use tidemark_replication::stream::ReplicaMessage;
 use tracing::{Span, debug, debug_span, field};
 
-use super::{Applier, DROPPED_PAUSE, PARENT_PAUSE_MIN, PAUSE_MAX, Phase};
+use super::{Applier, DROPPED_PAUSE, PARENT_PAUSE_MIN, PAUSE_MAX, Phase, WITHHELD_MAX};
 use crate::copy::set_aside::is_superseded;
 use crate::copy::{Command, DatabaseCopy};
 use crate::copy_status::Condition;
@@ -127,6 +127,9 @@ impl Applier {
     }
 
     pub(super) fn on_not_yet(&mut self, copy: &Arc<DatabaseCopy>) {
+        if self.withheld >= WITHHELD_MAX {
+            copy.refused();
+        }
         self.ask_parent_again(copy, DROPPED_PAUSE);
     }
 
