@@ -218,7 +218,7 @@ async fn fill(primary: &Node, numbers: Range<usize>) -> anyhow::Result<()> {
     each(numbers, async |number| {
         Ok(client
             .database(name(number))
-            .exec(&content(number))
+            .exec(content(number))
             .await
             .map(drop)?)
     })
