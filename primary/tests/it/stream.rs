@@ -10,6 +10,7 @@ use futures_util::{SinkExt, StreamExt};
 use tidemark_net::Unpacker;
 use tidemark_primary::Primary;
 use tidemark_protocol::headers::STREAM;
+use tidemark_protocol::node::{EditDatabase, Leader};
 use tidemark_protocol::{DatabaseId, NodeId, PageNo, Term, Value};
 use tidemark_replication::stream::{
     PACKED, RESUMES, ReplicaMessage, STREAM_PATH, SourceMessage, says,
@@ -190,6 +191,41 @@ async fn answer_to_a_question_comes_behind_what_was_committed_but_not_behind_ima
     assert_eq!(transactions(&news, db), 1);
 
     drop(follower);
+    server.abort();
+    primary.stop().await;
+}
+
+/// At stake: a replica without the catalogue would keep the database, and prove it fresh.
+#[tokio::test(flavor = "multi_thread")]
+async fn database_that_is_no_longer_replicated_is_dropped_before_the_next_answer() {
+    let directory = tempfile::tempdir().unwrap();
+    let primary = start(directory.path()).await;
+    let database = create(&primary, "shop").await;
+    let replicate = async |replicated| {
+        let edit = EditDatabase {
+            replicated: Some(replicated),
+            request: None,
+        };
+        primary.edit(database, edit).await.unwrap();
+    };
+    let (address, server) = serve(&primary).await;
+    let mut follower = Follower::connect(address, 9, "").await;
+    let position = Some(tidemark_engine::genesis_position());
+    let follow = ReplicaMessage::Follow { database, position };
+    let dropped = [SourceMessage::Dropped { database }];
+    follower.say(follow.clone()).await;
+    assert!(!follower.ask(1).await.contains(&dropped[0]));
+
+    replicate(false).await;
+    run(&primary, request(database, "CREATE TABLE t(v)", &[]))
+        .await
+        .unwrap();
+    assert_eq!(follower.ask(2).await, dropped);
+    follower.say(follow.clone()).await;
+    assert_eq!(follower.ask(3).await, dropped);
+    replicate(true).await;
+    follower.say(follow).await;
+    assert_eq!(transactions(&follower.ask(4).await, database), 1);
     server.abort();
     primary.stop().await;
 }
