@@ -7,7 +7,6 @@
 //!
 //! Every statement names the state that it changes. So one that runs twice or late changes nothing.
 
-use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, Statement, Value};
 
@@ -160,16 +159,6 @@ pub async fn arrival(voter: &dyn Voter, local: DatabaseId) -> Result<Option<Move
     .await
 }
 
-/// Returns the move that took the database of this local id away.
-pub async fn departure(voter: &dyn Voter, local: DatabaseId) -> Result<Option<MoveRow>, Failure> {
-    newest(voter, "source = ?1 AND +state = 'given'", text(local)).await
-}
-
-/// Returns all attempts of a UUID or a name, newest first.
-pub async fn of_database(voter: &dyn Voter, name_or_id: &str) -> Result<Vec<MoveRow>, Failure> {
-    select(voter, "uuid = ?1 OR name = ?1", [text(name_or_id)]).await
-}
-
 /// Returns the attempts that leave work for this cell. Those that are given count while their hidden copy exists.
 pub async fn unfinished(voter: &dyn Voter) -> Result<Vec<MoveRow>, Failure> {
     let condition = "state IN ('leaving', 'copying', 'open') OR (+state = 'given' AND source IN \
@@ -193,18 +182,5 @@ pub fn drop_copy(target: DatabaseId, reason: &str, now_ms: u64) -> Vec<Statement
     vec![
         statement(delete, [text(target)]),
         statement(note, [text(reason), integer(now_ms), text(target)]),
-    ]
-}
-
-/// At the source: gives the hidden copy its name again, if it still exists. The target must be known never to open its own.
-pub fn take_back(row: &MoveRow, reason: &str, now_ms: u64) -> Vec<Statement> {
-    let hidden = Hidden::Given(row.cell).name(row.source, &row.name);
-    let rename = "UPDATE databases SET name = ? WHERE name = ? \
-        AND EXISTS (SELECT 1 FROM moves WHERE target = ? AND state = 'given')";
-    let note = "UPDATE moves SET state = 'refused', reason = ?, at_ms = ? WHERE target = ? AND state = 'given' \
-        AND EXISTS (SELECT 1 FROM databases WHERE uuid = moves.source AND name = moves.name)";
-    vec![
-        statement(rename, [text(&row.name), text(hidden), text(row.target)]),
-        statement(note, [text(reason), integer(now_ms), text(row.target)]),
     ]
 }

@@ -48,7 +48,8 @@ impl Link for Directory {
             .send(cell, Method::POST, PATH, question, deadline)
             .await?;
         let pieces = axum::body::Body::new(answer.into_body()).into_data_stream();
-        Ok(pieces.map_err(malformed).boxed())
+        let broken = move |_| unavailable(format!("the connection to cell {cell} broke"));
+        Ok(pieces.map_err(broken).boxed())
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
-use tidemark_cells::{Voter, integer, statement};
+use tidemark_cells::{Voter, integer, statement, text};
 use tidemark_engine::genesis_position;
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{Destination, MoveAction, MoveState, MoveStatus};
@@ -116,10 +116,8 @@ impl Cluster {
 
     /// Returns a cell's newest row about `db1`.
     async fn row(&self, cell: usize) -> MoveRow {
-        moves_table::of_database(&*self.cells[cell], "db1")
-            .await
-            .unwrap()
-            .remove(0)
+        let row = moves_table::newest(&*self.cells[cell], "name = ?1", text("db1"));
+        row.await.unwrap().unwrap()
     }
 
     /// Asks cell 0 as a target would whose copy is empty.

@@ -209,6 +209,34 @@ async fn large_rest_is_copied_while_writes_run_and_resumes_after_each_break() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn target_cancels_if_it_has_no_room_for_the_pages() {
+    let cluster = Cluster::start(2).await;
+    for _ in 0..5 {
+        cluster.run_sql("INSERT INTO t VALUES (zeroblob(1000000))");
+    }
+    cluster.on(Wish::More, Delivery::Lost);
+    cluster.begin(1).await;
+    // The temporary file would lie there.
+    let folder = cluster.cells[1].directory(cluster.row(1).await.target);
+    let (aside, target) = (
+        folder.with_extension("aside"),
+        Arc::clone(&cluster.moves[1]),
+    );
+    std::fs::rename(&folder, &aside).unwrap();
+    cluster.world.deliver(|_| Delivery::Whole);
+    let has_failed = |it: &crate::moves::Progress| {
+        it.problem
+            .as_ref()
+            .is_some_and(|it| it.contains("cannot keep"))
+    };
+    let mut progress = target.progress.subscribe();
+    let failed = progress.wait_for(|all| all.values().any(has_failed));
+    drop(tokio::time::timeout(A_WHILE, failed).await.unwrap());
+    std::fs::rename(&aside, &folder).unwrap();
+    cluster.check_refused("cannot keep the pages").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_cell_points_to_the_other_and_the_target_waits_once_it_is_given() {
     let cluster = Cluster::start(2).await;
     let locate = async |cell: usize, name: &str| {
