@@ -2,6 +2,7 @@
 
 use tidemark_archive::block::BlockIndex;
 use tidemark_consensus::fuzzing as consensus;
+use tidemark_moves::Question;
 use tidemark_primary::fuzzing;
 
 use crate::memory::bounded;
@@ -22,6 +23,12 @@ pub fn check(bytes: &[u8]) {
         return;
     };
     bounded(bytes.len(), 64, || block_index(bytes));
+    bounded(bytes.len(), 64, || question(bytes));
+    bounded(bytes.len(), 64, || {
+        tidemark_replica::is_stored_file(&sealed::at_the_end(
+            &[b"TMCPY\0\0\x01", bytes, &[0; 4]].concat(),
+        ));
+    });
     bounded(bytes.len(), 64, || match which % 5 {
         CHAIN => {
             consensus::manifest(bytes);
@@ -50,6 +57,21 @@ fn block_index(body: &[u8]) {
     let read = |bytes: &[u8]| BlockIndex::read(bytes).expect("it has its prefix");
     if let Some(index) = read(&bytes) {
         assert_eq!(read(&index.encode()), Some(index));
+    }
+}
+
+/// Any input also serves as a question about a move, and as the JSON in its first frame.
+fn question(bytes: &[u8]) {
+    let frame = |kind: u8, payload: &[u8]| {
+        let length = u32::try_from(payload.len()).expect("inputs are short");
+        let header = [&[1, kind], &length.to_le_bytes()[..]].concat();
+        let crc = crc32fast::hash(&[&header, payload].concat());
+        [&header, &crc.to_le_bytes()[..], payload].concat()
+    };
+    for body in [bytes, &[frame(1, bytes), frame(2, &[])].concat()] {
+        if let Ok(question) = Question::decode(body) {
+            assert_eq!(Question::decode(&question.encode()), Ok(question));
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 //! | `text` | bookmarks, request headers, identifiers, names |
 //! | `stream` | messages of the replica stream, transaction records |
 //! | `raft` | voters' requests and answers, log records |
-//! | `files` | `chain`, `requests`, `applied`, images between voters |
+//! | `files` | `chain`, `requests`, `applied`, images between voters, questions about a move |
 //! | `bodies` | the bodies of the API's requests; SQL as the statistics show it |
 //! | `graphql` | GraphQL queries |
 //! | `config` | TOML of an operator and of a node, token files |
