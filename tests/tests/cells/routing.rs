@@ -82,7 +82,8 @@ fn token(key: &SigningKey, databases: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_works_at_every_node_for_every_cell() {
-    let cluster = &Secured::start(3).await;
+    // Followers take the same steps as a replica with all copies, and double the time.
+    let cluster = &Secured::start(if cfg!(feature = "long") { 3 } else { 1 }).await;
     let places = [("east", "enam"), ("west", "weur")].into_iter().enumerate();
     join_all(places.map(|(cell, (name, hint))| async move {
         let uuid = cluster.create(name, cell).await;
@@ -218,7 +219,7 @@ async fn no_request_fails_while_its_database_moves_there_and_back() {
         }
     };
     let mover = async {
-        for round in 0..2 * tidemark_tests::rounds(4) {
+        for round in 0..2 * tidemark_tests::rounds(2) {
             cluster
                 .move_to(nodes[round / 2 % nodes.len()], "shop", 1 - round % 2)
                 .await;

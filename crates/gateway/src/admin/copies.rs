@@ -27,7 +27,14 @@ pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) ->
                 name => gateway.node.resolved(name)?,
             };
             let verification = options.within_deadline(gateway.node.verify(database));
-            Ok(envelope::success(&verification.await?, None))
+            match verification.await {
+                Ok(verification) => Ok(envelope::success(&verification, None)),
+                // A replica has dropped the copy meanwhile.
+                Err(_) if name != CATALOGUE && gateway.node.held(&name).is_none() => {
+                    Err(gateway.node.missing(&name))
+                }
+                Err(failure) => Err(failure),
+            }
         };
         if name == CATALOGUE {
             return verify().await;
@@ -40,6 +47,7 @@ pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) ->
         {
             match options.within_deadline(gateway.node.verify(id)).await {
                 Err(failure) if failure.kind == FailureKind::NoDatabase => {}
+                Err(_) if gateway.node.is_replica() && gateway.node.names(id).is_some() => {}
                 verification => return Ok(envelope::success(&verification?, None)),
             }
         }

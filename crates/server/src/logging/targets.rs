@@ -26,7 +26,7 @@ const MOVED: &str = "\
     gateway::forward::reach                     gateway::route::forwarder::unreachable
     gateway::guard                              gateway::http::crc
     gateway::handover                           gateway::route::outcome
-    gateway::primary                            gateway::route::leader_only
+    gateway::primary                            gateway::d1::databases
     gateway::transit::spool                     gateway::transfer::spool
     net::files                                  net::file_watch
     primary::append_socket                      consensus::rpc::append_socket
