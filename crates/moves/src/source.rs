@@ -113,17 +113,20 @@ impl Leader {
         let Some(row) = self.row(attempt).await? else {
             return output.answer(&self.verdict(attempt).await?).await;
         };
+        let mut held = None;
         if row.state == RowState::Leaving {
             if let Wish::Cancel { reason } = &wish {
                 self.refuse(attempt, reason).await?;
             } else if let Some(reason) = self.obstacle(&row, base).await? {
                 self.refuse(attempt, &reason).await?;
             } else if wish == Wish::Finish {
-                self.finish(&row, base, &theirs, output).await?;
+                held = self.finish(&row, base, &theirs, output).await?;
             }
         }
         let verdict = self.verdict(attempt).await?;
         output.answer(&verdict).await?;
+        // The answer goes first. A write that reached the target long before it would be sent back here.
+        drop(held);
         if matches!(verdict, Answer::Refused { .. }) {
             return Ok(());
         }
@@ -155,14 +158,14 @@ impl Leader {
             .then(|| "one of the cells was recovered during the move: ask for it again".to_owned()))
     }
 
-    /// Steps 3 and 4. It decides nothing if the target lacks too much.
+    /// Steps 3 and 4. It decides nothing if the target lacks too much. After a decision it returns the hold.
     async fn finish(
         &self,
         row: &MoveRow,
         base: Position,
         theirs: &[u64],
         output: &Output,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<Held>, Failure> {
         let busy = || unavailable("a long write, such as an import, has yet to end");
         let held = tokio::select! {
             biased;
@@ -177,21 +180,24 @@ impl Leader {
             .filter(|(a, b)| a == b)
             .count();
         if held.hashes.len() - same > LAST_PAGES_MAX {
-            return Ok(());
+            return Ok(None);
         }
         if held.hashes.len() > PAGES_MAX {
             // The target cancels when it sees the size.
-            return Ok(());
+            return Ok(None);
         }
         if sabotage::answers_early() || sabotage::releases_in_doubt() {
-            return self.finish_wrongly(row, held, base, theirs, output).await;
+            return self
+                .finish_wrongly(row, held, base, theirs, output)
+                .await
+                .map(|()| None);
         }
         let since = Instant::now();
         let decided = self.decide(row, &held).await;
         self.metrics
             .hold_seconds
             .observe(since.elapsed().as_secs_f64());
-        decided
+        decided.map(|()| Some(held))
     }
 
     /// Step 4. It returns only when the outcome is known, and the catalogue in memory has it.
