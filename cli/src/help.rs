@@ -12,7 +12,10 @@ type Group = (&'static str, &'static str);
 const COMMANDS: [Group; 4] = [
     ("Setup commands", "dev login logout completions"),
     ("Database commands", "db shell migrations import export"),
-    ("Cluster commands", "primary replica cluster cell cells token wan"),
+    (
+        "Cluster commands",
+        "primary replica cluster cell cells token wan",
+    ),
     (
         "Checking and recovery commands",
         "health audit verify restore recover",
