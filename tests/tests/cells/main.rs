@@ -1,0 +1,16 @@
+//! End-to-end tests of clusters with several cells, of moves, and of replicas that hold few databases or feed others.
+
+mod in_use;
+mod joining;
+mod moves;
+mod names;
+mod on_demand;
+mod operate;
+mod parents;
+mod past;
+mod routing;
+mod under_load;
+mod users;
+
+/// The `tidemark` program as cargo built it for these tests.
+const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");

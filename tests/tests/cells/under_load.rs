@@ -1,0 +1,122 @@
+//! A database moves, a cell joins and the home goes away, while clients write and read at all nodes.
+
+use std::time::Duration;
+
+use tidemark_tests::history::History;
+use tidemark_tests::{Cells, Load, Seed, Workload, rounds, wait};
+
+use crate::PROGRAM;
+
+const DATABASE: &str = Workload::DATABASE;
+
+/// Two cells of three, a replica of each kind, and 64 writers. The unoptimised nodes need the long rest.
+async fn busy_cluster(seed: Seed, transactors: u32) -> (Cells, Workload) {
+    let mut cells = Cells::start(PROGRAM, &[("ENAM", 3), ("WEUR", 3)]).await;
+    cells.add_replica("APAC", 0, &[]).await;
+    cells.add_replica("OC", 1, &["--copies", "asked"]).await;
+    cells.create(DATABASE, 0).await;
+    let load = Load {
+        transactors,
+        rest: Duration::from_millis(400),
+        ..Load::default()
+    };
+    let workload = Workload::at(&Vec::from_iter(cells.nodes()), seed, load).await;
+    (cells, workload)
+}
+
+fn light_load() -> Load {
+    Load {
+        writers: 8,
+        rest: Duration::from_millis(100),
+        ..Load::default()
+    }
+}
+
+#[track_caller]
+fn assert_none_failed(history: &History) {
+    assert!(history.refusals.is_empty(), "{:?}", history.refusals);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_fails_while_a_database_moves_there_and_back() {
+    let (cells, mut workload) = busy_cluster(Seed::of("moves"), 0).await;
+    for round in 1..=rounds(6) {
+        workload.progress(40, wait::SOON).await;
+        cells.move_to(DATABASE, round % 2).await;
+    }
+    workload.progress(40, wait::SOON).await;
+    assert_none_failed(&workload.check_cells(&cells).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn moves_with_killed_leaders_lose_and_double_no_write() {
+    let seed = Seed::of("moves with kills");
+    let mut random = seed.stream(0);
+    let (mut cells, mut workload) = busy_cluster(seed, 1).await;
+    for round in 1..=rounds(4) {
+        workload.progress(40, wait::SOON).await;
+        let (target, struck) = (round % 2, random.usize(..2));
+        let leader = cells.leader(struck).await;
+        let api = cells.replicas[random.usize(..2)].api();
+        let arrives = wait::until("the move ends", 2 * wait::SOON, async || {
+            let reply = Cells::begin_move(&api, DATABASE, target).await.ok()?;
+            assert!([200, 408, 424, 503].contains(&reply.status), "{reply:?}");
+            (reply.json["result"]["cell"] == target).then_some(())
+        });
+        let kill = async {
+            // This spreads the kills over the steps of a move.
+            tokio::time::sleep(Duration::from_millis(random.u64(..200))).await;
+            workload.fault(None);
+            cells.voters[struck][leader].kill_and_restart().await;
+        };
+        tokio::join!(arrives, kill);
+    }
+    workload.progress(40, wait::SOON).await;
+    workload.check_cells(&cells).await;
+}
+
+/// With `TIDEMARK_ROUNDS=60` the home is away for more than a minute.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_to_other_cells_fails_while_the_home_is_away() {
+    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1), ("APAC", 1)]).await;
+    cells.add_replica("OC", 0, &[]).await;
+    cells.create(DATABASE, 2).await;
+    cells.move_to(DATABASE, 1).await;
+    let others = Vec::from_iter(cells.nodes().skip(1));
+    let mut workload = Workload::at(&others, Seed::of("home away"), light_load()).await;
+    cells.kill_cell(0);
+    for round in 1..=rounds(3) {
+        workload.progress(100, wait::SOON).await;
+        cells.move_to(DATABASE, 1 + round % 2).await;
+    }
+    cells.start_cell(0).await;
+    assert_none_failed(&workload.check_cells(&cells).await);
+}
+
+/// `TIDEMARK_OLD_PROGRAM` names the release that the cluster begins with. Without it, the nodes only restart.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_busy_cluster_restarts_node_by_node_and_then_gets_a_second_cell() {
+    let old = std::env::var("TIDEMARK_OLD_PROGRAM");
+    let mut cells = Cells::start(old.as_deref().unwrap_or(PROGRAM), &[("ENAM", 3)]).await;
+    cells.add_replica("APAC", 0, &[]).await;
+    cells.api(0).await.create(DATABASE).await;
+    let nodes = Vec::from_iter(cells.nodes());
+    let mut workload = Workload::at(&nodes, Seed::of("upgrade"), light_load()).await;
+    let mut nodes = Vec::from_iter(cells.voters[0].iter_mut());
+    // The replica meets old and new leaders.
+    nodes.insert(2, &mut cells.replicas[0]);
+    for node in nodes {
+        workload.progress(rounds(30), wait::SOON).await;
+        node.stop().await;
+        node.set_program(PROGRAM.as_ref());
+        node.start();
+        node.ready().await;
+    }
+    cells.program = PROGRAM.into();
+    cells.add_cell("WEUR", 1, &[]).await;
+    for cell in [1, 0, 1] {
+        cells.move_to(DATABASE, cell).await;
+        workload.progress(rounds(30), wait::SOON).await;
+    }
+    workload.check_cells(&cells).await;
+}
