@@ -2,17 +2,17 @@
 //!
 //! At most one fault touches the network at a time, because two on one link would undo each other. Crashes, slow disks and
 //! wrong clocks happen beside it. No more voters are down than a majority can spare, except in a power failure, which takes
-//! all nodes.
+//! all nodes, or all voters of one cell.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tidemark_protocol::node::Role;
+use tidemark_protocol::CellId;
 use turmoil::Sim;
 
-use crate::layout::Tuning;
+use crate::layout::{Tuning, cell_of};
 use crate::node::Site;
 use crate::world::scheduler::Scheduler;
 
@@ -40,6 +40,10 @@ enum Kind {
     SlowLink,
     SlowDisk,
     ClockJump,
+    CellFailure,
+    CutCell,
+    CutParent,
+    BrokenConnections,
 }
 
 /// Every kind, as often as it is to come.
@@ -62,6 +66,16 @@ const KINDS: &[Kind] = &[
     Kind::ClockJump,
 ];
 
+/// The further kinds in a cluster of several cells.
+const CELL_KINDS: &[Kind] = &[
+    Kind::CellFailure,
+    Kind::CutCell,
+    Kind::CutCell,
+    Kind::CutParent,
+    Kind::CutParent,
+    Kind::BrokenConnections,
+];
+
 /// How a fault is undone.
 #[derive(Debug)]
 enum Undo {
@@ -71,6 +85,7 @@ enum Undo {
     Release(Vec<(usize, usize)>),
     Shorten(usize, usize),
     SpeedUp(usize),
+    KeepConnections,
 }
 
 /// The faults of a run.
@@ -120,8 +135,8 @@ impl Faults {
     }
 
     fn set_latency(&self, sim: &Sim<'_>, a: usize, b: usize) {
-        let is_near = |at: usize| self.sites[at].role == Role::Primary;
-        let longest = if is_near(a) && is_near(b) {
+        let cell = self.sites[a].votes_in();
+        let longest = if cell.is_some() && cell == self.sites[b].votes_in() {
             self.tuning.near_max
         } else {
             self.tuning.far
@@ -152,7 +167,9 @@ impl Faults {
     }
 
     fn strike(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
-        let kind = KINDS[self.random.usize(..KINDS.len())];
+        let has_cells = self.sites[0].layout.cells > 1;
+        let kinds = [KINDS, if has_cells { CELL_KINDS } else { &[] }].concat();
+        let kind = kinds[self.random.usize(..kinds.len())];
         let until = now_ms + self.random.u64(LASTS_MS);
         let at = self.victim();
         let is_network = matches!(
@@ -163,6 +180,8 @@ impl Faults {
                 | Kind::Hold
                 | Kind::Glitch
                 | Kind::SlowLink
+                | Kind::CutCell
+                | Kind::CutParent
         );
         if is_network && (self.touches_network() || self.sites.len() < 2) {
             return;
@@ -178,15 +197,22 @@ impl Faults {
                 self.crash(sim, at);
                 self.active.push((until, Undo::Start(at)));
             }
-            Kind::PowerFailure => {
-                self.note("the power fails");
-                for at in 0..self.sites.len() {
-                    if !self.is_down(at) {
-                        self.crash(sim, at);
-                        let until = now_ms + self.random.u64(LASTS_MS);
-                        self.active.push((until, Undo::Start(at)));
-                    }
+            Kind::PowerFailure => self.fail_power(sim, None, now_ms),
+            Kind::CellFailure => self.fail_power(sim, Some(cell_of(self.sites[at].node)), now_ms),
+            Kind::CutCell => {
+                let cell = Some(cell_of(self.sites[at].node));
+                self.cut_from_voters(sim, until, |site| site.votes_in() == cell);
+            }
+            Kind::CutParent => {
+                let parent = format!("replica-{}", self.random.u32(1..=2));
+                self.cut_from_voters(sim, until, |site| site.name == parent);
+            }
+            Kind::BrokenConnections => {
+                self.note("new connections break");
+                for site in &self.sites {
+                    site.connector.break_connections(Some(self.random.fork()));
                 }
+                self.active.push((until, Undo::KeepConnections));
             }
             Kind::Cut | Kind::Glitch => {
                 self.note(&format!("{kind:?} {} and {}", self.name(at), self.name(to)));
@@ -238,9 +264,37 @@ impl Faults {
         *self.counts.entry(kind).or_default() += 1;
     }
 
-    /// The leader, or anybody.
+    /// Crashes all nodes, or all voters of one cell.
+    fn fail_power(&mut self, sim: &mut Sim<'_>, cell: Option<CellId>, now_ms: u64) {
+        self.note(&format!("the power fails: {cell:?}"));
+        for at in 0..self.sites.len() {
+            if !self.is_down(at) && (cell.is_none() || self.sites[at].votes_in() == cell) {
+                self.crash(sim, at);
+                let until = now_ms + self.random.u64(LASTS_MS);
+                self.active.push((until, Undo::Start(at)));
+            }
+        }
+    }
+
+    /// Cuts the links between some nodes and all other voters. Replicas still reach them.
+    fn cut_from_voters(&mut self, sim: &Sim<'_>, until: u64, is_cut: impl Fn(&Site) -> bool) {
+        let cut = (0..self.sites.len()).filter(|at| is_cut(&self.sites[*at]));
+        let cut = cut.inspect(|at| self.note(&format!("cut off {}", self.name(*at))));
+        let mut links: Vec<_> = cut.flat_map(|at| self.links_of(at)).collect();
+        links.retain(|(_, to)| self.sites[*to].votes_in().is_some() && !is_cut(&self.sites[*to]));
+        for (a, b) in &links {
+            sim.partition(self.name(*a), self.name(*b));
+        }
+        self.active.push((until, Undo::Repair(links)));
+    }
+
+    /// A leader, or anybody.
     fn victim(&mut self) -> usize {
-        let leader = self.sites[0].monitor.leader();
+        let cell = match self.sites[0].layout.cells {
+            1 => CellId::HOME,
+            _ => cell_of(self.sites[self.random.usize(..self.sites.len())].node),
+        };
+        let leader = self.sites[0].monitor.leader(cell);
         let leader = leader.and_then(|name| self.sites.iter().position(|site| site.name == name));
         match leader {
             Some(leader) if self.random.bool() => leader,
@@ -274,6 +328,12 @@ impl Faults {
                 self.note("short way");
                 self.set_latency(sim, *a, *b);
             }
+            Undo::KeepConnections => {
+                self.note("new connections last");
+                for site in &self.sites {
+                    site.connector.break_connections(None);
+                }
+            }
             Undo::SpeedUp(at) => {
                 self.note("quick disk");
                 self.sites[*at].speed.set_flush_max(self.tuning.flush_max);
@@ -298,7 +358,8 @@ impl Faults {
     }
 
     fn may_crash(&self, at: usize) -> bool {
-        let is_voter = |at: usize| self.sites[at].role == Role::Primary;
+        let cell = self.sites[at].votes_in();
+        let is_voter = |at: usize| cell.is_some() && self.sites[at].votes_in() == cell;
         let down = (0..self.sites.len()).filter(|at| is_voter(*at) && self.is_down(*at));
         // One that is alone may be down, too.
         let survivable = self.sites[at].layout.minority().max(1);
@@ -312,7 +373,12 @@ impl Faults {
 
     fn touches_network(&self) -> bool {
         let mut undos = self.active.iter();
-        undos.any(|(_, undo)| !matches!(undo, Undo::Start(_) | Undo::SpeedUp(_)))
+        undos.any(|(_, undo)| {
+            !matches!(
+                undo,
+                Undo::Start(_) | Undo::SpeedUp(_) | Undo::KeepConnections
+            )
+        })
     }
 
     fn links_of(&self, at: usize) -> Vec<(usize, usize)> {

@@ -2,18 +2,32 @@
 
 use std::time::Duration;
 
-use tidemark_protocol::NodeId;
+use tidemark_protocol::{CellId, NodeId};
 
 /// Ids of replicas start behind those of voters.
 const REPLICAS_FROM: u64 = 0x100;
+/// Each cell has this many ids for its voters, and as many for its replicas.
+const IDS_PER_CELL: u64 = 0x10;
+
+/// Returns a voter's cell, or the cell that a replica has as its upstream.
+pub(crate) fn cell_of(node: NodeId) -> CellId {
+    CellId(u32::try_from(node.0 % REPLICAS_FROM / IDS_PER_CELL).expect("a handful"))
+}
 
 /// Who there is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Layout {
-    /// 1, 3 or 5.
+    /// Cells, each in a region of its own.
+    pub cells: u64,
+    /// Of each cell: 1, 3 or 5.
     pub voters: u64,
-    /// Replicas, each in a region of its own.
+    /// Replicas, each in a region of its own. With several cells there are three: one with all copies of the home, one with
+    /// copies on demand, and their child.
     pub replicas: u64,
+    /// Whether that child holds all copies, so that only the first replica can feed it.
+    pub child_holds_all: bool,
+    /// The disk budget of replicas with copies on demand.
+    pub copies_disk: Option<u64>,
 }
 
 /// The settings of the nodes. Small bounds lead to rare paths often.
@@ -35,7 +49,7 @@ pub struct Tuning {
     pub pause_max: Duration,
     /// Longest way between voters.
     pub near_max: Duration,
-    /// Way to and from replicas.
+    /// Way to and from replicas and other cells.
     pub far: Duration,
     /// What a client rests between two requests, on average.
     pub rest: Duration,
@@ -51,18 +65,59 @@ impl Layout {
         };
         Self {
             voters,
+            cells: 1,
             replicas: random.u64(1..=2),
+            child_holds_all: false,
+            copies_disk: None,
         }
     }
 
-    /// The voters and their hosts.
-    pub fn voters(self) -> impl Iterator<Item = (NodeId, String)> {
-        (1..=self.voters).map(|id| (NodeId(id), format!("voter-{id}")))
+    /// Of a seed: mostly two cells of three voters.
+    pub fn drawn_with_cells(random: &mut fastrand::Rng) -> Self {
+        let shapes = [(2, 3), (2, 3), (2, 3), (3, 3), (2, 1), (3, 1)];
+        let (cells, voters) = shapes[random.usize(..shapes.len())];
+        Self {
+            cells,
+            voters,
+            replicas: 3,
+            child_holds_all: random.bool(),
+            copies_disk: random.bool().then(|| random.u64(200_000..1_000_000)),
+        }
     }
 
-    /// The replicas and their hosts.
+    /// The voters of all cells, and their hosts.
+    pub fn voters(self) -> impl Iterator<Item = (NodeId, String)> {
+        let of_cell = move |cell| (1..=self.voters).map(move |at| cell * IDS_PER_CELL + at);
+        let ids = (0..self.cells).flat_map(of_cell);
+        ids.map(|id| (NodeId(id), format!("voter-{id:x}")))
+    }
+
+    /// The replicas and their hosts. The second one follows the last cell.
     pub fn replicas(self) -> impl Iterator<Item = (NodeId, String)> {
-        (1..=self.replicas).map(|id| (NodeId(REPLICAS_FROM + id), format!("replica-{id}")))
+        (1..=self.replicas).map(move |at| {
+            let cell = if at == 2 { self.cells - 1 } else { 0 };
+            let id = REPLICAS_FROM + cell * IDS_PER_CELL + at;
+            (NodeId(id), format!("replica-{at}"))
+        })
+    }
+
+    /// Whether a node holds all databases of its cell.
+    pub fn holds_all(self, host: &str) -> bool {
+        match host {
+            _ if self.cells == 1 => true,
+            "replica-2" => false,
+            "replica-3" => self.child_holds_all,
+            _ => true,
+        }
+    }
+
+    /// The hosts that feed a replica.
+    pub fn parents(self, host: &str) -> &'static [&'static str] {
+        match host {
+            "replica-3" if self.child_holds_all => &["replica-1"],
+            "replica-3" => &["replica-2", "replica-1"],
+            _ => &[],
+        }
     }
 
     /// The hosts of all of them.

@@ -1,20 +1,34 @@
 //! Checks invariants on the status that each node reports.
 //!
-//! - A term has one leader.
+//! - A term of a cell has one leader.
+//! - No two cells serve one database, or one name ([`owners`]).
 //! - One sequence number of a database has one checksum on all nodes.
 //! - A node has applied no more than it knows to be committed.
 //! - Until a node restarts, neither the state that its readers see nor its term goes back.
 //!
 //! The first violation is recorded with its time, and ends the run.
 
+mod owners;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidemark_protocol::node::{NodeStatus, Role};
-use tidemark_protocol::{DatabaseId, Epoch, NodeId, Position, Seq, StateChecksum, Term};
+use tidemark_cells::Names;
+use tidemark_protocol::node::{DatabaseStatus, NodeStatus};
+use tidemark_protocol::{CellId, DatabaseId, Epoch, NodeId, Position, Seq, StateChecksum, Term};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::owners::{Owners, owned};
+use crate::layout::{Layout, cell_of};
 use crate::world::time::Time;
+
+/// A database's UUID. A catalogue also needs its cell.
+type Key = (DatabaseId, Option<CellId>);
+
+fn key(node: &NodeStatus, database: &DatabaseStatus) -> Key {
+    let is_catalogue = database.uuid == DatabaseId::CATALOGUE;
+    (database.uuid, is_catalogue.then(|| cell_of(node.node)))
+}
 
 /// What was seen so far.
 #[derive(Debug)]
@@ -27,9 +41,15 @@ pub(crate) struct Monitor {
 struct Seen {
     violation: Option<String>,
     /// Who led each term.
-    leaders: BTreeMap<Term, NodeId>,
+    leaders: BTreeMap<(CellId, Term), NodeId>,
+    has_cells: bool,
+    /// The highest cell that has joined.
+    joined: u32,
+    owners: Owners,
+    /// Whether the clients have ended.
+    is_resting: bool,
     /// The content of each state.
-    states: HashMap<(DatabaseId, Epoch, Seq), StateChecksum>,
+    states: HashMap<(Key, Epoch, Seq), StateChecksum>,
     /// What each node said last in this life.
     last: BTreeMap<String, NodeStatus>,
     /// Hash of everything that was seen: two runs of a seed have the same.
@@ -38,10 +58,13 @@ struct Seen {
 }
 
 impl Monitor {
-    pub(crate) fn new(time: Arc<Time>) -> Self {
+    pub(crate) fn new(time: Arc<Time>, has_cells: bool) -> Self {
         Self {
             time,
-            seen: Mutex::default(),
+            seen: Mutex::new(Seen {
+                has_cells,
+                ..Seen::default()
+            }),
         }
     }
 
@@ -55,6 +78,40 @@ impl Monitor {
             seen.violate(format!("{} ms: {host}: {violation}", self.time.ms()));
         }
         seen.last.insert(host.to_owned(), status);
+        let Seen { owners, last, .. } = &mut *seen;
+        if let Err(violation) = owners.check(last, self.time.ms()) {
+            seen.violate(format!("{} ms: {violation}", self.time.ms()));
+        }
+    }
+
+    pub(crate) fn saw_cell(&self, cell: CellId) {
+        let mut seen = self.lock();
+        seen.joined = seen.joined.max(cell.0);
+    }
+
+    /// Whether all cells with a lower number have joined.
+    pub(crate) fn may_join(&self, cell: CellId) -> bool {
+        cell.0 <= self.lock().joined + 1
+    }
+
+    /// Whether leaders should report their [`Names`].
+    pub(crate) fn is_resting(&self) -> bool {
+        self.lock().is_resting
+    }
+
+    pub(crate) fn saw_names(&self, cell: CellId, names: Names) {
+        self.lock().owners.names.insert(cell, names);
+    }
+
+    /// See [`Owners::check_at_rest`].
+    pub(crate) fn check_at_rest(&self, layout: Layout) -> Result<(), String> {
+        let mut seen = self.lock();
+        seen.is_resting = true;
+        seen.owners.check_at_rest(&seen.last, layout.cells)
+    }
+
+    pub(crate) fn moves(&self) -> u64 {
+        self.lock().owners.moves
     }
 
     /// Something happened that belongs to the trace.
@@ -85,9 +142,12 @@ impl Monitor {
     }
 
     /// The host of the node that leads the newest term, if one says so.
-    pub(crate) fn leader(&self) -> Option<String> {
+    pub(crate) fn leader(&self, cell: CellId) -> Option<String> {
         let seen = self.lock();
-        let leading = seen.last.iter().filter(|(_, status)| status.leading);
+        let leading = seen
+            .last
+            .iter()
+            .filter(|(_, status)| status.leading && cell_of(status.node) == cell);
         let newest = leading.max_by_key(|(_, status)| status.term);
         newest.map(|(host, _)| host.clone())
     }
@@ -118,7 +178,10 @@ impl Seen {
 
     fn check(&mut self, host: &str, status: &NodeStatus) -> Result<(), String> {
         if status.leading {
-            let leader = *self.leaders.entry(status.term).or_insert(status.node);
+            let leader = *self
+                .leaders
+                .entry((cell_of(status.node), status.term))
+                .or_insert(status.node);
             if leader != status.node {
                 let (term, node) = (status.term, status.node);
                 return Err(format!("term {term} is led by {leader} and by {node}"));
@@ -137,7 +200,10 @@ impl Seen {
                 checksum,
             } = database.position;
             let id = database.uuid;
-            let known = self.states.get(&(id, epoch, seq)).copied();
+            let known = self
+                .states
+                .get(&(key(status, database), epoch, seq))
+                .copied();
             match known {
                 Some(known) if known != checksum => {
                     return Err(format!(
@@ -146,7 +212,8 @@ impl Seen {
                 }
                 Some(_) => {}
                 None => {
-                    self.states.insert((id, epoch, seq), checksum);
+                    self.states
+                        .insert((key(status, database), epoch, seq), checksum);
                 }
             }
         }
@@ -158,7 +225,10 @@ impl Seen {
         }
         for old in &before.databases {
             let new = status.databases.iter().find(|new| new.uuid == old.uuid);
-            if let Some(new) = new
+            // A copy on demand begins empty each time that it is fetched. The clients would notice if it were read so.
+            let is_fetched_anew =
+                |it: &&DatabaseStatus| self.has_cells && it.position.seq == Seq::ZERO;
+            if let Some(new) = new.filter(|it| !is_fetched_anew(it))
                 && !new.position.reached(&old.position)
             {
                 let (id, new, old) = (old.uuid, new.position, old.position);
@@ -169,22 +239,19 @@ impl Seen {
     }
 }
 
-/// Whether all nodes have the same, and one of them leads.
-pub(crate) fn agree(last: &BTreeMap<String, NodeStatus>, hosts: usize) -> bool {
-    let positions = |status: &NodeStatus| {
-        let mut positions: Vec<_> = status
-            .databases
-            .iter()
-            .map(|database| (database.uuid, database.position))
-            .collect();
-        positions.sort_by_key(|(id, _)| id.to_string());
-        positions
+/// Whether each node has what its cell's leader has, if it holds all of that, and no copy that differs from its owner's.
+pub(crate) fn agree(last: &BTreeMap<String, NodeStatus>, layout: Layout) -> bool {
+    let state = |database: &DatabaseStatus| (database.uuid, database.position);
+    let states = |status: &NodeStatus| Vec::from_iter(status.databases.iter().map(state));
+    let owned = Vec::from_iter(owned(last).into_iter().map(|(_, it)| state(it)));
+    let agrees = |(host, status): (&String, &NodeStatus)| {
+        let leads = |it: &&NodeStatus| it.leading && cell_of(it.node) == cell_of(status.node);
+        last.values().find(leads).is_some_and(|leader| {
+            let (ours, theirs) = (states(status), states(leader));
+            let has_all = !layout.holds_all(host) || theirs.iter().all(|it| ours.contains(it));
+            let is_current = |it| theirs.contains(it) || owned.contains(it);
+            has_all && !theirs.is_empty() && ours.iter().all(is_current)
+        })
     };
-    let mut all = last.values().map(positions);
-    let leads = |status: &NodeStatus| status.role == Role::Primary && status.leading;
-    let first = all.next();
-    last.len() == hosts
-        && last.values().any(leads)
-        && all.all(|other| Some(other) == first)
-        && first.is_some_and(|first| !first.is_empty())
+    last.len() == layout.hosts().len() && last.iter().all(agrees)
 }

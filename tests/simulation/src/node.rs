@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use tidemark_host::{Environment, SlowDisk};
 use tidemark_net::Listen;
+use tidemark_primary::Primary;
 use tidemark_protocol::node::Role;
-use tidemark_protocol::{Incarnation, Node, NodeId, Region};
-use tidemark_server::config::{Config, LogBounds, Voter};
+use tidemark_protocol::{CellId, Incarnation, Node, NodeId, Region};
+use tidemark_server::config::{Config, Copies, LogBounds, Voter};
 use tidemark_server::{Identity, Secrets, Server, Setup};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::layout::{Layout, Tuning};
+use crate::layout::{Layout, Tuning, cell_of};
 use crate::monitor::Monitor;
 use crate::world::disk::{Folders, SimDisk, Speed};
 use crate::world::net::{PORT, SimConnector, SimListener};
@@ -36,6 +37,7 @@ pub(crate) struct Site {
     pub(crate) region: Region,
     pub(crate) incarnation: Incarnation,
     pub(crate) folders: Mutex<Folders>,
+    pub(crate) connector: SimConnector,
     pub(crate) speed: Arc<Speed>,
     pub(crate) ahead_ms: Arc<AtomicI64>,
     /// Longest wait of a job for a thread.
@@ -54,6 +56,11 @@ pub(crate) fn url(name: &str) -> String {
 }
 
 impl Site {
+    /// The cell in which it votes.
+    pub(crate) fn votes_in(&self) -> Option<CellId> {
+        (self.role == Role::Primary).then(|| cell_of(self.node))
+    }
+
     fn draw(&self) -> fastrand::Rng {
         let mut random = self.random.lock().unwrap_or_else(PoisonError::into_inner);
         random.fork()
@@ -61,6 +68,10 @@ impl Site {
 
     /// Begins with the files that are there and goes on until the host crashes, or the node cannot go on.
     pub(crate) async fn live(self: Arc<Self>) -> anyhow::Result<()> {
+        // The order of joining decides the cells' numbers.
+        while !self.monitor.may_join(cell_of(self.node)) {
+            sleep(LOOK_EVERY).await;
+        }
         let config = self.config()?;
         std::fs::create_dir_all(&config.data)?;
         let identity = Identity {
@@ -81,10 +92,10 @@ impl Site {
             resources: None,
         };
         let server = Server::start(setup).await?;
-        let node = server.node();
+        let (node, voter) = (server.node(), server.voter());
         tokio::select! {
             ended = server.serve(listener, CancellationToken::new()) => ended,
-            () = self.look(&*node) => unreachable!("looks for ever"),
+            () = self.look(&*node, voter) => unreachable!("looks for ever"),
         }
     }
 
@@ -106,15 +117,29 @@ impl Site {
             }),
             ..Config::default()
         };
-        let voters = self.layout.voters().map(|(node, name)| Voter {
+        let cell = cell_of(self.node);
+        let voters = self
+            .layout
+            .voters()
+            .filter(|(node, _)| cell_of(*node) == cell);
+        let voters = voters.map(|(node, name)| Voter {
             node,
             url: url(&name),
         });
         match self.role {
-            Role::Primary => config.voters = voters.collect(),
+            Role::Primary => {
+                config.voters = voters.collect();
+                config.home = (cell != CellId::HOME).then(|| url("voter-1"));
+            }
             Role::Replica => {
                 config.upstreams = voters.map(|voter| voter.url).collect();
                 config.advertise = Some(url(&self.name));
+                let parents = self.layout.parents(&self.name).iter();
+                config.parents = parents.map(|parent| url(parent)).collect();
+                if !self.layout.holds_all(&self.name) {
+                    config.copies = Copies::Asked;
+                    config.copies_disk = self.layout.copies_disk;
+                }
             }
         }
         Ok(config)
@@ -136,15 +161,26 @@ impl Site {
                 ahead_ms: Arc::clone(&self.ahead_ms),
             }),
             random: Arc::new(SeededRandom(Mutex::new(self.draw()))),
-            connector: Arc::new(SimConnector),
+            connector: Arc::new(self.connector.clone()),
             slow_disk: (self.role == Role::Primary).then(disk),
         }
     }
 
     /// Reports the node's status to the monitor at regular times.
-    async fn look(&self, node: &dyn Node) {
+    async fn look(&self, node: &dyn Node, voter: Option<Arc<Primary>>) {
         loop {
-            self.monitor.saw(&self.name, node.status().await);
+            let status = node.status().await;
+            let reports_names = status.leading && self.monitor.is_resting();
+            self.monitor.saw(&self.name, status);
+            if let Some(voter) = &voter {
+                self.monitor.saw_cell(voter.directory().own());
+            }
+            if reports_names
+                && let Some(voter) = &voter
+                && let Ok(names) = voter.names().await
+            {
+                self.monitor.saw_names(cell_of(self.node), names);
+            }
             sleep(LOOK_EVERY).await;
         }
     }

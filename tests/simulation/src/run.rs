@@ -14,10 +14,11 @@ use turmoil::{Builder, Sim};
 
 use crate::clients::{Phase, Table};
 use crate::faults::Faults;
-use crate::layout::{Layout, Tuning};
+use crate::layout::{Layout, Tuning, cell_of};
 use crate::monitor::Monitor;
 use crate::node::Site;
 use crate::world::disk::{Folders, Speed};
+use crate::world::net::SimConnector;
 use crate::world::scheduler::Scheduler;
 use crate::world::time::Time;
 
@@ -31,12 +32,16 @@ const REST_MAX: Duration = Duration::from_secs(600);
 const SEGMENTS_MAX: usize = 4096;
 /// Host of all clients.
 const CLIENTS: &str = "clients";
+/// Regions of cells.
+const CELL_REGIONS: [&str; 3] = ["ENAM", "EEUR", "WNAM"];
 /// Regions of replicas.
 const REGIONS: [&str; 3] = ["WEUR", "APAC", "OC"];
 
 /// What is decided besides the seed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Options {
+    /// Whether the cluster has several cells, moves, copies on demand and parents.
+    pub cells: bool,
     /// Points of the product that break it on purpose.
     pub broken: Vec<String>,
     /// Time under faults. `None`: of the seed.
@@ -58,6 +63,8 @@ pub struct Outcome {
     pub faults: BTreeMap<String, u64>,
     /// Terms that had a leader.
     pub terms: usize,
+    /// Moves that the monitor saw.
+    pub moves: u64,
     /// What clients did.
     pub clients: String,
     /// Hash of all that was seen: the same for every run of the seed.
@@ -78,13 +85,16 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         set.unwrap_or_else(|error| panic!("{point}: {error}"));
     }
     let mut random = fastrand::Rng::with_seed(seed);
-    let layout = Layout::drawn(&mut random);
+    let layout = match options.cells {
+        true => Layout::drawn_with_cells(&mut random),
+        false => Layout::drawn(&mut random),
+    };
     let tuning = Tuning::drawn(&mut random);
     let drawn = Duration::from_millis(random.u64(WORK_MS));
     let work = options.work.unwrap_or(drawn);
     let root = root();
     let time = Arc::new(Time::default());
-    let monitor = Arc::new(Monitor::new(Arc::clone(&time)));
+    let monitor = Arc::new(Monitor::new(Arc::clone(&time), options.cells));
     monitor.note(&format!("{layout:?} {tuning:?}"));
     let scheduler = Arc::new(Scheduler::default());
     let sites = sites(
@@ -155,8 +165,9 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let outcome = Outcome {
         seed,
         simulated_ms,
-        nodes: [layout.voters, layout.replicas],
+        nodes: [layout.cells * layout.voters, layout.replicas],
         faults: faults.counts(),
+        moves: monitor.moves(),
         terms: monitor.terms(),
         clients: summary
             .as_ref()
@@ -222,9 +233,14 @@ fn sites(
     time: &Arc<Time>,
     monitor: &Arc<Monitor>,
 ) -> Vec<Arc<Site>> {
-    let voters = layout
-        .voters()
-        .map(|(node, name)| (Role::Primary, node, name, "ENAM"));
+    let voters = layout.voters().map(|(node, name)| {
+        (
+            Role::Primary,
+            node,
+            name,
+            CELL_REGIONS[cell_of(node).0 as usize],
+        )
+    });
     let replicas = layout.replicas().zip(REGIONS);
     let replicas = replicas.map(|((node, name), region)| (Role::Replica, node, name, region));
     let all: Vec<(Role, NodeId, String, &str)> = voters.chain(replicas).collect();
@@ -239,6 +255,7 @@ fn sites(
             name,
             region,
             incarnation: Incarnation(random.u128(..)),
+            connector: SimConnector::default(),
             speed,
             ahead_ms: Arc::new(AtomicI64::new(0)),
             pause_max: tuning.pause_max,

@@ -31,6 +31,9 @@ struct Args {
     #[arg(long, requires = "seed")]
     once: bool,
 
+    /// Simulate several cells, with moves, copies on demand and parents
+    #[arg(long)]
+    cells: bool,
     /// Go on after a violation
     #[arg(long)]
     keep_going: bool,
@@ -70,6 +73,7 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         .without_time()
         .init();
     let options = Options {
+        cells: args.cells,
         broken: args.broken.clone(),
         work: args.work.map(Duration::from_secs),
         forgetful: args.forgetful,
@@ -102,6 +106,7 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         }
         let mut command = Command::new(&program);
         command.args(["--once", "--seed", &seed.to_string()]);
+        command.args(args.cells.then_some("--cells"));
         for point in &args.broken {
             command.args(["--break", point]);
         }
@@ -127,7 +132,8 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
             let lines: Vec<_> = log.lines().collect();
             let shown = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n");
             writeln!(out, "{shown}\nVIOLATION, seed {seed}: {violation}")?;
-            writeln!(out, "replay: tidemark-sim --once --seed {seed}")?;
+            let cells = if args.cells { " --cells" } else { "" };
+            writeln!(out, "replay: tidemark-sim --once --seed {seed}{cells}")?;
             if !args.keep_going {
                 writeln!(out, "{total}")?;
                 return Ok(ExitCode::FAILURE);
@@ -147,6 +153,7 @@ struct Total {
     runs: u64,
     simulated_ms: u64,
     terms: usize,
+    moves: u64,
     violations: u64,
     faults: BTreeMap<String, u64>,
 }
@@ -155,6 +162,7 @@ impl Total {
     fn add(&mut self, outcome: &Outcome) {
         self.runs += 1;
         self.simulated_ms += outcome.simulated_ms;
+        self.moves += outcome.moves;
         self.terms += outcome.terms;
         for (kind, count) in &outcome.faults {
             *self.faults.entry(kind.clone()).or_default() += count;
@@ -168,6 +176,7 @@ impl std::fmt::Display for Total {
             runs,
             simulated_ms,
             terms,
+            moves,
             violations,
             faults,
         } = self;
@@ -176,7 +185,7 @@ impl std::fmt::Display for Total {
         write!(
             f,
             "{runs} runs, {minutes} cluster-minutes, {terms} terms with a leader, {violations} violations, \
-             {all} faults: {faults:?}"
+             {moves} moves, {all} faults: {faults:?}"
         )
     }
 }

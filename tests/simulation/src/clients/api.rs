@@ -29,7 +29,9 @@ const DATABASES: &str = "/client/v4/accounts/simulated/d1/database";
 pub(super) struct Api(HttpClient<Full<Bytes>>);
 
 /// A request.
+#[derive(Clone)]
 pub(super) struct ApiRequest {
+    method: Method,
     path: String,
     body: Value,
     headers: Vec<(&'static str, String)>,
@@ -57,7 +59,7 @@ pub(super) enum Refusal {
 
 impl Api {
     pub(super) fn new() -> Self {
-        let connector: Arc<dyn Connector> = Arc::new(SimConnector);
+        let connector: Arc<dyn Connector> = Arc::new(SimConnector::default());
         let options = HttpOptions {
             connect_wait: CONNECT_WAIT,
             idle_max: Duration::from_secs(10),
@@ -68,7 +70,7 @@ impl Api {
 
     pub(super) async fn ask(&self, host: &str, ask: ApiRequest) -> Result<Answer, Refusal> {
         let mut request = Request::builder()
-            .method(Method::POST)
+            .method(ask.method)
             .uri(format!("{}{}", url(host), ask.path))
             .header("content-type", "application/json")
             .header(headers::DEADLINE, format!("{}s", ask.deadline.as_secs()));
@@ -106,42 +108,61 @@ impl Api {
     }
 }
 
-impl ApiRequest {
-    pub(super) fn query(database: &str, sql: &str) -> Self {
-        Self {
-            path: format!("{DATABASES}/{database}/query"),
-            body: json!({ "sql": sql }),
-            headers: Vec::new(),
-            deadline: DEADLINE,
-        }
+impl std::fmt::Display for ApiRequest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {} {}", self.method, self.path, self.body)
     }
+}
 
-    /// What a client of libSQL's sends.
-    pub(super) fn pipeline(database: &str, body: Value) -> Self {
+impl ApiRequest {
+    fn post(path: String, body: Value) -> Self {
         Self {
-            path: format!("/db/{database}/v3/pipeline"),
+            method: Method::POST,
+            path,
             body,
             headers: Vec::new(),
             deadline: DEADLINE,
         }
     }
 
+    pub(super) fn query(database: &str, sql: &str) -> Self {
+        Self::post(
+            format!("{DATABASES}/{database}/query"),
+            json!({ "sql": sql }),
+        )
+    }
+
+    /// What a client of libSQL's sends.
+    pub(super) fn pipeline(database: &str, body: Value) -> Self {
+        Self::post(format!("/db/{database}/v3/pipeline"), body)
+    }
+
     pub(super) fn create(name: &str) -> Self {
+        Self::post(DATABASES.to_owned(), json!({ "name": name }))
+    }
+
+    pub(super) fn move_to(database: &str, cell: u64) -> Self {
+        Self::post(format!("{DATABASES}/{database}/move"), json!({})).in_cell(cell)
+    }
+
+    /// Deletes a database, or what lies below its path.
+    pub(super) fn delete(path: &str) -> Self {
         Self {
-            path: DATABASES.to_owned(),
-            body: json!({ "name": name }),
-            headers: Vec::new(),
-            deadline: DEADLINE,
+            method: Method::DELETE,
+            ..Self::post(format!("{DATABASES}/{path}"), json!({}))
         }
     }
 
     pub(super) fn verify(database: &str) -> Self {
-        Self {
-            path: format!("/tidemark/v1/databases/{database}/verify"),
-            body: json!({}),
-            headers: Vec::new(),
-            deadline: DEADLINE,
-        }
+        Self::post(
+            format!("/tidemark/v1/databases/{database}/verify"),
+            json!({}),
+        )
+    }
+
+    pub(super) fn in_cell(mut self, cell: u64) -> Self {
+        self.body["cell"] = json!(cell);
+        self
     }
 
     /// Binds one value.
@@ -165,6 +186,13 @@ impl ApiRequest {
 
     pub(super) fn linearizable(self) -> Self {
         self.header(headers::READ, "linearizable")
+    }
+
+    pub(super) fn no_staler_than(self, bound: Duration) -> Self {
+        self.header(
+            headers::READ,
+            &format!("max-staleness={}ms", bound.as_millis()),
+        )
     }
 
     fn header(mut self, name: &'static str, value: &str) -> Self {

@@ -5,6 +5,7 @@
 
 mod api;
 mod forgetful;
+mod operator;
 mod worker;
 
 use std::sync::Arc;
@@ -115,6 +116,15 @@ impl Table {
                 clients.spawn(transact(worker));
             }
         }
+        if self.layout.cells > 1 {
+            let number = WRITERS + SESSIONS + READERS + TRANSACTORS;
+            let worker = Worker::new(number, random.fork(), Arc::clone(&self), api.clone());
+            clients.spawn(read_bounded(worker));
+            clients.spawn(Arc::clone(&self).keep_moving(api.clone(), random.fork()));
+            for _ in 0..2 {
+                clients.spawn(Arc::clone(&self).keep_creating(api.clone(), random.fork()));
+            }
+        }
         self.enter(Phase::Working);
         while self.phase() == Phase::Working {
             if let Some(ended) = clients.try_join_next() {
@@ -137,6 +147,12 @@ impl Table {
         };
         let ended = timeout(PROGRESS_MAX, all_ended).await;
         ended.map_err(|_late| "clients wait for ever".to_owned())??;
+        if self.layout.cells > 1 {
+            self.visit_all_cells(&api).await?;
+            let at_rest = || self.monitor.check_at_rest(self.layout);
+            let rested = until("rest", || at_rest().is_ok()).await;
+            rested.or_else(|_late| at_rest())?;
+        }
         self.check_history(&api).await
     }
 
@@ -171,7 +187,7 @@ impl Table {
     async fn check_history(&self, api: &Api) -> Result<(), String> {
         let hosts = self.layout.hosts();
         until("agreement of all nodes", || {
-            agree(&self.monitor.last(), hosts.len())
+            agree(&self.monitor.last(), self.layout)
         })
         .await
         .map_err(|late| format!("{late}: {}", self.positions()))?;
@@ -180,10 +196,13 @@ impl Table {
         *self.summary.lock().map_err(|error| error.to_string())? = Some(summary);
         let mut rows: Option<Vec<Entry>> = None;
         for host in &hosts {
-            let verified = api.ask(host, ApiRequest::verify(DATABASE)).await;
-            let verified = verified.map_err(|refusal| format!("verify {host}: {refusal:?}"))?;
-            if verified.json["result"]["intact"] != true {
-                return Err(format!("{host} is not intact: {}", verified.json));
+            let copies = &self.monitor.last()[host].databases;
+            if copies.iter().any(|copy| copy.name == DATABASE) {
+                let verified = api.ask(host, ApiRequest::verify(DATABASE)).await;
+                let verified = verified.map_err(|refusal| format!("verify {host}: {refusal:?}"))?;
+                if verified.json["result"]["intact"] != true {
+                    return Err(format!("{host} is not intact: {}", verified.json));
+                }
             }
             let ask = ApiRequest::query(DATABASE, ALL).bookmark("first-unconstrained");
             let answer = api.ask(host, ask).await;
@@ -204,7 +223,7 @@ impl Table {
         let last = self.monitor.last();
         let each = last.iter().map(|(host, status)| {
             let databases = status.databases.iter();
-            let positions = databases.map(|d| format!("{} {:?}", d.position, d.damaged));
+            let positions = databases.map(|d| format!("{} {} {:?}", d.name, d.position, d.damaged));
             let positions = positions.collect::<Vec<_>>().join(", ");
             format!("{host} leads {}: {positions}", status.leading)
         });
@@ -282,6 +301,17 @@ async fn read(mut worker: Worker) {
             _ => (None, Asked::Acknowledged),
         };
         worker.read(start, asked, false).await;
+        worker.rest().await;
+    }
+}
+
+/// A reader with a bound on staleness, which replicas and their children must prove.
+async fn read_bounded(mut worker: Worker) {
+    worker.use_only_replicas();
+    while !worker.stopped() {
+        worker
+            .read(Some("bounded"), Asked::Acknowledged, false)
+            .await;
         worker.rest().await;
     }
 }

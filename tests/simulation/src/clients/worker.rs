@@ -14,6 +14,8 @@ use super::{DATABASE, Table};
 const INSERT: &str = "INSERT INTO entries (value) VALUES (?) RETURNING place";
 /// Rows that a read looks at.
 const NEWEST: &str = "SELECT place, value FROM entries ORDER BY place DESC LIMIT 8";
+/// What a read with a bound on staleness may miss.
+const STALENESS_MAX: Duration = Duration::from_millis(500);
 /// Values per client: each has its own.
 const VALUES_MAX: u64 = 1_000_000;
 /// Chance that a write in doubt is given up.
@@ -40,6 +42,11 @@ impl Worker {
             api,
             written: 0,
         }
+    }
+
+    /// Sends all further requests to replicas.
+    pub(super) fn use_only_replicas(&mut self) {
+        self.hosts = self.table.layout.replicas().map(|(_, host)| host).collect();
     }
 
     pub(super) fn stopped(&self) -> bool {
@@ -112,10 +119,15 @@ impl Worker {
         in_session: bool,
     ) -> Option<Bookmark> {
         let host = self.any();
-        let invoked = self.table.recorder.now();
+        let mut invoked = self.table.recorder.now();
         let ask = ApiRequest::query(DATABASE, NEWEST);
         let ask = match start {
             Some("linearizable") => ask.linearizable(),
+            Some("bounded") => {
+                // It must show what a plain read would, had that begun so much earlier.
+                invoked = invoked.saturating_sub(STALENESS_MAX);
+                ask.no_staler_than(STALENESS_MAX)
+            }
             Some(start) => ask.bookmark(start),
             None => ask,
         };

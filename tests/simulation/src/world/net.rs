@@ -2,23 +2,42 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use tidemark_host::{Address, Connecting, Connector, Io};
 use tidemark_net::Listen;
+use tokio::io::AsyncReadExt;
 use turmoil::net::{TcpListener, TcpStream};
 
 /// Where every node listens.
 pub(crate) const PORT: u16 = 8787;
 
 /// Opens simulated connections, by the names of hosts.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SimConnector;
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SimConnector(Arc<Mutex<Option<fastrand::Rng>>>);
+
+impl SimConnector {
+    /// With `random`, each new connection ends after it has received some bytes: inside an answer, or at any page of an image.
+    pub(crate) fn break_connections(&self, random: Option<fastrand::Rng>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = random;
+    }
+
+    fn bytes_max(&self) -> Option<u64> {
+        let mut random = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let random = random.as_mut()?;
+        Some(random.u64(..400_000) >> random.u32(..10))
+    }
+}
 
 impl Connector for SimConnector {
     fn connect<'a>(&'a self, to: &'a Address) -> Connecting<'a> {
         Box::pin(async move {
             let stream = TcpStream::connect((to.host.as_str(), to.port)).await?;
-            Ok(Box::new(stream) as Box<dyn Io>)
+            let Some(bytes_max) = self.bytes_max() else {
+                return Ok(Box::new(stream) as Box<dyn Io>);
+            };
+            let (read, write) = stream.into_split();
+            Ok(Box::new(tokio::io::join(read.take(bytes_max), write)))
         })
     }
 }

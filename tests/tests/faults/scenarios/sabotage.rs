@@ -12,8 +12,8 @@ use super::{PATIENCE, PROGRESS};
 use crate::PROGRAM;
 
 /// What can be broken. `sabotage::term` needs a source that was deposed and ships what was never committed, which no
-/// primary does: `replica/tests/saboteur.rs`. `sabotage::snapshot` is found by the simulation.
-/// The points of parents and children are in that file too.
+/// primary does: `replica/tests/saboteur.rs`. The points of parents and children are in that file too. The simulation finds
+/// `sabotage::snapshot`, `sabotage::name` and the points of moves.
 pub(super) const POINTS: &[&str] = &[
     "sabotage::bookmark",
     "sabotage::fsync",
@@ -22,6 +22,12 @@ pub(super) const POINTS: &[&str] = &[
     "sabotage::frames",
     "sabotage::older_image",
     "sabotage::parent_answers",
+    "sabotage::move_drop",
+    "sabotage::move_early",
+    "sabotage::move_hold",
+    "sabotage::move_requests",
+    "sabotage::move_writer",
+    "sabotage::name",
     "sabotage::retry",
     "sabotage::snapshot",
     "sabotage::term",
