@@ -20,13 +20,15 @@
 //! `TIDEMARK_PROGRAM` names another build to test. The first four failures print their program, cut down to the steps that
 //! matter.
 //!
+//! After half of the rounds the cluster gets a second cell. Each database then moves there in the middle of its program.
+//!
 //! This test is a separate program because the engine configures SQLite for the whole process. The engine never runs in this
 //! one, so the oracle is a plain libSQL.
 
 use std::env;
 
 use tidemark_differential::Settings;
-use tidemark_tests::{Cluster, Place, Seed};
+use tidemark_tests::{Cells, Seed};
 
 #[test]
 fn every_path_answers_as_a_plain_libsql_connection() {
@@ -36,16 +38,28 @@ fn every_path_answers_as_a_plain_libsql_connection() {
         humantime::parse_duration(&text).expect("TIDEMARK_DURATION is a time, such as 1h")
     });
     let runtime = tokio::runtime::Runtime::new().expect("start a runtime");
-    let cluster = runtime.block_on(Cluster::start(&program, &[Place::near("APAC")]));
-    let settings = Settings {
+    let mut cells = runtime.block_on(Cells::start(&program, &[("ENAM", 1)]));
+    runtime.block_on(cells.add_replica("APAC", 0, &[]));
+    let mut settings = Settings {
         program: program.into(),
-        leader: cluster.primary.url(),
-        replica: cluster.replicas[0].url(),
+        leader: cells.voters[0][0].url(),
+        replica: cells.replicas[0].url(),
+        moves: false,
         seed: Seed::of("differential").number(),
-        duration,
+        duration: duration.map(|whole| whole / 2),
         only: env::var("TIDEMARK_ONLY").ok(),
     };
-    let failures = tidemark_differential::run(&settings, runtime.handle()).expect("run the test");
+    check(&settings, runtime.handle());
+
+    runtime.block_on(cells.add_cell("WEUR", 1, &[]));
+    settings.moves = true;
+    // A single program keeps its seed, so that a failure can be replayed.
+    settings.seed = settings.seed.wrapping_add(settings.only.is_none().into());
+    check(&settings, runtime.handle());
+}
+
+fn check(settings: &Settings, runtime: &tokio::runtime::Handle) {
+    let failures = tidemark_differential::run(settings, runtime).expect("run the test");
     let first_lines: Vec<_> = failures
         .iter()
         .flat_map(|text| text.lines().next())

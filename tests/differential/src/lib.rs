@@ -32,8 +32,6 @@ use self::trial::Bench;
 
 /// Programs that run at the same time, each on its own database.
 const WORKERS: usize = 3;
-/// Rounds of a run without a duration. Together they take about a minute.
-const GATE_ROUNDS: u64 = 2;
 /// Programs of a run that are shortened. The differences of the others are only listed.
 const SHRUNK_MAX: usize = 4;
 
@@ -46,9 +44,11 @@ pub struct Settings {
     pub leader: String,
     /// The URL of a replica.
     pub replica: String,
+    /// Whether each database moves to cell 1 in the middle of its program, and back before its content is compared.
+    pub moves: bool,
     /// The seed of the first round. Each further round takes the next number.
     pub seed: u64,
-    /// How long to start new programs. Without it, two rounds run, or one if `only` is given.
+    /// How long to start new programs. Without it, one round runs.
     pub duration: Option<Duration>,
     /// Runs only the programs whose label contains this text, such as `pragmas/shell/replica`.
     pub only: Option<String>,
@@ -82,10 +82,7 @@ pub fn run(settings: &Settings, runtime: &Handle) -> anyhow::Result<Vec<String>>
         }
         let elapsed = started.elapsed();
         eprintln!("seed {seed}: {} after {elapsed:.0?}", bench.counts());
-        let is_over = match settings.duration {
-            Some(end) => elapsed >= end,
-            None => extent != Extent::Gate || round + 1 == GATE_ROUNDS,
-        };
+        let is_over = settings.duration.is_none_or(|end| elapsed >= end);
         if !failures.is_empty() || is_over {
             break;
         }

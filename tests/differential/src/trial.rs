@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use serde_json::json;
@@ -37,6 +37,7 @@ pub(crate) struct Bench {
     program: PathBuf,
     leader: String,
     replica: String,
+    moves: bool,
     trials: AtomicUsize,
     statements: AtomicUsize,
     rows: AtomicUsize,
@@ -59,6 +60,7 @@ impl Bench {
             program: settings.program.clone(),
             leader: settings.leader.clone(),
             replica: settings.replica.clone(),
+            moves: settings.moves,
             trials: AtomicUsize::new(0),
             statements: AtomicUsize::new(0),
             rows: AtomicUsize::new(0),
@@ -112,7 +114,13 @@ impl Bench {
         let mut other = Client::new(Path::Http, database);
         let mut differences = Vec::new();
         write_elsewhere(&oracle, &mut other, &[Statement::new(OTHER_TABLE)]).await?;
+        let mut will_move = self.moves;
         for (at, step) in program.steps.iter().enumerate() {
+            // A move would end an open transaction.
+            if will_move && at >= program.steps.len() / 2 && oracle.is_autocommit() {
+                will_move = false;
+                self.move_to(database, 1).await?;
+            }
             match step {
                 Step::Own(statements) => {
                     let found = self.step(path, &mut oracle, &mut client, statements).await;
@@ -129,12 +137,35 @@ impl Bench {
             }
         }
         client.close().await.context("close the connection")?;
+        if self.moves {
+            self.move_to(database, u32::from(will_move)).await?;
+        }
         if differences.is_empty() {
             oracle.reconnect()?;
             let found = self.content(&mut oracle, database, program.steps.len());
             differences.extend(found.await.context("read the final content")?);
         }
         Ok(differences)
+    }
+
+    async fn move_to(&self, database: &Database, cell: u32) -> anyhow::Result<()> {
+        let url = format!("{}/{}/move", database.collection_url(), database.name);
+        let mut request = self
+            .http
+            .post(&url)
+            .body(json!({ "cell": cell }).to_string());
+        let begun = Instant::now();
+        loop {
+            let answer = request.send().await?.text().await?;
+            let status = &serde_json::from_str::<serde_json::Value>(&answer)?["result"];
+            if status["cell"] == cell {
+                return Ok(());
+            }
+            let goes_on = status.is_object() && status["state"] != "refused";
+            ensure!(goes_on && begun.elapsed() < STEP_WAIT, "no move: {answer}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            request = self.http.get(&url);
+        }
     }
 
     /// Runs one step of the client on both sides.
