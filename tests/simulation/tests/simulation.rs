@@ -33,6 +33,18 @@ fn a_seed_replays() {
     }
 }
 
+#[test]
+fn clusters_of_several_cells_keep_what_they_promise() {
+    let (succeeded, text) = sim(&["--cells", "--seed", "1", "--work", "30", "--minutes", "1"]);
+    assert!(succeeded, "{text}");
+}
+
+#[test]
+fn a_seed_of_several_cells_replays() {
+    let once = || sim(&["--cells", "--once", "--seed", "7", "--work", "10"]);
+    assert_eq!(once(), once());
+}
+
 /// The manual says what they cost: one write waits for 5 s, the next for half of that, and so on, down to half a second.
 #[test]
 fn two_hundred_clients_that_forget_to_commit_cost_the_stated_seconds_and_no_more() {
@@ -45,8 +57,18 @@ fn two_hundred_clients_that_forget_to_commit_cost_the_stated_seconds_and_no_more
 /// A simulation that finds nothing proves nothing.
 #[track_caller]
 fn check_found(point: &str, words: &[&str]) {
+    check_found_with(&[], point, words);
+}
+
+#[track_caller]
+fn check_found_in_cells(point: &str, words: &[&str]) {
+    check_found_with(&["--cells", "--work", "15"], point, words);
+}
+
+#[track_caller]
+fn check_found_with(options: &[&str], point: &str, words: &[&str]) {
     let args = ["--seed", "1", "--minutes", "60", "--break", point];
-    let (succeeded, text) = sim(&args);
+    let (succeeded, text) = sim(&[options, &args].concat());
     assert!(!succeeded, "{text}");
     assert!(words.iter().any(|words| text.contains(words)), "{text}");
 }
@@ -60,4 +82,44 @@ fn clusters_that_answer_before_they_commit_are_found() {
 #[test]
 fn transactions_that_write_upon_what_is_no_more_are_found() {
     check_found("sabotage::snapshot", &["overtaken"]);
+}
+
+/// How it shows that two cells have served one database.
+const TWO_OWNERS: &[&str] = &[
+    "lost",
+    "LOST_BOOKMARK",
+    "is not there",
+    ", elsewhere ",
+    " after 1.",
+    "two owners",
+];
+
+#[test]
+fn sources_that_write_while_the_decision_is_in_doubt_are_found() {
+    check_found_in_cells("sabotage::move_hold", TWO_OWNERS);
+}
+
+#[test]
+fn writers_that_continue_after_a_move_are_found() {
+    check_found_in_cells("sabotage::move_writer", TWO_OWNERS);
+}
+
+#[test]
+fn sources_that_serve_what_they_have_given_are_found() {
+    check_found_in_cells("sabotage::move_early", TWO_OWNERS);
+}
+
+#[test]
+fn targets_that_drop_a_given_database_are_found() {
+    check_found_in_cells("sabotage::move_drop", &["no_database", "no progress"]);
+}
+
+#[test]
+fn moves_that_leave_the_requests_behind_are_found() {
+    check_found_in_cells("sabotage::move_requests", &["twice", "refused and there"]);
+}
+
+#[test]
+fn names_that_the_home_did_not_grant_are_found() {
+    check_found_in_cells("sabotage::name", &["two owners"]);
 }

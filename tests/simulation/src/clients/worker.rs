@@ -18,6 +18,8 @@ const NEWEST: &str = "SELECT place, value FROM entries ORDER BY place DESC LIMIT
 const STALENESS_MAX: Duration = Duration::from_millis(500);
 /// Values per client: each has its own.
 const VALUES_MAX: u64 = 1_000_000;
+/// Chance that a write's answer is lost, so that many retries cross a move.
+const ANSWER_LOST: f64 = 0.2;
 /// Chance that a write in doubt is given up.
 const GIVE_UP: f64 = 0.25;
 
@@ -81,6 +83,9 @@ impl Worker {
                 ask = ask.bookmark(start);
             }
             let refusal = match self.api.ask(&host, ask).await {
+                Ok(_) if self.table.layout.cells > 1 && self.random.f64() < ANSWER_LOST => {
+                    Refusal::Silence
+                }
                 Ok(answer) => match acknowledgement(&answer) {
                     Ok(told) => {
                         reached = answer.bookmark().ok();
