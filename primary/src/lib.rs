@@ -1,13 +1,14 @@
-//! A voter of the cell that holds the primary copy of every database. [`Primary`] is that voter.
+//! A voter of a cell, which holds the primary copy of its databases. [`Primary`] is that voter.
 //!
 //! Each module imports only modules below it in this list:
 //!
 //! - `voter` assembles the parts, starts and stops them, and takes the gateway's requests.
+//! - `cells` connects the leader to the crates for cells and moves.
 //! - `leader` has what only the leader does. Its `query` is the path of a request.
 //! - `membership` begins the cell, and adds and removes members.
-//! - `history` finds past states, and `restored` begins a cell from them.
+//! - `history` finds past states, and `recovered_cell` begins a cell from them.
 //! - `catalogue` is the voter's view of the list of databases.
-//! - `state_machine` passes the committed log to the databases, and `source` connects them to replicas.
+//! - `state_machine` passes the committed log to the databases, and `replication_source` connects them to replicas.
 //! - `databases` opens, closes, removes, installs and repairs the copies.
 //! - `leader_tracker` knows which node leads.
 //! - `pipeline` is the path of a write, and of an interactive transaction.
