@@ -144,6 +144,18 @@ impl Gateway {
         self.route(None).in_cell(cell)
     }
 
+    /// Words the failure of an import, an export or a dump whose database has left this node meanwhile.
+    pub(crate) fn explain_move(&self, database: DatabaseId, mut failure: Failure) -> Failure {
+        let has_left = failure.kind == FailureKind::NoDatabase
+            || (failure.kind == FailureKind::Unavailable && self.node.names(database).is_none());
+        if has_left && self.directory.has_cells() {
+            let text =
+                "the database was moved or deleted meanwhile; nothing was changed, begin again";
+            failure.message = text.to_owned();
+        }
+        failure
+    }
+
     /// Reads a whole body, within the limits and the request's deadline.
     pub(crate) fn read_body(
         &self,

@@ -1,5 +1,6 @@
 //! Every route works at every kind of node for the databases of every cell, also during moves and outages.
 
+mod overtaken;
 mod tour;
 
 use std::cell::Cell;

@@ -4,6 +4,7 @@
 //! database does not exist only if the home says so, or the cell to which the home's answer leads. That is never cached,
 //! because the database may be created a moment later.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -153,20 +154,23 @@ impl Directory {
     ) -> Option<Whereabouts> {
         let cells = self.cells()?;
         let others = cells.living().filter(|cell| cell.id != first);
-        let mut answers: FuturesUnordered<_> = others
-            .map(|cell| self.ask(cell.id, path, deadline))
-            .collect();
-        let mut pointer = None;
-        while let Some(answer) = answers.next().await {
+        let ask = |cell| async move { (cell, self.ask(cell, path, deadline).await) };
+        let mut answers: FuturesUnordered<_> = others.map(|cell| ask(cell.id)).collect();
+        let mut pointers = BTreeMap::new();
+        while let Some((cell, answer)) = answers.next().await {
             match answer {
                 Ok(here @ Whereabouts::Here(_)) => return Some(here),
-                Ok(Whereabouts::Elsewhere(cell)) if first == CellId::HOME && cell != first => {
-                    pointer = Some(Whereabouts::Elsewhere(cell));
+                Ok(Whereabouts::Elsewhere(next)) if first == CellId::HOME => {
+                    pointers.insert(cell, next);
                 }
                 Ok(_) | Err(_) => {}
             }
         }
-        pointer
+        // The cells of a move name each other. Any other pointer may be old, and would end in "no such database".
+        let mutual = pointers
+            .iter()
+            .find(|(cell, next)| pointers.get(next) == Some(cell));
+        mutual.map(|(_, next)| Whereabouts::Elsewhere(*next))
     }
 
     /// Asks one cell. It waits for an election there, but not for the end of an outage.

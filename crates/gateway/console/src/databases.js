@@ -5,6 +5,7 @@ import { ask, databasesPath } from "./api.js";
 import { cluster, onDatabases, onLook } from "./cluster.js";
 import { $, el, say, svg } from "./dom.js";
 import { bytes, count, counted, rate } from "./format.js";
+import { unlisted } from "./listing.js";
 import { showPlacement } from "./placement.js";
 
 /** Sizes are asked for one by one; of more databases than this, only names and activity are shown. */
@@ -72,12 +73,14 @@ function show() {
     told = true;
     for (const listener of listeners) listener(chosen);
   }
-  const names = databases.map(({ name, uuid }) => `${name} ${uuid}`).join("\n");
+  const more = unlisted(databases.length);
+  const names = [more, ...databases.map(({ name, uuid }) => `${name} ${uuid}`)].join("\n");
   if (list.dataset.names !== names) {
     list.dataset.names = names;
     rows = new Map(databases.map(({ name, uuid }) => [uuid, row(name)]));
     list.replaceChildren(...[...rows.values()].map(({ item }) => item));
     if (databases.length === 0) list.append(el("li.hint", {}, "There are none yet."));
+    if (more > 0) list.append(el("li.hint", {}, `And ${count(more)} more. To open one, put its name into the page's address.`));
   }
   for (const listed of databases) {
     const { uuid, name, position, damaged } = listed;

@@ -22,6 +22,7 @@ interface Status {
 }
 
 let listed: Database[] = [];
+let total = 0;
 let askedAt = 0;
 
 async function refresh(): Promise<void> {
@@ -30,7 +31,11 @@ async function refresh(): Promise<void> {
   // The last list stays. The top of the page reports a cell that is away.
   const reply = await ask(databasesPath(`?per_page=${LISTED_MAX}`), options).catch(() => null);
   listed = reply?.result ?? listed;
+  if (reply) total = JSON.parse(reply.text).result_info.total_count;
 }
+
+/** Returns how many databases are missing from a list of this length. */
+export const unlisted = (length: number): number => Math.max(total - length, 0);
 
 /** Returns the databases of a node's status, and the cluster's others. Only the first call waits for them. */
 export async function allDatabases(status: Status): Promise<Database[]> {

@@ -416,8 +416,7 @@ impl AuthorizedNode {
 
     /// Lists only the databases on which the request has some right.
     pub(crate) async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
-        let sees_all = CONTEXT.try_with(|context| matches!(context.permissions, Permissions::All));
-        if sees_all.unwrap_or(false) {
+        if self.sees_all() {
             return self.node.databases(list).await;
         }
         let all = ListDatabases {

@@ -239,7 +239,7 @@ impl Databases {
         let is_part = |text: &String| text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-');
         match self {
             Self::All => false,
-            Self::Named(name) => is_part(name),
+            Self::Named(name) => name.parse::<DatabaseId>().is_ok(),
             Self::Like(parts) => {
                 let bytes = parts.iter().flat_map(|part| part.bytes());
                 parts.iter().all(is_part)
@@ -297,6 +297,16 @@ mod tests {
     fn rights(claims: &str, names: &[&str]) -> Rights {
         let presented: PresentedClaims = serde_json::from_str(claims).unwrap();
         presented.grants().on(names)
+    }
+
+    #[test]
+    fn name_of_hexadecimal_digits_needs_no_look_up() {
+        for (text, is_id) in [
+            ("db-1", false),
+            ("0192f3a4-5b6c-7d8e-9fa0-b1c2d3e4f506", true),
+        ] {
+            assert_eq!(Databases::like(text).may_be_id(), is_id, "{text}");
+        }
     }
 
     #[test]

@@ -238,6 +238,13 @@ async fn undelete_here(
                 .map(|it| it.cell);
         }
         if let Some(cell) = cell.filter(|cell| *cell != directory.own()) {
+            if directory.is_removed(cell) {
+                let text = format!(
+                    "The history of database {} was in cell {cell}, which was removed",
+                    call.database
+                );
+                return Err(Failure::new(FailureKind::NoDatabase, text));
+            }
             return Ok(Attempt::InCell(cell));
         }
     }

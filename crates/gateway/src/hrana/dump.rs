@@ -224,6 +224,7 @@ async fn begin(
             .node
             .export(database, dump_options, EXPORT_MAX, output);
         let exported = await_outcome(EXPORT_MAX, export).await;
+        let exported = exported.map_err(|failure| gateway.explain_move(database, failure));
         writer.lock().end(exported.map(drop));
     };
     // The reader notices if the task vanishes.

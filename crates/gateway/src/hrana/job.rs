@@ -91,8 +91,8 @@ impl Routable for RoutedJob<'_> {
             trace::database(database);
             let key = cache.key(&job.head.headers, database.tag());
             let seen = job.baton.seen.filter(|_| self.trusts_bookmarks);
-            let mut stream =
-                Stream::new(gateway, database, *options, job.baton.state.clone(), seen);
+            let (headers, state) = (&job.head.headers, job.baton.state.clone());
+            let mut stream = Stream::new(gateway, headers, database, *options, state, seen);
             if !has_bookmark {
                 stream.options.read = job.contract(options, key, self.trusts_bookmarks);
             }
@@ -250,6 +250,12 @@ impl Job<'_> {
         if let Some(bookmark) = header::parsed::<Bookmark>(response.headers(), BOOKMARK) {
             let cache = &self.gateway.bookmarks;
             cache.note(cache.key(&self.head.headers, bookmark.tag()), bookmark);
+            // This node may still hold a deleted database of that name. Then the leader must answer the next read.
+            if let Some(held) = self.gateway.node.held(self.name)
+                && held.tag() != bookmark.tag()
+            {
+                cache.forget(cache.key(&self.head.headers, held.tag()));
+            }
         }
     }
 

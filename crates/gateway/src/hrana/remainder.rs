@@ -4,21 +4,26 @@
 //! rest to the new owner, with the stream's baton, and joins the results. What has run is replaced by requests and steps that
 //! do nothing. Every statement thus keeps its place, from which its id derives, and a client's retry still counts once.
 
+use axum::http::HeaderName;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use tidemark_directory::Names;
+use tidemark_protocol::DatabaseId;
 
 use super::batch::{self, Outcome};
 use super::baton::{self, Baton};
-use super::classify::statements;
 use super::job::{Job, Reply, Work, broken, successful_body};
 use super::refusal::of_statement;
 use super::run_requests::batch_result;
 use super::stream::{Stop, Stream};
-use super::wire::{Batch, Condition, Refusal, Request, Step, Stmt, Text};
+use super::wire::{Batch, Condition, Refusal, Request, Step, Stmt};
 use crate::http::header::{self, BOOKMARK};
 use crate::http::options::RequestOptions;
+
+/// The place at which a text of statements continues. As a batch, its transactions would get other ids.
+const RESUME: HeaderName = HeaderName::from_static("tidemark-resume");
 
 /// The value of a request's response, if it has one.
 type Performed = Result<Option<Bytes>, Refusal>;
@@ -57,28 +62,36 @@ pub(super) async fn of_requests(
     (first, done): (&Request, Vec<Outcome>),
     later: &[Request],
 ) -> Vec<Performed> {
-    let batch = if let Request::Batch { batch } = first {
-        rest_of(batch, &done)
-    } else if let Request::Sequence { text } = first
-        && !done.is_empty()
-    {
-        rest_of(&chain(stream.sql(text).unwrap_or_default()), &done)
-    } else {
-        return send(job, stream, first.clone(), later).await;
-    };
-    let count = batch.steps.len();
-    let mut results = send(job, stream, Request::Batch { batch }, later).await;
-    let mut outcomes = joined(done, &results[0], count);
-    results[0] = if matches!(first, Request::Batch { .. }) {
-        Ok(Some(batch_result(&outcomes).into()))
-    } else {
-        outcomes.retain(|outcome| *outcome != Outcome::Skipped);
-        match outcomes.pop() {
-            Some(Outcome::Failed(refusal)) => Err(refusal),
-            _ => Ok(None),
-        }
-    };
-    results
+    if let Request::Batch { batch } = first {
+        let (count, batch) = (batch.steps.len(), rest_of(batch, &done));
+        let mut results = send(job, stream, Request::Batch { batch }, later).await;
+        results[0] = Ok(Some(batch_result(&joined(done, &results[0], count)).into()));
+        return results;
+    }
+    let mut head = job.head.clone();
+    if !done.is_empty() {
+        let place = format!("{}.{}", stream.place.0, done.len());
+        head.headers
+            .insert(RESUME, place.try_into().expect("plain ASCII"));
+    }
+    send(
+        &Job {
+            head: &head,
+            ..*job
+        },
+        stream,
+        first.clone(),
+        later,
+    )
+    .await
+}
+
+/// Returns how many statements of the current text have run in another cell, if any have.
+pub(super) fn statements_done(stream: &Stream<'_>) -> Option<usize> {
+    let (at, done) = header::text(stream.headers, RESUME)?.split_once('.')?;
+    done.parse()
+        .ok()
+        .filter(|_| at.parse() == Ok(stream.place.0))
 }
 
 /// Runs a batch that is a whole request. If its database moves meanwhile, the new owner also runs `later`.
@@ -95,24 +108,6 @@ pub(super) async fn whole_batch(
             Ok(joined(done, &results[0], whole.steps.len()))
         }
         outcomes => outcomes,
-    }
-}
-
-/// Turns a text into steps that end with the first failure.
-fn chain(sql: &str) -> Batch {
-    let steps = statements(sql).enumerate().map(|(at, one)| Step {
-        condition: at.checked_sub(1).map(|step| Condition::Ok { step }),
-        stmt: Stmt {
-            text: Text {
-                sql: Some(sql[one.start..one.end].to_owned()),
-                sql_id: None,
-            },
-            want_rows: Some(false),
-            ..Stmt::default()
-        },
-    });
-    Batch {
-        steps: steps.collect(),
     }
 }
 
@@ -200,7 +195,15 @@ async fn exchange(
     stream: &mut Stream<'_>,
     requests: Vec<Request>,
 ) -> Result<Vec<Performed>, Refusal> {
+    // The name may belong to another database by now. The hint saves a look-up of the UUID.
+    let (uuid, directory) = (stream.database.to_string(), &job.gateway.directory);
+    let names = job.name.parse::<DatabaseId>().is_err().then(|| Names {
+        uuid: stream.database,
+        name: job.name.to_owned(),
+    });
+    directory.remember(&uuid, directory.own(), names);
     let job = Job {
+        name: &uuid,
         body: None,
         baton: &Baton {
             seen: stream.seen,

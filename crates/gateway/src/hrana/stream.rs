@@ -7,6 +7,7 @@
 //! yet, and the whole request is forwarded unchanged ([`Stop::Forward`]). Once something was written here, every later
 //! problem is reported as the failure of one statement, because the others must not run again.
 
+use axum::http::HeaderMap;
 use bytes::Bytes;
 use md5::{Digest, Md5};
 use tidemark_protocol::interactive::Mode;
@@ -22,6 +23,7 @@ use super::batch::{DONE, Outcome};
 use super::baton::{Open, StreamState};
 use super::classify::{Kind, only_statement, statements};
 use super::refusal::{of_statement, refusal};
+use super::remainder::statements_done;
 use super::results::{count_again, elements, without_rows};
 use super::savepoints::Step;
 use super::wire::{Refusal, Stmt, Text};
@@ -98,6 +100,7 @@ pub(super) struct Ready {
 /// A stream, while one of its requests runs.
 pub(super) struct Stream<'r> {
     pub(super) gateway: &'r Gateway,
+    pub(super) headers: &'r HeaderMap,
     pub(super) database: DatabaseId,
     pub(super) options: RequestOptions,
     pub(super) state: StreamState,
@@ -117,6 +120,7 @@ pub(super) struct Stream<'r> {
 impl<'r> Stream<'r> {
     pub(super) fn new(
         gateway: &'r Gateway,
+        headers: &'r HeaderMap,
         database: DatabaseId,
         options: RequestOptions,
         state: StreamState,
@@ -124,6 +128,7 @@ impl<'r> Stream<'r> {
     ) -> Self {
         Self {
             gateway,
+            headers,
             database,
             options,
             state,
@@ -269,7 +274,7 @@ impl<'r> Stream<'r> {
             Ok(sql) => sql.to_owned(),
             Err(refusal) => return Ok(Err(refusal)),
         };
-        if self.state.open.is_some() || self.is_interrupted() {
+        if self.state.open.is_some() || self.is_interrupted() || statements_done(self).is_some() {
             return self.one_by_one(&sql).await;
         }
         let mut open = false;
@@ -311,7 +316,8 @@ impl<'r> Stream<'r> {
 
     /// Runs the statements of a text, up to the first that fails.
     async fn one_by_one(&mut self, sql: &str) -> Result<Result<(), Refusal>, Stop> {
-        for (step, one) in statements(sql).enumerate() {
+        let first = statements_done(self).unwrap_or(0);
+        for (step, one) in statements(sql).enumerate().skip(first) {
             // Each write needs an id of its own, or the node takes it for a retry of the one before.
             self.place.1 = step;
             let statement = Statement {
@@ -427,7 +433,10 @@ impl<'r> Stream<'r> {
                 let failure = Failure::new(FailureKind::Unavailable, text);
                 Ok(Err(self.failed(&failure)))
             }
-            Err(failure) if self.wrote && self.has_left(&failure) => Err(Stop::Moved(Vec::new())),
+            // A baton cannot tell the new owner of a refused BEGIN.
+            Err(failure) if self.wrote && !self.not_begun && self.has_left(&failure) => {
+                Err(Stop::Moved(Vec::new()))
+            }
             Err(failure) if self.wrote || is_of_a_statement(failure.kind) => {
                 // The statements may have taken effect, so the request must not run again.
                 self.wrote |= failure.kind == FailureKind::Unknown;

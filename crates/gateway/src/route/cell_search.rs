@@ -188,6 +188,11 @@ impl<'r, R: Routable> CellSearch<'r, R> {
                         (cell, election) = (next, LeaderSearch::new(deadline));
                     }
                 }
+                Tried::Absent if route.database.is_none() => {
+                    return Err(unavailable(format!(
+                        "cell {cell} was removed from the cluster"
+                    )));
+                }
                 Tried::Absent if named_by_home.is_some() => return Err(self.missing()),
                 Tried::Absent => {
                     cell = Box::pin(self.look_up(deadline)).await?;
@@ -321,13 +326,16 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         let (route, node) = (self.route, self.route.node);
         let database = route.database.unwrap_or_default();
         node.ready()?;
-        let cell = node.locate(database, self.options.remaining()?).await?;
-        if route.held_in().is_some() || cell == Some(route.directory().own()) {
+        let cell = node.locate(database, self.options.remaining()?).await;
+        if route.held_in().is_some()
+            || matches!(cell, Ok(Some(it)) if it == route.directory().own())
+        {
             return Ok(None);
         }
+        // The failure to locate a database names it too.
         route.authorize(self.options.deadline).await?;
         self.note_why(Why::UnknownDatabase);
-        Ok(Some(cell.map_or(Tried::Absent, Tried::Next)))
+        Ok(Some(cell?.map_or(Tried::Absent, Tried::Next)))
     }
 
     async fn forward(&mut self, route: DatabaseRoute<'_>) -> Result<Tried<R::Output>, Failure> {

@@ -12,6 +12,9 @@ use tokio_tungstenite::connect_async;
 /// Each client counts its writes in a row of its own.
 pub(super) const SCHEMA: &str = "CREATE TABLE counts(who TEXT PRIMARY KEY, n INTEGER)";
 
+/// A node refuses a second verification of a copy while one runs.
+static VERIFYING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 pub(super) struct Tour<'t> {
     node: &'t Node,
     api: Api,
@@ -244,8 +247,10 @@ impl<'t> Tour<'t> {
         for line in ["GET /dump", "GET /db/@/dump"] {
             assert!(self.ok(line, Value::Null).await.text.contains(SCHEMA));
         }
+        let turn = VERIFYING.lock().await;
         let verified = self.result("POST /tidemark/v1/databases/@/verify", Value::Null);
         assert_eq!(verified.await["intact"], true);
+        drop(turn);
         let replicas = self.result("GET /tidemark/v1/databases/@/replicas", Value::Null);
         assert_eq!(replicas.await["uuid"], uuid);
         let sql = json!({ "sql": "SELECT * FROM counts WHERE n = ?" });

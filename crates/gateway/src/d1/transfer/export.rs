@@ -268,7 +268,7 @@ async fn run(
         }
         Err(failure) => {
             warn!(%database, kind = failure.kind.name(), %failure, "export failed");
-            Err(moved::explain(gateway, failure))
+            Err(gateway.explain_move(database, failure).message)
         }
     };
     transfers.state.lock().exports.end(job, end, now);

@@ -46,6 +46,9 @@ use crate::transfer::{Etag, Imported, JobsOf, Secret};
 const NAME_SHOWN_MAX: usize = 100;
 /// D1's words for a second import.
 const BUSY: &str = "Currently processing a long-running import.";
+/// Follows D1's words for a missing file.
+const UPLOAD_LOST: &str = ". A move of the database or a change of its leader loses an upload. Upload the file again, \
+                           unless an earlier try has imported it";
 /// A node remembers for at least this long that a request id took effect.
 const REMEMBERED_MIN: Duration = Duration::from_secs(14 * 60);
 /// The node repeats this answer if the first one was too large to keep.
@@ -142,7 +145,7 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
                 state.imports.named(database, &at, Instant::now())
             }
             Action::Ingest { etag, filename } if filename != file_name(database, etag) => {
-                return Ok(missing(&filename));
+                return Ok(missing(&filename, ""));
             }
             Action::Init(etag) | Action::Ingest { etag, .. } => {
                 let phase = if matches!(action, Action::Init(_)) {
@@ -157,7 +160,10 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
                         let link = LinkBase::back(&head.headers)?;
                         return offer_upload(&gateway, &link, database, etag);
                     }
-                    Begun::NoFile => return Ok(missing(&file_name(database, etag))),
+                    Begun::NoFile => {
+                        let advice = gateway.directory.has_cells().then_some(UPLOAD_LOST);
+                        return Ok(missing(&file_name(database, etag), advice.unwrap_or("")));
+                    }
                 }
             }
         };
@@ -306,7 +312,7 @@ async fn run(
         };
         state.imports.add_message(job, message);
     }
-    let end = outcome.map_err(|failure| moved::explain(gateway, failure));
+    let end = outcome.map_err(|failure| gateway.explain_move(database, failure).message);
     state.imports.end(job, end, Instant::now());
     drop(state);
     gateway.transfers.notify_end();
@@ -393,8 +399,8 @@ fn imported(answer: &Answer) -> Result<Imported, Failure> {
     })
 }
 
-fn missing(filename: &str) -> Response {
+fn missing(filename: &str, advice: &str) -> Response {
     let shown: String = filename.chars().take(NAME_SHOWN_MAX).collect();
-    let error = format!("Input file {shown} missing or invalid");
+    let error = format!("Input file {shown} missing or invalid{advice}");
     report::refusal(Kind::Import, &error)
 }

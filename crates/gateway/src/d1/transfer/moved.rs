@@ -10,12 +10,11 @@ use axum::response::Response;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tidemark_host::Deadline;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 use tokio::time::Instant;
 
 use super::routing::{Routed, route_export};
 use crate::database_call::DatabaseCall;
-use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
 use crate::route::forwarder::Effect;
@@ -86,13 +85,4 @@ async fn ask_others(call: &DatabaseCall<'_>) -> Option<Response> {
         }
     }
     None
-}
-
-/// Returns the error of a job that failed.
-pub(super) fn explain(gateway: &Gateway, failure: Failure) -> String {
-    if failure.kind == FailureKind::NoDatabase && gateway.directory.has_cells() {
-        return "the database was moved or deleted meanwhile; nothing was changed, begin again"
-            .to_owned();
-    }
-    failure.message
 }
