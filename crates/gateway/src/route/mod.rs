@@ -143,8 +143,13 @@ impl<'r> DatabaseRoute<'r> {
                 let why = match request.run_here(&options).await {
                     Ok(Attempt::Done(output)) => return Ok(output),
                     Ok(Attempt::Forward(why)) => why,
-                    // The cluster has just got its second cell.
+                    // The cluster has got its second cell since the request came, and the database may have moved there.
                     Ok(Attempt::InCell(_)) => continue,
+                    Ok(Attempt::UnknownDatabase)
+                    | Err(Failure {
+                        kind: FailureKind::NoDatabase,
+                        ..
+                    }) if self.directory().is_needed() => continue,
                     // A database that was created a moment ago may not have reached this node.
                     Ok(Attempt::UnknownDatabase) if self.upstream().is_some() => {
                         Why::UnknownDatabase

@@ -9,7 +9,7 @@ use tidemark_tests::{Api, Cells, Reply, TransferTool, wait};
 use crate::PROGRAM;
 
 const TWO: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
-/// While the table has one row, this keeps its request between two writes.
+/// While the table has one row, this delays the next statement of its request.
 const LONG_READ: &str = "WITH RECURSIVE c(i) AS (SELECT count(*) FROM t HAVING count(*) = 1 \
                          UNION ALL SELECT i + 1 FROM c WHERE i < 3e6) SELECT count(*) FROM c";
 
@@ -81,6 +81,24 @@ async fn rest_of_a_request_does_not_reach_a_new_database_of_the_name() {
     };
     let reply = overtake(&api, replace).await;
     assert_eq!(values(&api).await, Value::Null, "{}", reply.text);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_from_before_the_second_cell_follows_its_database() {
+    let mut cells = Cells::start(PROGRAM, &TWO[..1]).await;
+    create(&cells, 0).await;
+    let api = cells.api(0).await;
+    api.query("shop", "INSERT INTO t VALUES(1)").ok().await;
+    let steps = [LONG_READ, "INSERT INTO t VALUES(2)"].map(|sql| json!({ "stmt": { "sql": sql } }));
+    let body = json!({ "batch": { "steps": steps } }).to_string();
+    let (reply, ()) = tokio::join!(
+        api.send(Method::POST, "/db/shop/v1/batch", &[], body),
+        async {
+            cells.add_cell("WEUR", 1, &[]).await;
+            cells.move_to("shop", 1).await;
+        }
+    );
+    assert_eq!(values(&api).await, "1,2", "{reply:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
