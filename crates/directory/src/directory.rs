@@ -299,9 +299,10 @@ async fn failure_of(cell: CellId, url: &str, answer: Answer, deadline: Deadline)
     let text = String::from_utf8_lossy(&body);
     match kind.filter(|kind| kind.status() == status.as_u16()) {
         Some(kind) => Failure::new(kind, text),
-        None if status == StatusCode::NOT_FOUND => {
-            unreachable(cell, &format!("{url} runs an older version; upgrade it"))
-        }
+        None if status == StatusCode::NOT_FOUND => unreachable(
+            cell,
+            &format!("{url} is a replica, or runs an older version: name a voter of this version"),
+        ),
         None => unreachable(cell, &format!("{url} answered {status}: {text}")),
     }
 }
