@@ -38,6 +38,7 @@ struct Parameters {
     prefix: String,
     local: bool,
     deleted: bool,
+    cells: bool,
 }
 
 impl Cluster {
@@ -175,6 +176,10 @@ async fn name(
 ) -> Response {
     let id = name.parse().ok();
     let found = async {
+        if asked.cells && !cluster.directory.has_cells() {
+            let text = "the node at the home's address knows no other cell; if it has lost its disk, recover the home";
+            return Err(Failure::new(FailureKind::Unavailable, text));
+        }
         match (asked.local, asked.deleted) {
             (true, _) => cluster.here(id).await,
             (false, true) => cluster.last_whereabouts(id).await,

@@ -53,7 +53,7 @@ impl Directory {
         deadline: Deadline,
     ) -> Result<Option<CellId>, Failure> {
         let _permit = self.admit(deadline).await?;
-        let path = format!("{NAMES_PATH}/{name_or_id}");
+        let path = self.path_of(name_or_id);
         let found = self.ask_around(CellId::HOME, &path, deadline).await?;
         Ok(cell_in(&found))
     }
@@ -76,7 +76,7 @@ impl Directory {
         deadline: Deadline,
     ) -> Result<Option<Listing>, Failure> {
         let _permit = self.admit(deadline).await?;
-        let path = format!("{NAMES_PATH}/{name_or_id}");
+        let path = self.path_of(name_or_id);
         let mut cell = self.cached(name_or_id).unwrap_or(CellId::HOME);
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let (mut asked_home, mut hops) = (false, 0);
@@ -102,6 +102,11 @@ impl Directory {
         }
         let text = format!("no cell answered for database {name_or_id} in time; try again");
         Err(Failure::new(FailureKind::Unavailable, text))
+    }
+
+    /// A home that has started on an empty disk knows no cells. `cells` keeps it from denying every database.
+    fn path_of(&self, name_or_id: &str) -> String {
+        format!("{NAMES_PATH}/{name_or_id}?cells={}", self.has_cells())
     }
 
     async fn admit(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, Failure> {

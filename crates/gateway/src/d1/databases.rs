@@ -185,9 +185,10 @@ pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -
             .at_leader(&head, &body, Effect::Reads, &half, |_| describe());
         match asked.await {
             Err(failure) if failure.kind.retryable() && may_describe(&call) => {
-                warn!(%failure, "looking into this node's own catalogue");
                 // The leader's catalogue may have a database that this node's lacks.
-                describe().await.map_err(|_| failure)
+                let answer = describe().await.map_err(|_| failure.clone())?;
+                warn!(%failure, "looking into this node's own catalogue");
+                Ok(answer)
             }
             answer => answer,
         }

@@ -237,7 +237,8 @@ fn of_the_end(over: EndReason) -> Refusal {
             refusal("TRANSACTION_TIMEOUT", text)
         }
         EndReason::Lost => {
-            let text = "the transaction was undone: the node that had it leads no more, or it ended long ago";
+            let text = "the transaction was undone: the node that had it leads no more, its database has moved, \
+                        or it ended long ago";
             refusal("STREAM_EXPIRED", text)
         }
     }

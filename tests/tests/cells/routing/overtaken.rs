@@ -102,6 +102,23 @@ async fn request_from_before_the_second_cell_follows_its_database() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn home_on_an_empty_disk_does_not_deny_a_database() {
+    let mut cells = Cells::start(PROGRAM, TWO).await;
+    create(&cells, 0).await;
+    cells.kill_cell(0);
+    std::fs::remove_dir_all(cells.voters[0][0].data()).expect("lose the disk");
+    cells.start_cell(0).await;
+    let reply = cells
+        .api(1)
+        .await
+        .query("shop", "SELECT 1")
+        .send()
+        .await
+        .expect("an answer");
+    assert_eq!(reply.status, 503, "{}", reply.text);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn old_pointer_does_not_deny_a_database_while_the_home_is_away() {
     let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1), ("APAC", 1)]).await;
     create(&cells, 2).await;
