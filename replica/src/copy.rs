@@ -412,7 +412,20 @@ impl DatabaseCopy {
 
     /// Has reads forwarded until a source sends the database.
     pub(crate) fn refused(&self) {
-        self.inbox.lock().tracker.refused();
+        if self.inbox.lock().tracker.refused() {
+            tracing::warn!(
+                db = %self.id,
+                "the parent does not send a database, so its reads are forwarded; unless it was moved or deleted, check the parent's jurisdictions and log"
+            );
+        }
+    }
+
+    /// Ends all proofs of freshness, here and at children. It must come before the stream stops delivering to the copy, because
+    /// the applier may take long to unfollow.
+    pub(crate) fn removed(&self) {
+        let mut inbox = self.inbox.lock();
+        inbox.tracker.removed();
+        inbox.relay.end(self.id);
     }
 
     pub(crate) fn behind(&self) -> Option<Behind> {

@@ -106,9 +106,11 @@ impl CopySet {
     /// Returns whether there was a copy.
     fn remove(&self, id: DatabaseId, last: Command) -> bool {
         let mut leaving = self.leaving.lock();
-        let Some(copy) = self.copies.write().remove(&id) else {
+        let Some(copy) = self.get(id) else {
             return false;
         };
+        copy.removed();
+        self.copies.write().remove(&id);
         self.resources.metrics.databases.dec();
         leaving.insert(id, copy.watch_status());
         copy.send(last);
@@ -123,4 +125,72 @@ impl CopySet {
 
 fn is_busy(user: &watch::Receiver<Status>) -> bool {
     user.has_changed().is_ok() && user.borrow().condition != Condition::Closed
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::registry::Registry;
+    use tidemark_engine::genesis_position;
+    use tidemark_host::Threads;
+    use tidemark_replication::Feed;
+    use tokio::runtime::Handle;
+
+    use super::*;
+    use crate::children::Children;
+    use crate::outbox::Outbox;
+    use crate::sources::Sources;
+
+    /// No applier gets its turn.
+    struct Busy(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
+
+    impl Threads for Busy {
+        fn run(&self, job: Box<dyn FnOnce() + Send>) {
+            self.0.lock().push(job);
+        }
+    }
+
+    fn busy_set(directory: PathBuf) -> CopySet {
+        let none = || Arc::new(tokio::sync::Semaphore::new(0));
+        CopySet::new(Arc::new(Resources {
+            directory,
+            options: Default::default(),
+            threads: Arc::new(Busy(Mutex::default())),
+            runtime: Handle::current(),
+            metrics: Default::default(),
+            children: Children::new(&mut Registry::default()),
+            parents: Vec::new(),
+            queue_bytes: none(),
+            resyncs: none(),
+            large_resyncs: none(),
+            catching_up: Mutex::default(),
+            idle_ticks: 0.into(),
+            commits: 0.into(),
+            exports: none(),
+            tasks: Default::default(),
+        }))
+    }
+
+    /// Reads and children still hold a removed copy, but its transactions and *dropped* are discarded.
+    #[tokio::test]
+    async fn removed_copy_proves_nothing_while_its_applier_is_busy() {
+        let data = tempfile::tempdir().expect("a folder");
+        let sources = Sources::new(&["http://voter".to_owned()], HashMap::new()).expect("a URL");
+        let stream = CellStream::open(data.path(), None, false, sources).expect("no files");
+        let (set, outbox) = (busy_set(data.path().into()), Arc::new(Outbox::new(1)));
+        let ids = [DatabaseId::CATALOGUE, DatabaseId::REGISTRY];
+        let [kept, removed] = ids.map(|id| set.add(&stream, id, true));
+        assert!(set.close(removed.id()));
+        for copy in [&kept, &removed] {
+            copy.ask_to_follow(&outbox, false, || ());
+            copy.publish(Some(genesis_position()), Condition::Following);
+        }
+        stream.probes.begin(&outbox);
+        stream.probes.ask();
+        stream.probes.answered(1);
+
+        let feed = Arc::new(Feed::new(0));
+        let proves = |it: &DatabaseCopy| (it.freshness().complete.is_some(), it.relay_to(&feed));
+        assert_eq!(proves(&kept), (true, true));
+        assert_eq!(proves(&removed), (false, false));
+    }
 }

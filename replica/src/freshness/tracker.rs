@@ -3,7 +3,7 @@
 //! A copy is *complete* as of a probe ([`FreshnessTracker::freshness`]) if all of this holds:
 //!
 //! 1. The probe was sent after the request to follow the database, on the same connection, and after the end of its last image.
-//! 2. No image is awaited, and the source has not dropped the database.
+//! 2. No image is awaited, the source has not dropped the database, and the replica has not removed the copy.
 //! 3. Readers see the last transaction that was received.
 //!
 //! An image has what was committed when it began. What was committed later arrives after its end, and the source answers probes
@@ -44,6 +44,7 @@ pub(crate) struct FreshnessTracker {
     is_new: bool,
     /// See [`CopyFreshness::is_refused`].
     is_refused: bool,
+    is_removed: bool,
 }
 
 /// A copy that needed an image, and has not received all that was committed since.
@@ -168,9 +169,15 @@ impl FreshnessTracker {
         self.gap = Gap::Start;
     }
 
-    /// Records that a parent does not send the database.
-    pub(crate) fn refused(&mut self) {
-        (self.is_refused, self.behind) = (true, None);
+    /// Records that a parent does not send the database. Returns whether that is new.
+    pub(crate) fn refused(&mut self) -> bool {
+        self.behind = None;
+        !std::mem::replace(&mut self.is_refused, true)
+    }
+
+    /// Records that the stream's messages no longer reach the copy. No probe counts from now on, even if the applier asks again.
+    pub(crate) fn removed(&mut self) {
+        self.is_removed = true;
     }
 
     /// Records that the source is about to be asked for no more. No later probe counts.
@@ -231,7 +238,10 @@ impl FreshnessTracker {
 
     /// Whether all that was committed before the proof has arrived.
     fn has_received_all(&self, proof: Option<Proof>) -> bool {
-        let both = self.followed.zip(proof).filter(|_| self.gap == Gap::None);
+        let both = self
+            .followed
+            .zip(proof)
+            .filter(|_| self.gap == Gap::None && !self.is_removed);
         both.is_some_and(|((on, at), proof)| on == proof.connection && at <= proof.at)
     }
 
