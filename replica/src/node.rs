@@ -169,10 +169,17 @@ impl Node for Replica {
         };
         let name_of = |id| entry(id).map(|entry| entry.name.clone());
         let is_unfinished = |id| entry(id).is_some_and(CatalogueEntry::is_unfinished);
+        // A child may follow a database in its new cell while the catalogue here has yet to show the move.
+        let is_second = |id| {
+            let first = followed.get(&id).and_then(|it| state.copy_by_uuid(it.uuid));
+            first.is_some_and(|first| first.id() != id)
+        };
+        let is_child = !state.config.parents.is_empty();
         let mut databases: Vec<_> = state
             .copies()
             .iter()
-            .filter(|copy| !is_unfinished(copy.id()))
+            .filter(|copy| !is_unfinished(copy.id()) && !is_second(copy.id()))
+            .filter(|copy| !(is_child && copy.freshness().is_refused))
             .map(|copy| {
                 // A read may have found damage that the applier has yet to hear of.
                 let found = copy

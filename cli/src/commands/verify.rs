@@ -193,6 +193,18 @@ impl Node {
         self.is_voter() || self.lists(DatabaseId::CATALOGUE)
     }
 
+    /// Whether it is a replica whose catalogue is that of its leader, as far as the token shows them.
+    fn is_current_replica(&self, nodes: &[Self]) -> bool {
+        let catalogue = |node: &Self| {
+            let mut all = node.status.databases.iter();
+            Some(all.find(|it| it.uuid == DatabaseId::CATALOGUE)?.position)
+        };
+        let mut leaders = nodes
+            .iter()
+            .filter(|it| it.status.leading && it.cell == self.cell);
+        !self.is_voter() && leaders.any(|it| catalogue(it) == catalogue(self))
+    }
+
     fn title(&self) -> String {
         let NodeStatus {
             node,
@@ -354,6 +366,9 @@ impl Database {
             if is_foreign(info.cell) {
                 *copy = Copy::NotHeld;
             } else if !node.is_voter() && mode.is_some_and(|mode| mode != ReplicationMode::Auto) {
+                *copy = Copy::Elsewhere;
+            } else if info.jurisdiction.is_some() && node.is_current_replica(nodes) {
+                // Only nodes know which regions a jurisdiction has. This one knows the database, and it or its parent lies outside.
                 *copy = Copy::Elsewhere;
             }
         }

@@ -265,8 +265,45 @@ async fn child_forwards_reads_of_a_database_that_may_not_lie_at_its_parent() {
     })
     .await;
     assert!(!parent.data().join("databases").join(uuid).exists());
+    let urls = format!("--url={},{}", parent.url(), child.url());
+    let verified = std::process::Command::new(PROGRAM)
+        .args(["verify", &urls])
+        .output();
+    let verified = verified.expect("run the program");
+    assert!(verified.status.success(), "{verified:?}");
+    let report = String::from_utf8_lossy(&verified.stdout);
+    assert_eq!(report.matches("not replicated").count(), 2, "{report}");
     parent.kill();
     writes_and_copies(child, "shop", 3).await;
+    assert_eq!(child.log().matches("the parent does not send").count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parent_that_has_missed_a_move_feeds_the_new_copy_and_lists_only_one() {
+    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    cluster.create("shop", 1).await;
+    cluster.api(1).await.query("shop", TABLE).ok().await;
+    cluster.add_replica("OC", 1, &[]).await;
+    writes_and_copies(&cluster.replicas[0], "shop", 1).await;
+    cluster.replicas[0].stop().await;
+    cluster.move_to("shop", 0).await;
+    cluster.kill_cell(1);
+    cluster.replicas[0].start();
+    cluster.replicas[0].ready().await;
+
+    let url = cluster.replicas[0].url();
+    cluster
+        .add_replica("OC", 0, &["--copies=asked", "--parent", &url])
+        .await;
+    let parent = &cluster.replicas[0];
+    feeds(parent, 1).await;
+    writes_and_copies(&cluster.replicas[1], "shop", 2).await;
+    let held = parent.api().status().await.expect("a status").databases;
+    let listed = held.iter().filter(|it| it.name == "shop");
+    assert_eq!(
+        listed.map(|it| it.position).collect::<Vec<_>>(),
+        [parent.api().verify("shop").await.position]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

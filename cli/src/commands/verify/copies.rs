@@ -10,7 +10,7 @@ use tidemark_protocol::Position;
 pub(crate) enum Copy {
     /// The node does not know the database.
     Missing,
-    /// The node is a replica, and the database is not replicated.
+    /// The node is a replica, and the database is not replicated, or not to its region.
     Elsewhere,
     /// The node need not have it: it is of another cell, or a replica that holds only what is read there.
     NotHeld,
