@@ -40,11 +40,13 @@ tests:
       - {series: 'tidemark_log_applied_index{cell="2"}', values: 7x5}
       - {series: 'tidemark_primary_settings_age_seconds{cell="1"}', values: 0+60x5}
       - {series: 'tidemark_primary_settings_age_seconds{cell="2"}', values: 4x5}
+      - {series: 'tidemark_replica_settings_age_seconds{cell="0"}', values: 0+60x5}
     promql_expr_test:
       - expr: count by (alertname, cell) (ALERTS{alertstate="firing"})
         eval_time: 5m
         exp_samples:
           - {labels: '{alertname="TidemarkNoLeader", cell="0"}', value: 1}
+          - {labels: '{alertname="TidemarkSettingsOld", cell="0"}', value: 1}
           - {labels: '{alertname="TidemarkSettingsOld", cell="1"}', value: 1}
 
   - name: a copy that has stopped, one that stopped for a moment, and one that only grows

@@ -36,11 +36,11 @@ groups:
           summary: "{{ $value }} voters of {{ $labels.cluster }} say that they lead"
 
       - alert: TidemarkSettingsOld
-        expr: tidemark_primary_settings_age_seconds > 60
+        expr: tidemark_primary_settings_age_seconds > 60 or tidemark_replica_settings_age_seconds > 60
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has not heard the home for {{ $value | humanizeDuration }}, and may accept revoked tokens"
+          summary: "{{ $labels.instance }} has not heard the cluster settings for {{ $value | humanizeDuration }}, and may accept revoked tokens"
 
       - alert: TidemarkLeaderChanges
         expr: changes(tidemark_log_term[15m]) > 3

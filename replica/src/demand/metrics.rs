@@ -1,4 +1,4 @@
-//! The metrics of copies on demand. A replica shows them once it can have such copies.
+//! The metrics of copies on demand. A replica shows most of them only once it can have such copies.
 
 use std::sync::Weak;
 
@@ -23,13 +23,23 @@ pub(crate) struct DemandCollector(pub(crate) Weak<ReplicaState>);
 
 impl Collector for DemandCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> std::fmt::Result {
-        let Some(state) = self.0.upgrade().filter(|state| state.demand.is_loaded()) else {
+        let Some(state) = self.0.upgrade() else {
             return Ok(());
         };
         let mut show = |name: &str, help: &str, metric: &dyn EncodeMetric| {
             let name = format!("tidemark_replica_{name}");
             metric.encode(encoder.encode_descriptor(&name, help, None, metric.metric_type())?)
         };
+        let age = (!state.own.holds_catalogue).then(|| state.demand.settings.age.get().as_secs());
+        let help = "Time since the leader confirmed the cluster settings; 0 with --copies all";
+        show(
+            "settings_age_seconds",
+            help,
+            &ConstGauge::new(age.unwrap_or(0) as f64),
+        )?;
+        if !state.demand.is_loaded() {
+            return Ok(());
+        }
         let counters = &state.metrics().demand;
         #[rustfmt::skip]
         let counters = [
@@ -44,7 +54,6 @@ impl Collector for DemandCollector {
         let table = state.demand.table.read();
         let count = |test: fn(&&Held) -> bool| Some(table.all().filter(test).count() as u64);
         let pinned = table.all().filter(|held| held.must_stay()).map(Held::bytes);
-        let age = (!state.own.holds_catalogue).then(|| state.demand.settings.age.get().as_secs());
         #[rustfmt::skip]
         let gauges = [
             ("copies_serving", "Copies on demand that answer reads", count(|held| held.serves())),
@@ -52,7 +61,6 @@ impl Collector for DemandCollector {
             ("copies_bytes", "Bytes of the copies on demand", Some(table.bytes())),
             ("copies_pinned_bytes", "Bytes of the copies that pins and children keep", Some(pinned.sum())),
             ("copies_budget_bytes", "The most bytes for copies on demand", state.config.copies_disk),
-            ("settings_age_seconds", "Time since the leader confirmed the cluster settings", age),
         ];
         for (name, help, value) in gauges {
             if let Some(value) = value {
