@@ -139,6 +139,8 @@ fn on_unknown(state: &Arc<ReplicaState>, table: &mut Table, uuid: DatabaseId) {
         placing::remove(state, table, id);
     } else if held.followed.is_none() {
         held.is_doubted = true;
+        // It must not be paused again before a distant stream has answered.
+        held.read.set(Instant::now());
         placing::follow(state, held);
     }
 }

@@ -168,6 +168,10 @@ impl Table {
         self.held.values().map(|held| &**held)
     }
 
+    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Held> {
+        self.held.values_mut().map(|held| &mut **held)
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }

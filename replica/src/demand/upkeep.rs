@@ -187,10 +187,8 @@ async fn measure(state: &ReplicaState) {
 /// Pauses the copies that nobody reads, and queues a look-up of those about which no stream would tell.
 fn pause_and_check(state: &ReplicaState, table: &mut Table) {
     let (now, idle) = (Instant::now(), state.config.copies_idle);
-    for id in table.all().map(Held::id).collect::<Vec<_>>() {
-        let Some(held) = table.get_mut(id) else {
-            continue;
-        };
+    let mut due = Vec::new();
+    for held in table.all_mut() {
         if held.must_stay() {
             held.read.set(now);
         }
@@ -216,16 +214,15 @@ fn pause_and_check(state: &ReplicaState, table: &mut Table) {
         };
         if now - held.checked >= every {
             held.checked = now;
-            let uuid = held.listing.entry.uuid;
-            table.checks.routinely(uuid);
+            due.push(held.listing.entry.uuid);
         }
     }
     table.leftovers.retain(|_, it| state.copy(it.id).is_none());
     if state.own.is_connected() {
-        table
-            .leftovers
-            .keys()
-            .for_each(|uuid| table.checks.routinely(*uuid));
+        due.extend(table.leftovers.keys());
+    }
+    for uuid in due {
+        table.checks.routinely(uuid);
     }
 }
 
