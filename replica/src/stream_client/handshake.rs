@@ -188,7 +188,7 @@ fn check_role(
             return Err(ConnectionError::OtherCluster { cluster });
         }
         (true, Some((_, parent))) if stream.holds_catalogue && !parent.has_catalogue => {
-            "this replica holds all databases of its cell, and the parent does not: set copies to 'asked' here, or to 'all' there"
+            "this replica holds all databases of its cell, and the parent does not: set copies to 'asked' here, or name a parent with copies 'all' and the same upstream cell"
         }
         (true, Some(_)) | (false, None) => return Ok(()),
     };

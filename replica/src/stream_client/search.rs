@@ -4,6 +4,7 @@
 //! moment, and follows the first that accepts it. A distant node, which needs three round trips for that, is not given up
 //! meanwhile.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ const TRIED_MAX: usize = 8;
 const SEARCH_PAUSE_MAX: Duration = Duration::from_millis(300);
 /// The longest pause while a new leader is expected.
 const SUCCESSOR_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// How often a search logs the same failure of the same node.
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 impl StreamClient {
     /// Searches until a node accepts this replica. Begins after `pause`, and skips `except`.
@@ -44,6 +47,7 @@ impl StreamClient {
             .map(|except| except.upstream.clone())
             .collect();
         let mut named = None;
+        let mut warned = BTreeMap::<_, Instant>::new();
         let mut due = pin!(sleep(pause));
         loop {
             tokio::select! {
@@ -67,6 +71,12 @@ impl StreamClient {
                     };
                     busy.retain(|upstream| *upstream != source.upstream);
                     pause = self.record_failure(&source.url, &error, backoff);
+                    warned.retain(|_, at| at.elapsed() < WARN_EVERY);
+                    let failure = (source.url.clone(), with_causes(&error));
+                    warned.entry(failure).or_insert_with_key(|(upstream, reason)| {
+                        tracing::warn!(upstream, reason, "no stream");
+                        Instant::now()
+                    });
                     named = error.leader().and_then(|leader| stream.sources.route_to(leader, &source));
                     named.take_if(|named| except.is_some_and(|except| except.is(named)));
                 }
@@ -107,8 +117,6 @@ impl StreamClient {
         {
             tracing::warn!(upstream, reason, "a source is refused");
         }
-        let reason = with_causes(error);
-        tracing::warn!(upstream, reason, ?pause, "no stream");
         pause
     }
 }

@@ -266,10 +266,10 @@ impl Applier {
             _ => fs::rename(copy.directory(), &deleted),
         };
         match rest.and_then(|()| fs::remove_dir_all(&deleted)) {
-            Ok(()) => tracing::info!(db = %self.id, "a database was deleted"),
+            Ok(()) => tracing::info!(db = %self.id, "a copy was removed"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(db = %self.id, %error, "files of a deleted database remain");
+                tracing::warn!(db = %self.id, %error, "files of a removed copy remain");
             }
         }
         copy.publish(None, Condition::Closed); // a later copy may have the directory
