@@ -307,7 +307,12 @@ pub enum ConfigError {
 
 impl Config {
     /// Applies the file and then `settings` to the defaults, and validates the result.
-    pub fn load(file: Option<&Path>, settings: Settings, role: Role) -> Result<Self, ConfigError> {
+    pub fn load(
+        file: Option<&Path>,
+        mut settings: Settings,
+        role: Role,
+    ) -> Result<Self, ConfigError> {
+        settings.ignore_home_folder(std::env::var("TIDEMARK_HOME").ok().as_deref());
         let mut config = Self::default();
         if let Some(path) = file {
             let mut file = read_file(path)?;

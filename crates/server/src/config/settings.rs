@@ -416,6 +416,12 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Ignores `TIDEMARK_HOME` if it is a path. Deployments from before `--home` may use that name for a folder of theirs.
+    pub(super) fn ignore_home_folder(&mut self, variable: Option<&str>) {
+        let folder = variable.filter(|it| it.starts_with('/') || !it.contains(':'));
+        self.home.take_if(|home| Some(home.as_str()) == folder);
+    }
+
     /// Overwrites the values of `config` that this layer sets.
     pub(crate) fn apply_to(self, config: &mut Config) {
         // The macro destructures the settings, so a new one cannot be forgotten.

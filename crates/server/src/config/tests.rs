@@ -113,6 +113,23 @@ fn every_flag_has_its_variable() {
 }
 
 #[test]
+fn a_path_in_the_variable_is_no_home() {
+    for (home, variable, counts) in [
+        ("/opt/tidemark", Some("/opt/tidemark"), false),
+        ("", Some(""), false),
+        ("http://a:1", Some("http://a:1"), true),
+        ("http://a:1", Some("/opt/tidemark"), true),
+        // These mistakes must be reported. Otherwise the node would begin a cluster of its own.
+        ("a:1", Some("a:1"), true),
+        ("a", None, true),
+    ] {
+        let mut settings = flags(&["--home", home]);
+        settings.ignore_home_folder(variable);
+        assert_eq!(settings.home.is_some(), counts, "{home} {variable:?}");
+    }
+}
+
+#[test]
 fn flag_wins_over_file_and_file_over_default() {
     let file = "region = 'weur'\npage-cache = '8MiB'\n";
     let config = load(file, &["--region", "apac"], Role::Primary).unwrap();
