@@ -138,6 +138,11 @@ fn resolve(
     names: &Found<'_>,
     catalogue: Option<&Catalogue>,
 ) -> anyhow::Result<(DatabaseId, Vec<String>)> {
+    if catalogue.is_none()
+        && let Some(local) = remains.listed_copy(name)?
+    {
+        return Ok((local, Vec::new()));
+    }
     if let Ok(database) = name.parse() {
         return Ok((database, Vec::new()));
     }

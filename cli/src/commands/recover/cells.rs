@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{CatalogueEntry, ClusterId};
+use tidemark_protocol::{CatalogueEntry, ClusterId, DatabaseId};
 
-use super::Source;
+use super::{Remains, Source};
 
 /// Returns the cell whose catalogue a source has. The home had no number while it was alone.
 pub(super) fn cell_of(source: &Source) -> Option<CellId> {
@@ -77,6 +77,29 @@ pub(super) fn narrow(replica: &mut Source, cluster: ClusterId, cell: CellId) -> 
         .epoch
         .or(replica.listings.values().map(|(_, at)| at.epoch).max());
     Ok(())
+}
+
+impl Remains<'_> {
+    /// Finds the local id of a copy on demand by its listing, for sources that have no catalogue.
+    pub(crate) fn listed_copy(&self, name_or_id: &str) -> anyhow::Result<Option<DatabaseId>> {
+        let (uuid, mut found) = (name_or_id.parse().ok(), Vec::new());
+        for source in self.sources.iter().filter(|it| it.is_replica()) {
+            let databases = source.all_databases()?.into_iter();
+            for directory in databases.filter_map(|it| source.directory_of(it)) {
+                let entry = tidemark_replica::stored_listing(&directory)
+                    .ok()
+                    .flatten()
+                    .map(|it| it.entry);
+                found.extend(entry.filter(|it| it.name == name_or_id || Some(it.uuid) == uuid));
+            }
+        }
+        let uuids: BTreeSet<_> = found.iter().map(|it| it.uuid.to_string()).collect();
+        ensure!(
+            uuids.len() <= 1,
+            "several databases had the name '{name_or_id}': name one of {uuids:?}"
+        );
+        Ok(found.iter().max_by_key(|it| it.moves).map(|it| it.id))
+    }
 }
 
 /// Returns what the report calls a row of the catalogue, and whether a gap in it may lose a client's writes.
