@@ -265,6 +265,9 @@ impl Voters {
                     429 | 500.. => anyhow!("{}", answer.text()),
                     _ => bail!("{}", answer.text()),
                 },
+                Err(error) if deadline.has_passed() => anyhow!(error).context(format!(
+                    "--deadline has passed. {url} may be waiting for a cell: `tidemark cells list` shows which do not answer"
+                )),
                 Err(error) => anyhow!(error).context(format!("{url} does not answer")),
             };
             if deadline.has_passed()

@@ -201,12 +201,13 @@ impl Cluster {
     }
 
     fn check_open(&self, cell: CellId) -> Result<(), Failure> {
-        let reason = match self.cells()?.all.get(&cell).map(|entry| entry.state) {
+        let text = match self.cells()?.all.get(&cell).map(|entry| entry.state) {
             Some(CellState::Open) => return Ok(()),
-            Some(CellState::Draining) => "is being drained",
-            Some(CellState::Removed) | None => "is not part of the cluster",
+            Some(CellState::Draining) => format!(
+                "cell {cell} is being drained, and takes no new database: `tidemark cells drain {cell} --undo` opens it"
+            ),
+            Some(CellState::Removed) | None => format!("cell {cell} is not part of the cluster"),
         };
-        let text = format!("cell {cell} {reason}, and takes no new database");
         Err(Failure::new(FailureKind::BadRequest, text))
     }
 }

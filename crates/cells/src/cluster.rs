@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -71,6 +72,8 @@ pub struct Cluster {
     pub(crate) settings_at: Mutex<Option<Instant>>,
     /// The term in which this node leads a recovered cell that has yet to rejoin.
     pub(crate) rejoining: watch::Sender<Option<Term>>,
+    /// Whether this cell was recovered on other nodes.
+    pub(crate) is_replaced: AtomicBool,
     pub(crate) stopping: watch::Sender<bool>,
 }
 
@@ -93,14 +96,25 @@ impl Cluster {
             naming: RwLock::default(),
             settings_at: Mutex::default(),
             rejoining: watch::Sender::default(),
+            is_replaced: AtomicBool::new(false),
             stopping: watch::Sender::default(),
         })
     }
 
-    /// Does the leader's background work in each term that this node serves, once the cluster has cells.
+    /// Does this voter's background work, once the cluster has cells.
     pub async fn run(self: Arc<Self>) {
-        let (mut terms, mut changes) = (self.voter.term(), self.voter.catalogue_position());
+        let mut changes = self.voter.catalogue_position();
         while !self.directory.has_cells() && changes.changed().await.is_ok() {}
+        tokio::select! {
+            biased;
+            () = repeat("read this cell's state", || self.watch_replaced()) => {}
+            () = self.lead() => {}
+        }
+    }
+
+    /// Does the leader's work in each term that this node serves.
+    async fn lead(&self) {
+        let mut terms = self.voter.term();
         loop {
             let term = *terms.borrow_and_update();
             let lead = async {
@@ -141,6 +155,7 @@ impl Cluster {
         question: Question,
         deadline: Deadline,
     ) -> Result<A, Failure> {
+        self.check_in_cluster()?;
         let message = Message {
             cluster: self.catalogue()?.cluster(),
             cell: self.cells()?.own,

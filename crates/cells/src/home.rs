@@ -4,10 +4,12 @@ use fail::fail_point;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidemark_protocol::placement::{CellId, CellState};
-use tidemark_protocol::{ClusterId, Epoch, Failure, FailureKind, RequestId, Term};
+use tidemark_protocol::{ClusterId, Epoch, Failure, RequestId, Term};
 
 use crate::cluster::Cluster;
+use crate::operations::refused;
 use crate::registry::{Claim, Notice, Registry, Sweep};
+use crate::replaced::{removed, replaced};
 use crate::settings::Report;
 
 /// The path to which a [`Message`] is posted.
@@ -47,7 +49,7 @@ impl Cluster {
         term: Term,
         message: Message,
     ) -> Result<serde_json::Value, Failure> {
-        self.check_sender(&message)?;
+        self.check_sender(&message).await?;
         // Its registry may lack names.
         if self.awaits_rejoin()
             && matches!(
@@ -81,20 +83,22 @@ impl Cluster {
         })
     }
 
-    fn check_sender(&self, message: &Message) -> Result<(), Failure> {
+    async fn check_sender(&self, message: &Message) -> Result<(), Failure> {
         let (cluster, cell) = (self.catalogue()?.cluster(), message.cell);
-        let refuse = |text: String| Err(Failure::new(FailureKind::BadRequest, text));
         if cluster != message.cluster || self.own() != CellId::HOME {
             let (own, wanted) = (self.own(), message.cluster);
-            return refuse(format!(
+            return Err(refused(format!(
                 "this is cell {own} of cluster {cluster}, not the home of cluster {wanted}: check --home"
-            ));
+            )));
         }
         let state = self.cells()?.all.get(&cell).map(|entry| entry.state);
         if state == Some(CellState::Removed) {
-            return refuse(format!(
-                "cell {cell} was removed from the cluster: stop its nodes"
-            ));
+            return Err(removed(cell));
+        }
+        // The answer to a report says so in a form that the sender acts on.
+        let is_report = matches!(message.question, Question::Report(_));
+        if !is_report && self.later_epoch(cell, message.epoch).await?.is_some() {
+            return Err(replaced(cell));
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! How a new cell joins a cluster. Its first leader asks the home before it writes its catalogue, and asks until it is
 //! answered. The home goes through these steps, and skips those that an earlier try has done:
 //!
-//! 1. It refuses node ids that are taken.
+//! 1. It refuses node ids and URLs that are taken.
 //! 2. For the second cell of the cluster, it checks that its voters and replicas know cells, and commits the new tables.
 //!    Up to here no byte has changed.
 //! 3. It copies its names into the registry, in batches. Meanwhile it works as a cluster of one cell.
@@ -141,7 +141,15 @@ impl Cluster {
             return refuse("a cell needs voters, and joins at the home");
         }
         let catalogue = self.catalogue()?;
-        for CellVoter { node, .. } in voters {
+        for CellVoter { node, url, .. } in voters {
+            let mut living = catalogue.cells().into_iter().flat_map(|it| it.living());
+            if let Some(cell) = living.find(|cell| cell.voters.iter().any(|it| it.url == *url)) {
+                return refuse(&format!(
+                    "{url} is a voter of cell {}, and its data directory is new: mount its disk, recover that cell, or give it \
+                     up with `tidemark cells remove --lost`",
+                    cell.id
+                ));
+            }
             let listed = catalogue.cells().and_then(|cells| cells.with_voter(*node));
             if let Some(cell) = listed.or(catalogue.member(*node).map(|_| CellId::HOME)) {
                 return refuse(&format!(

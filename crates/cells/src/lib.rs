@@ -3,6 +3,8 @@
 mod claims;
 mod cluster;
 mod drain;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod generations;
 mod home;
 mod join;
@@ -13,6 +15,7 @@ mod operations;
 mod registry;
 mod rejoin;
 mod remove;
+mod replaced;
 mod routes;
 mod settings;
 mod statements;

@@ -393,29 +393,3 @@ pub(crate) fn refused(text: impl Into<String>) -> Failure {
 pub(crate) fn unavailable(text: impl Into<String>) -> Failure {
     Failure::new(FailureKind::Unavailable, text)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Cells are upgraded one after another.
-    #[test]
-    fn steps_keep_their_form_and_damaged_ones_cause_no_panic() {
-        let encode = |step: &Step| serde_json::to_vec(step).expect("plain fields");
-        let decode = |bytes: &[u8]| serde_json::from_slice::<Step>(bytes).ok();
-        for line in include_str!("../testdata/v1/steps.jsonl").lines() {
-            assert_eq!(
-                encode(&decode(line.as_bytes()).expect(line)),
-                line.as_bytes(),
-                "{line}"
-            );
-            for bit in 0..8 * line.len() {
-                let mut bytes = line.as_bytes().to_vec();
-                bytes[bit / 8] ^= 1 << (bit % 8);
-                if let Some(step) = decode(&bytes) {
-                    assert_eq!(decode(&encode(&step)), Some(step));
-                }
-            }
-        }
-    }
-}

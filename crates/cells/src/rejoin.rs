@@ -24,6 +24,7 @@ mod gather;
 mod stays;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
@@ -84,8 +85,10 @@ impl Cluster {
         self.rejoining.borrow().is_some()
     }
 
+    /// A replaced cell does not count, so that other nodes try its successor.
     pub(crate) fn serving(&self) -> Option<Term> {
-        *self.voter.term().borrow()
+        let term = *self.voter.term().borrow();
+        term.filter(|_| !self.is_replaced.load(Ordering::Acquire))
     }
 
     /// Returns the term in which this node serves, or waits to rejoin.

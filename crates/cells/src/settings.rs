@@ -6,6 +6,7 @@
 //! A leader reports its voters whenever the list has other ones. So a late report is corrected by the next. A copy never
 //! drops a cell or a revocation that still counts: a restored home gets them back with the reports.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -14,27 +15,33 @@ use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::{CELL, REVOKED};
 use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
-use tidemark_protocol::{DatabaseId, Epoch, Failure, FailureKind, Statement, Term};
+use tidemark_protocol::{Epoch, Failure, FailureKind, Statement, Term};
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::{Cluster, HOME_WAIT};
 use crate::home::Question;
 use crate::registry::{Sweep, json};
+use crate::replaced::{REPORTED, replaced};
 use crate::statements::{SET_SETTING, integer, remove_setting, statement, text};
 
 /// How long a long poll waits for another version.
 const POLL_WAIT: Duration = Duration::from_secs(5);
 /// The time between two comparisons of this cell's members with the list.
 const COMPARE_EVERY: Duration = Duration::from_millis(500);
-/// The prefix of the home's settings that have the epoch of a cell's last report.
-const REPORTED: &str = "reported/";
 
 /// What a cell says of itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     entry: CellEntry,
     revoked: Vec<RevokedToken>,
+}
+
+/// The home's answer to a [`Report`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Reported {
+    /// The epoch in which the cell was recovered on other nodes. The report then has no effect.
+    replaced_in: Option<Epoch>,
 }
 
 impl Cluster {
@@ -91,11 +98,14 @@ impl Cluster {
         let deadline = Deadline::after(POLL_WAIT + HOME_WAIT);
         let home: ClusterSettings = self.directory.get(CellId::HOME, &path, deadline).await?;
         let (own, known) = (self.settings()?, self.cells()?);
-        let is_ours = home.bookmark_key == own.bookmark_key;
+        // `--home` may still name a voter from before the home's recovery.
+        let successor = self.later_epoch(CellId::HOME, home.position.epoch).await?;
+        let is_ours = home.bookmark_key == own.bookmark_key && successor.is_none();
         let Some(cells) = home.cells.filter(|it| is_ours && it.own == CellId::HOME) else {
             let url = self.directory.leader(CellId::HOME).unwrap_or_default();
             self.directory.pass_over(CellId::HOME, &url, None);
-            let text = format!("{url} is not the home of this cell's cluster: check --home");
+            let text =
+                format!("{url} is not the home of this cell's cluster, or no longer: check --home");
             return Err(Failure::new(FailureKind::Unavailable, text));
         };
         let changed = cells
@@ -104,16 +114,18 @@ impl Cluster {
             .filter(|cell| known.all.get(&cell.id) != Some(cell));
         let mut statements: Vec<_> = changed.map(set_cell).collect();
         let mut home_lacks = !cells.all.contains_key(&known.own);
-        for token in &own.revoked {
-            if home.revoked.iter().all(|it| it.id != token.id) {
-                match self.counts(token) {
-                    true => home_lacks = true,
-                    false => statements.push(remove_setting(REVOKED, &token.id)),
-                }
+        let mut only_here: BTreeMap<_, _> = own.revoked.iter().map(|it| (&it.id, it)).collect();
+        for token in &home.revoked {
+            if only_here.remove(&token.id) != Some(token) {
+                statements.push(set_revoked(token));
             }
         }
-        let new = home.revoked.iter().filter(|it| !own.revoked.contains(it));
-        statements.extend(new.map(set_revoked));
+        for token in only_here.into_values() {
+            match self.counts(token) {
+                true => home_lacks = true,
+                false => statements.push(remove_setting(REVOKED, &token.id)),
+            }
+        }
         if !statements.is_empty() {
             self.write_catalogue(term, statements).await?;
         }
@@ -141,13 +153,19 @@ impl Cluster {
     }
 
     /// Tells the home this cell's voters, and the revoked tokens that it knows.
-    pub async fn report(&self, term: Term) -> Result<(), Failure> {
+    pub(crate) async fn report(&self, term: Term) -> Result<(), Failure> {
         let report = Question::Report(Report {
             entry: self.own_entry()?,
             revoked: self.catalogue()?.revoked().collect(),
         });
-        self.ask_home(term, report, Deadline::after(HOME_WAIT))
-            .await
+        let answer: Reported = self
+            .ask_home(term, report, Deadline::after(HOME_WAIT))
+            .await?;
+        if let Some(epoch) = answer.replaced_in {
+            self.record_replaced(term, epoch).await?;
+            return Err(replaced(self.own()));
+        }
+        Ok(())
     }
 
     /// Describes this cell. Its region stays as long as a voter is there, so that an election does not change placement.
@@ -174,16 +192,12 @@ impl Cluster {
         term: Term,
         (cell, epoch): (CellId, Epoch),
         Report { mut entry, revoked }: Report,
-    ) -> Result<(), Failure> {
+    ) -> Result<Reported, Failure> {
         let _changing = self.lock_cells(term).await?;
         let reported = [text(format!("{REPORTED}{cell}")), epoch.0.into()];
-        let later = "SELECT 1 FROM settings WHERE key = ? AND value > ?";
-        let later = self
-            .voter
-            .read(DatabaseId::CATALOGUE, statement(later, reported.clone()));
-        if !later.await?.is_empty() {
-            let text = format!("cell {cell} was recovered on other nodes: stop this one");
-            return Err(Failure::new(FailureKind::BadRequest, text));
+        let replaced_in = self.later_epoch(cell, epoch).await?;
+        if replaced_in.is_some() {
+            return Ok(Reported { replaced_in });
         }
         entry.id = cell;
         entry.state = self.cells()?.all.get(&cell).unwrap_or(&entry).state;
@@ -192,7 +206,8 @@ impl Cluster {
         let is_new = |token: &&RevokedToken| self.counts(token) && !catalogue.is_revoked(&token.id);
         statements.extend(revoked.iter().filter(is_new).map(set_revoked));
         drop(catalogue);
-        self.write_catalogue(term, statements).await
+        self.write_catalogue(term, statements).await?;
+        Ok(Reported { replaced_in })
     }
 
     /// Changes the state of a cell at the home. A removal is final, and frees the names that the cell still has.

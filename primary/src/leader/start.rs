@@ -17,10 +17,10 @@ use crate::error::PrimaryError;
 use crate::recovered_cell::{ENDS_FILE, RESTORED_FILE, read_ends, record_ends};
 
 impl LeaderResources {
-    /// Fails in a recovered cell that has yet to rejoin its cluster. Other cells may own what it lists.
+    /// Fails in a recovered cell that has yet to rejoin, and in one that was given up. Other cells may own what it lists.
     pub(crate) fn check_rejoined(&self) -> Result<(), Failure> {
         if !self.is_restored.load(Ordering::Acquire) {
-            return Ok(());
+            return self.cluster.check_in_cluster();
         }
         match self.catalogue.require()?.cells() {
             Some(cells) => Err(tidemark_cells::not_rejoined(cells.own)),
@@ -63,6 +63,10 @@ impl Leader<'_> {
             let reason = "its content is at no known position";
             return Err(PrimaryError::catalogue(reason));
         };
+        self.cluster
+            .read_replaced()
+            .await
+            .map_err(PrimaryError::catalogue)?;
         if changes.is_none() {
             // An earlier version did not number the changes.
             self.record(vec![statement(CHANGES_SCHEMA, [])]).await?;

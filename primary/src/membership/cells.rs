@@ -87,7 +87,7 @@ impl Membership {
                 "upgrade these nodes first, which do not know cells: {}",
                 older.join(", ")
             );
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            return Err(Failure::new(FailureKind::Unavailable, text));
         }
         if !silent.is_empty() {
             let text = format!(

@@ -71,6 +71,7 @@ impl Primary {
     /// Begins to serve when this node wins an election, and ends that when it loses its term.
     async fn follow_leadership(self: Arc<Self>) {
         let mut leadership = self.consensus.leadership();
+        let mut logged = None;
         loop {
             let now = leadership.borrow_and_update().clone();
             let served = self.tracker.term();
@@ -84,7 +85,11 @@ impl Primary {
                 self.membership.decline().await;
             } else if now.leading && self.tracker.term() != Some(now.term) {
                 if let Err(error) = self.resources.begin_term(now.term).await {
-                    tracing::error!(%error, "leads, but cannot serve");
+                    let failure = Some((now.term, error.to_string()));
+                    if failure != logged {
+                        tracing::error!(%error, "leads, but cannot serve; trying again");
+                        logged = failure;
+                    }
                     sleep(PERSIST_CHECK).await;
                     continue;
                 }

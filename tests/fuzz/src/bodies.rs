@@ -42,6 +42,7 @@ pub fn check(bytes: &[u8]) {
             }
         }
         fuzzing::transfers(bytes);
+        tidemark_cells::fuzzing::messages(bytes);
         if let Ok(text) = str::from_utf8(bytes) {
             shown(text);
         }

@@ -11,7 +11,7 @@
 //! | `stream` | messages of the replica stream, transaction records |
 //! | `raft` | voters' requests and answers, log records |
 //! | `files` | `chain`, `requests`, `applied`, images between voters, questions about a move |
-//! | `bodies` | the bodies of the API's requests; SQL as the statistics show it |
+//! | `bodies` | the bodies of the API's requests; messages between cells; SQL as the statistics show it |
 //! | `graphql` | GraphQL queries |
 //! | `config` | TOML of an operator and of a node, token files |
 //! | `script` | SQL as requests and imports: a copy reaches the same state, and an export imports to the same export |

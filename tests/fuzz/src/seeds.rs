@@ -299,6 +299,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         );
     }
     add("files", "messages", messages());
+    add("bodies", "cells", tidemark_cells::fuzzing::MESSAGES.into());
     for (name, text) in BODIES {
         add("bodies", name, text.into());
     }

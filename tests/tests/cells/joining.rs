@@ -65,6 +65,10 @@ async fn taken_ids_other_clusters_and_older_voters_are_refused() {
         status == 400 && refusal.to_string().contains("upgrade it"),
         "{refusal}"
     );
+
+    cells.kill_cell(1);
+    cells.voters[1][0].lose_disk();
+    is_refused(&mut cells.voters[1][0], "is a voter of cell 1").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cells, Node, wait};
+use tidemark_tests::{Api, Cells, Node, Point, wait};
 
 use crate::PROGRAM;
 
@@ -14,6 +14,7 @@ use crate::PROGRAM;
 async fn tidemark(words: &[&str]) -> Result<String, String> {
     let ran = tokio::process::Command::new(PROGRAM)
         .args(words)
+        .kill_on_drop(true)
         .output()
         .await
         .expect("run the program");
@@ -32,6 +33,20 @@ async fn cells(node: &Node, words: &str) -> Result<String, String> {
         Cells::SECRET
     );
     tidemark(&Vec::from_iter(line.split(' '))).await
+}
+
+/// Runs a command at cell 1 until the home dies at a fail point. Then kills both voters, and starts them again.
+async fn interrupt(cluster: &mut Cells, words: &str, name: &'static str) {
+    let (home, others) = cluster.voters.split_at_mut(1);
+    let (home, other) = (&mut home[0][0], &mut others[0][0]);
+    home.set_point(&Point::Crash { name, nth: 1 }).await;
+    tokio::select! {
+        said = cells(other, words) => panic!("{words} ended before {name}: {said:?}"),
+        () = home.dies_at(name, wait::SOON) => {}
+    }
+    other.kill();
+    other.start();
+    cluster.start_cell(0).await;
 }
 
 #[track_caller]
@@ -163,6 +178,10 @@ async fn cell_is_drained_reopened_and_removed() {
     cells(node, "drain 1 --undo").await.expect("undo the drain");
     create(&cluster, "late", 1).await;
     delete(&api, "bound").await;
+    interrupt(&mut cluster, "drain 1", "moves::before_open").await;
+    cluster.voters[1][0].ready().await;
+    let node = &cluster.voters[1][0];
+    let refusal = async |words| cells(node, words).await.expect_err(words);
     for _ in 0..2 {
         cells(node, "drain 1").await.expect("drain the cell");
     }
@@ -178,4 +197,31 @@ async fn cell_is_drained_reopened_and_removed() {
     assert_says(&refusal("drain 1 --undo").await, &["cannot return"]);
     cluster.kill_cell(1);
     check(&cluster, &[("late", 0, 1), ("shop", 0, 1)]).await;
+}
+
+#[tokio::test]
+async fn moved_database_is_restored_from_a_copy_on_demand_alone() {
+    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let uuid = create(&cluster, "shop", 0).await;
+    cluster.move_to("shop", 1).await;
+    cluster.add_replica("OC", 0, &["--copies=asked"]).await;
+    wait::soon("the replica has a copy", async || {
+        let read = cluster.replicas[0].api().query("shop", "SELECT n FROM t");
+        let read = read.bookmark("first-unconstrained").ok().await;
+        (read.meta()["served_by_primary"] == false).then_some(())
+    })
+    .await;
+    cluster.replicas[0].stop().await;
+    let from = format!("--from={}", cluster.replicas[0].data().display());
+    let to = format!("--data={}", cluster.directory().display());
+    for name in ["shop", &uuid] {
+        tidemark(&["restore", &from, &to, "--database", name])
+            .await
+            .expect(name);
+        let file = std::fs::read(cluster.directory().join(format!("{name}.db")));
+        assert_says(
+            &String::from_utf8_lossy(&file.expect(name)),
+            &["CREATE TABLE t(n)"],
+        );
+    }
 }

@@ -79,6 +79,7 @@ impl Operations {
             // A cell that answers may know where a silent one is, or that it was removed.
             let answers = join_all(wanted.iter().map(|cell| self.describe(*cell))).await;
             if answers.iter().all(Result::is_err) {
+                self.record_unknown(term, &listed).await?;
                 let silent: Vec<_> = answers
                     .into_iter()
                     .filter_map(|it| Some(it.err()?.message))
@@ -91,6 +92,18 @@ impl Operations {
             }
             found.extend(answers.into_iter().flatten().map(|it| (it.entry.id, it)));
         }
+    }
+
+    /// Records the cells that a recovered home has forgotten. Otherwise the operator could not give up a silent one.
+    async fn record_unknown(&self, term: Term, listed: &[CellEntry]) -> Result<(), Failure> {
+        let _changing = self.cluster.lock_cells(term).await?;
+        let known = self.cluster.cells()?;
+        let unknown = listed.iter().filter(|it| !known.all.contains_key(&it.id));
+        let statements: Vec<_> = unknown.map(set_cell).collect();
+        if statements.is_empty() {
+            return Ok(());
+        }
+        self.cluster.write_catalogue(term, statements).await
     }
 
     async fn record_cells(

@@ -6,6 +6,7 @@ use tidemark_protocol::{DatabaseId, Epoch, Failure, Position, Term};
 
 use crate::operations::Operations;
 use crate::registry::json;
+use crate::replaced::FENCED;
 use crate::statements::{integer, statement, text};
 
 /// One query, so that a database that is moving shows in exactly one state.
@@ -67,7 +68,7 @@ impl Operations {
         cell: CellId,
         epoch: Epoch,
     ) -> Result<Vec<DatabaseId>, Failure> {
-        let (own, key) = (self.cluster.own(), format!("fenced/{cell}"));
+        let (own, key) = (self.cluster.own(), format!("{FENCED}{cell}"));
         let involved = format!("{cell} IN (cell, {own})");
         let is_new =
             format!("NOT EXISTS (SELECT 1 FROM settings WHERE key = '{key}' AND value >= {epoch})");

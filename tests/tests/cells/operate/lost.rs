@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use reqwest::Method;
 use serde_json::json;
 use tidemark_tests::Point;
-use tidemark_tests::{Cells, wait};
+use tidemark_tests::{Cells, Node, wait};
 
-use super::{assert_says, at_rest, cells, check, create, delete, send, tidemark, write};
+use super::{assert_says, at_rest, cells, check, create, delete, interrupt, send, tidemark, write};
 use crate::PROGRAM;
 
 const CELLS: [(&str, usize); 3] = [("ENAM", 1), ("WEUR", 1), ("APAC", 1)];
@@ -61,6 +61,19 @@ async fn rejoin(cluster: &Cells, cell: usize) -> String {
     cells(&cluster.voters[cell][0], "rejoin")
         .await
         .expect("rejoin the cell")
+}
+
+/// Starts an old voter, which must stop serving for this reason.
+async fn comes_back_in_vain(voter: &mut Node, database: &str, reason: &str) {
+    voter.start();
+    wait::soon(reason, async || {
+        let ready = voter.api().get("/ready").await.ok()?;
+        ready.text.contains(reason).then_some(())
+    })
+    .await;
+    let write = voter.api().query(database, "INSERT INTO t VALUES (1)");
+    let write = write.send().await.expect("the node answers");
+    assert_eq!(write.status, 503, "{}", write.text);
 }
 
 async fn undelete(cluster: &Cells, uuid: &str) {
@@ -130,6 +143,8 @@ async fn rejoin_settles_all_that_a_cell_did_after_its_backup() {
         .expect("the node answers");
     assert_eq!(read.status, 503, "{}", read.text);
 
+    interrupt(&mut cluster, "rejoin", "cells::after_notices").await;
+    waits_to_rejoin(&cluster, 1).await;
     let report = rejoin(&cluster, 1).await;
     let renamed = format!("reused-recovered-{}", &reused[28..]);
     assert_says(
@@ -175,7 +190,12 @@ async fn rejoin_settles_all_that_a_cell_did_after_its_backup() {
         ("reused", 2, 0),
         (&renamed, 1, 1),
     ];
+    comes_back_in_vain(&mut cluster.voters[1][1], "kept", "on other nodes").await;
+    cluster.voters[1][1].kill();
     check(&cluster, &expected).await;
+    // It remembers that without the home.
+    cluster.kill_cell(0);
+    comes_back_in_vain(&mut cluster.voters[1][1], "kept", "on other nodes").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -325,10 +345,33 @@ async fn cell_without_a_backup_is_given_up() {
         ],
     );
     undelete(&cluster, &received).await;
+    comes_back_in_vain(&mut cluster.voters[1][0], "own", "was removed").await;
     cluster.create("own", 0).await;
     check(
         &cluster,
         &[("own", 0, 0), ("received", 0, 1), ("shop", 0, 1)],
     )
     .await;
+}
+
+#[tokio::test]
+async fn recovered_home_gives_up_a_lost_cell_that_is_newer_than_its_backup() {
+    let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+    create(&cluster, "shop", 0).await;
+    let backup = back_up(&mut cluster, 0).await;
+    cluster.add_cell("APAC", 1, &[]).await;
+    wait::soon("cell 1 knows cell 2", async || {
+        let list = cells(&cluster.voters[1][0], "list").await.ok()?;
+        list.contains("APAC").then_some(())
+    })
+    .await;
+    cluster.kill_cell(0);
+    cluster.kill_cell(2);
+    recover(&mut cluster, 0, &[&backup]).await;
+    let home = &cluster.voters[0][0];
+    let refusal = cells(home, "rejoin").await.expect_err("cell 2 is silent");
+    assert_says(&refusal, &["cell 2", "remove --lost"]);
+    cells(home, "remove 2 --lost").await.expect("give it up");
+    rejoin(&cluster, 0).await;
+    check(&cluster, &[("shop", 0, 1)]).await;
 }
