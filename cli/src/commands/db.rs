@@ -281,7 +281,7 @@ impl Databases {
         };
         let entries = self.client.database_history(&info.uuid, query);
         let entries = during("reading the history", entries).await?;
-        self.print(&entries, history_text(&entries))?;
+        self.print(&entries, history_text(&entries, args.schema))?;
         if !self.json && !entries.is_empty() {
             let restore = self
                 .nodes

@@ -68,13 +68,13 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark) -> String {
     Vec::from_iter(lines).join("\n")
 }
 
-pub(crate) fn history_text(entries: &[HistoryEntry]) -> String {
+pub(crate) fn history_text(entries: &[HistoryEntry], schema_only: bool) -> String {
     if entries.is_empty() {
         return "the history has no such transaction".to_owned();
     }
     let mut table = blank_table();
     table.set_header(["time", "transaction", "before", "after"]);
-    for entry in entries {
+    for (at, entry) in entries.iter().enumerate() {
         let (before, after) = match entry.before_undelete {
             true => (entry.previous_bookmark.to_string(), String::new()),
             false => (
@@ -83,6 +83,11 @@ pub(crate) fn history_text(entries: &[HistoryEntry]) -> String {
             ),
         };
         table.add_row([local(&entry.time), summary(entry), before, after]);
+        let base = short(entry.previous_bookmark);
+        let older = entries.get(at + 1).map(|it| short(it.bookmark));
+        if !schema_only && older.is_some_and(|it| it.epoch == base.epoch && it.seq < base.seq) {
+            table.add_row(["", "(others are not kept)", "", ""]);
+        }
     }
     fitted(table).to_string()
 }

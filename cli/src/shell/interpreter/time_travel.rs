@@ -48,7 +48,7 @@ impl Interpreter {
             .database_history(self.opened()?.database.name(), query);
         let work = async { Ok(during("reading the history", entries).await?) };
         let entries = self.unless_interrupted(work, "stopped waiting").await?;
-        Ok(writeln!(out, "{}", history_text(&entries))?)
+        Ok(writeln!(out, "{}", history_text(&entries, schema_only))?)
     }
 
     /// Shows what a restore of the open database would change.
