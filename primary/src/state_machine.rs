@@ -103,6 +103,10 @@ impl StateMachine {
         let known = self.committed.positions.get(&header.database);
         let committed = known.copied().unwrap_or_else(genesis_position);
         if committed != header.base {
+            if self.databases.is_gone(header.database) {
+                // Its earlier transactions were skipped too.
+                return Ok(());
+            }
             tracing::warn!(
                 database = %header.database, base = %header.base, %committed,
                 "a transaction does not start at the committed position and changes nothing"

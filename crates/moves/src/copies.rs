@@ -23,7 +23,8 @@ pub trait Copies: Debug + Send + Sync + 'static {
     /// Waits until all earlier writes are committed, and keeps later ones waiting.
     async fn hold(&self, term: Term, database: DatabaseId) -> Result<Held, Failure>;
 
-    /// Commits a record. It changes nothing unless its base is the committed position.
+    /// Commits a record. It changes nothing unless its base is the committed position. After
+    /// [`FailureKind::Unavailable`] it is certainly not committed.
     async fn commit(&self, term: Term, record: Transaction) -> Result<(), Failure>;
 
     /// Writes the catalogue while all members are known to lie in the jurisdiction. Fails with

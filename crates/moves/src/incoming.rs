@@ -1,6 +1,6 @@
 //! Collects the pages of one round at the target, and makes the record that leads to the source's position.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tidemark_consensus::RequestTable;
@@ -14,6 +14,7 @@ use tidemark_replication::stream::SourceMessage;
 
 use crate::copies::unreadable;
 use crate::frame::malformed;
+use crate::source::LAST_BYTES_MAX;
 
 /// The most pages that a database can have and still move. Its first round is one record.
 pub(crate) const PAGES_MAX: usize = RECORD_BYTES_MAX / (4 + PAGE_SIZE);
@@ -110,6 +111,7 @@ impl Incoming {
             )));
         }
         RequestTable::decode(requests).ok_or_else(|| malformed("it has no request table"))?;
+        check_room(&self.directory, self.pages.byte_count())?;
         let header = TransactionHeader {
             database: self.database,
             base: self.base,
@@ -134,6 +136,25 @@ pub(crate) fn check_size(pages: u32) -> Result<(), Failure> {
         PAGES_MAX * PAGE_SIZE
     );
     Err(Failure::new(FailureKind::TooLarge, text))
+}
+
+/// Fails unless a record fits into the log, the WAL and the database. A voter stops if it cannot write what is committed.
+pub(crate) fn check_room(directory: &Path, record_bytes: usize) -> Result<(), Failure> {
+    // The last round cannot be cancelled.
+    if record_bytes <= 2 * LAST_BYTES_MAX {
+        return Ok(());
+    }
+    let disk = rustix::fs::statvfs(directory).map_err(no_room)?;
+    let (free, needed) = (
+        disk.f_bavail.saturating_mul(disk.f_frsize),
+        3 * record_bytes as u64,
+    );
+    if free >= needed {
+        return Ok(());
+    }
+    Err(no_room(format!(
+        "its disk has {free} bytes free, and needs {needed}"
+    )))
 }
 
 fn no_room(error: impl std::fmt::Display) -> Failure {

@@ -46,6 +46,9 @@ pub trait CellHistory: Send + Sync + 'static {
     /// Returns the state with this epoch and sequence number.
     async fn position_of(&self, stay: &Stay, short: ShortBookmark) -> Result<Position, Failure>;
 
+    /// Whether the transactions that led to `end` went through `state`. `None` means that the history cannot tell.
+    async fn went_through(&self, stay: &Stay, state: Position, end: Position) -> Option<bool>;
+
     /// Lists the transactions from the stay's arrival up to `until`, newest first. It ignores the moment in `query`.
     async fn transactions(
         &self,
@@ -177,6 +180,24 @@ impl<'h> Search<'h> {
             }
         };
         Ok(FoundState { stay, position })
+    }
+
+    /// Like [`CellHistory::went_through`], in the cell that the database was in at the time of `state`.
+    pub async fn went_through(
+        &mut self,
+        entry: &CatalogueEntry,
+        state: Position,
+        end: Position,
+    ) -> Result<Option<bool>, Failure> {
+        let present = self.present(entry).await?;
+        let stay = self.stay_with(present, state.into()).await?;
+        // The way to a later end leads through the handover.
+        let end = stay.last().filter(|last| end.reached(last)).unwrap_or(end);
+        if stay.cell == self.own {
+            return Ok(self.history.went_through(&stay, state, end).await);
+        }
+        self.ask(&stay, Question::Ancestry(stay.clone(), state, end))
+            .await
     }
 
     /// Lists the transactions that led to a state, newest first. The list leaves out what no cell keeps any more, and follows

@@ -19,8 +19,8 @@ use crate::message::{Answer, Ask, Belongings, Wish};
 use crate::moves::{ASK_EVERY, Leader, Stage, not_leading, pauses, unavailable};
 use crate::{sabotage, statements};
 
-/// The most pages that the target may lack at the decision. Writers wait until it has them.
-pub(crate) const LAST_PAGES_MAX: usize = (8 << 20) / PAGE_SIZE;
+/// The most that the target may lack at the decision, in pages and requests. Writers wait until it has them.
+pub(crate) const LAST_BYTES_MAX: usize = 8 << 20;
 /// How long one question waits for the writer. It is longer than an open transaction may keep others waiting.
 const WRITER_WAIT: Duration = Duration::from_secs(60);
 
@@ -179,7 +179,12 @@ impl Leader {
             .zip(theirs)
             .filter(|(a, b)| a == b)
             .count();
-        if held.hashes.len() - same > LAST_PAGES_MAX {
+        let requests = self
+            .copies
+            .requests(row.source)
+            .await?
+            .bytes_between(base, held.position);
+        if (held.hashes.len() - same) * PAGE_SIZE + requests > LAST_BYTES_MAX {
             return Ok(None);
         }
         if held.hashes.len() > PAGES_MAX {

@@ -1,10 +1,13 @@
 //! The target's side of a move: it asks, and commits what the source answers. It never decides.
 
+use std::time::Duration;
+
 use fail::fail_point;
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
+use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellState;
 use tidemark_protocol::{
-    CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position, RequestId,
+    CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position, RequestId, Transaction,
 };
 use tokio::sync::SemaphorePermit;
 use tokio::time::sleep;
@@ -12,13 +15,15 @@ use tokio::time::sleep;
 use crate::frame::{Frames, Kind};
 use crate::incoming::Incoming;
 use crate::message::{Answer, Ask, Belongings, Question, Wish, from_frame};
-use crate::moves::{ASK_EVERY, Leader, Stage, unavailable};
+use crate::moves::{ASK_EVERY, Leader, Stage, pauses, unavailable};
 use crate::{sabotage, statements};
 
 /// After a round of at most this size, another one would not shorten the wait of the writers.
 const SHORT_BYTES_MAX: usize = 128 << 10;
 /// How often the source may find that too much is left, before the move is cancelled.
 const FINISHES_MAX: u32 = 10;
+/// How long the log may refuse a round, before the move is cancelled.
+pub(crate) const LOG_WAIT: Duration = Duration::from_secs(60);
 
 impl Leader {
     /// Step 1.
@@ -66,6 +71,27 @@ impl Leader {
         match written {
             Err(failure) if failure.kind == FailureKind::BadRequest => refused(&failure.message),
             written => written.map(|()| Answer::Accepted { problem: None }),
+        }
+    }
+
+    /// Commits a round. It waits for a log that refuses it, because all its pages would have to come again.
+    async fn commit(&self, record: Transaction) -> Result<(), Failure> {
+        let (deadline, mut backoff) = (Deadline::after(LOG_WAIT), pauses());
+        loop {
+            let refusal = match self.copies.commit(self.term, record.clone()).await {
+                Err(failure) if failure.kind == FailureKind::Unavailable => failure,
+                outcome => return outcome,
+            };
+            let text = format!(
+                "the target's log does not take the pages: {refusal}. Check that all its voters run"
+            );
+            if deadline.has_passed() {
+                return Err(Failure::new(FailureKind::TooLarge, text));
+            }
+            self.note(record.header().database, |progress| {
+                progress.problem = Some(text)
+            });
+            sleep(backoff.pause()).await;
         }
     }
 
@@ -186,7 +212,13 @@ impl<'a> Arrival<'a> {
         }
         let (stage, given) = match answer {
             Answer::Undecided if self.turn.is_none() => return Ok(()),
-            Answer::Undecided => (Stage::Copying, None),
+            Answer::Undecided => {
+                // If this answer breaks, its pages must not become part of the round for which writers wait.
+                if self.wish == Wish::Finish {
+                    (self.wish, self.finishes) = (Wish::More, self.finishes + 1);
+                }
+                (Stage::Copying, None)
+            }
             Answer::Given(belongings) => (Stage::Given, Some(belongings)),
             Answer::Refused { reason } => return leader.drop_copy(row, &reason).await,
             other @ (Answer::Accepted { .. } | Answer::Deleted | Answer::Failed { .. }) => {
@@ -254,7 +286,7 @@ impl<'a> Arrival<'a> {
         {
             (next, bytes) = (record.header().next, record.encoded().len());
             fail_point!("moves::before_pages");
-            leader.copies.commit(leader.term, record).await?;
+            leader.commit(record).await?;
             fail_point!("moves::after_pages");
         }
         // An earlier record whose outcome was unknown may have come first.
@@ -265,7 +297,6 @@ impl<'a> Arrival<'a> {
     }
 
     fn choose_wish(&mut self, round_bytes: usize) {
-        self.finishes += u32::from(self.wish == Wish::Finish);
         let before = std::mem::replace(&mut self.last_round_bytes, round_bytes);
         self.wish = if self.finishes >= FINISHES_MAX {
             let reason = "the database changes faster than the target copies it: move it when it is less busy";

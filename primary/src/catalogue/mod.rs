@@ -332,3 +332,6 @@ pub(crate) fn read_whole(database: &Database) -> Result<(Position, Catalogue), P
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

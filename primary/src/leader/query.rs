@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use tidemark_engine::ReadError;
 use tidemark_host::Deadline;
-use tidemark_protocol::catalogue::lost_bookmark;
+use tidemark_moves::past::Search;
+use tidemark_protocol::catalogue::{AncestryQuery, lost_bookmark};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
     Catalogue, Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Right,
@@ -26,6 +27,9 @@ use super::{Leader, unless_late};
 use crate::catalogue::is_pending;
 use crate::failures::{no_database, read_failure, shut_down, within};
 use crate::pipeline::{DatabaseHandle, WriteResult};
+
+/// How long a bookmark from before a recovery waits for the history of another cell.
+const OTHER_CELL_WAIT: Duration = Duration::from_secs(2);
 
 impl Leader<'_> {
     /// Returns `None` if this node may no longer lead. The request has then had no effect.
@@ -49,9 +53,12 @@ impl Leader<'_> {
         let Some(after) = after.await? else {
             return Ok(None);
         };
+        let key = *catalogue.bookmark_key();
+        // Otherwise a move's decision would copy the whole catalogue, while this write waits for it.
+        drop(catalogue);
         let answer = |written: WriteResult, delivered| Answer {
             delivered,
-            ..written.into_answer(catalogue.bookmark_key(), database)
+            ..written.into_answer(&key, database)
         };
         let mut delivered = Delivered::default();
         // Only the writer runs a script: a file of SQL, which may have its own BEGIN and COMMIT.
@@ -113,7 +120,8 @@ impl Leader<'_> {
     ) -> Result<(), Failure> {
         if let Some(query) = catalogue.check_kept(handle.id(), wanted)? {
             // A bookmark in a gap of the history passes, because most such bookmarks are sound.
-            let found = Box::pin(within(deadline, self.shipper.ancestry(query))).await?;
+            let found =
+                Box::pin(within(deadline, self.ancestry(catalogue, query, deadline))).await?;
             if found == Lineage::Lacks {
                 return Err(lost_bookmark(wanted, query.end));
             }
@@ -134,6 +142,26 @@ impl Leader<'_> {
             return Err(Failure::new(FailureKind::LostBookmark, text));
         }
         Ok(())
+    }
+
+    /// Looks up a state from before a recovery, also in the cells that the database has left. One that is away counts as a gap.
+    async fn ancestry(
+        &self,
+        catalogue: &Catalogue,
+        query: AncestryQuery,
+        deadline: Deadline,
+    ) -> Lineage {
+        let here = self.shipper.ancestry(query).await;
+        let moved = catalogue.get(query.database).filter(|it| it.id != it.uuid);
+        let Some(entry) = moved.filter(|_| here == Lineage::Unknown) else {
+            return here;
+        };
+        let mut search = Search::new(
+            &*self.history,
+            Deadline::after(OTHER_CELL_WAIT.min(deadline.remaining())),
+        );
+        let found = Box::pin(search.went_through(entry, query.state, query.end)).await;
+        found.map_or(Lineage::Unknown, Lineage::from)
     }
 
     /// Step 3. Returns the freshness that the read gets, or `None` if this node may not answer it as the leader.

@@ -42,7 +42,7 @@ impl Node for Primary {
     async fn execute(&self, mut request: Execute) -> Result<Executed, Failure> {
         self.resources.check_rejoined()?;
         let deadline = Deadline::after(request.deadline);
-        request.database = self.catalogue.local(request.database);
+        let by_uuid = self.to_local(&mut request.database);
         // A follower cannot prove how old its copy is, so it leaves reads with a freshness bound to the leader.
         let in_session = request.freshness == Freshness::Any
             && matches!(
@@ -51,7 +51,9 @@ impl Node for Primary {
             );
         if in_session
             && !self.tracker.serves_with_quorum()
-            && let Some(answer) = Box::pin(self.read_copy(&mut request)).await?
+            && let Some(answer) = Box::pin(self.read_copy(&mut request))
+                .await
+                .map_err(by_uuid)?
         {
             return Ok(Executed::Answer(answer));
         }
@@ -61,7 +63,7 @@ impl Node for Primary {
         };
         if let Freshness::At(past) = request.freshness {
             let read = Box::pin(within(deadline, leader.read_past(request, past, deadline)));
-            return read.await?.map(Executed::Answer);
+            return read.await?.map(Executed::Answer).map_err(by_uuid);
         }
         match leader.execute(request, deadline).await {
             Ok(Some(answer)) => Ok(Executed::Answer(answer)),
@@ -72,7 +74,7 @@ impl Node for Primary {
             {
                 Err(failure.retry_after(OUTAGE_WAIT))
             }
-            Err(failure) => Err(failure),
+            Err(failure) => Err(by_uuid(failure)),
         }
     }
 
@@ -145,14 +147,16 @@ impl Node for Primary {
 
     async fn export(
         &self,
-        database: DatabaseId,
+        mut database: DatabaseId,
         options: DumpOptions,
         limit: Duration,
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
+        let by_uuid = self.to_local(&mut database);
         self.resources.check_rejoined()?;
-        self.export_database(self.catalogue.local(database), options, limit, output)
+        self.export_database(database, options, limit, output)
             .await
+            .map_err(by_uuid)
     }
 
     async fn status(&self) -> NodeStatus {
@@ -180,6 +184,12 @@ impl Node for Primary {
                     name: entry.name.clone(),
                     ..status
                 }),
+                // A replay of the log brings back copies that have moved away, for a moment.
+                None if self.catalogue.directory.has_cells()
+                    && status.uuid != DatabaseId::CATALOGUE =>
+                {
+                    None
+                }
                 None => Some(status),
             }
         });
@@ -258,16 +268,16 @@ impl Node for Primary {
 #[async_trait]
 impl tidemark_protocol::Leader for Primary {
     async fn import(&self, mut import: Import) -> Result<Answer, Failure> {
-        import.database = self.catalogue.local(import.database);
+        let by_uuid = self.to_local(&mut import.database);
         let (leader, deadline) = self.leader_within(import.deadline).await?;
-        leader.import(import, deadline).await
+        leader.import(import, deadline).await.map_err(by_uuid)
     }
 
     async fn step(&self, mut step: Step) -> Result<StepResult, Failure> {
-        step.database = self.catalogue.local(step.database);
+        let by_uuid = self.to_local(&mut step.database);
         let deadline = Deadline::after(step.deadline);
         match self.leader_soon(Some(deadline)).await {
-            Some(leader) => leader.step(step, deadline).await,
+            Some(leader) => leader.step(step, deadline).await.map_err(by_uuid),
             None => self.tracker.forward().map(StepResult::Forward),
         }
     }
@@ -282,26 +292,30 @@ impl tidemark_protocol::Leader for Primary {
         self.require_leader().await?.create(create).await
     }
 
-    async fn delete(&self, id: DatabaseId, request: Option<RequestId>) -> Result<(), Failure> {
+    async fn delete(&self, mut id: DatabaseId, request: Option<RequestId>) -> Result<(), Failure> {
+        let by_uuid = self.to_local(&mut id);
         self.require_leader()
             .await?
-            .delete(self.catalogue.local(id), request)
+            .delete(id, request)
             .await
+            .map_err(by_uuid)
     }
 
-    async fn edit(&self, id: DatabaseId, edit: EditDatabase) -> Result<DatabaseInfo, Failure> {
+    async fn edit(&self, mut id: DatabaseId, edit: EditDatabase) -> Result<DatabaseInfo, Failure> {
+        let by_uuid = self.to_local(&mut id);
         self.require_leader()
             .await?
-            .edit(self.catalogue.local(id), edit)
+            .edit(id, edit)
             .await
+            .map_err(by_uuid)
     }
 
     async fn pull(&self, mut pull: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
-        pull.database = self.catalogue.local(pull.database);
+        let by_uuid = self.to_local(&mut pull.database);
         let deadline = Deadline::after(pull.deadline);
         let pulled = async {
             let leader = self.require_leader().await?;
-            leader.pull(pull, output, deadline).await
+            leader.pull(pull, output, deadline).await.map_err(by_uuid)
         };
         let pulled = deadline.timeout(pulled).await;
         pulled.map_err(|_| pull_timed_out(deadline.limit))?
@@ -309,43 +323,42 @@ impl tidemark_protocol::Leader for Primary {
 
     async fn bookmark_at(
         &self,
-        id: DatabaseId,
+        mut id: DatabaseId,
         moment: Moment,
         limit: Duration,
     ) -> Result<Bookmark, Failure> {
+        let by_uuid = self.to_local(&mut id);
         let (leader, deadline) = self.leader_within(limit).await?;
-        within(
-            deadline,
-            leader.bookmark_at(self.catalogue.local(id), moment, deadline),
-        )
-        .await?
+        within(deadline, leader.bookmark_at(id, moment, deadline))
+            .await?
+            .map_err(by_uuid)
     }
 
     async fn history(
         &self,
-        id: DatabaseId,
+        mut id: DatabaseId,
         query: HistoryQuery,
         limit: Duration,
     ) -> Result<Vec<HistoryEntry>, Failure> {
+        let by_uuid = self.to_local(&mut id);
         let (leader, deadline) = self.leader_within(limit).await?;
-        within(
-            deadline,
-            leader.list_history(self.catalogue.local(id), query, deadline),
-        )
-        .await?
+        within(deadline, leader.list_history(id, query, deadline))
+            .await?
+            .map_err(by_uuid)
     }
 
     async fn export_past(
         &self,
-        id: DatabaseId,
+        mut id: DatabaseId,
         at: Moment,
         options: DumpOptions,
         limit: Duration,
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
+        let by_uuid = self.to_local(&mut id);
         let (leader, deadline) = self.leader_within(limit).await?;
-        let export = leader.export_past(self.catalogue.local(id), at, options, deadline, output);
-        within(deadline, export).await?
+        let export = leader.export_past(id, at, options, deadline, output);
+        within(deadline, export).await?.map_err(by_uuid)
     }
 
     async fn deleted(&self, limit: Duration) -> Result<Vec<DeletedDatabase>, Failure> {
@@ -371,37 +384,35 @@ impl tidemark_protocol::Leader for Primary {
     }
 
     async fn restore(&self, mut restore: Restore) -> Result<Restored, Failure> {
-        restore.database = self.catalogue.local(restore.database);
+        let by_uuid = self.to_local(&mut restore.database);
         let (leader, deadline) = self.leader_within(restore.deadline).await?;
-        leader.restore(restore, deadline).await
+        leader.restore(restore, deadline).await.map_err(by_uuid)
     }
 
     async fn suggest_indexes(
         &self,
-        database: DatabaseId,
+        mut database: DatabaseId,
         sql: String,
         limit: Duration,
     ) -> Result<IndexAdvice, Failure> {
+        let by_uuid = self.to_local(&mut database);
         let (leader, deadline) = self.leader_within(limit).await?;
-        within(
-            deadline,
-            leader.suggest_indexes(self.catalogue.local(database), sql, deadline),
-        )
-        .await?
+        within(deadline, leader.suggest_indexes(database, sql, deadline))
+            .await?
+            .map_err(by_uuid)
     }
 
     async fn preview(
         &self,
-        id: DatabaseId,
+        mut id: DatabaseId,
         to: Moment,
         limit: Duration,
     ) -> Result<Preview, Failure> {
+        let by_uuid = self.to_local(&mut id);
         let (leader, deadline) = self.leader_within(limit).await?;
-        within(
-            deadline,
-            leader.preview(self.catalogue.local(id), to, deadline),
-        )
-        .await?
+        within(deadline, leader.preview(id, to, deadline))
+            .await?
+            .map_err(by_uuid)
     }
 
     async fn undelete(&self, undelete: Undelete) -> Result<DatabaseInfo, Failure> {
@@ -415,9 +426,9 @@ impl tidemark_protocol::Leader for Primary {
     }
 
     async fn branch(&self, mut branch: Branch) -> Result<DatabaseInfo, Failure> {
-        branch.source = self.catalogue.local(branch.source);
+        let by_uuid = self.to_local(&mut branch.source);
         let (leader, deadline) = self.leader_within(branch.deadline).await?;
-        leader.branch(branch, deadline).await
+        leader.branch(branch, deadline).await.map_err(by_uuid)
     }
 
     async fn replicas(&self, database: DatabaseId) -> Result<DatabaseReplicas, Failure> {
@@ -456,6 +467,20 @@ impl tidemark_protocol::Leader for Primary {
 }
 
 impl Primary {
+    /// Replaces a UUID by its local id. Returns what puts the UUID back into the text of a failure.
+    fn to_local(&self, database: &mut DatabaseId) -> impl Fn(Failure) -> Failure + Copy + use<> {
+        let (uuid, local) = (*database, self.catalogue.local(*database));
+        *database = local;
+        move |mut failure| {
+            if local != uuid {
+                failure.message = failure
+                    .message
+                    .replace(&local.to_string(), &uuid.to_string());
+            }
+            failure
+        }
+    }
+
     /// Returns the leader if this node serves, now or after a running election. The wait leaves a quarter of the deadline.
     async fn leader_soon(&self, deadline: Option<Deadline>) -> Option<Leader<'_>> {
         let mut leader = self.resources.leader();

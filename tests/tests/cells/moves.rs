@@ -147,3 +147,61 @@ async fn pending_branch_gets_its_content_before_it_moves() {
     cells.move_to("twig", 1).await;
     api.query("twig", INSERT).ok().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn error_names_the_uuid_of_a_moved_database() {
+    let (mut cells, api) = start(1, 3).await;
+    cells.move_to("shop", 1).await;
+    let info = send(&api, Method::GET, "shop", "").await;
+    let uuid = info["uuid"].as_str().expect("a UUID");
+    let behind = (cells.leader(1).await + 1) % 3;
+    cells.verified().await;
+    cells.voters[1][behind].stop().await;
+    let bookmark = api.query("shop", INSERT).ok().await.bookmark();
+    cells.kill_cell(1);
+    cells.voters[1][behind].start();
+    let follower = cells.voters[1][behind].api();
+    let error = wait::soon("the follower says that it is behind", async || {
+        let read = follower
+            .query("shop", COUNT)
+            .bookmark(&bookmark)
+            .header(headers::ON_MISS, "error");
+        let text = read.send().await.ok()?.text;
+        text.contains("on this node, wanted").then_some(text)
+    })
+    .await;
+    assert!(error.contains(uuid), "{error}");
+}
+
+#[cfg(feature = "long")]
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn database_of_many_chunks_moves_while_it_is_written() {
+        let (cells, api) = start(1, 3).await;
+        let mut rows = 80;
+        for _ in 0..rows {
+            api.query("shop", "INSERT INTO t VALUES (randomblob(1000000))")
+                .ok()
+                .await;
+        }
+        send(&api, Method::POST, "shop/move", r#"{"cell": 1}"#).await;
+        wait::every(
+            wait::STATUS_INTERVAL,
+            "the database has moved",
+            10 * wait::SOON,
+            async || {
+                api.query("shop", INSERT).ok().await;
+                rows += 1;
+                (send(&api, Method::GET, "shop/move", "").await["cell"] == 1).then_some(())
+            },
+        )
+        .await;
+        assert_eq!(
+            api.query("shop", COUNT).ok().await.rows(),
+            &[json!({ "n": rows })]
+        );
+        cells.verified().await;
+    }
+}

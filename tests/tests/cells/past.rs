@@ -330,6 +330,8 @@ async fn removed_cell_takes_only_its_own_part_of_the_past() {
             gone.text
         );
     }
+    let listed = output(tidemark(&["db", "history", "shop", "--url", &home.url()]).await);
+    assert_eq!(listed.matches("not kept").count(), 1, "{listed}");
     marks.drain(2..4);
     check_lists(&history(&client(home), None, 100).await, &marks);
 }
@@ -402,6 +404,82 @@ async fn verify_and_restore_know_moved_databases() {
             }
         }
     }
+}
+
+/// Recovers the only voter of cell 1 from its own disk.
+async fn recover(cluster: &mut Cells) {
+    cluster.kill_cell(1);
+    let mut voter = cluster.node("recovered", &["primary", "--region", TWO[1].0]);
+    let (from, to) = (cluster.voters[1][0].data(), voter.data());
+    output(tidemark(&["recover", "--data", text(&to), text(&from)]).await);
+    voter.start();
+    wait::soon("the voter waits to rejoin", async || {
+        let ready = voter.api().get("/ready").await.ok()?;
+        ready.text.contains("cells rejoin").then_some(())
+    })
+    .await;
+    output(
+        tidemark(&[
+            "cells",
+            "rejoin",
+            "--url",
+            &voter.url(),
+            "--cluster-secret",
+            Cells::SECRET,
+        ])
+        .await,
+    );
+    voter.ready().await;
+    cluster.voters[1][0] = voter;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn past_outlives_a_recovery_between_two_moves_and_an_abandoned_state_stays_lost() {
+    let mut cluster = Cells::start(PROGRAM, TWO).await;
+    cluster.create("shop", 0).await;
+    let (api, mut marks) = (cluster.api(0).await, Vec::new());
+    travel(&cluster, &[1], &mut marks).await;
+
+    // The cell goes back to a copy of its disk, and writes other states under the same numbers.
+    let (disk, copy) = (
+        cluster.voters[1][0].data(),
+        cluster.directory().join("copy"),
+    );
+    cluster.kill_cell(1);
+    let mut cp = std::process::Command::new("cp");
+    output(
+        program::run(cp.arg("-R").args([&disk, &copy]), wait::SOON)
+            .await
+            .expect("run cp"),
+    );
+    cluster.start_cell(1).await;
+    let abandoned = Mark::write(&api, 99).await;
+    cluster.kill_cell(1);
+    std::fs::remove_dir_all(&disk).expect("remove the disk");
+    std::fs::rename(&copy, &disk).expect("put the copy back");
+    cluster.start_cell(1).await;
+    travel(&cluster, &[], &mut marks).await;
+    recover(&mut cluster).await;
+    travel(&cluster, &[0], &mut marks).await;
+
+    let after = |mark: &Mark| {
+        api.query("shop", VALUE)
+            .bookmark(&mark.bookmark.to_string())
+    };
+    for mark in &marks {
+        after(mark).ok().await;
+        for moment in mark.moments() {
+            mark.check(&read_at(&api, moment).await);
+        }
+    }
+    let lost = after(&abandoned).send().await.expect("the node answers");
+    assert_eq!(lost.error().0, 7901, "{}", lost.text);
+    let mut listed = history(&client(&cluster.voters[0][0]), None, 100).await;
+    // The recovery may be listed too.
+    listed.retain(|it| it.previous_bookmark.claimed().epoch == it.bookmark.claimed().epoch);
+    check_lists(&listed, &marks);
+    cluster.kill_cell(1);
+    after(&marks[3]).ok().await;
 }
 
 #[cfg(feature = "long")]

@@ -112,11 +112,17 @@ pub struct RequestTable {
     answers_bytes: usize,
     /// The file has the requests before this number.
     saved: usize,
+    /// From this number on, positions never go back. A replay of the log can add requests again that were forgotten.
+    sorted_from: usize,
 }
 
 /// A snapshot of the table, for another thread to write. It can have 80 MB.
 #[derive(Debug)]
-pub struct TableSnapshot(SharedQueue<(RequestId, CommittedRequest)>);
+pub struct TableSnapshot {
+    order: SharedQueue<(RequestId, CommittedRequest)>,
+    /// Whether the positions never go back.
+    is_sorted: bool,
+}
 
 /// Proof that a snapshot is durable.
 #[derive(Clone, Copy, Debug)]
@@ -126,14 +132,14 @@ impl TableSnapshot {
     /// Makes it durable. Blocks.
     pub fn save(self, directory: &Path) -> io::Result<Saved> {
         tidemark_host::replace_file(&directory.join(FILE), &self.encode_after(None))?;
-        Ok(Saved(self.0.numbers().end))
+        Ok(Saved(self.order.numbers().end))
     }
 
     /// Encodes the requests that a table lacks whose [newest](RequestTable::newest) one led to `known`. If none of these
     /// led there, it encodes all.
     pub fn encode_after(&self, known: Option<Position>) -> Vec<u8> {
-        let known = known.filter(|at| self.0.iter().rev().any(|(_, it)| it.position == *at));
-        encode(|| self.0.iter().filter(|(_, it)| it.is_after(known)))
+        let known = known.filter(|at| self.order.iter().rev().any(|(_, it)| it.position == *at));
+        encode(|| self.order.iter().filter(|(_, it)| it.is_after(known)))
     }
 }
 
@@ -181,7 +187,10 @@ impl RequestTable {
     }
 
     pub fn snapshot(&self) -> TableSnapshot {
-        TableSnapshot(self.order.clone())
+        TableSnapshot {
+            order: self.order.clone(),
+            is_sorted: self.sorted_from <= self.order.numbers().start,
+        }
     }
 
     /// The position of the request that was added last. The table has seen every request up to there.
@@ -237,6 +246,9 @@ impl RequestTable {
         self.answers_bytes += outcome.answer.as_ref().map_or(0, Bytes::len);
         if let Some((_, before)) = self.order.iter().next_back() {
             self.age_ms += step_ms(before.at_ms, outcome.at_ms);
+            if !outcome.position.reached(&before.position) {
+                self.sorted_from = self.order.numbers().end;
+            }
         }
         self.order.push_back((request, outcome));
     }
@@ -390,6 +402,21 @@ mod tests {
             requests.note(&transaction(number, number, answer.as_bytes()));
         }
         requests
+    }
+
+    #[test]
+    fn requests_of_a_round_are_found_behind_one_that_was_replayed() {
+        let mut requests = RequestTable::default();
+        for (number, is_sorted, count) in [(4, true, 0), (5, true, 1), (1, false, 1), (6, false, 2)]
+        {
+            requests.note(&transaction(number, 0, b"[]"));
+            let snapshot = requests.snapshot();
+            assert_eq!(snapshot.is_sorted, is_sorted);
+            assert_eq!(
+                snapshot.bytes_between(at(5), at(9)),
+                count * (RECORD_BYTES + 2)
+            );
+        }
     }
 
     #[test]

@@ -43,6 +43,7 @@ pub(super) enum Question {
     Deleted(Option<String>),
     Time(Stay, u64),
     Short(Stay, Epoch, Seq),
+    Ancestry(Stay, Position, Position),
     Transactions {
         stay: Stay,
         until: Option<Position>,
@@ -103,6 +104,7 @@ impl StateElsewhere {
         }
     }
 
+    /// It needs no CRC: the archive checks the hashes against the position, and each page against its hash.
     async fn download(
         &self,
         question: Question,
@@ -252,6 +254,9 @@ impl Server {
                     limit,
                 };
                 reply(history.transactions(&stay, until, query).await)
+            }
+            Question::Ancestry(stay, state, end) => {
+                reply(Ok(history.went_through(&stay, state, end).await))
             }
             Question::Size(state) => reply(history.size(&state).await),
             Question::Hashes(state) => {

@@ -139,8 +139,8 @@ pub(super) struct Cell {
     term: watch::Sender<Option<Term>>,
     /// What happens to the next commits.
     pub(super) faults: Mutex<VecDeque<Fault>>,
-    /// One write lock stands for those of all databases.
-    pub(super) writer: Arc<tokio::sync::Mutex<()>>,
+    /// One write lock stands for those of all databases. It holds whether a decision is in doubt.
+    pub(super) writer: Arc<tokio::sync::Mutex<Mutex<bool>>>,
     directory: TempDir,
 }
 
@@ -343,9 +343,11 @@ impl Voter for Cell {
     }
 }
 
-impl Hold for OwnedMutexGuard<()> {
+impl Hold for OwnedMutexGuard<Mutex<bool>> {
     /// Writes do not look at it, so the hold alone must keep them back.
-    fn set_in_doubt(&self, _: bool) {}
+    fn set_in_doubt(&self, is_in_doubt: bool) {
+        *self.lock() = is_in_doubt;
+    }
 }
 
 #[async_trait]

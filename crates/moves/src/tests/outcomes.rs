@@ -4,13 +4,15 @@ use tidemark_cells::GenerationRange;
 use tidemark_engine::Owner;
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::{
-    Epoch, PAGE_SIZE, PageNo, Position, Seq, Term, TransactionBuilder, TransactionHeader,
+    Epoch, PageNo, Position, Seq, Term, TransactionBuilder, TransactionHeader,
 };
 
 use super::*;
 use crate::Copies;
-use crate::source::LAST_PAGES_MAX;
+use crate::incoming::check_room;
+use crate::source::LAST_BYTES_MAX;
 use crate::statements::KEPT_MS;
+use crate::target::LOG_WAIT;
 
 /// Takes an empty database of cell 0 into the epoch 9, as a recovery does.
 async fn enter_epoch(cluster: &Cluster, database: DatabaseId) -> Position {
@@ -195,15 +197,25 @@ async fn large_rest_is_copied_while_writes_run_and_resumes_after_each_break() {
     for _ in 0..9 {
         cluster.run_sql(&format!(
             "INSERT INTO large VALUES (zeroblob({}))",
-            LAST_PAGES_MAX * PAGE_SIZE / 8
+            LAST_BYTES_MAX / 8
         ));
     }
     cluster.world.deliver(|_| Delivery::Whole);
     assert_eq!(cluster.ask(Wish::Finish).await, Answer::Undecided);
     assert!(cluster.insert(1));
     // No answer carries all pages.
-    cluster.world.deliver(|_| Delivery::Frames(25));
+    let (wishes, asked) = std::sync::mpsc::channel();
+    cluster.world.deliver(move |question| {
+        wishes.send(wish_of(question).cloned()).unwrap();
+        Delivery::Frames(25)
+    });
     sleep(A_WHILE).await;
+    let first = Vec::from_iter(asked.try_iter().flatten().take(2));
+    assert_eq!(
+        first,
+        [Wish::Finish, Wish::More],
+        "writers do not wait for the pages of the broken answer"
+    );
     assert_eq!(cluster.owner().unwrap().0, 1);
     cluster.check_numbers(1);
 }
@@ -293,4 +305,50 @@ async fn move_back_does_not_wait_for_done_and_rows_expire_with_the_history() {
     assert_eq!(numbers(0), [1, 2, 3].map(integer));
     sleep(Duration::from_millis(KEPT_MS)).await;
     assert_eq!([numbers(0), numbers(1)], [[integer(1)], [integer(3)]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn writers_do_not_wait_for_many_requests() {
+    let cluster = Cluster::passive(1);
+    cluster.begin(1).await;
+    cluster.cells[0].with(uuid(1), |opened, requests| {
+        let mut pages = TransactionBuilder::new();
+        pages.push(PageNo(1), Owner::EMPTY_PAGE);
+        let header = TransactionHeader {
+            database: uuid(1),
+            base: genesis_position(),
+            next: opened.database.position().unwrap(),
+            request: Some(RequestId::from_bytes([9; 16])),
+            proposed_at_ms: 0,
+            pages_after: 1,
+        };
+        requests.note(&pages.finish_with(header, &vec![0; LAST_BYTES_MAX]).unwrap());
+    });
+    assert_eq!(cluster.ask(Wish::Finish).await, Answer::Undecided);
+    assert!(cluster.insert(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_travel_once_while_the_log_refuses_them_and_then_the_move_ends() {
+    let cluster = Cluster::start(2).await;
+    cluster.cells[1]
+        .faults
+        .lock()
+        .extend([Fault::None].into_iter().chain([Fault::Refused; 1000]));
+    cluster.begin(1).await;
+    let status = cluster.act(0, MoveAction::Status).await.unwrap();
+    assert!(status.reason.unwrap().contains("the log refused it"));
+    sleep(LOG_WAIT).await;
+    assert!(cluster.moves[0].metrics.sent_bytes.get() < 2 * status.total_bytes);
+    cluster.check_refused("does not take the pages").await;
+}
+
+#[test]
+fn round_that_would_fill_the_disk_is_too_large() {
+    let folder = std::env::temp_dir();
+    assert_eq!(check_room(&folder, 3 * LAST_BYTES_MAX), Ok(()));
+    assert_eq!(
+        check_room(&folder, usize::MAX / 4).unwrap_err().kind,
+        FailureKind::TooLarge
+    );
 }

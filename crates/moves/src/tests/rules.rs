@@ -32,10 +32,11 @@ async fn rule_2_writers_wait_as_long_as_the_decision_is_in_doubt() {
 
     cluster.cells[0].elect();
     sleep(A_WHILE).await;
-    assert!(
-        cluster.cells[0].writer.try_lock().is_ok(),
-        "the term has ended"
-    );
+    let writer = cluster.cells[0]
+        .writer
+        .try_lock()
+        .expect("the term has ended");
+    assert!(*writer.lock(), "the hold has ended in doubt");
 }
 
 #[tokio::test(start_paused = true)]
@@ -55,6 +56,10 @@ async fn rule_6_a_deletion_just_before_the_decision_counts() {
     cluster.cells[0].execute(DatabaseId::CATALOGUE, &[delete], None);
     let reason = statements::DELETED.to_owned();
     assert_eq!(cluster.ask(Wish::Finish).await, Answer::Refused { reason });
+    assert!(
+        !*cluster.cells[0].writer.lock().await.lock(),
+        "the outcome ends the doubt"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -62,6 +62,13 @@ impl CellHistory for PastStates {
         found.ok_or_else(|| failures.not_kept(&what, &Gap::default()))
     }
 
+    async fn went_through(&self, stay: &Stay, state: Position, end: Position) -> Option<bool> {
+        self.archive
+            .as_ref()?
+            .went_through(stay.id, state, Some(end))
+            .await
+    }
+
     async fn transactions(
         &self,
         stay: &Stay,
