@@ -37,29 +37,33 @@ x-node: &node
   # As much as the largest write takes, 256 MiB of pages, beside caches that are full.
   mem_limit: 1536m
   tmpfs: ["/tmp"]
-  secrets: [tidemark-token, tidemark-cluster-secret]
+  secrets: [tidemark-token, tidemark-cluster-secret, tidemark-replica-secret]
 
 x-replica: &replica
   <<: *node
   command: ["replica"]
+  secrets: [tidemark-token, tidemark-replica-secret]
   # Also the order of stopping: replicas first.
   depends_on: [wan, enam-1, enam-2, enam-3]
 
 x-environment: &environment
   TIDEMARK_CLUSTER: ${TIDEMARK_CLUSTER:-tidemark}
   TIDEMARK_TOKEN_FILE: /run/secrets/tidemark-token
-  TIDEMARK_CLUSTER_SECRET_FILE: /run/secrets/tidemark-cluster-secret
   TIDEMARK_LOG_FORMAT: ${TIDEMARK_LOG_FORMAT:-human}
   TIDEMARK_STOP_DEADLINE: 10s
 
 x-voter-environment: &voter-environment
   <<: *environment
+  TIDEMARK_CLUSTER_SECRET_FILE: /run/secrets/tidemark-cluster-secret
+  TIDEMARK_REPLICA_SECRET_FILE: /run/secrets/tidemark-replica-secret
   TIDEMARK_REGION: ENAM
   TIDEMARK_VOTER: 1=http://enam-1:8781,2=http://enam-2:8782,3=http://enam-3:8783
 
 # Replicas tell clients of each other, and clients are on this machine; nodes reach only voters.
 x-replica-environment: &replica-environment
   <<: *environment
+  # Under this name it also overrides the cluster secret in credentials that an earlier version made.
+  TIDEMARK_CLUSTER_SECRET_FILE: /run/secrets/tidemark-replica-secret
   TIDEMARK_UPSTREAM: http://enam-1:8781,http://enam-2:8782,http://enam-3:8783
 
 services:
@@ -107,6 +111,8 @@ services:
     environment:
       <<: *environment
       TIDEMARK_REGION: WEUR
+      TIDEMARK_CLUSTER_SECRET_FILE: /run/secrets/tidemark-cluster-secret
+      TIDEMARK_REPLICA_SECRET_FILE: /run/secrets/tidemark-replica-secret
       TIDEMARK_NODE_ID: "11"
       TIDEMARK_LISTEN: 0.0.0.0:8789
       TIDEMARK_ADVERTISE: http://weur-1:8789
@@ -212,3 +218,5 @@ secrets:
     file: ${TIDEMARK_SECRETS:-./secrets}/token
   tidemark-cluster-secret:
     file: ${TIDEMARK_SECRETS:-./secrets}/cluster-secret
+  tidemark-replica-secret:
+    file: ${TIDEMARK_SECRETS:-./secrets}/replica-secret
