@@ -274,6 +274,7 @@ impl tidemark_protocol::Leader for Primary {
     }
 
     async fn step(&self, mut step: Step) -> Result<StepResult, Failure> {
+        self.resources.check_rejoined()?;
         let by_uuid = self.to_local(&mut step.database);
         let deadline = Deadline::after(step.deadline);
         match self.leader_soon(Some(deadline)).await {
