@@ -187,16 +187,11 @@ mod long {
                 .await;
         }
         send(&api, Method::POST, "shop/move", r#"{"cell": 1}"#).await;
-        wait::every(
-            wait::STATUS_INTERVAL,
-            "the database has moved",
-            10 * wait::SOON,
-            async || {
-                api.query("shop", INSERT).ok().await;
-                rows += 1;
-                (send(&api, Method::GET, "shop/move", "").await["cell"] == 1).then_some(())
-            },
-        )
+        wait::until("the database has moved", 10 * wait::SOON, async || {
+            api.query("shop", INSERT).ok().await;
+            rows += 1;
+            (send(&api, Method::GET, "shop/move", "").await["cell"] == 1).then_some(())
+        })
         .await;
         assert_eq!(
             api.query("shop", COUNT).ok().await.rows(),
