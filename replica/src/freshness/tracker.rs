@@ -242,7 +242,8 @@ impl FreshnessTracker {
             .followed
             .zip(proof)
             .filter(|_| self.gap == Gap::None && !self.is_removed);
-        both.is_some_and(|((on, at), proof)| on == proof.connection && at <= proof.at)
+        // Within one tick of the clock, the probe may have come first.
+        both.is_some_and(|((on, at), proof)| on == proof.connection && at < proof.at)
     }
 
     fn look(&mut self, status: &Status, proof: Option<Proof>) {
@@ -356,6 +357,14 @@ mod tests {
         assert_eq!(complete(&mut tracker, &here, proof(2)), None);
         let answer = proof(1);
         assert_eq!(complete(&mut tracker, &here, answer), Some(answer.at));
+    }
+
+    #[test]
+    fn probe_at_the_very_time_of_the_request_to_follow_proves_nothing() {
+        let mut tracker = following();
+        let (connection, at) = tracker.followed.expect("it follows");
+        let (here, answer) = (status(5, Condition::Following), Proof { connection, at });
+        assert_eq!(complete(&mut tracker, &here, answer), None);
     }
 
     #[test]
