@@ -153,8 +153,7 @@ impl Table {
             let rested = until("rest", || at_rest().is_ok()).await;
             rested.or_else(|_late| at_rest())?;
         }
-        // An idle connection may lead to a node that has crashed since.
-        self.check_history(&Api::new()).await
+        self.check_history(&api).await
     }
 
     async fn make_the_table(&self, api: &Api, random: &mut fastrand::Rng) -> Result<(), String> {

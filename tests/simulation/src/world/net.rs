@@ -2,11 +2,14 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 
 use tidemark_host::{Address, Connecting, Connector, Io};
 use tidemark_net::Listen;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf, Take};
+use turmoil::net::tcp::OwnedReadHalf;
 use turmoil::net::{TcpListener, TcpStream};
 
 /// Where every node listens.
@@ -19,11 +22,15 @@ pub(crate) struct SimConnector(Arc<Mutex<Option<fastrand::Rng>>>);
 impl SimConnector {
     /// With `random`, each new connection ends after it has received some bytes: inside an answer, or at any page of an image.
     pub(crate) fn break_connections(&self, random: Option<fastrand::Rng>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = random;
+        *self.lock() = random;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<fastrand::Rng>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn bytes_max(&self) -> Option<u64> {
-        let mut random = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut random = self.lock();
         let random = random.as_mut()?;
         Some(random.u64(..400_000) >> random.u32(..10))
     }
@@ -37,8 +44,25 @@ impl Connector for SimConnector {
                 return Ok(Box::new(stream) as Box<dyn Io>);
             };
             let (read, write) = stream.into_split();
-            Ok(Box::new(tokio::io::join(read.take(bytes_max), write)))
+            let read = Breaking(read.take(bytes_max), self.clone());
+            Ok(Box::new(tokio::io::join(read, write)))
         })
+    }
+}
+
+/// Ends at its limit, unless the fault is undone first.
+struct Breaking(Take<OwnedReadHalf>, SimConnector);
+
+impl AsyncRead for Breaking {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.1.lock().is_none() {
+            self.0.set_limit(u64::MAX);
+        }
+        Pin::new(&mut self.0).poll_read(context, buffer)
     }
 }
 
