@@ -229,7 +229,7 @@ mod tests {
             let voter = |region: &str| CellVoter {
                 node: NodeId(1),
                 url: String::new(),
-                region: region.parse().unwrap(),
+                region: region.parse().expect("a region"),
             };
             let voters: Vec<_> = places.split(' ').map(voter).collect();
             let entry = CellEntry {
@@ -248,7 +248,10 @@ mod tests {
             region: wanted.parse().ok(),
             cell: wanted.parse().ok(),
         };
-        let (fallback, regions) = (fallback.map(|it| it.parse().unwrap()), Regions::default());
+        let (fallback, regions) = (
+            fallback.map(|it| it.parse().expect("a region")),
+            Regions::default(),
+        );
         let chosen = cells.choose(name, jurisdiction, &wanted, fallback.as_ref(), &regions);
         chosen.map(|cell| cell.id.0).map_err(|it| it.message)
     }
@@ -263,7 +266,8 @@ mod tests {
 
     #[test]
     fn names_spread_over_the_cells_whose_voters_all_lie_in_the_jurisdiction() {
-        let cell = |n: u32| choose(&n.to_string(), Some("eu"), "eeur", Some("enam")).unwrap();
+        let cell =
+            |n: u32| choose(&n.to_string(), Some("eu"), "eeur", Some("enam")).expect("a cell fits");
         let chosen: std::collections::BTreeSet<_> = (0..20).map(cell).collect();
         assert_eq!(chosen, [1, 2].into());
     }
@@ -271,10 +275,10 @@ mod tests {
     #[test]
     fn a_refusal_names_the_cells_that_would_do() {
         assert_eq!(
-            choose("a", Some("eu"), "enam", None).unwrap_err(),
+            choose("a", Some("eu"), "enam", None).expect_err("no cell fits"),
             "no cell in ENAM can take database 'a'. Open cells in jurisdiction 'eu': 1 (WEUR), 2 (WEUR)"
         );
-        let draining = choose("a", None, "4", Some("enam")).unwrap_err();
+        let draining = choose("a", None, "4", Some("enam")).expect_err("no cell fits");
         assert!(draining.starts_with("cell 4 cannot take"), "{draining}");
     }
 }

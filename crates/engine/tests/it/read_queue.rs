@@ -17,6 +17,10 @@ async fn count(database: Arc<Database>, last: u64, deadline: Duration) -> Result
 }
 
 /// Like [`count`], but the thread of the first try stands still for a while, as on a busy machine.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the thread itself must stand still"
+)]
 async fn count_after(
     mut stall: Duration,
     database: Arc<Database>,
