@@ -24,7 +24,6 @@ use tokio::time::timeout_at;
 
 use crate::database::Database;
 use crate::error::ReadError;
-use crate::ffi::thread_time;
 
 /// How long a read may run with a brief permit.
 const BRIEF: Duration = Duration::from_millis(100);
@@ -166,4 +165,10 @@ impl Database {
         let ran = timeout_at(deadline.into(), run).await;
         ran.unwrap_or(Some(Err(ReadError::Deadline)))
     }
+}
+
+/// Returns how long the calling thread has run.
+fn thread_time() -> Option<Duration> {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    time.try_into().ok()
 }
