@@ -272,6 +272,9 @@ impl Databases {
         self: &Arc<Self>,
         database: DatabaseId,
     ) -> Result<Arc<DatabaseHandle>, Failure> {
+        if self.is_short_of_files() {
+            Box::pin(self.wait_for_files(database)).await;
+        }
         let handle = self.open(database).await?;
         handle.check_intact()?;
         Ok(handle)

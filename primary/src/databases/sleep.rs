@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tidemark_engine::{IdleRule, open_files};
 use tidemark_protocol::{DatabaseId, Position};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::error::DatabasesError;
@@ -29,6 +29,9 @@ const SCAN_EVERY: Duration = Duration::from_secs(1);
 const REST_CHECKS: u32 = 5;
 /// How many databases close at once. Each may sync two files.
 const AT_ONCE: usize = 8;
+/// How long a request waits for other databases to close. Then it opens its own all the same.
+const FILES_WAIT: Duration = Duration::from_secs(5);
+const FILES_CHECK: Duration = Duration::from_millis(20);
 
 impl Databases {
     /// Until `stop`, closes the databases that were not used for `idle_wait`. It also closes the least recently used ones
@@ -63,6 +66,19 @@ impl Databases {
                     }
                 })
                 .await;
+        }
+    }
+
+    /// Whether the open databases exceed their share of file handles by half.
+    pub(super) fn is_short_of_files(&self) -> bool {
+        open_files() / 3 > self.options.files_max / 2
+    }
+
+    /// Holds back a request that would open one more database. Requests can open them faster than the scan closes them.
+    pub(super) async fn wait_for_files(&self, database: DatabaseId) {
+        let late = Instant::now() + FILES_WAIT;
+        while self.is_short_of_files() && self.peek(database).is_none() && Instant::now() < late {
+            tokio::time::sleep(FILES_CHECK).await;
         }
     }
 

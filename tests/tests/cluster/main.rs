@@ -7,6 +7,7 @@ mod contracts;
 mod data_set;
 mod dev;
 mod examples;
+mod file_handles;
 mod first_steps;
 mod hrana;
 mod jurisdictions;
