@@ -14,6 +14,8 @@ const INSERT: &str = "INSERT INTO t DEFAULT VALUES";
 const WRITERS: usize = 64;
 /// What a writer rests between two writes.
 const REST: Duration = Duration::from_millis(50);
+/// A move is listed if a writer waits this much longer than a round trip.
+const LATE: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -69,7 +71,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                 cells.move_to(NAME, round % 2).await;
                 moves.push(begun.elapsed());
                 sleep(2 * (round_trip + REST)).await;
-                waits.extend(longest.replace([Duration::ZERO; WRITERS]));
+                let longest = longest.replace([Duration::ZERO; WRITERS]);
+                let late = longest.iter().filter(|wait| **wait > round_trip + LATE);
+                if let Some(most) = late.clone().max() {
+                    let count = late.count();
+                    eprintln!("move {round}: {count} writers were late, up to {most:.0?}");
+                }
+                waits.extend(longest);
             }
             is_over.set(true);
         };
