@@ -76,6 +76,13 @@ pub(crate) async fn write_past(cell: &Cell, db: DatabaseId, absent: u64, mut id:
     }
 }
 
+/// Returns the page counts of this many copies. A copy counts once it is durable, which is after readers see it.
+pub(crate) async fn fetched_and_kept(cell: &Cell, node: NodeId, copies: u64) -> (u64, u64) {
+    let are_counted = async || (cell.counted(node, TAKEN_OVER) >= copies).then_some(());
+    eventually("the copies are counted", are_counted).await;
+    (cell.counted(node, FETCHED), cell.counted(node, KEPT))
+}
+
 /// Ends a follower. Gives it and the last entry it has.
 pub(crate) async fn kill_a_follower(cell: &Cell) -> (NodeId, u64) {
     cell.settled().await;
@@ -133,7 +140,7 @@ async fn voter_that_the_log_no_longer_reaches_fetches_the_pages_that_differ_and_
             .join(deleted.to_string())
             .exists()
     );
-    let (fetched, kept) = (cell.counted(absent, FETCHED), cell.counted(absent, KEPT));
+    let (fetched, kept) = fetched_and_kept(&cell, absent, 3).await;
     // All of "new", a row of "shop", some of the catalogue; not "archive", and most of "shop" is here.
     assert!(cell.counted(absent, TAKEN_OVER) <= 3);
     assert!(

@@ -8,7 +8,7 @@ use tidemark_protocol::Node;
 
 use crate::harness::{request, rows};
 use crate::install::{
-    COUNT, FETCHED, KEPT, ROWS, filled, kill_a_follower, make_leader, short_log, write_past,
+    COUNT, ROWS, fetched_and_kept, filled, kill_a_follower, make_leader, short_log, write_past,
 };
 use crate::voters::{Cell, eventually};
 
@@ -40,7 +40,7 @@ async fn damaged_copy_of_a_follower_is_fetched_from_the_leader_and_can_lead() {
         verified.intact.then_some(())
     })
     .await;
-    let (fetched, kept) = (cell.counted(damaged, FETCHED), cell.counted(damaged, KEPT));
+    let (fetched, kept) = fetched_and_kept(&cell, damaged, 1).await;
     assert!(
         (1..10).contains(&fetched) && kept > 380,
         "fetched {fetched}, kept {kept}"
