@@ -59,9 +59,9 @@ mod tests {
     #[test]
     fn a_flipped_bit_in_any_byte_is_refused_or_gives_another_message() {
         for line in MESSAGES.lines() {
-            for at in 0..line.len() {
+            for bit in 0..8 * line.len() {
                 let mut bytes = line.as_bytes().to_vec();
-                bytes[at] ^= 1 << (at % 8);
+                bytes[bit / 8] ^= 1 << (bit % 8);
                 messages(&bytes);
             }
         }

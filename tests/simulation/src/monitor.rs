@@ -224,11 +224,7 @@ impl Seen {
             return Err(format!("term {} after {}", status.term, before.term));
         }
         for old in &before.databases {
-            // A voter that replays its log briefly has the first copy of a moved database again, without a name.
-            let is_same = |new: &&DatabaseStatus| {
-                new.uuid == old.uuid && !(self.has_cells && new.name != old.name)
-            };
-            let new = status.databases.iter().find(is_same);
+            let new = status.databases.iter().find(|new| new.uuid == old.uuid);
             // A copy on demand begins empty each time that it is fetched. The clients would notice if it were read so.
             let is_fetched_anew =
                 |it: &&DatabaseStatus| self.has_cells && it.position.seq == Seq::ZERO;
