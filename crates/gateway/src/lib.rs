@@ -45,6 +45,7 @@ mod sql_request;
 mod statistics;
 mod trace;
 mod transfer;
+mod watch;
 
 pub use access::{AuditEntry, AuditTrail, Claims, KeyError, Keyring, SigningKey, TokenKeys};
 pub use admin::openapi::DESCRIPTION;

@@ -37,11 +37,14 @@ pub(crate) enum Route {
     Verify,
     Tokens,
     Audit,
+    Changes,
+    Live,
+    CachedQuery,
     Other,
 }
 
 impl Route {
-    const ALL: [Route; 21] = [
+    const ALL: [Route; 24] = [
         Self::Query,
         Self::Raw,
         Self::Binding,
@@ -62,6 +65,9 @@ impl Route {
         Self::Verify,
         Self::Tokens,
         Self::Audit,
+        Self::Changes,
+        Self::Live,
+        Self::CachedQuery,
         Self::Other,
     ];
 
@@ -87,6 +93,9 @@ impl Route {
             Self::Verify => "verify",
             Self::Tokens => "tokens",
             Self::Audit => "audit",
+            Self::Changes => "changes",
+            Self::Live => "live",
+            Self::CachedQuery => "cached_query",
             Self::Other => "other",
         }
     }

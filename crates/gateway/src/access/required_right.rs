@@ -18,6 +18,9 @@ pub(crate) fn required_right(route: Route) -> Right {
         | Route::Export
         | Route::Account
         | Route::Analytics
+        | Route::Changes
+        | Route::Live
+        | Route::CachedQuery
         | Route::Status => Right::Read,
         Route::Import => Right::Write,
         Route::Create

@@ -1,0 +1,1 @@
+//! The routes that tell when data changes: the stream of rows, live queries, and reads that caches may keep.
