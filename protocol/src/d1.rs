@@ -22,4 +22,4 @@ pub use envelope::{
     ENVELOPE_HEAD, ENVELOPE_TAIL, Envelope, ErrorItem, Meta, ResultInfo, StatementResult, Timings,
     write_failure, write_success,
 };
-pub use query::{BadQuery, Place, QueryBounds, parse_query};
+pub use query::{BadQuery, Place, QueryBounds, parse_params, parse_query};

@@ -23,6 +23,7 @@ pub mod headers;
 pub mod id;
 pub mod index_advice;
 pub mod interactive;
+pub mod live;
 mod moment;
 pub mod node;
 pub mod placement;

@@ -173,6 +173,17 @@ pub fn parse_query(
     }
 }
 
+/// Reads the parameters of one statement from a JSON array.
+pub fn parse_params(
+    array: &[u8],
+    form: ValueForm,
+    bounds: &QueryBounds,
+) -> Result<Vec<Value>, BadQuery> {
+    Context::parse(form, bounds, array, |context, from| {
+        ParamsSeed(context).deserialize(from)
+    })
+}
+
 type Json<'b> = serde_json::Deserializer<serde_json::de::SliceRead<'b>>;
 
 /// What all visitors share.

@@ -1,0 +1,142 @@
+//! The interface between the gateway and a node's watched queries.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::{Body, ETag};
+use crate::render::{Tally, ValueForm};
+use crate::{
+    Bookmark, DatabaseId, Delivered, Failure, Freshness, OnMiss, ReadContract, Statement, Why,
+};
+
+/// A node's watched queries. A [`DatabaseId`] is the UUID here. The gateway checks all rights.
+#[async_trait]
+pub trait QuerySource: Debug + Send + Sync + 'static {
+    /// Answers one query, without SQL if no write has touched what it last read. Equal requests share one run.
+    async fn read(&self, request: Read) -> Result<ReadOutcome, Failure>;
+
+    /// Begins the live queries of one socket. Returns `None` if this node has no copy, so that the gateway must forward them.
+    fn subscribe(&self, database: DatabaseId, form: ValueForm) -> Option<Box<dyn Subscription>>;
+}
+
+/// A read by GET.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Read {
+    /// The query runs on this database.
+    pub database: DatabaseId,
+    /// One statement that only reads.
+    pub statement: Statement,
+    /// The form of the values in the answer.
+    pub form: ValueForm,
+    /// The state must not be older than what the client's session has seen.
+    pub read: ReadContract,
+    /// Bounds the age of the state. [`Freshness::At`] never rebuilds a state: see [`ReadOutcome::Past`].
+    pub freshness: Freshness,
+    /// Decides what happens if this node does not reach such a state in time.
+    pub on_miss: OnMiss,
+    /// While the answer has this ETag, the read waits for another one. Before the deadline it returns the equal answer.
+    pub unless: Option<ETag>,
+    /// The time that the request has left.
+    pub deadline: Duration,
+    /// Limits how long SQLite may work on the statement.
+    pub run_max: Option<Duration>,
+}
+
+/// The outcome of a [`Read`] that did not fail.
+#[derive(Clone, PartialEq, Debug)]
+pub enum ReadOutcome {
+    /// This node has the answer.
+    Answer(ReadAnswer),
+    /// The gateway must forward the request to the leader.
+    Forward(Why),
+    /// The read names a past state by something other than a bookmark, or one whose answer is not kept.
+    Past,
+}
+
+/// The answer to a [`Read`].
+#[derive(Clone, PartialEq, Debug)]
+pub struct ReadAnswer {
+    /// The rows and their ETag.
+    pub body: Body,
+    /// A state in which the query has this answer.
+    pub bookmark: Bookmark,
+    /// Whether the answer depends on more than the database, such as the time.
+    pub is_volatile: bool,
+    /// Whether the database must stay in a jurisdiction.
+    pub has_jurisdiction: bool,
+    /// What the request cost. If no SQL ran for it, only `rows_returned` is set.
+    pub tally: Tally,
+    /// How fresh the state was, and how long the node waited for it.
+    pub delivered: Delivered,
+}
+
+/// The live queries of one socket. Dropping it ends them.
+#[async_trait]
+pub trait Subscription: Debug + Send {
+    /// Begins a watch. It replaces one with the same id. A refusal may also come later, as [`Update::Refused`].
+    fn watch(&mut self, watch: Watch) -> Result<(), Failure>;
+
+    /// Ends a watch, if there is one with this id.
+    fn unwatch(&mut self, id: u64);
+
+    /// Asks for a state at this bookmark or later, and for no earlier one from now on. After a change of source, call it with the
+    /// socket's last bookmark.
+    fn reach(&mut self, bookmark: Bookmark) -> Result<(), Failure>;
+
+    /// Waits for the next message. It is cancel-safe. Nothing queues: a late call gets the newest answers.
+    async fn next(&mut self) -> Update;
+}
+
+/// A query to watch.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Watch {
+    /// The client's number for the watch.
+    pub id: u64,
+    /// One statement that only reads.
+    pub statement: Statement,
+    /// The first answer is at this bookmark or later.
+    pub after: Option<Bookmark>,
+    /// Names the answer that the client has.
+    pub etag: Option<ETag>,
+    /// Whether the client accepts patches.
+    pub patch: bool,
+    /// Runs the query at this interval, and not after each write.
+    pub every: Option<Duration>,
+    /// Limits how long SQLite may work on one run.
+    pub run_max: Option<Duration>,
+}
+
+/// What a [`Subscription`] has for its client.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Update {
+    /// New answers, the reply to `reach`, or a heartbeat.
+    State(State),
+    /// The node has lost its source, for this reason. It comes at once, and then in place of heartbeats.
+    Stale(String),
+    /// One watch has ended. The others continue.
+    Refused {
+        /// The client's number for the watch.
+        id: u64,
+        /// The reason.
+        failure: Failure,
+    },
+    /// The subscription has ended, because this node cannot serve it any more. The gateway must route it again.
+    Forward(Why),
+    /// The subscription has ended, and the client must be told.
+    Failed(Failure),
+}
+
+/// A message `state`.
+#[derive(Clone, PartialEq, Debug)]
+pub struct State {
+    /// The whole message, on one line.
+    pub json: String,
+    /// The bookmark in the message.
+    pub bookmark: Bookmark,
+    /// The id and the ETag of each answer in the message.
+    pub etags: Vec<(u64, ETag)>,
+    /// The number of rows in the message.
+    pub rows: u64,
+}
