@@ -48,11 +48,15 @@ pub enum FailureKind {
     Unknown,
     /// A fault of the server. Nothing happened.
     Internal,
+    /// The cursor is of a state that this history never had. Take a new snapshot.
+    LostCursor,
+    /// The state is no longer kept. Begin at a later one.
+    Gone,
 }
 
 impl FailureKind {
     /// Every kind.
-    pub const ALL: [FailureKind; 16] = [
+    pub const ALL: [FailureKind; 18] = [
         Self::BadRequest,
         Self::Sql,
         Self::BadBookmark,
@@ -69,6 +73,8 @@ impl FailureKind {
         Self::Damaged,
         Self::Unknown,
         Self::Internal,
+        Self::LostCursor,
+        Self::Gone,
     ];
 
     /// The HTTP status. A 5xx promises that nothing happened, because D1's clients retry it.
@@ -82,6 +88,8 @@ impl FailureKind {
             Self::Unauthenticated => 401,
             Self::Forbidden => 403,
             Self::NoDatabase => 404,
+            Self::LostCursor => 409,
+            Self::Gone => 410,
             Self::TooLarge => 413,
             // D1's clients retry it without a request id, which does no harm: nothing happened.
             Self::Deadline => 408,
@@ -111,6 +119,8 @@ impl FailureKind {
             Self::Unavailable => 7905,
             Self::Damaged => 7906,
             Self::TooLarge => 7907,
+            Self::LostCursor => 7908,
+            Self::Gone => 7909,
         }
     }
 
@@ -133,6 +143,8 @@ impl FailureKind {
             Self::Damaged => "damaged",
             Self::Unknown => "unknown",
             Self::Internal => "internal",
+            Self::LostCursor => "lost_cursor",
+            Self::Gone => "gone",
         }
     }
 

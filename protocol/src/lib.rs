@@ -9,6 +9,7 @@
 pub mod bookmark;
 pub mod catalogue;
 pub mod cell;
+pub mod changes;
 pub mod cluster;
 pub mod connection_state;
 pub mod contract;
@@ -19,6 +20,7 @@ pub mod dump;
 pub mod embedded;
 pub mod env;
 pub mod error;
+pub mod exact_json;
 pub mod headers;
 pub mod id;
 pub mod index_advice;

@@ -9,7 +9,7 @@
 //! free.
 
 mod hrana;
-mod json;
+pub mod json;
 mod memory_limit;
 mod meta;
 mod rows;
@@ -428,19 +428,6 @@ impl Renderer {
         }
         self.reservation.hold(self.out.len())
     }
-
-    fn write_value(&mut self, value: ValueRef<'_>) {
-        let out = &mut self.out;
-        match (value, self.form) {
-            (ValueRef::Null, _) => out.extend_from_slice(b"null"),
-            (ValueRef::Integer(integer), _) => json::integer(out, integer),
-            (ValueRef::Real(real), ValueForm::D1) => json::double(out, real),
-            (ValueRef::Real(real), ValueForm::Exact) => json::real_exact(out, real),
-            (ValueRef::Text(text), _) => json::text(out, text),
-            (ValueRef::Blob(blob), ValueForm::D1) => json::byte_array(out, blob),
-            (ValueRef::Blob(blob), ValueForm::Exact) => json::base64_object(out, blob),
-        }
-    }
 }
 
 impl ResultSink for Renderer {
@@ -580,7 +567,7 @@ impl ResultSink for Renderer {
         if self.shape == RowShape::Typed {
             hrana::value(&mut self.out, value);
         } else {
-            self.write_value(value);
+            json::value(&mut self.out, value, self.form);
         }
     }
 

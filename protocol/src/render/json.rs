@@ -5,8 +5,25 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
 
+use super::ValueForm;
+use crate::ValueRef;
+
+/// A value in one of the two forms.
+#[inline]
+pub fn value(out: &mut Vec<u8>, value: ValueRef<'_>, form: ValueForm) {
+    match (value, form) {
+        (ValueRef::Null, _) => out.extend_from_slice(b"null"),
+        (ValueRef::Integer(number), _) => integer(out, number),
+        (ValueRef::Real(real), ValueForm::D1) => double(out, real),
+        (ValueRef::Real(real), ValueForm::Exact) => real_exact(out, real),
+        (ValueRef::Text(bytes), _) => text(out, bytes),
+        (ValueRef::Blob(blob), ValueForm::D1) => byte_array(out, blob),
+        (ValueRef::Blob(blob), ValueForm::Exact) => base64_object(out, blob),
+    }
+}
+
 /// A quoted, escaped string.
-pub(super) fn string(out: &mut Vec<u8>, text: &str) {
+pub fn string(out: &mut Vec<u8>, text: &str) {
     serde_json::to_writer(out, text).expect("a Vec takes every write and a str is valid JSON text");
 }
 
@@ -23,7 +40,7 @@ pub(super) fn boolean(out: &mut Vec<u8>, value: bool) {
 }
 
 /// All digits of an integer.
-pub(super) fn integer(out: &mut Vec<u8>, value: impl itoa::Integer) {
+pub fn integer(out: &mut Vec<u8>, value: impl itoa::Integer) {
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
@@ -79,6 +96,13 @@ pub(super) fn base64_object(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(br#"{"base64":""#);
     base64(out, &STANDARD, bytes);
     out.extend_from_slice(br#""}"#);
+}
+
+/// `"AQ=="`.
+pub fn base64_string(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.push(b'"');
+    base64(out, &STANDARD, bytes);
+    out.push(b'"');
 }
 
 pub(super) fn base64(out: &mut Vec<u8>, engine: &GeneralPurpose, bytes: &[u8]) {

@@ -1,0 +1,71 @@
+//! The stream of changed rows: what a consumer asks for, what it receives, and what the gateway needs of its node.
+
+mod cursor;
+mod message;
+mod request;
+#[cfg(test)]
+mod tests;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+pub use self::cursor::{Cursor, CursorError, Inside};
+pub use self::message::{Change, Column, Event, Message, Row, StreamError};
+pub use self::request::{ChangesRequest, Format, Since, Tables};
+use crate::{Bookmark, DatabaseId, Failure};
+
+/// Opens streams of changes on this node. It checks no rights.
+#[async_trait]
+pub trait ChangeSource: Send + Sync + 'static {
+    /// Opens a stream of the database with this UUID.
+    async fn open(&self, database: DatabaseId, request: ChangesRequest) -> Result<Opened, Failure>;
+}
+
+impl std::fmt::Debug for dyn ChangeSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ChangeSource")
+    }
+}
+
+/// The outcome of [`ChangeSource::open`].
+#[derive(Debug)]
+pub enum Opened {
+    /// This node serves the request.
+    Stream(Box<dyn ChangeStream>),
+    /// The gateway must relay it.
+    Forward(Forward),
+}
+
+/// This node cannot serve a cursor, so the gateway must relay the stream from the database's leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Forward {
+    /// This node can take over once the cursor [has reached](Cursor::has_reached) this bookmark. `None`: it cannot tell when.
+    pub until: Option<Bookmark>,
+}
+
+/// One consumer's stream. Nothing queues for it: a message is made when it is asked for.
+#[async_trait]
+pub trait ChangeStream: Send + std::fmt::Debug + 'static {
+    /// Waits for the next item. It is cancel-safe. A failure, [`Item::End`] and [`Item::Forward`] end the stream.
+    async fn next(&mut self) -> Result<Item, Failure>;
+}
+
+/// What a [`ChangeStream`] yields.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Item {
+    /// A transaction, a part of one or of a snapshot, or a heartbeat.
+    Changes {
+        /// The stream resumes after this message with this cursor.
+        cursor: Cursor,
+        /// The number of changes in it.
+        rows: u64,
+        /// A whole [`Message::Changes`], without a line break.
+        json: Bytes,
+    },
+    /// This node has lost its source. The text says how.
+    Stale(String),
+    /// The stream has reached `until`.
+    End(Cursor),
+    /// The stream must continue elsewhere, from the last cursor.
+    Forward(Forward),
+}
