@@ -20,6 +20,7 @@ pub(crate) mod pragmas;
 mod refusal;
 mod statement_facts;
 mod step_cost;
+mod volatility;
 
 use libsql_ffi as c;
 use tidemark_protocol::Rules;

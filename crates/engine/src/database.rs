@@ -238,7 +238,7 @@ fn check_header(main: &Path) -> Result<(), OpenError> {
 }
 
 /// Runs the statements in a transaction of their own. Returns their result, and that of ending the transaction.
-fn read_on<S: ResultSink>(
+pub(crate) fn read_on<S: ResultSink>(
     reader: &mut Reader,
     shared: &Shared,
     permit: Option<&ReadPermit>,

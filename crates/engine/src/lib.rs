@@ -35,6 +35,7 @@ mod idle;
 mod index_advice;
 mod inspect;
 mod known_hashes;
+mod listeners;
 mod open_directory;
 mod options;
 mod overlay;
@@ -55,6 +56,7 @@ mod sql_buffer;
 mod sql_file;
 mod stored_position;
 mod verify;
+mod view;
 mod wal_format;
 
 pub use backfill::{Copied, Copier};
@@ -78,11 +80,12 @@ pub use hash::{LOCK_PAGE, page_hash};
 pub use hash_file::opens_quickly;
 pub use idle::{IdleRule, open_files};
 pub use inspect::{Depth, Inspection, Stored, inspect};
+pub use listeners::{Batch, Listener, Listeners, Listening};
 pub use open_directory::is_open;
 pub use options::{Limits, Options, SMALL_BYTES_MAX};
 pub use owner::{CheckpointMode, CheckpointReport, Owner};
 pub use pinned_read::Pinned;
-pub use read_queue::ReadPermit;
+pub use read_queue::{ReadPermit, thread_time};
 pub use rebuild::{Prepared, Rebuild};
 pub use run_control::{Control, Stamp};
 pub use snapshot::Snapshot;
@@ -90,6 +93,7 @@ pub use spill::Spill;
 pub use sql_file::{SqlFile, SqlFileError};
 pub use stored_position::claimed_position;
 pub use verify::{VERIFY_RATE, VERIFY_WAIT, VerifyError};
+pub use view::{Tracked, View};
 
 #[doc(no_inline)]
 pub use tidemark_protocol::Position;

@@ -129,6 +129,16 @@ impl Overlay {
         }
     }
 
+    /// Reads applied pages into one buffer, outside of a transaction.
+    pub(crate) fn applied_pages(&mut self, pages: &[PageNo]) -> Result<Vec<u8>, Code> {
+        let mut images = vec![0; pages.len() * PAGE_SIZE];
+        self.stale |= self.inner()?.begin_read()?;
+        let mut wanted = pages.iter().zip(images.chunks_mut(PAGE_SIZE));
+        let read = wanted.try_for_each(|(page, into)| self.read_page(*page, into));
+        self.inner()?.end_read();
+        read.map(|()| images)
+    }
+
     /// Sets the size limit of later records.
     pub(crate) fn bound(&mut self, record_bytes_max: usize) {
         self.pages_bytes_max = pages_bytes_max(record_bytes_max);

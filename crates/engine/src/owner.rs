@@ -35,6 +35,7 @@
 
 mod apply;
 mod backfill;
+mod batch;
 mod checkpoint;
 mod interactive;
 mod invariants;

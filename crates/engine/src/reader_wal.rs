@@ -5,6 +5,7 @@
 //!
 //! In place of the empty state it shows the database's [`crate::branch_view`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq};
@@ -36,6 +37,12 @@ pub(crate) struct ReaderWal {
     shown: Option<Arc<dyn StatePages>>,
     /// Whether the connection's cache has pages of a branch view.
     was_shown: bool,
+    /// A [`crate::View`] holds the read transaction open, whatever SQLite begins and ends.
+    is_pinned: bool,
+    /// The state has changed, and SQLite has yet to be told.
+    is_cache_outdated: bool,
+    /// The pages that SQLite has asked for during a tracked read.
+    tracked: Option<BTreeSet<PageNo>>,
 }
 
 impl ReaderWal {
@@ -50,6 +57,9 @@ impl ReaderWal {
             takes_branch_view: true,
             shown: None,
             was_shown: false,
+            is_pinned: false,
+            is_cache_outdated: false,
+            tracked: None,
         }
     }
 
@@ -66,6 +76,28 @@ impl ReaderWal {
     /// Forgets it, so that one request does not report the snapshot of another.
     pub(crate) fn forget(&mut self) {
         self.located = None;
+    }
+
+    /// Begins a read transaction that lasts until [`Self::unpin`].
+    pub(crate) fn pin(&mut self) -> Result<Located, Code> {
+        self.is_cache_outdated = self.begin_read()?;
+        self.is_pinned = true;
+        self.reading.ok_or(Code(Code::INTERNAL))
+    }
+
+    pub(crate) fn unpin(&mut self) {
+        self.is_pinned = false;
+        self.end_read();
+    }
+
+    /// Begins to note pages. SQLite will drop its cache, because it does not ask for a page that it has.
+    pub(crate) fn track(&mut self) {
+        self.is_cache_outdated = true;
+        self.tracked = Some(BTreeSet::new());
+    }
+
+    pub(crate) fn take_tracked(&mut self) -> BTreeSet<PageNo> {
+        self.tracked.take().unwrap_or_default()
     }
 
     /// Reads a page of the open read transaction. One from the files is compared with its known hash.
@@ -92,7 +124,11 @@ impl VirtualWal for ReaderWal {
     fn begin_read(&mut self) -> Result<bool, Code> {
         let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
         let shared = &self.shared;
-        let mut changed = false;
+        let mut changed = std::mem::take(&mut self.is_cache_outdated);
+        if self.is_pinned {
+            self.located = self.reading;
+            return Ok(changed);
+        }
         for _ in 0..TRIES_MAX {
             changed |= inner.begin_read()?;
             if let Some((located, dirty)) = shared.locate(inner.key()) {
@@ -131,6 +167,9 @@ impl VirtualWal for ReaderWal {
     }
 
     fn end_read(&mut self) {
+        if self.is_pinned {
+            return;
+        }
         self.shown = None;
         self.reading = None;
         self.dirty = DirtyPages::default();
@@ -140,6 +179,9 @@ impl VirtualWal for ReaderWal {
     }
 
     fn find_frame(&mut self, page: PageNo) -> Result<u32, Code> {
+        if let Some(tracked) = &mut self.tracked {
+            tracked.insert(page);
+        }
         Ok(page.0)
     }
 

@@ -19,7 +19,7 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -31,6 +31,7 @@ use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
 use crate::files;
 use crate::idle::Counted;
 use crate::known_hashes::{KnownHashes, Version};
+use crate::listeners::Listeners;
 use crate::open_directory::OpenDirectory;
 use crate::options::Options;
 
@@ -47,6 +48,9 @@ pub(crate) struct Shared {
     recorded: Condvar,
     /// The database file, once it was copied.
     pub(crate) main_file: Mutex<Option<Arc<std::fs::File>>>,
+    pub(crate) listeners: OnceLock<Arc<Listeners>>,
+    /// The owner holds this while it applies, from before it looks for listeners.
+    pub(crate) applying: Mutex<()>,
     _counted: Counted,
     /// Keeps the directory marked as open until the last user of the files is gone.
     _directory: OpenDirectory,
@@ -98,6 +102,8 @@ impl Shared {
             visible: Mutex::default(),
             recorded: Condvar::new(),
             main_file: Mutex::default(),
+            listeners: OnceLock::new(),
+            applying: Mutex::default(),
             _counted: Counted::new(),
             _directory: directory,
         }

@@ -136,6 +136,10 @@ pub(crate) struct Sql {
     has_new_savepoint: bool,
     /// Foreign keys are not checked, because the rows were valid at their source.
     trusts_references: bool,
+    /// A volatile statement or a PRAGMA ran since [`Sql::take_volatile`].
+    ran_volatile: bool,
+    /// See [`Sql::use_schema`].
+    cached_for_schema: Option<u32>,
     unreported: Unreported,
     connection: Connection,
 }
@@ -186,6 +190,8 @@ impl Sql {
             has_savepoints: false,
             has_new_savepoint: false,
             trusts_references: false,
+            ran_volatile: false,
+            cached_for_schema: None,
             unreported: Unreported::default(),
             connection,
         }
@@ -226,6 +232,19 @@ impl Sql {
     /// Whether a savepoint was set, released or rolled back to since the last call.
     pub(crate) fn take_savepoint(&mut self) -> bool {
         std::mem::take(&mut self.has_new_savepoint)
+    }
+
+    pub(crate) fn take_volatile(&mut self) -> bool {
+        std::mem::take(&mut self.ran_volatile)
+    }
+
+    /// Loads the schema, which has this version, and drops the statements of older ones. SQLite would recompile those by
+    /// itself, but their facts would still describe the old views.
+    pub(crate) fn use_schema(&mut self, version: u32) {
+        if self.cached_for_schema.replace(version) != Some(version) {
+            self.cached.clear();
+            self.read_schema();
+        }
     }
 
     /// Whether the request is a VACUUM by itself, which must run outside of a transaction.

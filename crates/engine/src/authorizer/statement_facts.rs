@@ -3,7 +3,7 @@
 use libsql_ffi as c;
 
 use super::pragmas::{self, Pragma};
-use super::{Action, StepCost, Verdict};
+use super::{Action, StepCost, Verdict, volatility};
 use crate::sql::Touched;
 
 /// What was noticed about a statement besides whether it is allowed.
@@ -27,6 +27,8 @@ pub(crate) struct StatementFacts {
     pub(crate) savepoint: bool,
     /// It is the BEGIN (`true`) or the COMMIT of a file, which does nothing.
     pub(crate) begins: Option<bool>,
+    /// Its answer may change while the pages that it reads do not.
+    pub(crate) volatile: bool,
     /// What its longest step grows with.
     pub(crate) step: StepCost,
     /// What it does to the tables of vector indexes.
@@ -38,6 +40,7 @@ impl StatementFacts {
     pub(crate) fn note(&mut self, action: &Action<'_>, verdict: Verdict) {
         self.vectors.note(action, self.schema);
         self.step = self.step.max(StepCost::of(action));
+        self.volatile |= volatility::is_volatile(action);
         match action.code {
             c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => self.rows = true,
             c::SQLITE_FUNCTION => {

@@ -13,6 +13,7 @@
 #![allow(unsafe_code)]
 
 mod c_string;
+mod clock;
 mod connection;
 mod function_call;
 mod inner_wal;
@@ -35,6 +36,7 @@ mod write_buffer;
 mod write_hook;
 
 pub(crate) use c_string::tail;
+pub(crate) use clock::take_clock_was_read;
 pub(crate) use connection::{
     Block, Connection, MemoryAccount, Setup, Stopped, open_connections, refusal,
 };

@@ -24,7 +24,7 @@ impl Owner {
             return Ok(());
         };
         let changes: Vec<Change> = self.changes.drain(..count).collect();
-        self.keep_or_write(last.header().next, &transactions, &changes)?;
+        self.publish(last.header().next, &transactions, &changes)?;
         self.sweep_tip();
         self.check_fully()
     }
@@ -80,7 +80,7 @@ impl Owner {
         };
         let next = last.header().next;
         self.lock()?.invalidate();
-        self.keep_or_write(next, transactions, &changes)?;
+        self.publish(next, transactions, &changes)?;
         self.tip.clear();
         self.check_fully()?;
         Ok(next)
@@ -149,6 +149,7 @@ impl Owner {
         self.write(position, std::slice::from_ref(transaction), &[change])?;
         self.tip.clear();
         self.set_up()?;
+        self.shared.publish_jump();
         Ok(self.acknowledged)
     }
 
@@ -168,6 +169,31 @@ impl Owner {
         self.roll_back_open()?;
         self.journal_before(&position)?;
         self.write(Some(position), &[], &[])
+    }
+
+    /// Shows the transactions to listeners, and then to readers.
+    fn publish(
+        &mut self,
+        next: Position,
+        transactions: &[Transaction],
+        changes: &[Change],
+    ) -> Result<(), EngineError> {
+        let shared = Arc::clone(&self.shared);
+        let _applying = shared.applying.lock();
+        let Some(listeners) = shared.listening() else {
+            return self.keep_or_write(next, transactions, changes);
+        };
+        // Without a batch the listeners see a jump. A delta stands for many transactions, so it is one.
+        if !transactions.iter().any(is_delta) {
+            match self.batch(transactions).map(Arc::new) {
+                Ok(batch) => listeners.iter().for_each(|it| it.applying(&batch)),
+                Err(error) => tracing::warn!(db = %shared.id, %error, "listeners miss an apply"),
+            }
+        }
+        let applied = self.keep_or_write(next, transactions, changes);
+        let position = shared.position();
+        listeners.iter().for_each(|it| it.published(position));
+        applied
     }
 
     /// Makes the transactions' pages dirty ones if there is room. Otherwise it writes them.
@@ -232,4 +258,9 @@ impl Owner {
         fail_point!("engine-after-inject");
         Ok(())
     }
+}
+
+/// Whether a record is an [`crate::Image::Delta`], which nobody has proposed.
+fn is_delta(transaction: &Transaction) -> bool {
+    transaction.header().proposed_at_ms == 0
 }

@@ -131,8 +131,10 @@ impl Sql {
             trigger_asks_changes,
             vacuum,
             pragma,
+            volatile,
             ..
         } = *prepared.facts();
+        self.ran_volatile |= volatile | pragma;
         if !is_read_only {
             let changed = prepared.facts().vectors.index_changed(&self.connection);
             self.refuse(statement, changed, |index| {

@@ -61,7 +61,11 @@ pub(in crate::ffi) fn initialize() -> Result<(), Code> {
         }
         // Should it be refused, allocations cost more.
         let _ = c::sqlite3_config(c::SQLITE_CONFIG_MEMSTATUS, 0 as c_int);
-        c::sqlite3_initialize()
+        let code = c::sqlite3_initialize();
+        if code == c::SQLITE_OK {
+            crate::ffi::clock::wrap();
+        }
+        code
     });
     Code::check(*code)
 }

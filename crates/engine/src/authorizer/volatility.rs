@@ -1,0 +1,47 @@
+//! Finds statements whose answer may change while the schema and the pages that they read stay the same.
+
+use libsql_ffi as c;
+
+use super::{Action, among};
+
+/// The functions of date and time are not here: see `ffi::clock`.
+const FUNCTIONS: [&str; 8] = [
+    "changes",
+    "gen_random_uuid",
+    "last_insert_rowid",
+    "random",
+    "randomblob",
+    "total_changes",
+    "uuid4",
+    "uuid7",
+];
+
+/// A search for vectors starts at a random row. The others show the file or the connection.
+const TABLES: [&str; 4] = ["vector_top_k", "dbstat", "sqlite_dbpage", "sqlite_stmt"];
+
+const PRAGMA_TABLE: &str = "pragma_";
+
+/// These depend on the schema alone.
+const SCHEMA_PRAGMAS: [&str; 7] = [
+    "foreign_key_list",
+    "index_info",
+    "index_list",
+    "index_xinfo",
+    "table_info",
+    "table_list",
+    "table_xinfo",
+];
+
+pub(super) fn is_volatile(action: &Action<'_>) -> bool {
+    let table = action.first.unwrap_or_default();
+    match action.code {
+        c::SQLITE_FUNCTION => FUNCTIONS.contains(&action.second.unwrap_or_default()),
+        c::SQLITE_READ => match table.split_at_checked(PRAGMA_TABLE.len()) {
+            Some((start, name)) if start.eq_ignore_ascii_case(PRAGMA_TABLE) => {
+                !among(&SCHEMA_PRAGMAS, name)
+            }
+            _ => among(&TABLES, table),
+        },
+        _ => false,
+    }
+}

@@ -1,0 +1,45 @@
+//! Notices when a statement reads the clock. Its text does not tell, because `'now'` may come from a row or a parameter.
+
+use std::cell::Cell;
+use std::ffi::c_int;
+use std::sync::OnceLock;
+
+use libsql_ffi as c;
+
+type Clock = unsafe extern "C" fn(*mut c::sqlite3_vfs, *mut c::sqlite3_int64) -> c_int;
+
+/// SQLite's own clock, which its Unix VFSs share.
+static OWN: OnceLock<Clock> = OnceLock::new();
+
+thread_local! {
+    static WAS_READ: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether SQLite has read the clock on this thread since the last call.
+pub(crate) fn take_clock_was_read() -> bool {
+    WAS_READ.take()
+}
+
+/// Wraps the clock of the VFSs that connections use.
+///
+/// # Safety
+///
+/// SQLite is initialised, and no connection is open yet.
+pub(super) unsafe fn wrap() {
+    for name in [c"unix", c"unix-excl"] {
+        // SAFETY: a VFS is a writable static of SQLite, and the caller says that nothing uses it.
+        if let Some(vfs) = unsafe { c::sqlite3_vfs_find(name.as_ptr()).as_mut() }
+            && let Some(own) = vfs.xCurrentTimeInt64
+        {
+            OWN.get_or_init(|| own);
+            vfs.xCurrentTimeInt64 = Some(now);
+        }
+    }
+}
+
+unsafe extern "C" fn now(vfs: *mut c::sqlite3_vfs, time: *mut c::sqlite3_int64) -> c_int {
+    WAS_READ.set(true);
+    // SAFETY: SQLite's arguments go to its own function unchanged.
+    OWN.get()
+        .map_or(c::SQLITE_ERROR, |own| unsafe { own(vfs, time) })
+}

@@ -1,0 +1,42 @@
+//! Makes the batch that listeners get before an apply.
+
+use parking_lot::Mutex;
+use tidemark_protocol::{PAGE_SIZE, PageNo, Transaction};
+
+use super::Owner;
+use crate::error::EngineError;
+use crate::listeners::{Batch, OldImages};
+use crate::snapshot::Snapshot;
+
+/// A batch that replaces more pages holds a snapshot instead of copies.
+const COPIED_PAGES_MAX: usize = (16 << 20) / PAGE_SIZE;
+
+impl Owner {
+    /// Reads the applied pages that `transactions` will replace.
+    pub(super) fn batch(&mut self, transactions: &[Transaction]) -> Result<Batch, EngineError> {
+        let base_page_count = self.shared.pages();
+        let sizes = transactions.iter().map(|it| it.header().pages_after);
+        let smallest = sizes.fold(base_page_count, u32::min);
+        let mut replaced: Vec<PageNo> = transactions
+            .iter()
+            .flat_map(|transaction| transaction.pages().map(|(page, _)| page))
+            .filter(|page| page.0 <= smallest)
+            .collect();
+        replaced.sort_unstable();
+        replaced.dedup();
+        replaced.extend((smallest + 1..=base_page_count).map(PageNo));
+
+        let images = if replaced.len() > COPIED_PAGES_MAX {
+            OldImages::Pinned(Box::new(Mutex::new(Snapshot::take(&self.shared)?)))
+        } else {
+            let images = self.lock()?.applied_pages(&replaced);
+            OldImages::Copied(images.map_err(|code| EngineError::of_code("read old pages", code))?)
+        };
+        Ok(Batch {
+            transactions: transactions.to_vec(),
+            base_page_count,
+            replaced,
+            images,
+        })
+    }
+}
