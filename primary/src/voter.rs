@@ -5,6 +5,7 @@
 //! 3. The voter begins the cell, finds it or joins it ([`crate::membership`]).
 //! 4. Whenever it wins an election and the first entry of its term is applied, it begins to serve ([`crate::leader`]).
 
+mod copies;
 mod export;
 mod follower_copy;
 mod node;

@@ -152,6 +152,7 @@ mod tests {
     fn busy_set(directory: PathBuf) -> CopySet {
         let none = || Arc::new(tokio::sync::Semaphore::new(0));
         CopySet::new(Arc::new(Resources {
+            listeners: Arc::default(),
             directory,
             options: Default::default(),
             threads: Arc::new(Busy(Mutex::default())),

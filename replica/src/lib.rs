@@ -51,6 +51,7 @@ mod state;
 mod stream_client;
 mod term_file;
 mod upstream;
+mod watched;
 
 pub use config::{
     AUDIT_EVERY, AUDIT_RATE, BACKOFF_MAX, BEHIND_MAX, CONNECT_WAIT, COPIES_IDLE, IDLE_WAIT,

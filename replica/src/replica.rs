@@ -116,6 +116,7 @@ impl Replica {
         let resources = Arc::new(Resources {
             directory: databases,
             options: config.engine.clone(),
+            listeners: Arc::default(),
             threads: Arc::clone(&environment.threads),
             runtime: Handle::current(),
             metrics: Metrics::default(),

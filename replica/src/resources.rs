@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
-use tidemark_engine::Options;
+use tidemark_engine::{Listeners, Options};
 use tidemark_host::{Tasks, Threads};
 use tidemark_protocol::DatabaseId;
 use tokio::runtime::Handle;
@@ -21,6 +21,7 @@ pub(crate) struct Resources {
     /// This is `data/databases`.
     pub(crate) directory: PathBuf,
     pub(crate) options: Options,
+    pub(crate) listeners: Arc<Listeners>,
     pub(crate) threads: Arc<dyn Threads>,
     pub(crate) runtime: Handle,
     pub(crate) metrics: Metrics,

@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tidemark_engine::{
-    Database, ImageReceiver, Options, genesis_position, is_marked, is_open, mark_damaged,
-    opens_quickly,
+    Database, ImageReceiver, Listeners, Options, genesis_position, is_marked, is_open,
+    mark_damaged, opens_quickly,
 };
 use tidemark_history::Archive;
 use tidemark_host::on_thread;
@@ -74,6 +74,7 @@ type Slots = HashMap<DatabaseId, Slot, foldhash::fast::FixedState>;
 pub(crate) struct Databases {
     root: PathBuf,
     options: Options,
+    pub(crate) listeners: Arc<Listeners>,
     pub(crate) context: Arc<PipelineContext>,
     /// This is set before the log is replayed, if the voter keeps a history.
     pub(crate) archive: OnceLock<Arc<Archive>>,
@@ -111,6 +112,7 @@ impl Databases {
         Ok(Arc::new(Self {
             root,
             options,
+            listeners: Arc::default(),
             context,
             archive: OnceLock::new(),
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
@@ -343,12 +345,21 @@ impl Databases {
         proposed: HighestProposed,
     ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
         let directory = self.directory(database);
-        let options = self.options.clone();
+        let (options, listeners) = (self.options.clone(), Arc::clone(&self.listeners));
         let context = Arc::clone(&self.context);
 
         // Opening may read every page, so it runs on a SQL thread.
         let opened = self.on_thread(move || {
-            let open = || open(&directory, database, proposed.clone(), &options, &context);
+            let open = || {
+                open(
+                    &directory,
+                    database,
+                    proposed.clone(),
+                    &options,
+                    &listeners,
+                    &context,
+                )
+            };
             open().or_else(|error| {
                 set_aside(&directory, error, &context)?;
                 open()
@@ -433,10 +444,12 @@ fn open(
     database: DatabaseId,
     proposed: HighestProposed,
     options: &Options,
+    listeners: &Arc<Listeners>,
     context: &Arc<PipelineContext>,
 ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
     let opened = Database::open(directory, database, options)
         .map_err(|source| DatabasesError::Open { database, source })?;
+    opened.database.set_listeners(listeners);
     match opened.database.position() {
         Some(position) => tracing::debug!(%database, %position, "database opened"),
         None => tracing::warn!(

@@ -13,6 +13,10 @@ use super::{AfterRelease, Applier, CHECKPOINT_FRAMES, Phase, RESTART_FRAMES, WAL
 use crate::copy::{Command, DatabaseCopy};
 use crate::copy_status::Condition;
 
+/// After this time, files that are still open count as a failure of storage, which is retried.
+const LISTENERS_WAIT: Duration = Duration::from_secs(30);
+const CLOSE_CHECK: Duration = Duration::from_millis(20);
+
 /// The reason for not reading a copy whose files differ from what was written.
 const CHANGED: &str = "pages changed on disk";
 
@@ -106,6 +110,7 @@ impl Applier {
         self.damaged = None;
         self.frames_checkpointed = 0;
         self.released = Some(copy.fill(Arc::clone(&database)));
+        database.set_listeners(&self.resources.listeners);
         self.files = Some((owner, database));
         Ok(position)
     }
@@ -136,6 +141,13 @@ impl Applier {
         self.resources.runtime.spawn(async move {
             if let Some(mut released) = released {
                 while released.recv().await.is_some() {}
+                // A listener may still read the old pages of a large transaction.
+                let late = tokio::time::Instant::now() + LISTENERS_WAIT;
+                while tidemark_engine::is_open(&copy.directory())
+                    && tokio::time::Instant::now() < late
+                {
+                    tokio::time::sleep(CLOSE_CHECK).await;
+                }
             }
             tokio::time::sleep(pause).await;
             copy.send(Command::Released);

@@ -1,0 +1,145 @@
+//! What this crate needs of a voter or a replica.
+
+use std::any::Any;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tidemark_engine::{Database, Listeners};
+use tidemark_protocol::render::{RowShape, ValueForm};
+use tidemark_protocol::{
+    Bookmark, BookmarkKey, DatabaseId, Delivered, Execute, Executed, Failure, Freshness, OnMiss,
+    Position, ReadContract, Rights, Rules, Statement, Why,
+};
+
+/// A node's copies of databases. Its methods take UUIDs.
+#[async_trait]
+pub trait Copies: Send + Sync + 'static {
+    /// Returns the listeners that all copies tell of their transactions.
+    fn listeners(&self) -> &Arc<Listeners>;
+
+    /// Looks up in memory the copy that answers the reads of a database. This keeps a copy on demand, but wakes none.
+    fn find(&self, database: DatabaseId) -> Option<CopyInfo>;
+
+    fn name_of(&self, database: DatabaseId) -> Option<String>;
+
+    /// Opens the copy if it sleeps. Returns `None` if it cannot be read now, which may pass.
+    async fn open(&self, database: DatabaseId) -> Option<OpenCopy>;
+
+    /// Runs an ordinary request: see [`tidemark_protocol::Node::execute`].
+    async fn read(&self, request: Execute) -> Result<Executed, Failure>;
+}
+
+/// What a node knows of one copy.
+#[derive(Clone, Debug)]
+pub struct CopyInfo {
+    /// The local id. It changes when the database moves.
+    pub id: DatabaseId,
+    pub key: BookmarkKey,
+    /// The state that readers see. It is `None` while the copy is damaged, or a branch that lacks its first state.
+    pub position: Option<Position>,
+    pub has_jurisdiction: bool,
+    /// Whether this node leads the database's cell, so that there is no node to forward to.
+    pub leads: bool,
+    /// Why the copy may have missed transactions for some seconds, in words for the client.
+    pub stale: Option<&'static str>,
+}
+
+impl CopyInfo {
+    pub fn bookmark(&self, position: Position) -> Bookmark {
+        Bookmark::issue(&self.key, self.id, position)
+    }
+
+    /// Returns the copy's position, if that plainly meets the contract.
+    fn meets(&self, contract: &Contract) -> Option<Position> {
+        let position = self.position.filter(|at| at.seq.0 > 0)?;
+        let is_met = match contract.read {
+            ReadContract::FirstUnconstrained => true,
+            ReadContract::Bookmark(bookmark) => {
+                let seen = bookmark.verify(&self.key, self.id).ok()?;
+                seen == position || (seen.epoch == position.epoch && seen.seq < position.seq)
+            }
+            ReadContract::Primary | ReadContract::FirstPrimary => false,
+        };
+        (is_met && contract.freshness == Freshness::Any).then_some(position)
+    }
+}
+
+/// An open copy. It neither sleeps nor is replaced meanwhile, so hold this briefly, but longer than any view of it.
+#[derive(Clone, Debug)]
+pub struct OpenCopy {
+    database: Arc<Database>,
+    _guard: Arc<dyn Any + Send + Sync>,
+}
+
+impl OpenCopy {
+    /// The node learns from `guard` that the database is in use.
+    pub fn new(database: Arc<Database>, guard: Arc<dyn Any + Send + Sync>) -> Self {
+        Self {
+            database,
+            _guard: guard,
+        }
+    }
+}
+
+impl Deref for OpenCopy {
+    type Target = Arc<Database>;
+
+    fn deref(&self) -> &Arc<Database> {
+        &self.database
+    }
+}
+
+/// Which states a read accepts. It names no past state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Contract {
+    pub(crate) read: ReadContract,
+    pub(crate) freshness: Freshness,
+    pub(crate) on_miss: OnMiss,
+    pub(crate) deadline: Duration,
+}
+
+/// Whether a node's own copy meets a contract.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Admitted {
+    /// The copy has reached this position, which meets it. So does every later one.
+    At(Position, Delivered),
+    Forward(Why),
+}
+
+impl dyn Copies {
+    /// Waits until the copy meets a contract, with the checks and the errors of any read by bookmark.
+    pub(crate) async fn admit(
+        &self,
+        database: DatabaseId,
+        contract: Contract,
+    ) -> Result<Admitted, Failure> {
+        if let Some(position) = self.find(database).and_then(|copy| copy.meets(&contract)) {
+            return Ok(Admitted::At(position, Delivered::default()));
+        }
+        let nothing = Statement {
+            sql: "SELECT 1".to_owned(),
+            params: Vec::new(),
+        };
+        let request = Execute {
+            database,
+            statements: vec![nothing],
+            request: None,
+            read: contract.read,
+            freshness: contract.freshness,
+            deadline: contract.deadline,
+            on_miss: contract.on_miss,
+            shape: RowShape::Arrays.into(),
+            form: ValueForm::default(),
+            rules: Rules::Request,
+            rights: Rights::ALL,
+            run_max: None,
+            connection: None,
+        };
+        Ok(match self.read(request).await? {
+            Executed::Answer(answer) => Admitted::At(answer.bookmark.claimed(), answer.delivered),
+            Executed::Forward(why) => Admitted::Forward(why),
+        })
+    }
+}
