@@ -18,6 +18,7 @@
 
 mod ancestry;
 pub mod block;
+mod block_reader;
 mod error;
 mod files;
 mod gaps;
@@ -38,6 +39,7 @@ pub mod segment;
 mod timeline;
 
 pub use block::Point;
+pub use block_reader::BlockReader;
 pub use error::ArchiveError;
 pub use link::{Link, read_state};
 pub use merge::Merge;

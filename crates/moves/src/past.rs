@@ -9,23 +9,29 @@
 //! - Pages from another cell must give the checksum of the position. A time is resolved only from recorded transactions: a
 //!   history that has expired, or ends before the handover, gives an error.
 //!
-//! In a cluster of one cell, only undeletions end a stay, and nothing is sent.
+//! In a cluster of one cell, only undeletions end a stay.
 
 mod deleted;
+mod lineage;
+mod members;
 mod remote;
 mod stays;
 
 use async_trait::async_trait;
+use axum::http::HeaderMap;
+use axum::response::Response;
 use tidemark_cells::Voter;
 use tidemark_directory::Directory;
-use tidemark_history::{PastState, RemoteState};
+use tidemark_history::{Archive, HistoryError, PastState, Peer, RemoteState};
 use tidemark_host::{Deadline, timestamp};
 use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, CatalogueEntry, Failure, FailureKind, Position, ShortBookmark,
+    Bookmark, BookmarkKey, CatalogueEntry, DatabaseId, Failure, FailureKind, Position,
+    ShortBookmark,
 };
 
+pub use self::lineage::{Lineage, Next};
 pub use self::remote::routes;
 use self::remote::{Question, StateElsewhere};
 pub use self::stays::{Arrival, End, Stay};
@@ -39,6 +45,24 @@ pub trait CellHistory: Send + Sync + 'static {
 
     /// Returns what that voter knows of the cells.
     fn directory(&self) -> &std::sync::Arc<Directory>;
+
+    /// Returns its archive. Fails if it keeps no history.
+    fn archive(&self) -> Result<&std::sync::Arc<Archive>, Failure>;
+
+    /// Returns the other members of its cell.
+    fn members(&self) -> Vec<Peer>;
+
+    /// Returns the answer to a member's request that lacks the cluster secret or is meant for another voter.
+    fn refuse(&self, headers: &HeaderMap) -> Option<Response>;
+
+    /// Returns the position of its copy with this local id, if it has an intact one.
+    fn applied(&self, database: DatabaseId) -> Option<Position>;
+
+    /// Tells a client why a state cannot be had.
+    fn explain(&self, state: &FoundState, error: HistoryError) -> Failure;
+
+    /// Tells a client why the transaction after a state cannot be had.
+    fn explain_next(&self, state: &FoundState, error: HistoryError) -> Failure;
 
     /// Returns the state that was the newest at a time.
     async fn position_at(&self, stay: &Stay, time_ms: u64) -> Result<Position, Failure>;

@@ -1,6 +1,7 @@
 //! What was kept comes back as it was, or is refused: never anything else.
 #![allow(clippy::unwrap_used)]
 
+mod block_reader;
 mod damage;
 mod golden;
 mod merge;

@@ -111,6 +111,13 @@ impl Archive {
             && !self.shared.paused.load(Ordering::Acquire)
     }
 
+    /// Whether another member may have states of the retention's time that this voter lacks.
+    pub fn may_lack_states(&self) -> bool {
+        self.is_fetching()
+            || self.backfill.is_pending.get() != 0
+            || self.shared.paused.load(Ordering::Acquire)
+    }
+
     /// Fetches what this voter lacks, at its start and after each gap, until `stop`.
     ///
     /// `peers` returns the other members of the cell, or `None` while this voter is not a member yet.

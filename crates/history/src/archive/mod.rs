@@ -19,6 +19,7 @@
 mod backfill;
 mod backup_status;
 mod base_image;
+mod blocks;
 mod branch_file;
 mod coverage;
 pub(crate) mod disk_space;

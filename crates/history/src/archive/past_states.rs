@@ -127,6 +127,14 @@ impl Archive {
         }
     }
 
+    /// Makes released pages readable again, and fetches those that `present` has overwritten meanwhile. Returns false if
+    /// they are too many, or not in the history.
+    pub async fn resume_pages(&self, pages: &mut PastPages, present: &Arc<Database>) -> bool {
+        let wanted = Wanted::new(present.id(), pages.position(), Some(Arc::clone(present)));
+        let resumed = self.attach(&pages.content, &wanted).await;
+        resumed.map(|resumed| *pages = resumed).is_some()
+    }
+
     /// Opens the state of [`Archive::past_pages`] for reading. Work that has begun continues if the caller gives up, so a
     /// query that took too long finds the state the next time.
     pub async fn past_state(
@@ -185,6 +193,11 @@ impl Archive {
     /// still.
     pub fn progress(&self) -> u64 {
         self.past_states.progress.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_progress(&self, page_count: usize) {
+        let progress = &self.past_states.progress;
+        progress.fetch_add(page_count as u64, Ordering::Relaxed);
     }
 
     /// Rebuilds the newest state of a database as a durable [`Prepared`] file in `folder`. Returns `None` if the history has a
@@ -314,12 +327,17 @@ impl Archive {
     /// Takes a state from the cache, and brings it up to date with the present. One for which that fails is made again.
     async fn cached_state(&self, wanted: &Wanted) -> Option<PastState> {
         let CachedState { content, open, .. } = self.cached(wanted)?;
-        let (state, present) = (Arc::clone(&content), wanted.present.clone());
+        let pages = self.attach(&content, wanted).await?;
+        Some(PastState { pages, open })
+    }
+
+    async fn attach(&self, content: &Arc<Content>, wanted: &Wanted) -> Option<PastPages> {
+        let (state, present) = (Arc::clone(content), wanted.present.clone());
         let attached = self.on_thread(move || state.attach(&present, None));
         let mut pages = attached.await.ok()?;
         if pages.is_none() {
             let permit = self.fetch_permit(wanted.database).await;
-            let (state, present) = (Arc::clone(&content), wanted.present.clone());
+            let (state, present) = (Arc::clone(content), wanted.present.clone());
             let attached = self.fetch_pages(wanted.database, permit, move |fetcher| {
                 Ok(state.attach(&present, Some(fetcher)))
             });
@@ -328,7 +346,7 @@ impl Archive {
         if pages.is_none() {
             content.mark_failed();
         }
-        pages.map(|pages| PastState { pages, open })
+        pages
     }
 
     fn cached(&self, wanted: &Wanted) -> Option<CachedState> {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, Response, StatusCode};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tidemark_net::PeerClient;
-use tidemark_protocol::headers::{INCARNATION, VOTER};
-use tidemark_protocol::{DatabaseId, Incarnation, NodeId};
+use tidemark_protocol::headers::{FAILURE, INCARNATION, VOTER};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Incarnation, NodeId};
 
 use super::routes::{HISTORY_PATH, HistoryList, Listing};
 
@@ -35,7 +35,7 @@ pub struct Peer {
 impl Peer {
     /// `url` is the base URL under which this voter reaches the member.
     pub fn new(node: NodeId, incarnation: Incarnation, url: &str, client: PeerClient) -> Self {
-        let url = format!("{}{HISTORY_PATH}", url.trim_end_matches('/'));
+        let url = url.trim_end_matches('/').to_owned();
         Self {
             client,
             url,
@@ -67,16 +67,48 @@ impl Peer {
         Ok(piece)
     }
 
-    async fn get(&self, path: &str, within: Duration) -> Result<Bytes, PeerError> {
+    /// Posts to any route of the member. The failure has the member's kind if it names one, and is retryable otherwise.
+    pub async fn post(&self, path: &str, body: Bytes, within: Duration) -> Result<Bytes, Failure> {
+        let failed = |kind, text: &str| Failure::new(kind, format!("voter {}: {text}", self.node));
+        let answer = self.exchange(Method::POST, path, body, within).await;
+        let answer = answer.map_err(|error| failed(FailureKind::Unavailable, &error.0))?;
+        let kind = answer.headers().get(FAILURE);
+        let kind = kind.and_then(|kind| FailureKind::from_name(kind.to_str().ok()?));
+        match answer.status() {
+            StatusCode::OK => Ok(answer.into_body()),
+            StatusCode::NOT_FOUND => {
+                Err(failed(FailureKind::Unavailable, "its version is too old"))
+            }
+            _ => {
+                let text = String::from_utf8_lossy(answer.body());
+                Err(failed(kind.unwrap_or(FailureKind::Unavailable), &text))
+            }
+        }
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        within: Duration,
+    ) -> Result<Response<Bytes>, PeerError> {
         let request = self
             .client
-            .request(Method::GET, &format!("{}{path}", self.url))
+            .request(method, &format!("{}{path}", self.url))
             .header(VOTER, self.node.to_string())
             .header(INCARNATION, self.incarnation.to_string());
         let answer = self
             .client
-            .exchange(request, Bytes::new(), within, ANSWER_BYTES_MAX);
-        let answer = answer.await.map_err(|error| PeerError(error.to_string()))?;
+            .exchange(request, body, within, ANSWER_BYTES_MAX);
+        answer.await.map_err(|error| PeerError(error.to_string()))
+    }
+
+    async fn get(&self, path: &str, within: Duration) -> Result<Bytes, PeerError> {
+        let route = format!("{HISTORY_PATH}{path}");
+        let answer = self
+            .exchange(Method::GET, &route, Bytes::new(), within)
+            .await?;
         match answer.status() {
             StatusCode::OK => Ok(answer.into_body()),
             StatusCode::NOT_FOUND if path.is_empty() => Err(PeerError(

@@ -1,11 +1,11 @@
-//! Questions about the past, from one cell's leader to another's: `POST /tidemark/v1/cell/past`.
+//! Questions about the past, from a voter to another cell's leader: `POST /tidemark/v1/cell/past`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
-use axum::body::to_bytes;
+use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
@@ -17,7 +17,7 @@ use tidemark_directory::{Directory, not_leader, refusal, reply};
 use tidemark_history::{REMOTE_PAGES_MAX, RemoteState};
 use tidemark_host::{Deadline, Threads, on_thread};
 use tidemark_net::{ClusterSecret, read_whole, unauthorized};
-use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX};
 use tidemark_protocol::node::HistoryQuery;
 use tidemark_protocol::{
     DatabaseId, Epoch, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Seq, ShortBookmark,
@@ -25,18 +25,25 @@ use tidemark_protocol::{
 };
 
 use super::deleted::Deleted;
+use super::members::{MEMBER_PATH, Members};
 use super::stays::Records;
 use super::{CellHistory, FoundState, Search, Stay};
 
 pub(super) const PAST_PATH: &str = "/tidemark/v1/cell/past";
 /// The time for a question that takes little work. It outlasts an election.
 const LOOKUP_WAIT: Duration = Duration::from_secs(8);
+/// The time for a piece of blocks. It ends before a consumer of changes takes the silence for a cut.
+const PIECE_WAIT: Duration = Duration::from_secs(20);
 /// A rebuild gets a second more for this many pages.
 const PAGES_PER_SECOND_MIN: u32 = 2048;
 const QUESTION_BYTES_MAX: usize = 64 << 10;
+/// The bound on an answer whose length is not known beforehand.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// A voter also says this about a question of a later version.
+const MALFORMED: &str = "the question about the past is malformed";
 
-/// Each answer is the JSON of what the [`CellHistory`] returns, except for the last two.
-#[derive(Debug, Serialize, Deserialize)]
+/// Each answer is the JSON of what the [`CellHistory`] returns, unless its variant says otherwise.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Question {
     Records(DatabaseId),
@@ -55,6 +62,36 @@ pub(super) enum Question {
     Hashes(FoundState),
     /// The answer has these pages, one after the other.
     Pages(FoundState, Vec<u32>),
+    /// The answer has the blocks that follow the state, as they are stored, from this offset on.
+    Blocks(FoundState, u64),
+    /// If the leader's history lacks the answer, the leader asks the other members.
+    AnyVoter(Box<Question>),
+}
+
+impl Question {
+    pub(super) fn encode(&self) -> Bytes {
+        serde_json::to_vec(self).expect("plain fields").into()
+    }
+
+    /// Returns a question that takes little work, and fails if this one would. `None`: only a leader answers this one.
+    pub(super) fn probe(&self) -> Option<Self> {
+        if let Self::Size(state) | Self::Hashes(state) | Self::Pages(state, _) = self {
+            return Some(Self::Size(state.clone()));
+        }
+        let Self::Blocks(state, _) = self else {
+            return None;
+        };
+        Some(Self::Blocks(state.clone(), u64::MAX))
+    }
+
+    async fn read(body: Body, deadline: Deadline) -> Result<Self, Failure> {
+        let body = deadline.timeout(to_bytes(body, QUESTION_BYTES_MAX)).await;
+        let question = body
+            .ok()
+            .and_then(|body| serde_json::from_slice(&body.ok()?).ok());
+        // The sender's client has made no mistake, and must not take the history for gone.
+        question.ok_or_else(|| Failure::new(FailureKind::Unavailable, MALFORMED))
+    }
 }
 
 impl Search<'_> {
@@ -85,14 +122,27 @@ impl Search<'_> {
 fn in_cell(stay: &Stay, failure: &Failure) -> Failure {
     let Stay { uuid, cell, .. } = stay;
     let text = format!("that part of the history of database {uuid} is in cell {cell}: {failure}");
-    Failure::new(failure.kind, text)
+    match failure.message == MALFORMED {
+        true => Failure::new(FailureKind::Unavailable, text + ", or of a later version"),
+        false => Failure::new(failure.kind, text),
+    }
 }
 
-/// A state that another cell rebuilds and sends.
+/// A state that another voter rebuilds and sends.
 pub(super) struct StateElsewhere {
     directory: Arc<Directory>,
     state: FoundState,
     first_wait: Duration,
+    asked: Asked,
+}
+
+enum Asked {
+    /// The leader of the state's cell answers.
+    Leader,
+    /// That leader answers, or passes on the answer of another member.
+    AnyVoter,
+    /// The state is of this cell.
+    Members(Members),
 }
 
 impl StateElsewhere {
@@ -101,10 +151,33 @@ impl StateElsewhere {
             directory: Arc::clone(search.history.directory()),
             first_wait: search.deadline_for(&Question::Size(state.clone())).limit,
             state,
+            asked: Asked::Leader,
         }
     }
 
-    /// It needs no CRC: the archive checks the hashes against the position, and each page against its hash.
+    pub(super) fn at_any_voter(search: &Search<'_>, state: FoundState) -> Self {
+        Self {
+            asked: Asked::AnyVoter,
+            ..Self::new(search, state)
+        }
+    }
+
+    pub(super) fn at_members(search: &Search<'_>, state: FoundState, own: Failure) -> Self {
+        Self {
+            asked: Asked::Members(Members::new(search.history, own)),
+            first_wait: LOOKUP_WAIT,
+            ..Self::new(search, state)
+        }
+    }
+
+    /// Returns a piece of the blocks that follow the state.
+    pub(super) async fn blocks(&self, offset: u64) -> Result<Bytes, Failure> {
+        let question = Question::Blocks(self.state.clone(), offset);
+        self.download(question, ANSWER_BYTES_MAX, PIECE_WAIT).await
+    }
+
+    /// It needs no CRC: the archive checks the hashes against the position, and each page against its hash. Blocks
+    /// have their own.
     async fn download(
         &self,
         question: Question,
@@ -112,18 +185,26 @@ impl StateElsewhere {
         limit: Duration,
     ) -> Result<Bytes, Failure> {
         let (stay, deadline) = (&self.state.stay, Deadline::after(limit));
-        let body = serde_json::to_vec(&question).expect("plain fields").into();
+        let body = match &self.asked {
+            Asked::Leader => question.encode(),
+            Asked::AnyVoter => Question::AnyVoter(Box::new(question)).encode(),
+            Asked::Members(members) => return members.ask(&question, limit).await,
+        };
         let answer = self
             .directory
             .send(stay.cell, Method::POST, PAST_PATH, body, deadline);
         let answer = answer.await.map_err(|failure| in_cell(stay, &failure))?;
         let content = deadline.timeout(read_whole(answer.into_body(), bytes_max));
-        content.await.ok().and_then(Result::ok).ok_or_else(|| {
-            in_cell(
-                stay,
-                &Failure::new(FailureKind::Unavailable, "its answer broke off. Try again"),
-            )
-        })
+        content
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .ok_or_else(|| self.broke_off())
+    }
+
+    fn broke_off(&self) -> Failure {
+        let failure = Failure::new(FailureKind::Unavailable, "its answer broke off. Try again");
+        in_cell(&self.state.stay, &failure)
     }
 }
 
@@ -135,14 +216,11 @@ impl RemoteState for StateElsewhere {
 
     async fn hashes(&self) -> Result<Vec<u64>, Failure> {
         // This fails soon if the cell is away. The rebuild may then take long.
-        let (stay, size) = (&self.state.stay, Question::Size(self.state.clone()));
-        let pages = self.directory.call(
-            stay.cell,
-            PAST_PATH,
-            &size,
-            Deadline::after(self.first_wait),
-        );
-        let pages: u32 = pages.await.map_err(|failure| in_cell(stay, &failure))?;
+        let size = Question::Size(self.state.clone());
+        let size = self
+            .download(size, ANSWER_BYTES_MAX, self.first_wait)
+            .await?;
+        let pages: u32 = serde_json::from_slice(&size).map_err(|_| self.broke_off())?;
         let limit = DEADLINE_MAX + Duration::from_secs((pages / PAGES_PER_SECOND_MIN).into());
         let question = Question::Hashes(self.state.clone());
         let table = self
@@ -173,7 +251,7 @@ struct Server {
     threads: Arc<dyn Threads>,
 }
 
-/// Returns the route by which other cells read this one's history.
+/// Returns the routes by which other cells and other members read this voter's history.
 pub fn routes(
     history: Arc<dyn CellHistory>,
     secret: ClusterSecret,
@@ -186,6 +264,7 @@ pub fn routes(
     });
     Router::new()
         .route(PAST_PATH, post(serve))
+        .route(MEMBER_PATH, post(serve_member))
         .with_state(server)
 }
 
@@ -214,20 +293,38 @@ async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response 
         Some(term) if voter.confirm(term, deadline).await => {}
         Some(_) | None => return not_leader(voter.other_leader()),
     }
-    let body = deadline.timeout(to_bytes(body, QUESTION_BYTES_MAX)).await;
-    match body
-        .ok()
-        .and_then(|body| serde_json::from_slice(&body.ok()?).ok())
-    {
-        Some(question) => server.answer(question).await.unwrap_or_else(refusal),
-        None => refusal(Failure::new(
-            FailureKind::BadRequest,
-            "the question about the past is malformed",
-        )),
+    let answer = async { server.answer(Question::read(body, deadline).await?).await };
+    answer.await.unwrap_or_else(refusal)
+}
+
+async fn serve_member(State(server): State<Arc<Server>>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    match server.history.refuse(&head.headers) {
+        Some(refusal) => refusal,
+        None => server.answer_member(body).await.unwrap_or_else(refusal),
     }
 }
 
 impl Server {
+    async fn answer_member(&self, body: Body) -> Result<Response, Failure> {
+        let question = Question::read(body, Deadline::after(LOOKUP_WAIT)).await?;
+        let applied = |state: &FoundState| self.history.applied(state.stay.id);
+        // A member that is behind will have it soon.
+        let behind = match question.probe() {
+            Some(Question::Size(it)) => applied(&it).filter(|at| !at.reached(&it.position)),
+            Some(Question::Blocks(it, _)) => applied(&it).filter(|at| it.position.reached(at)),
+            _ => return Ok(not_leader(None)),
+        };
+        self.history.archive()?;
+        self.answer(question).await.map_err(|failure| match behind {
+            Some(at) => Failure::new(
+                FailureKind::Unavailable,
+                format!("it is only at position {at}"),
+            ),
+            None => failure,
+        })
+    }
+
     async fn answer(&self, question: Question) -> Result<Response, Failure> {
         let history = &*self.history;
         Ok(match question {
@@ -258,7 +355,26 @@ impl Server {
             Question::Ancestry(stay, state, end) => {
                 reply(Ok(history.went_through(&stay, state, end).await))
             }
-            Question::Size(state) => reply(history.size(&state).await),
+            Question::Size(state) => reply(Ok(history.size(&state).await?)),
+            Question::Blocks(state, offset) => {
+                let piece =
+                    history
+                        .archive()?
+                        .piece_of_blocks(state.stay.id, state.position, offset);
+                let piece = piece
+                    .await
+                    .map_err(|error| history.explain_next(&state, error));
+                piece?.into_response()
+            }
+            Question::AnyVoter(question) => {
+                match Box::pin(self.answer((*question).clone())).await {
+                    Ok(answer) => answer,
+                    Err(own) => Members::new(history, own)
+                        .ask(&question, LONG_WORK_MAX)
+                        .await?
+                        .into_response(),
+                }
+            }
             Question::Hashes(state) => {
                 let state = history.rebuild(&state).await?;
                 let hashes = state.pages().hashes().iter();

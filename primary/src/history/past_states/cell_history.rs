@@ -1,15 +1,18 @@
 //! Answers from this voter's archive for one stay of a database. [`tidemark_moves::past`] chooses the stay.
 
+use std::convert::identity;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use axum::http::HeaderMap;
+use axum::response::Response;
 use tidemark_cells::Voter;
 use tidemark_directory::Directory;
-use tidemark_history::{Gap, PastState};
+use tidemark_history::{Archive, Gap, HistoryError, PastState, Peer};
 use tidemark_host::timestamp;
 use tidemark_moves::past::{CellHistory, End, FoundState, Stay};
 use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery};
-use tidemark_protocol::{Failure, Position, Seq, ShortBookmark};
+use tidemark_protocol::{DatabaseId, Failure, Position, Seq, ShortBookmark};
 
 use super::{FailureContext, PastStates, present_position};
 
@@ -27,6 +30,37 @@ impl CellHistory for PastStates {
 
     fn directory(&self) -> &Arc<Directory> {
         &self.catalogue.directory
+    }
+
+    fn archive(&self) -> Result<&Arc<Archive>, Failure> {
+        PastStates::archive(self)
+    }
+
+    fn members(&self) -> Vec<Peer> {
+        crate::history::peers(self).unwrap_or_default()
+    }
+
+    fn refuse(&self, headers: &HeaderMap) -> Option<Response> {
+        self.rpc.refuse(headers)
+    }
+
+    fn applied(&self, database: DatabaseId) -> Option<Position> {
+        self.databases.position(database)
+    }
+
+    fn explain(&self, state: &FoundState, error: HistoryError) -> Failure {
+        let failures = self.failures_of(&state.stay);
+        failures.map_or_else(identity, |it| it.of_position(state.position, error))
+    }
+
+    fn explain_next(&self, state: &FoundState, error: HistoryError) -> Failure {
+        self.failures_of(&state.stay).map_or_else(identity, |it| {
+            let what = format!(
+                "the transaction after bookmark {}",
+                it.bookmark(state.position)
+            );
+            it.failure(&what, error)
+        })
     }
 
     async fn position_at(&self, stay: &Stay, time_ms: u64) -> Result<Position, Failure> {

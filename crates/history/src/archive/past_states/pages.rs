@@ -120,6 +120,11 @@ impl PastPages {
         Ok(content.into_flattened())
     }
 
+    /// Drops the snapshot. The pages cannot be read until [`crate::Archive::resume_pages`].
+    pub fn release(&mut self) {
+        self._base = None;
+    }
+
     /// How many of its pages came from the history.
     pub fn fetched_count(&self) -> usize {
         match &self.content.source {

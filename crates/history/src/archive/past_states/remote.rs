@@ -6,7 +6,6 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
@@ -96,9 +95,7 @@ impl Archive {
         let (mut draft, missing) = begun.await??;
         for pages in missing.chunks(REMOTE_PAGES_MAX).map(<[_]>::to_vec) {
             let content = remote.pages(&pages).await.map_err(HistoryError::Remote)?;
-            self.past_states
-                .progress
-                .fetch_add(pages.len() as u64, Ordering::Relaxed);
+            self.note_progress(pages.len());
             let added = self.on_thread(move || draft.add(&pages, &content).map(|()| draft));
             draft = added.await??;
         }
@@ -163,7 +160,7 @@ impl Draft {
 }
 
 fn arrived_damaged(what: &str) -> HistoryError {
-    let text = format!("{what} of the past state arrived damaged from another cell: try again");
+    let text = format!("{what} of the past state arrived damaged from another voter: try again");
     HistoryError::Remote(Failure::new(FailureKind::Unavailable, text))
 }
 

@@ -153,3 +153,22 @@ async fn cached_state_follows_the_present_and_holds_it_only_while_it_is_read() {
     assert_eq!(holders(), 0);
     assert!(dump(read(None).await.unwrap().database()) == expected);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_pages_hold_no_snapshot_and_resume_after_later_writes() {
+    let home = tempfile::tempdir().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let (archive, open) = (&voter.archive, voter.create(None).await);
+    voter.write(&open, TABLE).await;
+    let at = voter.write(&open, &insert(20)).await;
+    let pages = archive.past_pages(open.id(), at, present(&open));
+    let mut pages = pages.await.unwrap();
+    for row in 1..4 {
+        pages.release();
+        assert_eq!(Arc::strong_count(open.database()), 1);
+        voter.write(&open, &update(row)).await;
+        assert!(archive.resume_pages(&mut pages, open.database()).await);
+        assert_eq!(pages.fetched_count(), row as usize);
+        check(archive, open.id(), &pages).await;
+    }
+}

@@ -1,0 +1,89 @@
+//! Finds the transactions that follow a state, and passes them from one voter to another.
+//!
+//! Blocks travel as they are stored, with their CRCs. A *piece* has whole blocks, or a part of one large block. If two voters
+//! send parts of different blocks, the CRC fails, and the caller tries again.
+
+use std::fs::File;
+use std::io::Write;
+
+use bytes::Bytes;
+use tidemark_archive::block::{BlockHeader, HEADER_BYTES};
+use tidemark_archive::{ArchiveError, BlockReader};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, Position};
+
+use super::files::failed;
+use super::routes::PIECE_BYTES_MAX;
+use super::{Archive, HistoryError, disk_space};
+
+impl Archive {
+    /// Returns some of the transactions that follow a state. They include the newest that were recorded before the call.
+    pub async fn blocks(
+        &self,
+        database: DatabaseId,
+        after: Position,
+    ) -> Result<BlockReader, HistoryError> {
+        let found = self.read(database, move |history| {
+            let blocks = history.blocks_after(after, u64::MAX)?;
+            blocks.check().map(|()| blocks)
+        });
+        found.await
+    }
+
+    /// Returns a piece for another voter's [`Archive::download_blocks`].
+    pub async fn piece_of_blocks(
+        &self,
+        database: DatabaseId,
+        after: Position,
+        offset: u64,
+    ) -> Result<Vec<u8>, HistoryError> {
+        let piece = self.read(database, move |history| {
+            let blocks = history.blocks_after(after, PIECE_BYTES_MAX)?;
+            if offset == 0 {
+                blocks.check()?;
+            }
+            blocks.stored_bytes(offset, PIECE_BYTES_MAX)
+        });
+        piece.await
+    }
+
+    /// Like [`Archive::blocks`], from another voter's history. `fetch` returns the piece at an offset.
+    pub async fn download_blocks<F: Future<Output = Result<Bytes, Failure>>>(
+        &self,
+        database: DatabaseId,
+        after: Position,
+        fetch: impl Fn(u64) -> F,
+    ) -> Result<BlockReader, HistoryError> {
+        let mut piece = fetch(0).await.map_err(HistoryError::Remote)?;
+        let header = piece
+            .first_chunk()
+            .and_then(|it| BlockHeader::decode(it).ok());
+        let first_bytes = HEADER_BYTES as u64 + u64::from(header.ok_or_else(broken)?.packed);
+        let (root, path) = (self.root.clone(), self.scratch(database));
+        let name = path.clone();
+        let created = self.on_thread(move || {
+            disk_space::check(&root, first_bytes)?;
+            let file = File::create_new(&name).map_err(|error| failed("create", &name, error))?;
+            std::fs::remove_file(&name).map_err(|error| failed("remove", &name, error))?;
+            Ok::<_, ArchiveError>(file)
+        });
+        let (mut file, mut length) = (created.await??, 0);
+        while !piece.is_empty() {
+            length += piece.len() as u64;
+            self.note_progress(piece.len() / PAGE_SIZE);
+            let written = self.on_thread(move || file.write_all(&piece).map(|()| file));
+            file = written
+                .await?
+                .map_err(|error| failed("write", &path, error))?;
+            if length >= first_bytes {
+                return Ok(BlockReader::new(path, file, 0..length, after));
+            }
+            piece = fetch(length).await.map_err(HistoryError::Remote)?;
+        }
+        Err(broken())
+    }
+}
+
+fn broken() -> HistoryError {
+    let text = "transactions arrived damaged from another voter's history: try again";
+    HistoryError::Remote(Failure::new(FailureKind::Unavailable, text))
+}

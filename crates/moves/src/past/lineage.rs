@@ -1,0 +1,279 @@
+//! Follows a database forwards, from a past state to the present: through moves, and from each epoch into the next.
+//!
+//! A history also has states that the present does not build on: those that a recovery abandoned, the steps of a move's copy,
+//! and those of a former UUID. None of them is ever returned here.
+
+use tidemark_archive::BlockReader;
+use tidemark_engine::{Database, genesis_position};
+use tidemark_history::PastPages;
+use tidemark_host::Deadline;
+use tidemark_protocol::catalogue::EpochEnd;
+use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::{
+    Bookmark, Catalogue, CatalogueEntry, Epoch, Failure, FailureKind, Moment, Position, Seq,
+    ShortBookmark,
+};
+
+use super::remote::StateElsewhere;
+use super::stays::Before;
+use super::{CellHistory, FoundState, Search};
+
+/// The states that led to the present one of a database. Pass each failure through [`Lineage::explain`].
+#[derive(Debug)]
+pub struct Lineage<'h> {
+    search: Search<'h>,
+    catalogue: &'h Catalogue,
+    entry: &'h CatalogueEntry,
+    present: Position,
+}
+
+/// What follows a state.
+#[derive(Debug)]
+pub enum Next {
+    /// The state is the present one.
+    Nothing,
+    /// The transactions of these blocks follow, up to that position at most.
+    Blocks(BlockReader, Position),
+    /// A recovery gave the same pages this position.
+    Epoch(Position),
+    /// The first transaction of a large branch led here. The history has only the state.
+    FirstState(Position),
+}
+
+impl<'h> Lineage<'h> {
+    /// `present` is the newest state that the voter has applied.
+    pub fn new(
+        history: &'h dyn CellHistory,
+        catalogue: &'h Catalogue,
+        entry: &'h CatalogueEntry,
+        present: Position,
+    ) -> Self {
+        Self {
+            search: Search::new(history, Deadline::after(DEADLINE_MAX)),
+            catalogue,
+            entry,
+            present,
+        }
+    }
+
+    /// Returns the position that a moment names. A time before the database was made names the empty state.
+    pub async fn resolve(&mut self, moment: Moment) -> Result<Position, Failure> {
+        let (entry, search) = (self.entry, &mut self.search);
+        let found = match moment {
+            Moment::Short(short) if short == genesis_position().into() => {
+                return Ok(genesis_position());
+            }
+            Moment::Short(short) if short == self.present.into() => return Ok(self.present),
+            Moment::Short(short) if short > self.present.into() => {
+                let newest = ShortBookmark::from(self.present);
+                let text = format!("the state {short} does not exist: the database is at {newest}");
+                return Err(Failure::new(FailureKind::BadBookmark, text));
+            }
+            Moment::Short(short) => search.at_short(entry, short).await?,
+            Moment::Bookmark(bookmark) => {
+                search
+                    .at_bookmark(entry, bookmark, self.catalogue.bookmark_key())
+                    .await?
+            }
+            Moment::Time(_) | Moment::Ago(_) => {
+                let now_ms = search.history.archive()?.now_ms();
+                let time_ms = moment.time_ms(now_ms).expect("a time");
+                let mut stay = search.present(entry).await?;
+                while time_ms < stay.began_ms() {
+                    stay = match search.before(&stay).await? {
+                        Before::Stay(earlier) if earlier.uuid == entry.uuid => earlier,
+                        Before::Stay(_) => return Err(self.before_undeletion()),
+                        Before::Lost(failure) => return Err(failure),
+                        Before::Nothing => return Ok(genesis_position()),
+                    };
+                }
+                search.at_time(entry, time_ms).await?
+            }
+        };
+        match found.stay.uuid == entry.uuid {
+            true => Ok(found.position),
+            false => Err(self.before_undeletion()),
+        }
+    }
+
+    /// Finds where the pages of a state are kept. Those of an epoch's last state are kept as the next epoch's first.
+    pub async fn find(&mut self, mut at: Position) -> Result<FoundState, Failure> {
+        while let Some(end) = self.epoch_end(at)? {
+            if at != end.position {
+                let is_kept = self.search.went_through(self.entry, at, end.position);
+                if is_kept.await? == Some(false) {
+                    return Err(self.lost(at));
+                }
+                break;
+            }
+            at = first_of_next(end);
+        }
+        self.locate(at).await
+    }
+
+    /// Returns the pages of a state. `own` reads them from this voter's history. If another voter must send them, those that
+    /// `present` still has do not travel.
+    pub async fn pages(
+        &self,
+        found: &FoundState,
+        own: impl Future<Output = Result<PastPages, Failure>>,
+        present: std::sync::Weak<Database>,
+    ) -> Result<PastPages, Failure> {
+        let history = self.search.history;
+        let archive = history.archive()?;
+        match self.here_or_elsewhere(found, own).await? {
+            Ok(pages) => Ok(pages),
+            Err(remote) => {
+                let pages = archive.remote_pages(&remote, present).await;
+                pages.map_err(|error| history.explain(found, error))
+            }
+        }
+    }
+
+    /// Returns what follows a state that [`Lineage::find`] accepts.
+    pub async fn next(&mut self, after: Position) -> Result<Next, Failure> {
+        let until = match self.epoch_end(after)? {
+            None if after == self.present => return Ok(Next::Nothing),
+            None => self.present,
+            Some(end) if after == end.position => return Ok(Next::Epoch(first_of_next(end))),
+            Some(end) => end.position,
+        };
+        let found = self.locate(after).await?;
+        let handover = found.stay.last().filter(|last| until.reached(last));
+        match self.blocks(&found).await {
+            Ok(blocks) => Ok(Next::Blocks(blocks, handover.unwrap_or(until))),
+            Err(failure) if after.seq == Seq::ZERO && failure.kind == FailureKind::BadRequest => {
+                let first = Moment::Short(ShortBookmark {
+                    epoch: Epoch::FIRST,
+                    seq: Seq(1),
+                });
+                self.resolve(first).await.map(Next::FirstState)
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Turns a failure about the state `at` into one for a consumer of changes.
+    pub async fn explain(&mut self, at: Option<Position>, failure: Failure) -> Failure {
+        if failure.kind == FailureKind::Deadline {
+            return Failure::new(FailureKind::Unavailable, failure.message);
+        }
+        if failure.kind != FailureKind::BadRequest {
+            return failure;
+        }
+        self.search.deadline = Deadline::after(DEADLINE_MAX);
+        if let Some(at) = at.filter(|at| at.epoch == self.present.epoch)
+            && self.search.went_through(self.entry, at, self.present).await == Ok(Some(false))
+        {
+            return self.lost(at);
+        }
+        let oldest = self.oldest().await.unwrap_or(self.present);
+        let text = format!(
+            "{failure}. Changes can be served from bookmark {} on, or begin again with since=snapshot",
+            self.bookmark(oldest)
+        );
+        Failure::new(FailureKind::Gone, text)
+    }
+
+    /// Returns the oldest state from which this voter's own history leads to the present.
+    async fn oldest(&mut self) -> Option<Position> {
+        let arrival = self.search.present(self.entry).await.ok()?;
+        let archive = self.search.history.archive().ok()?;
+        let newest = archive.read(self.entry.id, |it| Ok(it.stretches().pop()));
+        let newest = newest
+            .await
+            .ok()?
+            .filter(|it| it.last.reached(&self.present))?;
+        Some(arrival.within(newest.restorable?))
+    }
+
+    /// Returns where a recovery ended the epoch of a state, or `None` for the present epoch. Fails for a state beyond the end.
+    fn epoch_end(&self, at: Position) -> Result<Option<EpochEnd>, Failure> {
+        let (uuid, present) = (self.entry.uuid, self.present);
+        if !present.reached(&at) {
+            let text = format!(
+                "database {uuid} is at position {present} on this node, and not yet at {at}: try again"
+            );
+            return Err(Failure::new(FailureKind::Unavailable, text));
+        }
+        let (mut found, mut last) = (None, present);
+        // A recovery may have begun with an older epoch than the one before it. That passes over the ends in between.
+        for end in self.catalogue.epoch_ends(self.entry.id).into_iter().rev() {
+            if last.epoch > at.epoch && end.next == last.epoch {
+                (found, last) = (Some(end), end.position);
+            }
+        }
+        if last.epoch > at.epoch {
+            let text = format!(
+                "position {at} of database {uuid} is from before a recovery that did not record what it lost"
+            );
+            return Err(Failure::new(FailureKind::BadRequest, text));
+        }
+        match at != last && at.reached(&last) {
+            true => Err(self.lost(at)),
+            false => Ok(found),
+        }
+    }
+
+    async fn locate(&mut self, at: Position) -> Result<FoundState, Failure> {
+        let present = self.search.present(self.entry).await?;
+        self.search.locate(present, at).await
+    }
+
+    async fn blocks(&self, found: &FoundState) -> Result<BlockReader, Failure> {
+        let (history, id, after) = (self.search.history, found.stay.id, found.position);
+        let archive = history.archive()?;
+        let explain = |error| history.explain_next(found, error);
+        let own = async { archive.blocks(id, after).await.map_err(explain) };
+        match self.here_or_elsewhere(found, own).await? {
+            Ok(blocks) => Ok(blocks),
+            Err(remote) => {
+                let blocks = archive.download_blocks(id, after, |offset| remote.blocks(offset));
+                blocks.await.map_err(explain)
+            }
+        }
+    }
+
+    /// Tries `own` if this cell has the state. The inner error is the source to ask instead.
+    async fn here_or_elsewhere<T>(
+        &self,
+        found: &FoundState,
+        own: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<Result<T, StateElsewhere>, Failure> {
+        let search = &self.search;
+        if found.stay.cell != search.own {
+            search.check_not_removed(&found.stay)?;
+            return Ok(Err(StateElsewhere::at_any_voter(search, found.clone())));
+        }
+        let members = |failure| StateElsewhere::at_members(search, found.clone(), failure);
+        Ok(own.await.map_err(members))
+    }
+
+    fn bookmark(&self, at: Position) -> Bookmark {
+        Bookmark::issue(self.catalogue.bookmark_key(), self.entry.uuid, at)
+    }
+
+    fn lost(&self, at: Position) -> Failure {
+        let text = format!(
+            "the state of bookmark {} was lost: database {} does not build on it any more. Begin again with since=snapshot",
+            self.bookmark(at),
+            self.entry.uuid
+        );
+        Failure::new(FailureKind::LostCursor, text)
+    }
+
+    fn before_undeletion(&self) -> Failure {
+        let uuid = self.entry.uuid;
+        let text = format!("that state is from before database {uuid} was undeleted");
+        Failure::new(FailureKind::BadRequest, text)
+    }
+}
+
+/// Returns the first position of the epoch that followed. The empty database enters it with the sequence number 1.
+fn first_of_next(end: EpochEnd) -> Position {
+    Position {
+        epoch: end.next,
+        seq: end.position.seq.max(Seq(1)),
+        ..end.position
+    }
+}

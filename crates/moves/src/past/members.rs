@@ -1,0 +1,63 @@
+//! Asks the other members of this cell for what this voter's history lacks: `POST /tidemark/v1/cell/past/member`.
+//!
+//! A voter fetches what it has missed in the background. This covers the time until then, and what it cannot fetch: its
+//! recording is paused, its files are damaged, or it keeps less than the others.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidemark_history::Peer;
+use tidemark_protocol::{Failure, FailureKind};
+
+use super::CellHistory;
+use super::remote::Question;
+
+pub(super) const MEMBER_PATH: &str = "/tidemark/v1/cell/past/member";
+/// A member has this long to say whether it has something. It is short, because other members are asked afterwards.
+const PROBE_WAIT: Duration = Duration::from_secs(2);
+
+/// The other members of a voter whose own history has failed.
+#[derive(Debug)]
+pub(super) struct Members {
+    peers: Vec<Peer>,
+    own_failure: Failure,
+    /// If this is false, the voter has fetched all that the members had. One that is away then changes nothing.
+    may_have_more: bool,
+}
+
+impl Members {
+    pub(super) fn new(history: &dyn CellHistory, own_failure: Failure) -> Self {
+        Self {
+            peers: history.members(),
+            own_failure,
+            may_have_more: history.archive().ok().is_none_or(|it| it.may_lack_states()),
+        }
+    }
+
+    /// Returns the answer of the first member that has one. The order is fixed, so that one member sends all parts.
+    pub(super) async fn ask(&self, question: &Question, limit: Duration) -> Result<Bytes, Failure> {
+        let mut failure = self.own_failure.clone();
+        let Some(probe) = question.probe() else {
+            return Err(failure);
+        };
+        for peer in &self.peers {
+            let probed = peer.post(MEMBER_PATH, probe.encode(), PROBE_WAIT).await;
+            let may_have_it = probed.is_ok() || self.may_have_more;
+            let answer = match probed {
+                Ok(_) => peer.post(MEMBER_PATH, question.encode(), limit).await,
+                refused => refused,
+            };
+            match answer {
+                Ok(answer) => return Ok(answer),
+                Err(away) if may_have_it && away.kind != FailureKind::BadRequest => {
+                    let text = format!(
+                        "a voter lacks that part of the history, and cannot get it from another now: {away}. Try again"
+                    );
+                    failure = Failure::new(FailureKind::Unavailable, text);
+                }
+                Err(_) => {}
+            }
+        }
+        Err(failure)
+    }
+}
