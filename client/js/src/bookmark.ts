@@ -7,10 +7,13 @@ export type Constraint = "first-primary" | "first-unconstrained";
 
 const BOOKMARK = /^[0-9a-f]{8}-[0-9a-f]{8}-[0-9a-f]{8}-[0-9a-f]{32}$/;
 
+export const isBookmark = (text: string): boolean => BOOKMARK.test(text);
+
 export class Bookmark {
   readonly #start: string;
   /** The greatest bookmark seen. Text order is age order. */
   #newest: string | null;
+  readonly #listeners = new Set<(bookmark: string) => void>();
 
   constructor(start: string) {
     this.#start = start.trim() || "first-unconstrained";
@@ -19,7 +22,7 @@ export class Bookmark {
     }
     // A text that is no bookmark could be greater than every real one and would then hide them all. It is sent
     // until the first answer, so that the node judges it.
-    this.#newest = BOOKMARK.test(this.#start) ? this.#start : null;
+    this.#newest = isBookmark(this.#start) ? this.#start : null;
   }
 
   /** `null` before the first answer of a session that did not start from a bookmark. */
@@ -34,6 +37,14 @@ export class Bookmark {
 
   /** Takes note of an answer's bookmark. Answers may arrive out of order, so the greatest counts. */
   observe(bookmark: string): void {
-    if (BOOKMARK.test(bookmark) && (this.#newest === null || bookmark > this.#newest)) this.#newest = bookmark;
+    if (!isBookmark(bookmark) || bookmark <= (this.#newest ?? "")) return;
+    this.#newest = bookmark;
+    for (const listener of this.#listeners) listener(bookmark);
+  }
+
+  /** Reports each newer bookmark, until the returned function is called. */
+  subscribe(listener: (bookmark: string) => void): () => void {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
   }
 }

@@ -1,13 +1,17 @@
 /** D1's `D1Database` and `D1DatabaseSession`. */
 
 import { Bookmark, type Constraint } from "./bookmark.js";
+import type { ChangeEvent } from "./change.js";
+import type { ChangesOptions } from "./changes.js";
 import { refused } from "./error.js";
+import { LiveSocket } from "./live.js";
 import { Nodes } from "./nodes.js";
 import { type ExecResult, objects, type Result } from "./result.js";
 import { Statement } from "./statement.js";
 import { forgotten, Target } from "./target.js";
 import { type Fetch, Transport } from "./transport.js";
 import type { Form } from "./values.js";
+import { dialer, type SocketClass } from "./websocket.js";
 
 const DEADLINE_DEFAULT_MS = 10_000;
 const DEADLINE_MAX_MS = 120_000;
@@ -29,6 +33,8 @@ export interface Options {
   values?: Form | undefined;
   /** What sends the requests. By default the program's own `fetch`. */
   fetch?: Fetch | undefined;
+  /** The class that opens the socket of live queries, such as that of the package `ws`. By default the runtime's. */
+  WebSocket?: SocketClass | undefined;
 }
 
 /** A database. Nothing is sent before the first statement runs. */
@@ -50,8 +56,14 @@ export function connect(options: Options): Database {
   }
   // Called without an object before it: browsers refuse a `fetch` that is called as somebody's method.
   const send: Fetch = options.fetch ?? ((input, init) => fetch(input, init));
-  const transport = new Transport(new Nodes(typeof url === "string" ? [url] : url), send);
-  return new Database(new Target({ transport, database, headers, deadline, form }));
+  const nodes = new Nodes(typeof url === "string" ? [url] : url);
+  const transport = new Transport(nodes, send);
+  let socket: LiveSocket | undefined;
+  const live = () => {
+    socket ??= new LiveSocket({ nodes, dial: dialer(send, options.WebSocket), database, token, form, deadline });
+    return socket;
+  };
+  return new Database(new Target({ nodes, fetch: send, transport, live, database, headers, deadline, form }));
 }
 
 /** What a database and a session have in common. */
@@ -95,6 +107,11 @@ export class Database extends Runner {
     return this.target.send("execute", body, read, (at) =>
       at === undefined ? "D1_EXEC_ERROR" : `D1_EXEC_ERROR: Error in line ${at + 1}: ${lines[at]}`,
     );
+  }
+
+  /** The changed rows of each transaction, in order. It continues at any node without a gap or a double. */
+  changes(options: ChangesOptions = {}): AsyncGenerator<ChangeEvent, void> {
+    return this.target.changes(options);
   }
 
   /**

@@ -45,19 +45,22 @@ export function failure(status: number, headers: Headers, body: string): Miss {
   return {
     kind: headers.get("tidemark-failure") ?? kindOf(status),
     reason: told?.reason ?? foreign,
-    ...(told === undefined ? {} : { text: told.text }),
+    ...(told?.text === undefined ? {} : { text: told.text }),
     wait: 1000 * (Number(headers.get("retry-after")) || 0),
   };
 }
 
 /** The text of a failure: the answer itself, or what stands in it behind an element for each text before. */
-function message(body: string): { reason: string; text: number } | undefined {
+function message(body: string): { reason: string; text?: number } | undefined {
   let answer: unknown;
   try {
     answer = JSON.parse(body);
   } catch {
     return undefined;
   }
+  // The routes of streams answer with the envelope of the REST API.
+  const enveloped = (answer as { errors?: { message?: unknown }[] } | null)?.errors?.[0]?.message;
+  if (typeof enveloped === "string") return { reason: enveloped };
   const elements: unknown[] = Array.isArray(answer) ? answer : [answer];
   const text = elements.findIndex((element) => typeof (element as { error?: unknown } | null)?.error === "string");
   return text === -1 ? undefined : { reason: (elements[text] as { error: string }).error, text };

@@ -11,7 +11,11 @@
  * @module
  */
 
+export type { Change, ChangeEvent } from "./change.js";
+export type { ChangesOptions } from "./changes.js";
 export { connect, Database, type Options, Session } from "./database.js";
 export { type Outcome, TidemarkError } from "./error.js";
 export type { ExecResult, Meta, Result } from "./result.js";
 export { Statement } from "./statement.js";
+export type { Status } from "./stream.js";
+export type { LiveResult, Watch, WatchOptions } from "./watch.js";

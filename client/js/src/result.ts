@@ -41,10 +41,13 @@ export interface Element {
   meta: Meta & Record<string, unknown>;
 }
 
-/** The rows as objects. Of columns with the same name the last one counts. */
 export function objects<T>({ results, meta }: Element): Result<T> {
-  const { columns, rows } = results;
-  const named = rows.map((row) => {
+  return { success: true, results: named(results.columns, results.rows), meta };
+}
+
+/** The rows as objects. Of columns with the same name the last one counts. */
+export function named<T>(columns: string[], rows: unknown[][]): T[] {
+  return rows.map((row) => {
     const object: Record<string, unknown> = {};
     for (const [at, column] of columns.entries()) {
       // Plain assignment would take a column of this name for the prototype.
@@ -56,7 +59,6 @@ export function objects<T>({ results, meta }: Element): Result<T> {
     }
     return object as T;
   });
-  return { success: true, results: named, meta };
 }
 
 /** Whether a node can have written this. */

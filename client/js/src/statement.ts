@@ -4,6 +4,7 @@ import { refused } from "./error.js";
 import { type Element, objects, type Result } from "./result.js";
 import { forgotten, type Target } from "./target.js";
 import { encode, type Form } from "./values.js";
+import type { LiveResult, Watch, WatchOptions } from "./watch.js";
 
 /** What `run` reports when all that is left to know is that it took effect. */
 const NOTHING_KNOWN = {
@@ -69,6 +70,13 @@ export class Statement {
   raw<T = unknown[]>(options?: { columnNames?: false }): Promise<T[]>;
   raw(options?: { columnNames?: boolean }): Promise<unknown[]> {
     return this.#send(({ results }) => (options?.columnNames ? [results.columns, ...results.rows] : results.rows));
+  }
+
+  /** Calls back with the whole answer, and again whenever it changes, until the watch is closed. */
+  watch<T = Record<string, unknown>>(callback: (result: LiveResult<T>) => void, options: WatchOptions = {}): Watch {
+    if (typeof callback !== "function") throw refused("D1_ERROR", "watch: the first argument must be a function");
+    const onResult = callback as (result: LiveResult) => void;
+    return this.#target.watch({ ...options, sql: this.#sql, params: this.#params, onResult });
   }
 
   /**

@@ -1,14 +1,23 @@
 /** Where the statements of a database or a session go, and how they become a request. */
 
 import type { Bookmark } from "./bookmark.js";
+import type { ChangeEvent } from "./change.js";
+import { type ChangesOptions, changes } from "./changes.js";
 import { TidemarkError } from "./error.js";
+import type { LiveSocket } from "./live.js";
+import type { Nodes } from "./nodes.js";
 import { type Element, isElement } from "./result.js";
-import type { Reply, Transport } from "./transport.js";
+import type { Fetch, Reply, Transport } from "./transport.js";
 import { decode, type Form } from "./values.js";
+import type { Query, Watch } from "./watch.js";
 
 /** What all requests to a database have in common. */
 export interface Settings {
+  nodes: Nodes;
+  fetch: Fetch;
   transport: Transport;
+  /** Returns the database's one socket. */
+  live: () => LiveSocket;
   database: string;
   headers: Record<string, string>;
   deadline: number;
@@ -49,6 +58,18 @@ export class Target {
     const path = `/d1/${encodeURIComponent(database)}/${route}?resultsFormat=ROWS_AND_COLUMNS`;
     const call = { path, body, headers, deadline, session: this.#session, prefix };
     return transport.call(call, (reply) => read(elements(reply, form), reply.request));
+  }
+
+  watch(query: Query): Watch {
+    const socket = this.#settings.live();
+    const session = this.#session;
+    // A socket takes only bookmarks. A query turns `first-primary` into one.
+    const needsBookmark = session?.newest === null && session.constraint !== "first-unconstrained";
+    return socket.watch(query, session, needsBookmark ? this.send("query", '{"sql":"SELECT 1"}', () => {}) : undefined);
+  }
+
+  changes(options: ChangesOptions): AsyncGenerator<ChangeEvent, void> {
+    return changes(this.#settings, options);
   }
 }
 

@@ -28,7 +28,7 @@ const ANSWER_TRIP_MAX_MS = 500;
 const SILENCE_MS = 500;
 const LIFE_WAIT_MS = 1000;
 /** Characters of the longest answer to take: above the server's own bound, so that this only stops a stranger. */
-const ANSWER_MAX = 128 << 20;
+export const ANSWER_MAX = 128 << 20;
 
 /** The parts of `fetch` that are used here. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
@@ -183,7 +183,7 @@ export class Transport {
 }
 
 /** The body as text, unless it is longer than any that a node would send. */
-async function bounded(response: Response): Promise<string> {
+export async function bounded(response: Response): Promise<string> {
   const reader = response.body?.getReader();
   if (reader === undefined) return "";
   const decoder = new TextDecoder();

@@ -71,7 +71,7 @@ export function decode(text: string, form: Form): unknown {
 }
 
 /** What stands behind an object of one field, the only objects inside a row. */
-function untagged(value: unknown): unknown {
+export function untagged(value: unknown): unknown {
   if (typeof value !== "object" || value === null) return value;
   const { base64, real, integer } = value as Record<string, unknown>;
   if (typeof base64 === "string") return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
@@ -86,7 +86,7 @@ function untagged(value: unknown): unknown {
  * A search from one string or number to the next, because one pattern for whole strings would overflow the stack of
  * some engines with a text of megabytes.
  */
-function markLong(text: string): string {
+export function markLong(text: string): string {
   const token = /"|-?\d[\d.eE+-]*/g;
   let marked = "";
   let copied = 0;

@@ -1,0 +1,222 @@
+/**
+ * The one socket that carries the live queries of a database and its sessions. It is open while there is a watch.
+ *
+ * - A state is applied to all watches before any callback runs, so they all have the same bookmark.
+ * - A new connection resumes each watch with its last bookmark and ETag. So no answer goes back, or comes twice.
+ * - An id is never used for another query, so a late answer to a closed watch is ignored.
+ * - A cut, silence, 429 and 5xx lead to the next node. So does a stale node, if there is another. Other errors are final.
+ */
+
+import { type Bookmark, isBookmark } from "./bookmark.js";
+import { refused, type TidemarkError } from "./error.js";
+import type { Nodes } from "./nodes.js";
+import {
+  Backoff,
+  type ErrorMessage,
+  failed,
+  isTemporary,
+  SILENCE_MAX_MS,
+  type StaleMessage,
+  type Status,
+  streamPath,
+} from "./stream.js";
+import { decode, type Form } from "./values.js";
+import { type Answer, LiveQuery, type Query, type Watch } from "./watch.js";
+import type { Dial, Socket } from "./websocket.js";
+
+export interface LiveSettings {
+  nodes: Nodes;
+  dial: Dial;
+  database: string;
+  token: string | undefined;
+  form: Form;
+  /** Milliseconds for connecting, and for `reach`. */
+  deadline: number;
+}
+
+type Message = { type: "state"; bookmark: string; answers: Answer[] } | StaleMessage | ErrorMessage;
+type Timer = ReturnType<typeof setTimeout>;
+
+interface Entry {
+  live: LiveQuery;
+  session: Bookmark | undefined;
+  backoff: Backoff;
+  /** Sends the watch again after a temporary refusal. */
+  retry?: Timer;
+  end(error?: TidemarkError): void;
+}
+
+export class LiveSocket {
+  readonly #settings: LiveSettings;
+  readonly #entries = new Map<number, Entry>();
+  readonly #backoff = new Backoff();
+  #lastId = 0;
+  #node = "";
+  #connection: AbortController | undefined;
+  /** Set while the connection is open. */
+  #socket: Socket | undefined;
+  /** The newest bookmark that this connection has reported, or was asked to reach. */
+  #reaching = "";
+  /** Ends a silent connection, or begins the next one. It is unset only while nothing is watched. */
+  #timer: Timer | undefined;
+
+  constructor(settings: LiveSettings) {
+    this.#settings = settings;
+  }
+
+  /** Begins a watch, once `ready` has given the session its first bookmark. */
+  watch(query: Query, session?: Bookmark, ready?: Promise<unknown>): Watch {
+    const id = ++this.#lastId;
+    const live = new LiveQuery(query);
+    const unsubscribe = session?.subscribe((bookmark) => this.#reach(live, bookmark));
+    const end = (error?: TidemarkError) => {
+      if (live.status === "closed") return;
+      unsubscribe?.();
+      this.#remove(id);
+      live.end(error);
+    };
+    const begin = () => {
+      if (live.status === "closed") return;
+      if (session?.newest) live.require(session.newest);
+      this.#entries.set(id, { live, session, end, backoff: new Backoff() });
+      if (this.#timer === undefined) this.#connect();
+      else this.#send(live.message(id));
+    };
+    if (ready) ready.then(begin, end);
+    else begin();
+    return {
+      get status() {
+        return live.status;
+      },
+      get bookmark() {
+        return live.bookmark;
+      },
+      reach: async (bookmark = session?.newest ?? "") => {
+        if (query.every !== undefined) throw refused("D1_ERROR", "a watch with 'every' cannot wait for a bookmark");
+        if (bookmark !== "" && !isBookmark(bookmark)) throw refused("D1_ERROR", `'${bookmark}' is not a bookmark`);
+        this.#reach(live, bookmark);
+        await live.reached(bookmark, this.#settings.deadline);
+      },
+      close: () => end(),
+    };
+  }
+
+  #reach(live: LiveQuery, bookmark: string): void {
+    if (!live.require(bookmark) || !this.#socket || bookmark <= this.#reaching) return;
+    this.#reaching = bookmark;
+    this.#send(JSON.stringify({ type: "reach", bookmark }));
+  }
+
+  #remove(id: number): void {
+    clearTimeout(this.#entries.get(id)?.retry);
+    if (this.#entries.delete(id)) this.#send(JSON.stringify({ type: "unwatch", id }));
+    // A program that replaces its only watch keeps the socket.
+    queueMicrotask(() => this.#entries.size === 0 && this.#disconnect());
+  }
+
+  #send(text: string): void {
+    try {
+      this.#socket?.send(text);
+    } catch {
+      // The socket has closed, and its event follows.
+    }
+  }
+
+  #connect(): void {
+    const { nodes, dial, database, token, form, deadline } = this.#settings;
+    const opened = (socket: Socket) => {
+      this.#socket = socket;
+      this.#expect(SILENCE_MAX_MS);
+      this.#send(JSON.stringify({ type: "hello", token, ...(form === "exact" && { values: form }) }));
+      for (const [id, { live }] of this.#entries) this.#send(live.message(id));
+    };
+    const ended = (reason: string) => this.#reconnect("offline", `${this.#node} ${reason}`);
+    const received = (text: string) => {
+      this.#expect(SILENCE_MAX_MS);
+      try {
+        this.#receive(decode(text, form) as Message);
+      } catch (error) {
+        ended(`sent an unreadable message: ${error}`);
+      }
+    };
+    this.#node = nodes.preferred;
+    this.#connection = new AbortController();
+    this.#expect(deadline);
+    dial(this.#node + streamPath(database, "live"), { opened, received, ended }, this.#connection.signal);
+  }
+
+  #expect(within: number): void {
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => this.#reconnect("offline", `${this.#node} was silent for ${within} ms`), within);
+  }
+
+  #receive(message: Message): void {
+    switch (message.type) {
+      case "state":
+        this.#onState(message.bookmark, message.answers);
+        break;
+      case "stale":
+        if (this.#settings.nodes.count > 1) this.#reconnect("stale", message.message);
+        else this.#setStatus("stale", message.message);
+        break;
+      case "error":
+        if (message.id === undefined) this.#onSocketError(message);
+        else this.#onWatchError(message.id, message);
+        break;
+    }
+  }
+
+  #onState(bookmark: string, answers: Answer[]): void {
+    const byId = new Map(answers.map((answer) => [answer.id, answer]));
+    if (bookmark > this.#reaching) this.#reaching = bookmark;
+    for (const [id, { live }] of this.#entries) live.apply(bookmark, byId.get(id));
+    for (const { live, session } of this.#entries.values()) if (live.bookmark) session?.observe(live.bookmark);
+    for (const { live } of this.#entries.values()) live.deliver();
+  }
+
+  #onSocketError({ status, kind, message }: ErrorMessage): void {
+    if (isTemporary(status)) return void this.#reconnect("offline", message);
+    // A callback may begin a new watch, which must get a new connection.
+    const entries = [...this.#entries.values()];
+    this.#disconnect();
+    for (const { end } of entries) end(failed(kind, message));
+  }
+
+  #onWatchError(id: number, { status, kind, message }: ErrorMessage): void {
+    const entry = this.#entries.get(id);
+    if (!entry) return;
+    if (!isTemporary(status)) return void entry.end(failed(kind, message));
+    const { live, backoff } = entry;
+    live.isAnswered = false;
+    entry.retry = setTimeout(() => this.#send(live.message(id)), backoff.next(this.#settings.nodes));
+    live.setStatus("offline", message);
+    // The socket stays as long as the node has not refused every watch.
+    if ([...this.#entries.values()].every(({ live, retry }) => retry !== undefined && !live.isAnswered)) {
+      this.#reconnect("offline", message);
+    }
+  }
+
+  #reconnect(status: Status, reason: string): void {
+    const { nodes } = this.#settings;
+    this.#disconnect();
+    nodes.disappointed(this.#node);
+    this.#timer = setTimeout(() => this.#connect(), this.#backoff.next(nodes));
+    this.#setStatus(status, reason);
+  }
+
+  #setStatus(status: Status, reason: string): void {
+    for (const { live } of [...this.#entries.values()]) live.setStatus(status, reason);
+  }
+
+  #disconnect(): void {
+    clearTimeout(this.#timer);
+    this.#connection?.abort();
+    this.#timer = this.#connection = this.#socket = undefined;
+    this.#reaching = "";
+    for (const entry of this.#entries.values()) {
+      clearTimeout(entry.retry);
+      delete entry.retry;
+      entry.live.isAnswered = false;
+    }
+  }
+}

@@ -1,0 +1,177 @@
+/** One live query: its newest answer, and what its user has been told. */
+
+import { refused, type TidemarkError } from "./error.js";
+import { named } from "./result.js";
+import { failed, logStatus, type Status, type StatusListener } from "./stream.js";
+
+/** The whole answer of a live query. Its arrays and objects are the caller's to change. */
+export interface LiveResult<T = Record<string, unknown>> {
+  /** The rows, as objects by column name. */
+  results: T[];
+  columns: string[];
+  /** The same rows, as arrays. */
+  rows: unknown[][];
+  /** The state in which the query has this answer. */
+  bookmark: string;
+}
+
+export interface WatchOptions {
+  /** A token for this one query. By default the database's token counts. */
+  token?: string | undefined;
+  /** Runs a slow or volatile query at this interval, such as `"5s"`, and not after each write. */
+  every?: string | undefined;
+  /** Learns whether the answer is current. By default an outage is logged. */
+  onStatus?: StatusListener | undefined;
+  /** Learns that the query fails. Unless the watch is `closed`, it may succeed later. By default errors are logged. */
+  onError?: ((error: TidemarkError) => void) | undefined;
+}
+
+/** A running live query. */
+export interface Watch {
+  readonly status: Status | "connecting" | "closed";
+  /** The newest state in which the last answer is known to be true. `null` before the first answer. */
+  readonly bookmark: string | null;
+  /** Waits until the callback has seen the answer at this bookmark or later. The default is the session's bookmark. */
+  reach(bookmark?: string): Promise<void>;
+  /** Ends the watch. No callback follows. */
+  close(): void;
+}
+
+/** One answer in a node's message. With only an ETag, it confirms the last one. */
+export interface Answer {
+  id: number;
+  etag: string;
+  bookmark?: string;
+  columns?: string[];
+  rows?: unknown[][];
+  patch?: { at: number; delete: number; insert: unknown[][] }[];
+  error?: { message: string };
+}
+
+export interface Query extends WatchOptions {
+  sql: string;
+  /** The JSON of each value. */
+  params: readonly string[];
+  onResult: (result: LiveResult) => void;
+}
+
+export class LiveQuery {
+  readonly query: Query;
+  status: Watch["status"] = "connecting";
+  bookmark: string | null = null;
+  /** The next connection must not answer from a state before this one. */
+  after: string | null = null;
+  /** Whether the present connection has answered. Until then its states say nothing about this query. */
+  isAnswered = false;
+  #etag: string | undefined;
+  #columns: string[] = [];
+  #rows: unknown[][] = [];
+  #error: TidemarkError | undefined;
+  #hasNews = false;
+  readonly #waiting = new Set<() => void>();
+
+  constructor(query: Query) {
+    this.query = query;
+  }
+
+  /** Returns the message that begins or resumes the watch. */
+  message(id: number): string {
+    const { sql, params, token, every } = this.query;
+    const after = this.after ?? undefined;
+    const fields = JSON.stringify({ type: "watch", id, sql, token, every, after, etag: this.#etag, patch: true });
+    return `${fields.slice(0, -1)},"params":[${params.join()}]}`;
+  }
+
+  /** Raises `after`. Returns whether the bookmark was newer. */
+  require(bookmark: string): boolean {
+    const isNewer = bookmark > (this.after ?? "");
+    if (isNewer) this.after = bookmark;
+    return isNewer;
+  }
+
+  /** Takes a state of the socket, without calling the user. Throws if a patch does not fit; the last answer then stays. */
+  apply(bookmark: string, answer: Answer | undefined): void {
+    if (answer && answer.etag !== this.#etag) {
+      this.#rows = answer.rows ?? patched(this.#rows, answer.patch);
+      this.#columns = answer.columns ?? this.#columns;
+      this.#error = answer.error && failed("sql", answer.error.message);
+      this.#etag = answer.etag;
+      this.#hasNews = true;
+    }
+    this.isAnswered ||= answer !== undefined;
+    if (!this.isAnswered || (this.query.every !== undefined && !answer)) return;
+    this.bookmark = answer?.bookmark ?? bookmark;
+    this.require(this.bookmark);
+  }
+
+  /** Tells the user what `apply` has changed. */
+  deliver(): void {
+    if (!this.isAnswered || this.bookmark === null) return;
+    this.setStatus("live", "");
+    if (this.#hasNews && this.status !== "closed") {
+      this.#hasNews = false;
+      if (this.#error) call(this.query.onError ?? console.error, this.#error);
+      else call(this.query.onResult, this.#result(this.bookmark));
+    }
+    for (const check of this.#waiting) check();
+  }
+
+  #result(bookmark: string): LiveResult {
+    const [columns, rows] = [[...this.#columns], this.#rows.map((row) => [...row])];
+    return { results: named(columns, rows), columns, rows, bookmark };
+  }
+
+  setStatus(status: Status, reason: string): void {
+    if (this.status === status || this.status === "closed") return;
+    this.status = status;
+    call(this.query.onStatus ?? logStatus, status, reason);
+  }
+
+  /** Waits up to `deadline` milliseconds for an answer at this bookmark or later. */
+  reached(bookmark: string, deadline: number): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const settle = (error: TidemarkError | undefined) => {
+        clearTimeout(limit);
+        this.#waiting.delete(check);
+        if (error) reject(error);
+        else resolve();
+      };
+      const check = () => {
+        if (this.status === "closed") settle(this.#error ?? refused("D1_ERROR", "the watch is closed"));
+        else if (this.bookmark !== null && this.bookmark >= bookmark) settle(this.#error);
+      };
+      const late = `the watch did not reach ${bookmark || "any state"} within ${deadline} ms`;
+      const limit = setTimeout(() => settle(failed("deadline", `${late}; it is ${this.status}`)), deadline);
+      this.#waiting.add(check);
+      check();
+    });
+  }
+
+  end(error: TidemarkError | undefined): void {
+    this.status = "closed";
+    this.#error = error;
+    if (error) call(this.query.onError ?? console.error, error);
+    for (const check of this.#waiting) check();
+  }
+}
+
+function patched(old: unknown[][], patch: Answer["patch"] = []): unknown[][] {
+  let rows = old;
+  for (const { at, delete: count, insert } of patch) {
+    if (at + count > rows.length) throw new Error(`a patch reaches row ${at + count} of ${rows.length}`);
+    // `splice` takes the new rows as arguments, and their number has a limit.
+    rows = rows.slice(0, at).concat(insert, rows.slice(at + count));
+  }
+  return rows;
+}
+
+/** Calls the user's function. What it throws is an uncaught error, as in an event listener, and stops no other watch. */
+function call<Args extends unknown[]>(listener: (...args: Args) => void, ...args: Args): void {
+  try {
+    listener(...args);
+  } catch (error) {
+    queueMicrotask(() => {
+      throw error;
+    });
+  }
+}
