@@ -4,11 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use tidemark_directory::Directory;
+use tidemark_protocol::changes::ChangeSource;
+use tidemark_protocol::live::QuerySource;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{NodeId, Region, Regions};
 
 use crate::access::{AuditTrail, Keyring};
 use crate::http::cors::Origin;
+use crate::http::sockets::FileHandles;
 use crate::limits::Limits;
 use crate::transfer::Spool;
 
@@ -52,6 +55,12 @@ pub struct GatewayConfig {
     pub directory: Option<Arc<Directory>>,
     /// The jurisdictions of the regions, for choosing the cell of a new database.
     pub regions: Regions,
+    /// Serves the streams of changes.
+    pub changes: Option<Arc<dyn ChangeSource>>,
+    /// Serves live queries and reads by GET.
+    pub queries: Option<Arc<dyn QuerySource>>,
+    /// Without it, only the limits bound sockets and streams.
+    pub file_handles: Option<FileHandles>,
 }
 
 impl GatewayConfig {
@@ -67,6 +76,9 @@ impl GatewayConfig {
             audit: None,
             directory: None,
             regions: Regions::default(),
+            changes: None,
+            queries: None,
+            file_handles: None,
         }
     }
 }

@@ -21,6 +21,8 @@ use crate::gateway::Gateway;
 use crate::hrana;
 use crate::http::compression::Compressor;
 use crate::http::cors::{self, Origin};
+use crate::http::sockets::Sockets;
+use crate::watch::get;
 
 /// The routes of a node, as [`crate::serve()`] takes them.
 #[derive(Clone)]
@@ -46,6 +48,10 @@ impl Dispatch {
         Self { router, ..self }
     }
 
+    pub(crate) fn sockets(&self) -> &Sockets {
+        &self.gateway.sockets
+    }
+
     pub(crate) fn compressor(&self) -> &Compressor {
         &self.gateway.compressor
     }
@@ -63,6 +69,9 @@ impl Dispatch {
         } else if let Some(named) = hrana::match_path(method, path) {
             let state = State(Arc::clone(&self.gateway));
             Ok(Box::pin(hrana::pipeline(state, named, request.map(Body::new))).await)
+        } else if let Some(database) = get::match_path(method, path) {
+            let (head, _) = request.into_parts();
+            Ok(Box::pin(get::run(&self.gateway, Ok(database), head)).await)
         } else {
             self.router.clone().call(trim_slashes(request)).await
         }

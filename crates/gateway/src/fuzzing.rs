@@ -50,6 +50,11 @@ pub fn hrana(bytes: &[u8]) {
     }
 }
 
+/// Reads the parameters and messages of `changes` and `live`.
+pub fn streams(bytes: &[u8]) {
+    crate::watch::fuzz(bytes);
+}
+
 /// Reads the bodies of `import` and `export`.
 pub fn transfers(body: &[u8]) {
     transfer::fuzz(body);

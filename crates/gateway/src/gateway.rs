@@ -15,13 +15,17 @@ use prometheus_client::registry::Registry;
 use tidemark_directory::Directory;
 use tidemark_host::{Environment, panic_text};
 use tidemark_net::ClusterSecret;
+use tidemark_protocol::changes::ChangeSource;
+use tidemark_protocol::live::QuerySource;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Node, Region, Regions, headers, node};
 use tracing::{Instrument, error, warn};
 
 use crate::access::audit::{Audit, Principal};
 use crate::access::context::with_context;
-use crate::access::{Authenticator, AuthorizedNode, Permissions, TokenPermit, required_right};
+use crate::access::{
+    Authenticator, AuthorizedNode, Credential, Permissions, TokenPermit, required_right,
+};
 use crate::admin::map::CellMaps;
 use crate::config::GatewayConfig;
 use crate::http::admission::{Admission, HeldBody};
@@ -29,6 +33,7 @@ use crate::http::compression::Compressor;
 use crate::http::envelope::{self, FAULTS};
 use crate::http::header;
 use crate::http::options::RequestOptions;
+use crate::http::sockets::Sockets;
 use crate::metrics::{Metrics, Route};
 use crate::route::DatabaseRoute;
 use crate::route::bookmark_cache::BookmarkCache;
@@ -36,6 +41,7 @@ use crate::route::forwarder::{Forwarder, check_cluster};
 use crate::statistics::Statistics;
 use crate::trace;
 use crate::transfer::Transfers;
+use crate::watch::tokens::Tokens;
 
 const SERVED_BY: HeaderName = HeaderName::from_static(headers::SERVED_BY);
 
@@ -60,6 +66,10 @@ impl Answer for Response {
 pub(crate) struct Gateway {
     pub(crate) node: AuthorizedNode,
     pub(crate) admission: Admission,
+    pub(crate) sockets: Sockets,
+    pub(crate) subscribed: Tokens,
+    pub(crate) changes: Option<Arc<dyn ChangeSource>>,
+    pub(crate) queries: Option<Arc<dyn QuerySource>>,
     pub(crate) compressor: Compressor,
     pub(crate) forwarder: Forwarder,
     pub(crate) directory: Arc<Directory>,
@@ -73,7 +83,7 @@ pub(crate) struct Gateway {
     pub(crate) statistics: Statistics,
     pub(crate) transfers: Arc<Transfers>,
     pub(crate) bookmarks: BookmarkCache,
-    authenticator: Authenticator,
+    pub(crate) authenticator: Authenticator,
     served_by: HeaderValue,
     /// The base URL that this node advertises, if it has one.
     pub(crate) url: Option<String>,
@@ -96,6 +106,9 @@ impl Gateway {
             audit,
             directory,
             regions,
+            changes,
+            queries,
+            file_handles,
         } = config;
         let directory = directory.unwrap_or_else(|| {
             Directory::new(
@@ -111,6 +124,10 @@ impl Gateway {
         Self {
             node: AuthorizedNode::new(node, &limits, audit),
             admission: Admission::new(limits, Arc::clone(&environment.threads)),
+            subscribed: Tokens::default(),
+            sockets: Sockets::new(limits.sockets_max, file_handles, &mut registry),
+            changes,
+            queries,
             compressor: Compressor::new(Arc::clone(&environment.threads)),
             forwarder: Forwarder::new(identity.node, &directory, &environment, metrics.clone()),
             directory,
@@ -202,6 +219,19 @@ impl Gateway {
         let now = self.environment.clock.unix_ms();
         let is_revoked = |token: &str| self.node.is_revoked(token);
         let admitted = self.authenticator.check(head, now, is_revoked);
+        self.admit_and_run(refuse, route, head, admitted, Box::pin(work))
+    }
+
+    /// Like [`Self::answer_as`], with `credential` in the place of the token in `head`.
+    pub(crate) fn answer_with<A: Answer>(
+        &self,
+        credential: &Credential,
+        refuse: fn(&Failure) -> A,
+        route: Route,
+        head: &Parts,
+        work: impl Future<Output = Result<A, Failure>>,
+    ) -> impl Future<Output = A> {
+        let admitted = (credential.who(), self.permissions(credential));
         self.admit_and_run(refuse, route, head, admitted, Box::pin(work))
     }
 

@@ -47,11 +47,14 @@ mod trace;
 mod transfer;
 mod watch;
 
-pub use access::{AuditEntry, AuditTrail, Claims, KeyError, Keyring, SigningKey, TokenKeys};
+pub use access::{
+    AuditEntry, AuditTrail, Claims, KeyError, Keyring, QueryClaim, SigningKey, TokenKeys,
+};
 pub use admin::openapi::DESCRIPTION;
 pub use config::{GatewayConfig, Identity};
 pub use dispatch::Dispatch;
 pub use http::cors::Origin;
+pub use http::sockets::FileHandles;
 pub use limits::Limits;
 pub use router::{router, routes};
 pub use serve::{ServeConfig, serve};

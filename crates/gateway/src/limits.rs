@@ -16,6 +16,10 @@ pub struct Limits {
     pub requests_max: usize,
     /// Requests of one token at a time. Over it: 429. By default only `requests_max` applies.
     pub token_requests_max: Option<usize>,
+    /// WebSockets and streams of clients, and the connections that relay them. Over it: 429. 100,000.
+    pub sockets_max: usize,
+    /// Sockets with live queries, watches and streams of changes that one token has, all together. Over it: 429. 50,000.
+    pub token_subscriptions_max: usize,
     /// Rows a second that are read for one token. Over it: 429. By default there is no limit.
     pub token_rows_max: Option<u64>,
     /// Rows a second that are read of one database. Over it: 429. By default there is no limit.
@@ -35,6 +39,8 @@ impl Default for Limits {
             bodies_bytes_max: 512 << 20,
             requests_max: 4096,
             token_requests_max: None,
+            sockets_max: 100_000,
+            token_subscriptions_max: 50_000,
             token_rows_max: None,
             database_rows_max: None,
             sql_time_max: None,

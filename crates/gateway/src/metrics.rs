@@ -126,6 +126,8 @@ pub(crate) struct Metrics {
     durations: [Durations; Route::ALL.len()],
     in_flight: Gauge,
     forwarded: Counter,
+    pub(crate) relays: Gauge,
+    pub(crate) sources_lost: Counter,
 }
 
 impl Metrics {
@@ -159,7 +161,20 @@ impl Metrics {
             "Requests passed on to another node",
             forwarded.clone(),
         );
+        let (relays, sources_lost) = (Gauge::default(), Counter::default());
+        registry.register(
+            "tidemark_http_relays",
+            "Streams and sockets that this node relays from a leader",
+            relays.clone(),
+        );
+        registry.register(
+            "tidemark_http_sources_lost",
+            "Times that an open stream or socket had to look for another source",
+            sources_lost.clone(),
+        );
         Self {
+            relays,
+            sources_lost,
             requests,
             succeeded: Arc::default(),
             durations,

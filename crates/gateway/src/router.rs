@@ -20,12 +20,11 @@ use crate::dispatch::Dispatch;
 use crate::gateway::{Gateway, Shared};
 use crate::hrana;
 use crate::hrana::{dump, embedded};
-use crate::http::envelope;
+use crate::http::envelope::{self, NO_ROUTE};
 use crate::http::paths::{HEALTH, READY};
 use crate::metrics::Route;
+use crate::watch;
 
-/// D1's code for a path that leads nowhere.
-const NO_ROUTE: u32 = 7000;
 /// D1's code for a method that a path does not have.
 const NO_METHOD: u32 = 7001;
 
@@ -127,6 +126,12 @@ fn entries() -> Vec<Entry> {
             "/tidemark/v1/databases/{database}/suggest-index",
             index_advice::suggest,
         ),
+        get("/tidemark/v1/databases/{database}/query", watch::get::query),
+        get(
+            "/tidemark/v1/databases/{database}/changes",
+            watch::changes::changes,
+        ),
+        get("/tidemark/v1/databases/{database}/live", watch::live::live),
         get("/tidemark/v1/tokens/revoked", revocation::list),
         post("/tidemark/v1/tokens/revoked", revocation::revoke),
         get("/tidemark/v1/audit", audit::list),

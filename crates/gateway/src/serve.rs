@@ -7,9 +7,8 @@
 //! 2. It stops accepting. Open connections have [`LAST_WAIT`] for one more request, since some have just been made.
 //! 3. It closes idle connections, and busy ones finish their request. After [`ServeConfig::drain`] it cuts the rest.
 //!
-//! A WebSocket keeps the permit of its connection until it ends. The sockets of clients never time out, so they may
-//! take only nine tenths of the permits: other nodes and health checks must still get in. Stopping does not wait for
-//! WebSockets.
+//! A client's WebSocket or stream gives back the permit of its connection, and has one of [`crate::http::sockets`]
+//! instead. Stopping waits for neither: step 3 ends them.
 //!
 //! A TLS client may choose HTTP/2, which [`http2`] serves with the same bounds and steps.
 //!
@@ -23,8 +22,8 @@ mod write_timeout;
 
 use std::convert::Infallible;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -37,6 +36,7 @@ use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tidemark_host::Io;
 use tidemark_host::eager::eager;
 use tidemark_net::{Listen, Transport, Way};
@@ -54,6 +54,7 @@ use crate::http::crc::{self, Arrival};
 use crate::http::envelope;
 use crate::http::header::FORWARDED_PROTO;
 use crate::http::paths::{OWN, READY};
+use crate::http::sockets::SocketPermit;
 use crate::serve::header_timer::HeaderTimer;
 use crate::serve::returning_stream::ReturningStream;
 use crate::serve::write_timeout::WriteTimeout;
@@ -65,10 +66,8 @@ const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(100);
 /// just been made.
 const LAST_WAIT: Duration = Duration::from_millis(100);
 
-/// One in this many permits is never given to a client's WebSocket.
-const RESERVED_ONE_IN: usize = 10;
-/// How long a client should wait whose WebSocket got no permit.
-const SOCKET_RETRY_WAIT: Duration = Duration::from_secs(1);
+/// How long the client of a stream has to take its last message when the server stops.
+const LAST_MESSAGE_WAIT: Duration = Duration::from_millis(100);
 /// How long the client of a closed WebSocket may be silent before the node stops reading from it.
 const LINGER_SILENCE: Duration = Duration::from_secs(5);
 /// Bytes that are discarded at a time.
@@ -78,7 +77,7 @@ const CLOSE: HeaderValue = HeaderValue::from_static("close");
 /// Bounds on connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServeConfig {
-    /// Open connections, WebSockets included. At the bound new ones wait in the kernel's queue. 10,000.
+    /// Open connections, without clients' WebSockets and streams. At the bound new ones wait in the kernel's queue. 10,000.
     pub connections_max: usize,
     /// Longest wait for the head of the next request, idle time included. 75 s.
     pub head_wait: Duration,
@@ -111,18 +110,17 @@ pub async fn serve<L: Listen>(
 ) {
     let permits_max = config.connections_max.min(Semaphore::MAX_PERMITS);
     let permits = Arc::new(Semaphore::new(permits_max));
-    let sockets_max = permits_max - permits_max / RESERVED_ONE_IN;
     let connections = TaskTracker::new();
     let cut = CancellationToken::new();
-    let closing = CancellationToken::new();
+    let closing = dispatch.sockets().closing.clone();
+    // Sockets have tasks of their own, which must also end if this future is dropped.
+    let _closes = closing.clone().drop_guard();
     let service = Service {
         dispatch,
         way: None,
         leaving: Arc::default(),
-        sockets: Arc::new(Semaphore::new(sockets_max)),
-        sockets_max,
         streams: Arc::new(Semaphore::new(permits_max)),
-        socket: Arc::default(),
+        place: Arc::default(),
     };
     let leaving = Arc::clone(&service.leaving);
     let farewell = async {
@@ -155,9 +153,13 @@ pub async fn serve<L: Listen>(
                 continue;
             }
         };
+        let place = Arc::new(Mutex::new(Place {
+            connection: Some(permit),
+            socket: None,
+        }));
         let service = Service {
             way: L::way(&stream),
-            socket: Arc::default(),
+            place: Arc::clone(&place),
             ..service.clone()
         };
         let signals = StopSignals {
@@ -170,7 +172,7 @@ pub async fn serve<L: Listen>(
             if let Some(Ok(())) = signals.closing.run_until_cancelled(handshake).await {
                 connection(Box::new(stream), service, signals, config).await;
             }
-            drop(permit);
+            drop(place);
         });
     }
     drop(listener);
@@ -205,13 +207,17 @@ struct Service {
     way: Option<Way>,
     /// The server is stopping. Checking a cancellation token would take a lock that all connections share.
     leaving: Arc<AtomicBool>,
-    /// The permits for the WebSockets of clients, and their number.
-    sockets: Arc<Semaphore>,
-    sockets_max: usize,
     /// An HTTP/2 stream takes one of these permits, unless it is the only one of its connection.
     streams: Arc<Semaphore>,
-    /// This connection's permit, once it is a client's WebSocket.
-    socket: Arc<OnceLock<Permit>>,
+    place: Arc<Mutex<Place>>,
+}
+
+/// What a connection counts as. It has one of the two permits.
+#[derive(Default)]
+struct Place {
+    connection: Option<Permit>,
+    /// The permit of the last WebSocket or stream that it has carried.
+    socket: Option<SocketPermit>,
 }
 
 impl Service {
@@ -239,7 +245,7 @@ impl Service {
                 let accepted = request.headers().get(ACCEPT_ENCODING).cloned();
                 let mut response = self.dispatch.answer(request).await?;
                 if let Some(accepted) = &accepted
-                    && !compression::is_short(&response)
+                    && may_compress(&response)
                 {
                     let compressor = self.dispatch.compressor();
                     Box::pin(compressor.for_client(&mut response, accepted)).await;
@@ -252,19 +258,16 @@ impl Service {
                     .get(NODE_ACCEPT_ENCODING)
                     .is_some_and(|coding| coding == ZSTD);
                 let mut response = crc::add_to_response(self.dispatch.answer(request).await?).await;
-                if accepts && !compression::is_short(&response) {
+                if accepts && may_compress(&response) {
                     Box::pin(self.dispatch.compressor().for_node(&mut response)).await;
                 }
                 response
             }
             Arrival::Damaged(refusal) => crc::add_to_response(refusal).await,
         };
-        if response.status() == StatusCode::SWITCHING_PROTOCOLS && !is_own {
-            match Arc::clone(&self.sockets).try_acquire_owned() {
-                // A connection is upgraded once.
-                Ok(permit) => drop(self.socket.set(permit)),
-                Err(_) => response = socket_is_refused(self.sockets_max),
-            }
+        if let Some(permit) = response.extensions().get::<SocketPermit>() {
+            let mut place = self.place.lock();
+            (place.connection, place.socket) = (None, Some(permit.clone()));
         }
         if self.leaving.load(Ordering::Acquire) {
             if asks_for_readiness {
@@ -279,15 +282,9 @@ impl Service {
     }
 }
 
-/// Returns the answer to a client that asks for one WebSocket too many. The connection ends with it.
-fn socket_is_refused(max: usize) -> Response {
-    let text = format!(
-        "This node has {max} WebSockets open, which is its limit: try again later, or use HTTP or another node"
-    );
-    let failure = Failure::new(FailureKind::Overloaded, text).retry_after(SOCKET_RETRY_WAIT);
-    let mut response = envelope::failure(&failure);
-    response.headers_mut().insert(CONNECTION, CLOSE);
-    response
+/// A stream is not compressed, because it would keep one of the few encoders for as long as it is open.
+fn may_compress(response: &Response) -> bool {
+    !compression::is_short(response) && response.extensions().get::<SocketPermit>().is_none()
 }
 
 /// Refuses plain HTTP from a client that must use TLS, and ends the connection. Anybody on the path could read the
@@ -327,11 +324,12 @@ fn connection(
     }
     Box::pin(async move {
         let (stream, returned) = ReturningStream::new(stream);
-        let (socket, closing) = (Arc::clone(&service.socket), signals.closing.clone());
+        let (place, closing) = (Arc::clone(&service.place), signals.closing.clone());
         eager(serve_http(stream, service, signals, config)).await;
         // The stream is back already, unless the connection has become a WebSocket.
         let upgraded = async {
-            if let (Ok(stream), Some(_)) = (returned.await, socket.get()) {
+            let is_socket = place.lock().socket.is_some();
+            if let (Ok(stream), true) = (returned.await, is_socket) {
                 // However that ends, the connection is over.
                 let _ = timeout(config.write_wait, linger(stream)).await;
             }
@@ -355,6 +353,7 @@ async fn serve_http(
     signals: StopSignals,
     config: ServeConfig,
 ) {
+    let place = Arc::clone(&service.place);
     // Requests clone this one `Arc`, and not those inside it, which all threads share.
     let service = Arc::new(service);
     let service = service_fn(move |request| Arc::clone(&service).answer(request));
@@ -372,8 +371,10 @@ async fn serve_http(
         ended = connection.as_mut() => ended,
         () = signals.closing.cancelled() => {
             connection.as_mut().graceful_shutdown();
+            let is_stream = place.lock().socket.is_some();
             tokio::select! {
                 ended = connection => ended,
+                () = sleep(LAST_MESSAGE_WAIT), if is_stream => return,
                 () = signals.cut.cancelled() => return,
             }
         }

@@ -368,6 +368,7 @@ impl Config {
             sql_time_max: self.sql_time,
             query,
             statements_deadline: self.statements_deadline,
+            ..Limits::default()
         }
     }
 

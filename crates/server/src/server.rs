@@ -323,6 +323,13 @@ impl Setup<'_> {
             limits: config.limits(bodies_bytes),
             directory: Some(directory),
             regions: config.regions.clone(),
+            file_handles: self
+                .resources
+                .map(|resources| tidemark_gateway::FileHandles {
+                    // The last quarter of the process's handles stays for the log, other nodes and queries.
+                    max: resources.file_handles / 2 * 3,
+                    of_databases: tidemark_engine::open_files,
+                }),
             ..GatewayConfig::new(identity)
         };
         if self.resources.is_some() {

@@ -19,6 +19,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use tidemark_protocol::{Failure, FailureKind};
 
 use crate::access::audit::Principal;
+use crate::access::keyring::Signed;
 use crate::access::{Keyring, Permissions};
 use crate::http::cors::SEC_FETCH_SITE;
 use crate::http::header;
@@ -26,10 +27,13 @@ use crate::http::header;
 /// Cloudflare's older header for a token. Its companion `x-auth-email` is ignored.
 const AUTH_KEY: HeaderName = HeaderName::from_static("x-auth-key");
 
+/// Who sent a request, and its signed token. A request that is admitted without one may do everything.
+type Identity = (Principal, Result<Option<Signed>, Failure>);
+
 /// Finds the principal and the permissions of a request.
 pub(crate) struct Authenticator {
     /// If it is empty, the API is open.
-    keyring: Keyring,
+    pub(super) keyring: Keyring,
     /// The host names of this node, besides its loopback addresses.
     names: Vec<String>,
 }
@@ -53,36 +57,48 @@ impl Authenticator {
         now_ms: u64,
         is_revoked: impl FnOnce(&str) -> bool,
     ) -> (Principal, Result<Permissions, Failure>) {
+        let (who, signed) = self.identify(head, || header_token(&head.headers));
+        let permissions = signed.and_then(|signed| match signed {
+            Some(signed) => signed
+                .check(now_ms, is_revoked)
+                .and_then(|()| signed.permissions()),
+            None => Ok(Permissions::All),
+        });
+        (who, permissions)
+    }
+
+    /// Returns who sent a request with this token. It checks neither times nor revocation.
+    pub(super) fn identify<'t>(
+        &self,
+        head: &Parts,
+        token: impl FnOnce() -> Option<&'t [u8]>,
+    ) -> Identity {
         let headers = &head.headers;
         if self.keyring.is_empty() {
             let is_rebound = head.method.is_safe() && !self.is_own_host(headers);
-            let permissions = if is_rebound || is_foreign_page(headers) {
+            let admitted = if is_rebound || is_foreign_page(headers) {
                 let text = "Without tokens, pages of other sites may not use this node";
                 Err(Failure::new(FailureKind::Forbidden, text))
             } else {
-                Ok(Permissions::All)
+                Ok(None)
             };
-            return (Principal::Anonymous, permissions);
+            return (Principal::Anonymous, admitted);
         }
-        let given = headers
-            .get(AUTHORIZATION)
-            .and_then(|value| bearer(value.as_bytes()))
-            .or_else(|| headers.get(AUTH_KEY).map(HeaderValue::as_bytes));
-        if let Some(who) = given.and_then(|given| self.keyring.file_token(given)) {
-            return (who, Ok(Permissions::All));
+        self.verify(token())
+    }
+
+    /// Like [`Self::identify`], for a node that asks for tokens.
+    pub(super) fn verify(&self, token: Option<&[u8]>) -> Identity {
+        if let Some(who) = token.and_then(|token| self.keyring.file_token(token)) {
+            return (who, Ok(None));
         }
-        match given.and_then(|given| self.keyring.signed(given)) {
+        match token.and_then(|token| self.keyring.signed(token)) {
             Some(signed) => {
                 let (who, meant) = (signed.who(), self.keyring.check_audience(&signed));
-                (
-                    who,
-                    meant.and_then(|()| signed.permissions(now_ms, is_revoked)),
-                )
+                let usable = meant.and_then(|()| signed.check_claims());
+                (who, usable.map(|()| Some(signed)))
             }
-            None => {
-                let refused = Failure::new(FailureKind::Unauthenticated, "Authentication error");
-                (Principal::Unauthenticated, Err(refused))
-            }
+            None => (Principal::Unauthenticated, Err(unauthenticated())),
         }
     }
 
@@ -141,6 +157,18 @@ fn is_loopback_host(host: &str) -> bool {
     let address = host.trim_start_matches('[').trim_end_matches(']');
     host.eq_ignore_ascii_case("localhost")
         || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+pub(super) fn unauthenticated() -> Failure {
+    Failure::new(FailureKind::Unauthenticated, "Authentication error")
+}
+
+/// Returns the token in the headers of a request.
+pub(super) fn header_token(headers: &HeaderMap) -> Option<&[u8]> {
+    headers
+        .get(AUTHORIZATION)
+        .and_then(|value| bearer(value.as_bytes()))
+        .or_else(|| headers.get(AUTH_KEY).map(HeaderValue::as_bytes))
 }
 
 /// Returns the token of `Bearer <token>`. The scheme is not case-sensitive.

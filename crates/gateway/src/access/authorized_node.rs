@@ -132,7 +132,7 @@ impl AuthorizedNode {
     }
 
     /// Fails if the current request's token or its database is over the rate limit.
-    fn check_rate(&self, database: DatabaseId) -> Result<(), Failure> {
+    pub(crate) fn check_rate(&self, database: DatabaseId) -> Result<(), Failure> {
         let checked = CONTEXT.try_with(|context| self.rate_limit.check(&context.who, database));
         checked.unwrap_or(Ok(()))
     }
@@ -141,9 +141,18 @@ impl AuthorizedNode {
     fn count(&self, database: DatabaseId, answer: &Answer) {
         // A repeated answer was counted the first time.
         if !answer.repeated {
-            let rows = answer.tally.rows_read;
-            let _ = CONTEXT.try_with(|context| self.rate_limit.count(&context.who, database, rows));
+            self.count_rows(database, answer.tally.rows_read);
         }
+    }
+
+    /// Counts rows that a stream has sent for its token, and fails if that is over its rate.
+    pub(crate) fn count_sent(&self, who: &Principal, rows: u64) -> Result<(), Failure> {
+        self.rate_limit.count_sent(who, rows)
+    }
+
+    /// Counts rows for the current request's token and for its database.
+    pub(crate) fn count_rows(&self, database: DatabaseId, rows: u64) {
+        let _ = CONTEXT.try_with(|context| self.rate_limit.count(&context.who, database, rows));
     }
 
     /// Returns the token of the current request as a holder of transactions. `None`: the request has no token.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use tidemark_protocol::{DatabaseId, Right, Rights};
 
 use super::Owner;
+use super::query_claim::QueryGrant;
 
 /// A pattern matches UUIDs only if it has this many hex digits. A shorter one, such as `*db*`, would match by chance.
 const UUID_DIGITS_MIN: usize = 8;
@@ -81,7 +82,7 @@ pub(crate) struct PresentedClaims {
     pub(crate) aud: Option<Audience>,
     pub(crate) nbf: Option<NumericDate>,
     pub(crate) exp: Option<NumericDate>,
-    tidemark: Option<BTreeMap<Right, Vec<String>>>,
+    tidemark: Option<OwnClaim>,
     /// libSQL's claim for the token's only database. Without it, the token is for all.
     id: Option<String>,
     /// libSQL's claim for whether the token may write.
@@ -91,6 +92,14 @@ pub(crate) struct PresentedClaims {
     /// All other claims. They only serve to tell tokens apart.
     #[serde(flatten)]
     others: BTreeMap<String, serde_json::Value>,
+}
+
+/// The claim `tidemark`.
+#[derive(Clone, PartialEq, Debug, Deserialize)]
+struct OwnClaim {
+    query: Option<serde_json::Value>,
+    #[serde(flatten)]
+    rights: BTreeMap<Right, Vec<String>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
@@ -143,15 +152,26 @@ impl PresentedClaims {
             Some(_) | None => {
                 let others = self.others.iter().filter(|(name, _)| *name != "iat");
                 let others: Vec<_> = others.collect();
-                format!("claims {:?}", (&self.jti, &self.aud, self.grants(), others))
+                let allowed = (self.grants(), self.query());
+                format!("claims {:?}", (&self.jti, &self.aud, allowed, others))
             }
         };
         Owner::of(&identity)
     }
 
+    /// Returns the right `query`, or what is wrong with it.
+    pub(super) fn query(&self) -> Option<Result<QueryGrant, String>> {
+        let OwnClaim { query, rights } = self.tidemark.as_ref()?;
+        let query = query.as_ref()?;
+        Some(match rights.keys().next() {
+            Some(right) => Err(format!("the right '{right}' may not stand beside it")),
+            None => QueryGrant::parse(query),
+        })
+    }
+
     pub(crate) fn grants(&self) -> Grants {
         if let Some(own) = &self.tidemark {
-            let grants = own.iter().flat_map(|(right, patterns)| {
+            let grants = own.rights.iter().flat_map(|(right, patterns)| {
                 let grant = |pattern: &String| (Databases::like(pattern), Rights::from(*right));
                 patterns.iter().map(grant)
             });
@@ -186,6 +206,14 @@ impl PresentedClaims {
 }
 
 impl Grants {
+    /// Returns the right to read one database.
+    pub(super) fn read(database: DatabaseId) -> Self {
+        Self(vec![(
+            Databases::Named(database.to_string()),
+            Right::Read.into(),
+        )])
+    }
+
     /// Returns the rights that apply to every database.
     pub(crate) fn everywhere(&self) -> Rights {
         let grants = self.0.iter();

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::hint::black_box;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use foldhash::quality::RandomState;
@@ -16,6 +17,7 @@ use tidemark_protocol::{Failure, FailureKind};
 
 use super::audit::{Principal, Subject};
 use super::claims::{Audience, NumericDate};
+use super::query_claim::QueryGrant;
 use super::{Grants, Owner, Permissions, PresentedClaims, TokenKeys};
 
 /// The cache of verified tokens is emptied when it has this many.
@@ -34,6 +36,8 @@ struct Ring {
     signatures: ArcSwap<Signatures>,
     /// The names by which a token's `aud` may mean this node.
     audiences: ArcSwap<Vec<String>>,
+    /// Grows after each change of the others.
+    version: AtomicU64,
 }
 
 #[derive(Default)]
@@ -50,10 +54,12 @@ pub(crate) struct Signed {
     id: Option<Arc<str>>,
     subject: Arc<Subject>,
     grants: Arc<Grants>,
+    /// The token's only query, or what is wrong with that claim.
+    query: Option<Arc<Result<QueryGrant, String>>>,
     audience: Option<Arc<Audience>>,
     /// When it becomes valid and when it expires, in milliseconds since 1970.
     from_ms: u64,
-    until_ms: u64,
+    pub(super) until_ms: u64,
 }
 
 impl Keyring {
@@ -65,6 +71,7 @@ impl Keyring {
             (token, Arc::new(Subject::of_file(place, owner)))
         });
         self.0.tokens.store(Arc::new(tokens.collect()));
+        self.0.version.fetch_add(1, Ordering::Release);
     }
 
     /// Replaces the keys whose signed tokens are accepted.
@@ -73,11 +80,18 @@ impl Keyring {
         self.0
             .signatures
             .store(Arc::new(Signatures { keys, checked }));
+        self.0.version.fetch_add(1, Ordering::Release);
     }
 
     /// Sets the audiences that this node accepts. A signed token that has an `aud` must name one of them.
     pub fn set_audiences(&self, audiences: Vec<String>) {
         self.0.audiences.store(Arc::new(audiences));
+        self.0.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns a number that changes whenever the tokens, keys or audiences do.
+    pub(super) fn version(&self) -> u64 {
+        self.0.version.load(Ordering::Acquire)
     }
 
     /// Refuses a token that is meant for other services only.
@@ -148,6 +162,11 @@ impl fmt::Debug for Keyring {
 
 impl Signed {
     fn new(presented: &PresentedClaims) -> Self {
+        let query = presented.query();
+        let grants = match &query {
+            Some(Ok(query)) => Grants::read(query.claim.database),
+            Some(Err(_)) | None => presented.grants(),
+        };
         Self {
             id: presented.jti.as_deref().map(Arc::from),
             subject: Arc::new(Subject::new(
@@ -155,7 +174,8 @@ impl Signed {
                 presented.jti.as_deref(),
                 presented.owner(),
             )),
-            grants: Arc::new(presented.grants()),
+            grants: Arc::new(grants),
+            query: query.map(Arc::new),
             audience: presented.aud.clone().map(Arc::new),
             from_ms: presented.nbf.map_or(0, NumericDate::unix_ms),
             until_ms: presented.exp.map_or(u64::MAX, NumericDate::unix_ms),
@@ -166,12 +186,40 @@ impl Signed {
         Principal::Token(Arc::clone(&self.subject))
     }
 
-    /// Returns what the token allows at `now_ms`, in milliseconds since 1970. `is_revoked` looks up its identifier.
-    pub(crate) fn permissions(
-        self,
+    pub(super) fn query(&self) -> Option<&QueryGrant> {
+        self.query.as_deref()?.as_ref().ok()
+    }
+
+    /// Fails if the token has a right `query` that cannot be read.
+    pub(super) fn check_claims(&self) -> Result<(), Failure> {
+        let Some(Err(reason)) = self.query.as_deref() else {
+            return Ok(());
+        };
+        let text = format!("The token's claim tidemark.query is invalid: {reason}");
+        Err(Failure::new(FailureKind::Unauthenticated, text))
+    }
+
+    /// Returns what the token allows to any request.
+    pub(super) fn permissions(&self) -> Result<Permissions, Failure> {
+        if self.query.is_some() {
+            let text =
+                "The token is for one query: it opens only that query, by GET or as a live query";
+            return Err(Failure::new(FailureKind::Forbidden, text));
+        }
+        Ok(self.query_permissions())
+    }
+
+    /// Returns what the token allows to a request for its own query.
+    pub(super) fn query_permissions(&self) -> Permissions {
+        Permissions::Granted(Arc::clone(&self.grants))
+    }
+
+    /// Fails unless the token is valid at `now_ms`, in milliseconds since 1970. `is_revoked` looks up its identifier.
+    pub(super) fn check(
+        &self,
         now_ms: u64,
         is_revoked: impl FnOnce(&str) -> bool,
-    ) -> Result<Permissions, Failure> {
+    ) -> Result<(), Failure> {
         let date = |unix_ms: u64| {
             let time = Timestamp::from_millisecond(i64::try_from(unix_ms).unwrap_or(i64::MAX));
             time.unwrap_or(Timestamp::MAX)
@@ -180,10 +228,10 @@ impl Signed {
             format!("The token expired at {}", date(self.until_ms))
         } else if now_ms < self.from_ms {
             format!("The token is not valid before {}", date(self.from_ms))
-        } else if self.id.is_some_and(|id| is_revoked(&id)) {
+        } else if self.id.as_deref().is_some_and(is_revoked) {
             "The token was revoked".to_owned()
         } else {
-            return Ok(Permissions::Granted(self.grants));
+            return Ok(());
         };
         Err(Failure::new(FailureKind::Unauthenticated, text))
     }

@@ -13,12 +13,19 @@ use jsonwebtoken::signature::{self, Signer, Verifier};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, decode, encode};
 use ring::rand::SystemRandom;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+use serde::Serialize;
+use serde_json::json;
 
 use super::claims::{Claims, PresentedClaims};
+use super::query_claim::QueryClaim;
 
 /// What a public key of this kind begins with in DER (RFC 8410): the rest is the key.
 const PUBLIC_HEAD: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
+];
+/// The same for a private key. This is version 1 of PKCS #8; OpenSSL 3.0, and so many JWT libraries, cannot read version 2.
+const PRIVATE_HEAD: [u8; 16] = [
+    0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 const KEY_BYTES: usize = 32;
 const PUBLIC: &str = "PUBLIC KEY";
@@ -119,9 +126,9 @@ pub struct SigningKey {
 impl SigningKey {
     /// Generates a key from the operating system's randomness.
     pub fn generate() -> Self {
-        let der = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new());
-        let der = der.expect("the operating system has randomness");
-        Self::of(der.as_ref()).expect("a key that was just made")
+        let key = ring::rand::generate::<[u8; KEY_BYTES]>(&SystemRandom::new());
+        let key = key.expect("the operating system has randomness").expose();
+        Self::of(&[&PRIVATE_HEAD[..], &key].concat()).expect("a key that was just made")
     }
 
     /// Reads a PEM file, as [`Self::private_pem`] or `openssl genpkey -algorithm ed25519` writes it.
@@ -158,6 +165,17 @@ impl SigningKey {
 
     /// Signs a token with these claims.
     pub fn sign(&self, claims: &Claims) -> String {
+        self.sign_any(claims)
+    }
+
+    /// Signs a token for one query, which takes the place of the rights in `claims`.
+    pub fn sign_query(&self, claims: &Claims, query: &QueryClaim) -> String {
+        let mut claims = json!(claims);
+        claims["tidemark"] = json!({ "query": query });
+        self.sign_any(&claims)
+    }
+
+    fn sign_any(&self, claims: &impl Serialize) -> String {
         install();
         let key = EncodingKey::from_ed_der(&self.der);
         let signed = encode(&Header::new(Algorithm::EdDSA), claims, &key);

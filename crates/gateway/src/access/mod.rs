@@ -1,6 +1,7 @@
 //! Decides who may do what.
 //!
-//! 1. [`authenticator`] finds the principal and the permissions of a request, from its token alone.
+//! 1. [`authenticator`] finds the principal and the permissions of a request, from its token alone. Streams and reads by GET
+//!    do so through a [`credential`], which also accepts a token for one query ([`query_claim`]).
 //! 2. [`mod@required_right`] says what each route needs on the database that it names. [`context`] holds both for the request.
 //! 3. [`authorized_node`] checks each call to the node. Statements carry their rights to SQLite, which refuses one that needs
 //!    more. [`transaction_owners`] ties each interactive transaction to the token that began it.
@@ -12,8 +13,10 @@ mod authenticator;
 mod authorized_node;
 mod claims;
 pub(crate) mod context;
+mod credential;
 mod keyring;
 mod keys;
+mod query_claim;
 mod rate_limit;
 mod required_right;
 mod token_permit;
@@ -25,8 +28,10 @@ pub(crate) use self::authorized_node::AuthorizedNode;
 pub use self::claims::Claims;
 pub(crate) use self::claims::{Grants, PresentedClaims};
 pub(crate) use self::context::Permissions;
+pub(crate) use self::credential::Credential;
 pub use self::keyring::Keyring;
 pub use self::keys::{KeyError, SigningKey, TokenKeys};
+pub use self::query_claim::QueryClaim;
 pub(crate) use self::rate_limit::RateLimit;
 pub(crate) use self::required_right::required_right;
 pub(crate) use self::token_permit::TokenPermit;

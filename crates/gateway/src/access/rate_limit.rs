@@ -74,6 +74,15 @@ impl RateLimit {
         }
     }
 
+    /// Counts rows for a token alone, and fails if it is over its rate then.
+    pub(crate) fn count_sent(&self, who: &Principal, rows: u64) -> Result<(), Failure> {
+        let (Some(max), Principal::Token(subject)) = (self.token_rows_max, who) else {
+            return Ok(());
+        };
+        self.count_one(&subject.rows, max, rows);
+        self.check_one(&subject.rows, max, "for this token")
+    }
+
     fn now(&self) -> u64 {
         nanoseconds(self.began.elapsed())
     }

@@ -35,7 +35,7 @@ mod remainder;
 mod results;
 mod run_requests;
 mod savepoints;
-mod socket;
+pub(crate) mod socket;
 mod stream;
 mod v1;
 pub(crate) mod wire;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use axum::http::header::{
-    AUTHORIZATION, CONTENT_LENGTH, SEC_WEBSOCKET_EXTENSIONS, SEC_WEBSOCKET_KEY,
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, SEC_WEBSOCKET_EXTENSIONS, SEC_WEBSOCKET_KEY,
     SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
 };
 use axum::http::request::Parts;
@@ -30,14 +30,14 @@ use tokio_tungstenite::tungstenite::error::{CapacityError, Error as SocketError}
 use self::connection::{Connection, Violation};
 use self::exchange::Client;
 use crate::gateway::Gateway;
-use crate::http::header;
+use crate::http::{envelope, header};
 
 /// The subprotocols, in order of preference.
 const PROTOCOLS: [&str; 3] = ["hrana3", "hrana2", "hrana1"];
 /// Pings keep the connection open through firewalls.
 const PING_EVERY: Duration = Duration::from_secs(20);
 /// How long a socket stays open without an accepted `hello`.
-const HELLO_WAIT: Duration = Duration::from_secs(75);
+pub(crate) const HELLO_WAIT: Duration = Duration::from_secs(75);
 /// Bytes read at a time. The library clears as many before each read.
 const READ_BYTES: usize = 4096;
 /// Longest reason that a frame can close a socket with.
@@ -62,8 +62,14 @@ pub(super) fn upgrade(
         );
         return (StatusCode::BAD_REQUEST, text).into_response();
     }
+    let permit = match gateway.sockets.take() {
+        Ok(permit) => permit,
+        Err(failure) => {
+            return ([(CONNECTION, "close")], envelope::failure(&failure)).into_response();
+        }
+    };
     let bytes_max = gateway.admission.limits().body_bytes_max;
-    upgrade
+    let mut response = upgrade
         .protocols(PROTOCOLS)
         .max_message_size(bytes_max)
         .max_frame_size(bytes_max)
@@ -79,7 +85,9 @@ pub(super) fn upgrade(
                 serve(socket, &mut connection).await;
                 connection.end().await;
             })
-        })
+        });
+    response.extensions_mut().insert(permit);
+    response
 }
 
 /// Turns the head of the upgrade into the head of each request.
@@ -159,7 +167,7 @@ fn explain(error: axum::Error) -> Option<Message> {
     }
 }
 
-fn close(code: u16, reason: &str) -> Message {
+pub(crate) fn close(code: u16, reason: &str) -> Message {
     let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].into();
     Message::Close(Some(CloseFrame { code, reason }))
 }

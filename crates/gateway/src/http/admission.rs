@@ -39,17 +39,19 @@ pub(crate) struct Admission {
     limits: Limits,
     /// Counts admitted requests. No request waits for a permit, and a semaphore would take a lock to release one.
     inside: AtomicUsize,
+    /// Counts the long polls among them.
+    polling: AtomicUsize,
     body_units: Arc<Semaphore>,
     threads: Arc<dyn Threads>,
     decoding: Semaphore,
 }
 
 /// The permit of one admitted request.
-pub(crate) struct RequestPermit<'g>(&'g Admission);
+pub(crate) struct RequestPermit<'g>(&'g AtomicUsize);
 
 impl Drop for RequestPermit<'_> {
     fn drop(&mut self) {
-        self.0.inside.fetch_sub(1, Ordering::Relaxed);
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -68,6 +70,7 @@ impl Admission {
         Self {
             limits,
             inside: AtomicUsize::new(0),
+            polling: AtomicUsize::new(0),
             body_units: Arc::new(Semaphore::new(units.min(Semaphore::MAX_PERMITS))),
             threads,
             decoding: Semaphore::new(DECODING_THREADS_MAX),
@@ -81,9 +84,25 @@ impl Admission {
     /// Takes the permit for one request. Dropping it releases it.
     pub(crate) fn enter(&self) -> Result<RequestPermit<'_>, Failure> {
         let before = self.inside.fetch_add(1, Ordering::Relaxed);
-        let permit = RequestPermit(self);
+        let permit = RequestPermit(&self.inside);
         if before >= self.limits.requests_max {
             return Err(overloaded());
+        }
+        Ok(permit)
+    }
+
+    /// Takes the further permit that a long poll needs. Long polls leave half of the places to other requests.
+    pub(crate) fn enter_long_poll(&self) -> Result<RequestPermit<'_>, Failure> {
+        let before = self.polling.fetch_add(1, Ordering::Relaxed);
+        let (permit, max) = (
+            RequestPermit(&self.polling),
+            self.limits.requests_max.div_ceil(2),
+        );
+        if before >= max {
+            let text = format!(
+                "{max} long polls wait at this node, which is its limit: use live queries, or a cache"
+            );
+            return Err(Failure::new(FailureKind::Overloaded, text).retry_after(OVERLOADED_WAIT));
         }
         Ok(permit)
     }

@@ -66,14 +66,16 @@ impl Compressor {
 
     /// Compresses the answer to a client that sent `accepted` as its `Accept-Encoding`.
     pub(crate) async fn for_client(&self, response: &mut Response, accepted: &HeaderValue) {
-        // An ETag names exact bytes.
-        if !response.headers().contains_key(ETAG)
+        // A strong ETag names exact bytes.
+        if header::text(response.headers(), ETAG).is_none_or(|etag| etag.starts_with("W/"))
             && let Some(coding) = accepted.to_str().ok().and_then(Coding::preferred)
             && self.compress(response, coding).await
         {
             let headers = response.headers_mut();
             headers.insert(CONTENT_ENCODING, HeaderValue::from_static(coding.name()));
-            headers.append(VARY, HeaderValue::from_static("accept-encoding"));
+            if !header::list(headers, VARY).any(|name| name == "accept-encoding") {
+                headers.append(VARY, HeaderValue::from_static("accept-encoding"));
+            }
         }
     }
 

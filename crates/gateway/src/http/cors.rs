@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::header::ORIGIN;
-use axum::http::{HeaderMap, HeaderName, Uri};
+use axum::http::header::{
+    ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ORIGIN, VARY,
+};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use axum::response::Response;
 use serde::Deserialize;
 use tower::{Layer as _, ServiceExt as _};
@@ -87,5 +89,27 @@ pub(crate) async fn answer(router: Router, request: Request) -> Result<Response,
         .allow_origin(AllowOrigin::mirror_request())
         .allow_headers(AllowHeaders::mirror_request())
         .max_age(REMEMBERED);
-    cors.layer(router).oneshot(request).await
+    let mut response = cors.layer(router).oneshot(request).await?;
+    if let Some(AnyOrigin { vary }) = response.extensions_mut().remove() {
+        response.headers_mut().remove(VARY);
+        response.headers_mut().extend(vary.map(|vary| (VARY, vary)));
+        allow_any(&mut response);
+    }
+    Ok(response)
+}
+
+/// Marks an answer that is the same for all origins, and keeps its own `Vary`.
+#[derive(Clone)]
+struct AnyOrigin {
+    vary: Option<HeaderValue>,
+}
+
+/// Lets any page read the answer to a URL that has its own token. A shared cache gives one copy to all pages, and many CDNs
+/// ignore `Vary: origin`. So this answer must not depend on who asked first.
+pub(crate) fn allow_any(response: &mut Response) {
+    let headers = response.headers_mut();
+    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
+    let vary = headers.get(VARY).cloned();
+    response.extensions_mut().insert(AnyOrigin { vary });
 }

@@ -10,3 +10,4 @@ pub(crate) mod envelope;
 pub(crate) mod header;
 pub(crate) mod options;
 pub(crate) mod paths;
+pub(crate) mod sockets;

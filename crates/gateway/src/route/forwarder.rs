@@ -28,7 +28,8 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::header::{
     CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, EXPECT, HOST, ORIGIN, PROXY_AUTHENTICATE,
-    PROXY_AUTHORIZATION, RETRY_AFTER, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    PROXY_AUTHORIZATION, RETRY_AFTER, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, TE, TRAILER,
+    TRANSFER_ENCODING, UPGRADE,
 };
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
@@ -120,6 +121,20 @@ pub(crate) struct Outgoing<'r> {
     /// The client's request id, or one that this node generated and uses for all tries. It is `None` where an id would
     /// identify an earlier request: a generated one would claim that this is a new one.
     pub(crate) id: Option<RequestId>,
+}
+
+/// This extension of an outgoing head asks the other node for a WebSocket.
+#[derive(Clone, Copy)]
+pub(crate) struct Upgrades;
+
+impl Upgrades {
+    /// The key only guards against caches. The CRC of the answer shows that a node has made it.
+    const HEADERS: [(HeaderName, &str); 4] = [
+        (CONNECTION, "upgrade"),
+        (UPGRADE, "websocket"),
+        (SEC_WEBSOCKET_VERSION, "13"),
+        (SEC_WEBSOCKET_KEY, "AAAAAAAAAAAAAAAAAAAAAA=="),
+    ];
 }
 
 pub(crate) enum Forwarded {
@@ -224,6 +239,11 @@ impl Forwarder {
         let mut headers = self.outgoing_headers(route, &span, &head.headers, id, remaining);
         if options.is_open_ended {
             headers.remove(DEADLINE);
+        }
+        if head.extensions.get::<Upgrades>().is_some() {
+            headers.extend(
+                Upgrades::HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))),
+            );
         }
         // This node has decoded the body.
         headers.remove(CONTENT_ENCODING);
@@ -468,7 +488,10 @@ fn returned(answer: Answer) -> Result<Response, CrcError> {
     let body = decompression::from_node(&mut head.headers, body);
     let body = crc::check_response(head.status, &mut head.headers, body)?;
     head.headers = end_to_end(&head.headers);
-    head.extensions.clear();
+    // An upgrade has its connection there.
+    if head.status != StatusCode::SWITCHING_PROTOCOLS {
+        head.extensions.clear();
+    }
     Ok(Response::from_parts(head, body))
 }
 

@@ -82,7 +82,8 @@ pub(super) async fn serve(
             Some(work) = opened.recv() => {
                 let permits = u32::from(!streams.is_empty());
                 let permit = Arc::clone(&service.streams).try_acquire_many_owned(permits);
-                streams.spawn(eager(stream::run(work, permit.ok(), config.write_wait)));
+                let closing = signals.closing.clone();
+                streams.spawn(eager(stream::run(work, permit.ok(), config.write_wait, closing)));
                 false
             }
             () = &mut idle, if streams.is_empty() => {
@@ -129,6 +130,9 @@ async fn answer(
             "This node has too many HTTP/2 streams open: try again later, or use another node";
         envelope::failure(&Failure::new(FailureKind::Overloaded, text))
     };
+    if let Some(permit) = response.extensions().get() {
+        stream.stay_open(permit);
+    }
     Ok(response.map(|body| StreamBody::new(body, stream)))
 }
 

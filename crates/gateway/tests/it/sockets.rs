@@ -19,12 +19,16 @@ type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
 const MESSAGE_BYTES_MAX: usize = 100_000;
 
-async fn start(connections_max: usize) -> Server {
+/// Starts a server with one place for connections that are not sockets.
+async fn start(sockets_max: usize) -> Server {
     let serving = ServeConfig {
-        connections_max,
+        connections_max: 1,
         ..ServeConfig::default()
     };
-    let change = |config: &mut GatewayConfig| config.limits.body_bytes_max = MESSAGE_BYTES_MAX;
+    let change = |config: &mut GatewayConfig| {
+        config.limits.body_bytes_max = MESSAGE_BYTES_MAX;
+        config.limits.sockets_max = sockets_max;
+    };
     Server::start_as(Double::leading(), Role::Primary, change, serving).await
 }
 
@@ -59,20 +63,31 @@ async fn closed(socket: &mut Socket) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn socket_keeps_the_place_of_its_connection_until_it_ends() {
+async fn socket_keeps_its_place_until_it_ends() {
     let server = start(1).await;
     let mut socket = connect(&server).await.unwrap();
     greet(&mut socket).await;
-    let mut waiting = tokio::spawn(server.get("/health").send());
-    let early = timeout(Duration::from_millis(200), &mut waiting).await;
-    assert!(early.is_err(), "{early:?}");
+    assert!(connect(&server).await.is_err());
+
     drop(socket);
-    assert_eq!(waiting.await.unwrap().status, 200);
+    in_time(async { while connect(&server).await.is_err() {} }).await;
+}
+
+#[tokio::test]
+async fn sockets_take_only_the_file_handles_that_databases_leave() {
+    let handles = tidemark_gateway::FileHandles {
+        max: 10,
+        of_databases: || 9,
+    };
+    let server = Server::leading_with(|config| config.file_handles = Some(handles)).await;
+    let _socket = connect(&server).await.unwrap();
+    let refused = connect(&server).await;
+    assert!(matches!(refused, Err(Error::Http(refusal)) if refusal.status() == 429));
 }
 
 #[tokio::test]
 async fn sockets_leave_places_for_other_requests_and_do_not_delay_a_stop() {
-    let server = start(10).await;
+    let server = start(9).await;
     let mut sockets = Vec::new();
     for _ in 0..9 {
         sockets.push(connect(&server).await.unwrap());

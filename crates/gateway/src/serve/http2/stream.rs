@@ -3,7 +3,7 @@
 //! Such a client need not block the socket: it just grants no window. hyper then stops polling the body, and has no timeout
 //! for that. So the body notes when it has handed over a piece, and the stream's task watches that time.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -16,8 +16,10 @@ use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
-use crate::serve::Permit;
+use crate::http::sockets::SocketPermit;
+use crate::serve::{LAST_MESSAGE_WAIT, Permit, Place};
 
 /// hyper would queue a piece of any size at once, which hides a stall.
 const PIECE_BYTES_MAX: usize = 16 << 10;
@@ -28,7 +30,7 @@ tokio::task_local! {
 
 /// This lives until the last piece of the answer is written or dropped.
 pub(super) struct Stream {
-    permit: Option<Permit>,
+    place: Mutex<Place>,
     /// This is `None` while the node works on the next piece.
     waits_for_client_since: Mutex<Option<Instant>>,
     _alive: oneshot::Sender<()>,
@@ -41,21 +43,43 @@ impl Stream {
     }
 
     pub(super) fn has_permit(&self) -> bool {
-        self.permit.is_some()
+        self.place.lock().connection.is_some()
+    }
+
+    /// Gives back the stream's permit, and keeps that of a socket instead.
+    pub(super) fn stay_open(&self, permit: &SocketPermit) {
+        let mut place = self.place.lock();
+        (place.connection, place.socket) = (None, Some(permit.clone()));
     }
 }
 
-/// Runs hyper's `work` for a stream, until its answer has left or has stalled for `write_wait`.
+/// Runs hyper's `work` for a stream, until its answer has left or has stalled for `write_wait`. A stream that stays
+/// open also ends soon after `closing`.
 pub(super) async fn run(
     mut work: BoxFuture<'static, ()>,
     permit: Option<Permit>,
     write_wait: Duration,
+    closing: CancellationToken,
 ) {
     let (alive, gone) = oneshot::channel();
-    let stream = Stream {
-        permit,
+    let stream = Arc::new(Stream {
+        place: Mutex::new(Place {
+            connection: permit,
+            socket: None,
+        }),
         waits_for_client_since: Mutex::default(),
         _alive: alive,
+    });
+    let weak = Arc::downgrade(&stream);
+    let cut = async {
+        closing.cancelled().await;
+        sleep(LAST_MESSAGE_WAIT).await;
+        if weak
+            .upgrade()
+            .is_none_or(|it| it.place.lock().socket.is_none())
+        {
+            pending::<()>().await;
+        }
     };
     let mut stalled = pin!(sleep(write_wait));
     let watched = poll_fn(move |cx| {
@@ -68,10 +92,17 @@ pub(super) async fn run(
         stalled.as_mut().reset(since + write_wait);
         stalled.as_mut().poll(cx)
     });
-    // Dropping unfinished work resets the stream.
-    CURRENT.scope(Arc::new(stream), watched).await;
-    // The connection is not idle while the last pieces are in its queue.
-    let _ = timeout(write_wait, gone).await;
+    let finished = async {
+        // Dropping unfinished work resets the stream.
+        CURRENT.scope(stream, watched).await;
+        // The connection is not idle while the last pieces are in its queue.
+        let _ = timeout(write_wait, gone).await;
+    };
+    tokio::select! {
+        biased;
+        () = finished => {}
+        () = cut => {}
+    }
 }
 
 /// Hands an answer to hyper in small pieces.

@@ -1,0 +1,155 @@
+//! The token of a stream, a live query or a read by GET.
+//!
+//! Only these routes accept a token for one query, and only such a token may stand in a URL. It allows nothing until
+//! [`Credential::for_query`] has seen its query. From then on it has `read` on its database, so the caller must use that
+//! credential for that statement alone.
+//!
+//! A stream outlives its request, so it keeps the credential and checks it again. That verifies no signature unless the
+//! node's keys have changed.
+
+use std::sync::Arc;
+
+use axum::http::request::Parts;
+use tidemark_protocol::{Failure, FailureKind, Statement};
+
+use super::audit::Principal;
+use super::authenticator::{header_token, unauthenticated};
+use super::keyring::Signed;
+use super::query_claim::QueryClaim;
+use super::{Owner, Permissions};
+use crate::gateway::Gateway;
+
+/// A token as a client presented it, or the lack of one.
+#[derive(Clone)]
+pub(crate) struct Credential {
+    token: Option<Arc<str>>,
+    /// The version of the keyring that knew the token.
+    version: u64,
+    who: Principal,
+    /// `None` allows everything.
+    signed: Result<Option<Signed>, Failure>,
+    /// The token is for one query, and the statement in hand is that query.
+    has_its_query: bool,
+}
+
+impl Credential {
+    /// Returns the credential for running `statement`. If the token is for another query, every use of the result fails.
+    #[must_use]
+    pub(crate) fn for_query(mut self, statement: &mut Statement) -> Self {
+        if let Ok(Some(signed)) = &self.signed
+            && let Some(query) = signed.query()
+        {
+            match query.apply(statement) {
+                Ok(()) => self.has_its_query = true,
+                Err(failure) => self.signed = Err(failure),
+            }
+        }
+        self
+    }
+
+    /// Returns a credential with which a token for one query can find its database. The caller must read nothing with it.
+    #[must_use]
+    pub(crate) fn for_its_database(mut self) -> Self {
+        self.has_its_query = true;
+        self
+    }
+
+    pub(crate) fn who(&self) -> Principal {
+        self.who.clone()
+    }
+
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.token.as_deref()
+    }
+
+    pub(crate) fn owner(&self) -> Option<Owner> {
+        match &self.who {
+            Principal::Token(subject) => Some(subject.owner),
+            Principal::Anonymous | Principal::Link | Principal::Unauthenticated => None,
+        }
+    }
+
+    /// Returns the claim of a token for one query, and its expiry in milliseconds since 1970.
+    pub(crate) fn query(&self) -> Option<(&QueryClaim, u64)> {
+        let signed = self.signed.as_ref().ok()?.as_ref()?;
+        Some((&signed.query()?.claim, signed.until_ms))
+    }
+}
+
+impl Gateway {
+    /// Returns the credential of a request: `token=` in its URL, or else its header.
+    pub(crate) fn credential(&self, head: &Parts) -> Credential {
+        let mut pairs = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
+        let token = pairs.find(|(name, _)| name == "token");
+        self.credential_with(head, token.as_ref().map(|(_, token)| &**token))
+    }
+
+    /// Like [`Self::credential`], for a caller that has read `token=` itself.
+    pub(crate) fn credential_with(&self, head: &Parts, in_url: Option<&str>) -> Credential {
+        let Some(token) = in_url else {
+            let token = header_token(&head.headers).and_then(|it| str::from_utf8(it).ok());
+            return self.identify(head, token);
+        };
+        let mut credential = self.credential_of(head, token);
+        if credential.signed.is_ok() && credential.owner().is_some() && credential.query().is_none()
+        {
+            let text = "Only a token for one query may stand in a URL: send this one in the header authorization";
+            credential.signed = Err(Failure::new(FailureKind::Unauthenticated, text));
+        }
+        credential
+    }
+
+    /// Returns the credential of a token in a message on the WebSocket that `head` opened.
+    pub(crate) fn credential_of(&self, head: &Parts, token: &str) -> Credential {
+        self.identify(head, Some(token))
+    }
+
+    fn identify(&self, head: &Parts, token: Option<&str>) -> Credential {
+        let version = self.authenticator.keyring.version();
+        let (who, signed) = self
+            .authenticator
+            .identify(head, || token.map(str::as_bytes));
+        Credential {
+            token: token.map(Arc::from),
+            version,
+            who,
+            signed,
+            has_its_query: false,
+        }
+    }
+
+    /// Returns what a credential allows now.
+    pub(crate) fn permissions(&self, credential: &Credential) -> Result<Permissions, Failure> {
+        match self.valid(credential)? {
+            Some(signed) if credential.has_its_query => Ok(signed.query_permissions()),
+            Some(signed) => signed.permissions(),
+            None => Ok(Permissions::All),
+        }
+    }
+
+    /// Fails if the token has expired or was revoked, or if the node no longer has it or its key.
+    pub(crate) fn recheck(&self, credential: &mut Credential) -> Result<(), Failure> {
+        self.valid(credential)?;
+        let keyring = &self.authenticator.keyring;
+        let version = keyring.version();
+        if version != credential.version && !keyring.is_empty() {
+            // A stream that began while the node asked for no token has never had its rights checked.
+            credential.owner().ok_or_else(unauthenticated)?;
+            self.authenticator
+                .verify(credential.token().map(str::as_bytes))
+                .1?;
+        }
+        credential.version = version;
+        Ok(())
+    }
+
+    fn valid<'c>(&self, credential: &'c Credential) -> Result<Option<&'c Signed>, Failure> {
+        let signed = credential.signed.as_ref().map_err(Failure::clone)?;
+        if let Some(signed) = signed {
+            signed.check(self.environment.clock.unix_ms(), |id| {
+                self.node.is_revoked(id)
+            })?;
+        }
+        Ok(signed.as_ref())
+    }
+}

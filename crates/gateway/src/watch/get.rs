@@ -1,0 +1,318 @@
+//! Reads by GET, which caches may keep.
+//!
+//! The node's watched queries have the answer and its ETag. This module checks the token, routes the request like any
+//! other read, and tells caches what they may do ([`cache_control`]).
+//!
+//! Trap: a shared cache knows only the URL. So an answer is public only if the URL alone has selected it and has allowed it.
+//! Otherwise one client could choose by a header what all others get.
+//!
+//! The ETag is weak: it names the rows, however they are compressed.
+
+mod cache_control;
+mod parameters;
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::header::{CACHE_CONTROL, ETAG, IF_NONE_MATCH, VARY};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
+use axum::response::Response;
+use bytes::Bytes;
+use tidemark_protocol::live::{Body, ETag, Read, ReadAnswer, ReadOutcome};
+use tidemark_protocol::render::RowShape;
+use tidemark_protocol::{
+    DatabaseId, Execute, Executed, Failure, FailureKind, Freshness, Moment, ReadContract,
+    RequestId, Rights, Rules, headers,
+};
+
+use self::cache_control::{CacheControl, Lifetime};
+use self::parameters::{Parameters, Query};
+use crate::access::Credential;
+use crate::gateway::{Gateway, Shared};
+use crate::http::options::RequestOptions;
+use crate::http::paths::{self, NamePath};
+use crate::http::{cors, envelope, header};
+use crate::metrics::Route;
+use crate::route::forwarder::{Effect, Outgoing};
+use crate::route::read_only_check::only_reads;
+use crate::route::{Attempt, Routable};
+use crate::trace;
+
+/// Carries `Cache-Control` between nodes. Any client can ask as a node does, and no cache must keep what it then gets: the
+/// answer may be compressed in a way that only nodes undo.
+const NODE_CACHE_CONTROL: HeaderName = HeaderName::from_static("tidemark-cache-control");
+/// How long a client should wait if this node cannot serve it at all.
+const RETRY_WAIT: Duration = Duration::from_secs(1);
+
+pub(crate) async fn query(gateway: Shared, path: NamePath, request: Request) -> Response {
+    run(&gateway, paths::variables(path), request.into_parts().0).await
+}
+
+/// Returns the database in the path of [`query`], unless it has percent-encoding.
+pub(crate) fn match_path(method: &Method, path: &str) -> Option<String> {
+    let path = path.strip_prefix("/tidemark/v1/databases/")?;
+    let database = path.strip_suffix("/query")?;
+    let is_plain = !database.is_empty() && !database.contains(['/', '%']);
+    (method == Method::GET && is_plain).then(|| database.to_owned())
+}
+
+pub(crate) async fn run(
+    gateway: &Gateway,
+    database: Result<String, Failure>,
+    head: Parts,
+) -> Response {
+    let parameters = Parameters::of(&head.uri);
+    let credential = gateway.credential_with(&head, parameters.token.as_deref());
+    let has_token_in_url = parameters.token.is_some() && credential.query().is_some();
+    let mut query = parameters.parse(&head, gateway.admission.limits());
+    let credential = match &mut query {
+        Ok(query) => credential.for_query(&mut query.statement),
+        // The request gets no further than to hear of its mistake.
+        Err(_) => credential.for_its_database(),
+    };
+    let work = async {
+        let (database, query) = (database?, query?);
+        paths::check_database(&database)?;
+        let mut get = Get {
+            gateway,
+            head: &head,
+            database: &database,
+            credential: &credential,
+            query: &query,
+        };
+        match query.unless {
+            Some(_) => Box::pin(get.poll()).await,
+            None => {
+                gateway
+                    .route(Some(&database))
+                    .run(&mut get, &query.options)
+                    .await
+            }
+        }
+    };
+    let answer = gateway.answer_with(
+        &credential,
+        envelope::failure,
+        Route::CachedQuery,
+        &head,
+        work,
+    );
+    let mut response = answer.await;
+    if !matches!(response.status(), StatusCode::OK | StatusCode::NOT_MODIFIED) {
+        response
+            .headers_mut()
+            .insert(CACHE_CONTROL, CacheControl::NoStore.header());
+    }
+    if has_token_in_url {
+        if head.headers.contains_key(headers::GUARD) {
+            let headers = response.headers_mut();
+            let for_client = headers.insert(CACHE_CONTROL, CacheControl::NoStore.header());
+            headers.extend(for_client.map(|it| (NODE_CACHE_CONTROL, it)));
+        }
+        cors::allow_any(&mut response);
+    }
+    response
+}
+
+/// One read by GET.
+struct Get<'r> {
+    gateway: &'r Gateway,
+    head: &'r Parts,
+    database: &'r str,
+    credential: &'r Credential,
+    query: &'r Query,
+}
+
+impl Routable for Get<'_> {
+    type Output = Response;
+
+    async fn run_here(&mut self, options: &RequestOptions) -> Result<Attempt<Response>, Failure> {
+        let gateway = self.gateway;
+        let database = match gateway.node.resolve(self.database) {
+            Some(DatabaseId::CATALOGUE) => return Err(paths::no_database(self.database)),
+            Some(database) => database,
+            None => return Ok(Attempt::UnknownDatabase),
+        };
+        trace::database(database);
+        gateway.node.check_rate(database)?;
+        let queries = gateway.queries.as_ref();
+        let queries =
+            queries.ok_or_else(|| unavailable("this node does not answer queries by GET"))?;
+        let read = Read {
+            database,
+            statement: self.query.statement.clone(),
+            form: options.form,
+            read: options.read,
+            freshness: options.freshness,
+            on_miss: options.on_miss,
+            unless: self.query.unless,
+            deadline: options.remaining()?,
+            run_max: gateway.admission.limits().sql_time_max,
+        };
+        match queries.read(read).await? {
+            ReadOutcome::Answer(answer) => {
+                gateway.node.count_rows(database, answer.tally.rows_read);
+                Ok(Attempt::Done(self.respond(database, answer)))
+            }
+            ReadOutcome::Forward(why) => Ok(Attempt::Forward(why)),
+            ReadOutcome::Past => Box::pin(self.read_past(database, options)).await,
+        }
+    }
+
+    fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
+        Outgoing {
+            head: Cow::Borrowed(self.head),
+            body: Bytes::new(),
+            effect: Effect::Reads,
+            id,
+        }
+    }
+
+    fn forwarded(&self, mut response: Response) -> Response {
+        if let Some(control) = response.headers_mut().remove(NODE_CACHE_CONTROL) {
+            response.headers_mut().insert(CACHE_CONTROL, control);
+        }
+        response
+    }
+
+    fn needs_id(&self) -> bool {
+        false
+    }
+
+    fn suits_a_copy(&self, options: &RequestOptions) -> bool {
+        options.read != ReadContract::FirstPrimary
+            && matches!(
+                options.freshness,
+                Freshness::Any | Freshness::MaxStaleness(_)
+            )
+    }
+}
+
+impl Get<'_> {
+    /// Runs a long poll. The token may be revoked while it waits, and the node may stop.
+    async fn poll(mut self) -> Result<Response, Failure> {
+        let (gateway, query) = (self.gateway, self.query);
+        let _permit = gateway.admission.enter_long_poll()?;
+        let response = tokio::select! {
+            biased;
+            response = gateway.route(Some(self.database)).run(&mut self, &query.options) => response,
+            () = gateway.sockets.closing.cancelled() => Err(unavailable("this node is stopping")),
+        };
+        gateway.recheck(&mut self.credential.clone())?;
+        response
+    }
+
+    /// Rebuilds a past state from the history. That may cost seconds and show deleted rows, so it needs the right `read`.
+    async fn read_past(
+        &self,
+        database: DatabaseId,
+        options: &RequestOptions,
+    ) -> Result<Attempt<Response>, Failure> {
+        if self.credential.query().is_some() {
+            let text = "The answer in that state is no longer kept, and a token for one query does not open the \
+                        history: leave out at=, or use after=";
+            return Err(Failure::new(FailureKind::Gone, text));
+        }
+        let statement = self.query.statement.clone();
+        if !only_reads(&statement.sql) {
+            return Err(paths::invalid_property(
+                "sql",
+                "must be a SELECT to read a past state by GET",
+            ));
+        }
+        let execute = Execute {
+            database,
+            statements: vec![statement],
+            request: None,
+            read: options.read,
+            freshness: options.freshness,
+            deadline: options.remaining()?,
+            on_miss: options.on_miss,
+            shape: RowShape::Arrays.into(),
+            form: options.form,
+            rules: Rules::Request,
+            // `AuthorizedNode` fills these in.
+            rights: Rights::NONE,
+            run_max: None,
+            connection: None,
+        };
+        let answer = match self.gateway.node.execute(execute).await? {
+            Executed::Answer(answer) => answer,
+            Executed::Forward(why) => return Ok(Attempt::Forward(why)),
+        };
+        let answer = ReadAnswer {
+            body: Body::from_results(&answer.results)?,
+            bookmark: answer.bookmark,
+            // Neither matters: the answer is private, and a cache must ask before each use.
+            is_volatile: false,
+            has_jurisdiction: false,
+            tally: answer.tally,
+            delivered: answer.delivered,
+        };
+        Ok(Attempt::Done(self.respond(database, answer)))
+    }
+
+    fn respond(&self, database: DatabaseId, answer: ReadAnswer) -> Response {
+        let Gateway {
+            statistics,
+            environment,
+            ..
+        } = self.gateway;
+        if answer.tally.statements > 0 {
+            let query = statistics.identify(std::slice::from_ref(&self.query.statement));
+            let (bytes, now_ms) = (answer.body.json.len(), environment.clock.unix_ms());
+            statistics.count(database, &query, &answer.tally, bytes, now_ms);
+        }
+        let control = self.cache_control(&answer);
+        let Body { json, etag } = answer.body;
+        // After a 304 without a lifetime, nginx would give its copy the old lifetime once more.
+        let mut response = if control != CacheControl::NoStore && self.client_has(etag) {
+            let mut response = Response::default();
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+            response
+        } else {
+            envelope::json(StatusCode::OK, json.into())
+        };
+        let headers = response.headers_mut();
+        let etag = HeaderValue::try_from(format!("W/\"{etag}\"")).expect("hex digits");
+        headers.insert(ETAG, etag);
+        headers.insert(CACHE_CONTROL, control.header());
+        headers.insert(VARY, control.vary());
+        envelope::note_bookmark(&mut response, &answer.bookmark);
+        envelope::note_delivered(&mut response, answer.delivered);
+        response
+    }
+
+    fn cache_control(&self, answer: &ReadAnswer) -> CacheControl {
+        if answer.is_volatile {
+            return CacheControl::NoStore;
+        }
+        let may_share = self.query.is_all_in_url && !answer.has_jurisdiction;
+        let Some((claim, expiry_ms)) = self.credential.query().filter(|_| may_share) else {
+            return CacheControl::Private;
+        };
+        let lifetime = if self.query.unless.is_some() {
+            Lifetime::LONG_POLL
+        } else if matches!(
+            self.query.options.freshness,
+            Freshness::At(Moment::Bookmark(_))
+        ) {
+            Lifetime::IMMUTABLE
+        } else {
+            Lifetime::of(claim)
+        };
+        let now_ms = self.gateway.environment.clock.unix_ms();
+        lifetime.within(expiry_ms.saturating_sub(now_ms) / 1000)
+    }
+
+    fn client_has(&self, etag: ETag) -> bool {
+        let mut tags = header::list(&self.head.headers, IF_NONE_MATCH);
+        tags.any(|tag| tag == "*" || tag.parse() == Ok(etag))
+    }
+}
+
+fn unavailable(text: &str) -> Failure {
+    Failure::new(FailureKind::Unavailable, text).retry_after(RETRY_WAIT)
+}

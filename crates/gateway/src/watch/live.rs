@@ -1,0 +1,177 @@
+//! The route `live`: a WebSocket, or server-sent events for one query.
+
+mod socket;
+mod watches;
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::extract::ws::WebSocketUpgrade;
+use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::http::header::AUTHORIZATION;
+use axum::http::request::Parts;
+use axum::response::Response;
+use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+use tidemark_protocol::live::{ETag, WatchMessage};
+use tidemark_protocol::render::ValueForm;
+use tidemark_protocol::{Bookmark, Failure, FailureKind};
+
+use self::watches::Watches;
+use super::message::Message;
+use super::response::{Framing, last_event_id, stay_open, streaming};
+use crate::access::Credential;
+use crate::gateway::{Gateway, Shared};
+use crate::http::header::FORWARDED_BY;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{NamePath, check_database, invalid_property, malformed, variables};
+use crate::http::{cors, envelope};
+use crate::metrics::Route;
+
+/// The id in the answers of a stream for one query.
+const ONLY_ID: u64 = 1;
+
+pub(crate) async fn live(
+    gateway: Shared,
+    path: NamePath,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+    request: Request,
+) -> Response {
+    let (head, _) = request.into_parts();
+    let mut credential = gateway.credential(&head);
+    // A browser sends its token in a message, and could not see why its upgrade was refused.
+    let awaits_token = upgrade.is_ok()
+        && !head.headers.contains_key(AUTHORIZATION)
+        && !head.headers.contains_key(FORWARDED_BY)
+        && gateway
+            .recheck(&mut credential)
+            .is_err_and(|it| it.kind == FailureKind::Unauthenticated);
+    let work = begin(&gateway, path, upgrade.ok(), &head, &credential);
+    if awaits_token {
+        let counted = gateway.metrics.begin(Route::Live);
+        let response = Box::pin(work)
+            .await
+            .unwrap_or_else(|it| envelope::failure(&it));
+        counted.answered(response.status().as_u16());
+        return gateway.signed(response);
+    }
+    let finder = credential.clone().for_its_database();
+    let mut response = gateway
+        .answer_with(&finder, envelope::failure, Route::Live, &head, work)
+        .await;
+    if credential.query().is_some() {
+        cors::allow_any(&mut response);
+    }
+    response
+}
+
+async fn begin(
+    gateway: &Arc<Gateway>,
+    path: NamePath,
+    upgrade: Option<WebSocketUpgrade>,
+    head: &Parts,
+    credential: &Credential,
+) -> Result<Response, Failure> {
+    let name = variables(path)?;
+    check_database(&name)?;
+    let options = RequestOptions::read(&head.headers)?;
+    let (watch, form) = parameters(head)?;
+    if watch.is_some() == upgrade.is_some() {
+        return Err(invalid_property(
+            "sql",
+            "either pass a query, or open a WebSocket and send it there",
+        ));
+    }
+    let permit = gateway.sockets.take()?;
+    let mut watches = Watches::new(gateway, name, form.unwrap_or(options.form));
+    if let Some(watch) = watch {
+        watches.watch(watch, credential.clone())?;
+    }
+    if options.forwarded {
+        watches.admit(credential.clone())?;
+    }
+    if (options.forwarded || upgrade.is_none())
+        && let Some(pointer) = watches.open(credential, head).await?
+    {
+        return Ok(pointer);
+    }
+    let database = watches.search.uuid;
+    let response = match upgrade {
+        Some(upgrade) => socket::upgrade(upgrade, watches, credential.clone()),
+        None => one_query(watches, head, &options).await?,
+    };
+    Ok(stay_open(response, permit, database))
+}
+
+/// Waits for the first message, so that a query which is refused gets an HTTP status.
+async fn one_query(
+    watches: Box<Watches>,
+    head: &Parts,
+    options: &RequestOptions,
+) -> Result<Response, Failure> {
+    let step = |mut watches: Box<Watches>| async {
+        let message = match watches.next().await {
+            Ok(Message::Error(_, failure)) | Err(failure) => failure.into(),
+            Ok(message) => message,
+        };
+        Some((message, watches))
+    };
+    let mut messages = stream::unfold(watches, step).boxed();
+    let first = options
+        .deadline
+        .timeout(messages.next())
+        .await
+        .unwrap_or(None);
+    if let Some(Message::Error(_, failure)) = first {
+        return Err(failure);
+    }
+    let framing = Framing::accepted(&head.headers).unwrap_or(Framing::Events);
+    Ok(streaming(
+        stream::iter(first).chain(messages).boxed(),
+        framing,
+        false,
+    ))
+}
+
+/// Returns the query and the form of values that the URL names.
+pub(super) fn parameters(
+    head: &Parts,
+) -> Result<(Option<WatchMessage>, Option<ValueForm>), Failure> {
+    #[derive(Deserialize)]
+    struct Parameters {
+        sql: Option<String>,
+        params: Option<String>,
+        values: Option<String>,
+        after: Option<Bookmark>,
+        etag: Option<ETag>,
+        #[serde(default)]
+        patch: bool,
+        every: Option<String>,
+    }
+
+    let query = head.uri.query().unwrap_or_default();
+    let url: Parameters = serde_urlencoded::from_str(query).map_err(|it| malformed(&it))?;
+    let params = serde_json::from_str(url.params.as_deref().unwrap_or("[]"));
+    let params = params.map_err(|error| invalid_property("params", error))?;
+    let resumed = last_event_id(&head.headers)?;
+    let watch = url.sql.map(|sql| WatchMessage {
+        id: ONLY_ID,
+        sql,
+        params,
+        after: resumed.map(|it| it.bookmark).or(url.after),
+        // A client that resumes may have got other rows since it wrote the URL.
+        etag: url.etag.filter(|_| resumed.is_none()),
+        patch: url.patch,
+        every: url.every,
+        token: None,
+    });
+    Ok((watch, url.values.as_deref().map(value_form).transpose()?))
+}
+
+fn value_form(text: &str) -> Result<ValueForm, Failure> {
+    match text {
+        "d1" => Ok(ValueForm::D1),
+        "exact" => Ok(ValueForm::Exact),
+        _ => Err(invalid_property("values", "expected 'exact' or 'd1'")),
+    }
+}

@@ -1,0 +1,294 @@
+//! A WebSocket with watches and streams of changes.
+//!
+//! One task reads a message or sends one, and queues nothing. While a send waits for a slow client, no source is asked for more.
+//!
+//! Trap: a node has many idle sockets. The task keeps no head of a request, which would pin the server's read buffer, and boxes
+//! what it seldom needs.
+
+use std::collections::VecDeque;
+use std::future::{pending, poll_fn};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::extract::ws::{Message as Frame, WebSocket, WebSocketUpgrade, close_code};
+use axum::http::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use serde_json::{Map, Value};
+use tidemark_protocol::live::ClientMessage;
+use tidemark_protocol::{Failure, FailureKind};
+use tokio::time::{Instant, sleep_until};
+use tokio_tungstenite::tungstenite::Error as SocketError;
+
+use super::value_form;
+use super::watches::Watches;
+use crate::access::Credential;
+use crate::hrana::socket::{HELLO_WAIT, close};
+use crate::http::paths::malformed;
+use crate::watch::changes::Consumer;
+use crate::watch::message::{Message, Messages};
+use crate::watch::relay::{KEEPALIVE_INTERVAL, REQUEST_BYTES_MAX, seal, unseal};
+
+/// The longest message of a client.
+const MESSAGE_BYTES_MAX: usize = 128 << 10;
+/// Bytes read at a time. Each socket keeps a buffer of this size.
+const READ_BYTES: usize = 1024;
+/// The streams of changes in one socket.
+const STREAMS_MAX: usize = 16;
+
+struct Connection {
+    watches: Box<Watches>,
+    /// The one that sent last is at the back.
+    streams: VecDeque<(u64, Messages)>,
+    /// It stands for all messages without a token, and may itself be a refusal.
+    credential: Credential,
+    /// The first message has come. A `state` before it would not cover the watches that another node hands over.
+    has_begun: bool,
+}
+
+/// Takes the connection over. `credential` is that of its request.
+pub(super) fn upgrade(
+    upgrade: WebSocketUpgrade,
+    watches: Box<Watches>,
+    credential: Credential,
+) -> Response {
+    let is_for_node = watches.search.is_for_node;
+    let bytes_max = if is_for_node {
+        REQUEST_BYTES_MAX
+    } else {
+        MESSAGE_BYTES_MAX
+    };
+    let mut connection = Box::new(Connection {
+        watches,
+        streams: VecDeque::new(),
+        credential,
+        has_begun: false,
+    });
+    upgrade
+        .max_message_size(bytes_max)
+        .max_frame_size(bytes_max)
+        .read_buffer_size(READ_BYTES)
+        .on_upgrade(move |socket| {
+            let mut socket = Box::new(socket);
+            async move {
+                if let Err(failure) = connection.serve(&mut socket).await {
+                    let code = if failure.kind.retryable() {
+                        close_code::AGAIN
+                    } else {
+                        close_code::POLICY
+                    };
+                    let close = close(code, &failure.message);
+                    let error = connection.frame(Message::from(failure).into_json());
+                    drop(connection);
+                    // A client that is gone needs no reason.
+                    let _ = socket.feed(error).await;
+                    let _ = socket.send(close).await;
+                }
+            }
+        })
+}
+
+impl Connection {
+    /// Runs until the client goes, or until a failure that it must be told.
+    async fn serve(&mut self, socket: &mut WebSocket) -> Result<(), Failure> {
+        let is_for_node = self.watches.search.is_for_node;
+        let closing = self.watches.search.gateway.sockets.closing.clone();
+        let mut due = None;
+        loop {
+            due = self
+                .timer()
+                .map(|wait| due.unwrap_or_else(|| Instant::now() + wait));
+            let timer = async {
+                match due {
+                    Some(due) => Box::pin(closing.run_until_cancelled(sleep_until(due))).await,
+                    None => pending().await,
+                }
+            };
+            let outgoing = async {
+                tokio::select! {
+                    message = self.watches.next() => message.map(Message::into_json),
+                    json = poll_fn(|cx| poll_streams(&mut self.streams, cx)) => Ok(json),
+                }
+            };
+            // Watches that were sent together are read before the first is answered.
+            let replies = tokio::select! {
+                biased;
+                elapsed = timer => match elapsed {
+                    None => return Ok(()),
+                    Some(()) if is_for_node && self.has_begun => {
+                        due = None;
+                        vec![Bytes::new()]
+                    }
+                    Some(()) => {
+                        let reason = format!("the socket had no hello or no token for {HELLO_WAIT:?}");
+                        let _ = socket.send(close(close_code::POLICY, &reason)).await;
+                        return Ok(());
+                    }
+                },
+                frame = socket.recv() => match frame {
+                    Some(Ok(Frame::Close(_))) | None => {
+                        // The library has queued the answer to it.
+                        let _ = socket.flush().await;
+                        return Ok(());
+                    }
+                    Some(Ok(frame)) => self.receive(frame)?,
+                    // Between nodes that is damage, and the other node will connect again.
+                    Some(Err(_)) if is_for_node => return Ok(()),
+                    Some(Err(error)) => return Err(unreadable(error)),
+                },
+                json = outgoing, if self.has_begun => vec![json?],
+            };
+            for json in replies {
+                let frame = self.frame(json);
+                if socket.send(frame).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    /// Another node gets signs of life, and a stranger is cut off. All other sockets have no timer.
+    fn timer(&self) -> Option<Duration> {
+        match self.watches.search.is_for_node {
+            true => Some(KEEPALIVE_INTERVAL),
+            false => (!self.watches.is_admitted()).then_some(HELLO_WAIT),
+        }
+    }
+
+    fn frame(&self, json: Bytes) -> Frame {
+        if self.watches.search.is_for_node {
+            let mut bytes = Vec::from(json);
+            seal(&mut bytes, 0);
+            return Frame::binary(bytes);
+        }
+        Frame::Text(json.try_into().expect("nodes write JSON"))
+    }
+
+    /// Does what a frame asks for. Returns the errors of the watches and streams that it has refused.
+    fn receive(&mut self, frame: Frame) -> Result<Vec<Bytes>, Failure> {
+        let messages = match frame {
+            frame if self.watches.search.is_for_node => {
+                self.has_begun = true;
+                serde_json::from_slice(&unseal(frame.into_data())?)
+            }
+            Frame::Text(text) => serde_json::from_str(&text).map(|message| vec![message]),
+            Frame::Binary(_) => return Err(malformed(&"this socket takes only text")),
+            Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) => Ok(Vec::new()),
+        };
+        let mut refusals = Vec::new();
+        for message in messages.map_err(|error| malformed(&error))? {
+            refusals.extend(self.apply(message)?.map(Message::into_json));
+        }
+        Ok(refusals)
+    }
+
+    fn apply(&mut self, message: ClientMessage) -> Result<Option<Message>, Failure> {
+        if !self.has_begun && !matches!(message, ClientMessage::Hello { .. }) {
+            self.hello(None, None)?;
+        }
+        let (id, begun) = match message {
+            ClientMessage::Hello { token, values } => {
+                return self
+                    .hello(token.as_deref(), values.as_deref())
+                    .map(|()| None);
+            }
+            ClientMessage::Reach { bookmark } => {
+                return self.watches.reach(bookmark).map(|()| None);
+            }
+            ClientMessage::Unwatch { id } => {
+                self.unwatch(id);
+                return Ok(None);
+            }
+            ClientMessage::Watch(watch) => {
+                self.unwatch(watch.id);
+                let credential = self.credential_of(watch.token.as_deref());
+                (watch.id, self.watches.watch(watch, credential))
+            }
+            ClientMessage::Changes { id, parameters } => {
+                self.unwatch(id);
+                (id, self.changes(id, parameters))
+            }
+        };
+        Ok(begun.err().map(|failure| Message::Error(Some(id), failure)))
+    }
+
+    fn hello(&mut self, token: Option<&str>, values: Option<&str>) -> Result<(), Failure> {
+        if std::mem::replace(&mut self.has_begun, true) {
+            return Err(malformed(&"hello must be the first message"));
+        }
+        if let Some(values) = values {
+            self.watches.form = value_form(values)?;
+        }
+        self.credential = self.credential_of(token);
+        let has_token = token.is_some() || self.credential.token().is_some();
+        // Otherwise each watch must bring its own token.
+        if has_token
+            || self
+                .watches
+                .search
+                .gateway
+                .recheck(&mut self.credential)
+                .is_ok()
+        {
+            self.watches.admit(self.credential.clone())?;
+        }
+        Ok(())
+    }
+
+    fn credential_of(&self, token: Option<&str>) -> Credential {
+        let Some(token) = token else {
+            return self.credential.clone();
+        };
+        // The upgrade has checked the origin of the page.
+        let (head, ()) = Request::new(()).into_parts();
+        self.watches.search.gateway.credential_of(&head, token)
+    }
+
+    fn changes(&mut self, id: u64, parameters: Map<String, Value>) -> Result<(), Failure> {
+        if self.streams.len() >= STREAMS_MAX {
+            let text = format!("a socket may have {STREAMS_MAX} streams of changes: open another");
+            return Err(Failure::new(FailureKind::TooLarge, text));
+        }
+        let request = serde_json::from_value(parameters.into()).map_err(|it| malformed(&it))?;
+        let search = &self.watches.search;
+        let consumer = Consumer::new(
+            &search.gateway,
+            search.database(),
+            request,
+            self.credential.clone(),
+        )?;
+        self.streams.push_back((id, consumer.into_messages()));
+        Ok(())
+    }
+
+    fn unwatch(&mut self, id: u64) {
+        self.watches.unwatch(id);
+        self.streams.retain(|(stream, _)| *stream != id);
+    }
+}
+
+/// Returns the next message of any stream, with the stream's id in it.
+fn poll_streams(streams: &mut VecDeque<(u64, Messages)>, cx: &mut Context<'_>) -> Poll<Bytes> {
+    for _ in 0..streams.len() {
+        let (id, polled) = (streams[0].0, streams[0].1.poll_next_unpin(cx));
+        streams.rotate_left(1);
+        if let Poll::Ready(Some(message)) = polled {
+            if message.is_last() {
+                streams.pop_back();
+            }
+            let head = format!(r#"{{"id":{id},"#);
+            return Poll::Ready([head.as_bytes(), &message.into_json()[1..]].concat().into());
+        }
+    }
+    Poll::Pending
+}
+
+fn unreadable(error: axum::Error) -> Failure {
+    let error = error.into_inner();
+    if let Some(SocketError::Capacity(_)) = error.downcast_ref() {
+        let text = format!("the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes");
+        return Failure::new(FailureKind::TooLarge, text);
+    }
+    malformed(&error)
+}

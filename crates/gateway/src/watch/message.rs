@@ -1,0 +1,48 @@
+//! A message on its way to a subscriber.
+
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use tidemark_protocol::Failure;
+use tidemark_protocol::changes::{self, Cursor};
+use tidemark_protocol::live::{ETag, ServerMessage};
+
+/// The messages of one subscriber. They must not be polled after [the last](Message::is_last).
+pub(super) type Messages = BoxStream<'static, Message>;
+
+pub(super) enum Message {
+    /// A `changes` or a `state`, as its source wrote it.
+    Data {
+        json: Bytes,
+        /// The subscriber resumes from here.
+        cursor: Cursor,
+        /// The watches that a `state` answers.
+        etags: Vec<(u64, ETag)>,
+    },
+    Stale(String),
+    End(Cursor),
+    /// With an id, only that watch has ended.
+    Error(Option<u64>, Failure),
+}
+
+impl Message {
+    pub(super) fn is_last(&self) -> bool {
+        matches!(self, Self::End(_) | Self::Error(None, _))
+    }
+
+    /// Returns one JSON object, without a line break.
+    pub(super) fn into_json(self) -> Bytes {
+        let json = match self {
+            Self::Data { json, .. } => return json,
+            Self::Stale(message) => serde_json::to_vec(&ServerMessage::Stale { message }),
+            Self::End(cursor) => serde_json::to_vec(&changes::Message::<()>::End { cursor }),
+            Self::Error(id, failure) => serde_json::to_vec(&ServerMessage::error(id, &failure)),
+        };
+        json.expect("messages are plain data").into()
+    }
+}
+
+impl From<Failure> for Message {
+    fn from(failure: Failure) -> Self {
+        Self::Error(None, failure)
+    }
+}
