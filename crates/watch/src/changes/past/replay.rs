@@ -1,0 +1,320 @@
+//! Goes through the history of a database, and shows the states before and after each transaction.
+//!
+//! The replay lays the pages that were written over its first state. They lie in a file without a name, which has at most one
+//! version of each page and one block of the history. Memory grows with some 30 bytes for each page.
+//!
+//! - Each transaction must lead to the checksum of its position, and each page that is read must have its hash.
+//! - The first state may need a snapshot of the live database, which keeps the WAL from starting over. So the caller works
+//!   in turns: [`Replay::load`], some [`Replay::step`]s on a thread, [`Replay::release`]. Only then may it wait for a consumer.
+//! - If the first state cannot be resumed, the state that the replay has reached takes its place.
+//! - After a failure, the replay must be dropped.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tidemark_engine::{Owner, Spill, genesis_position, page_hash};
+use tidemark_protocol::transaction::Backing;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Position};
+
+use super::{Blocks, Commit, Following, Pages, Past, PastState, no_page};
+
+/// A past state that moves towards the present.
+#[derive(Debug)]
+pub struct Replay {
+    past: Arc<dyn Past>,
+    database: DatabaseId,
+    position: Position,
+    /// This is set while the first state is ahead of `position`: it is that of a branch, and the next step leads there.
+    first_position: Option<Position>,
+    store: PageStore,
+    /// The pages of the state at `position`, page 1 first.
+    pages: Vec<Version>,
+    undo: Undo,
+    /// The rest of the block that was read last, with the pages of each transaction.
+    block: VecDeque<(Commit, Vec<(PageNo, Version)>)>,
+    loaded: Option<Box<dyn Blocks>>,
+}
+
+/// One transaction of a replay.
+#[derive(Debug)]
+pub struct Step<'r> {
+    /// The position of `old`.
+    pub base: Position,
+    pub commit: Commit,
+    pub old: ReplayPages<'r>,
+    pub new: ReplayPages<'r>,
+    /// The pages that it wrote, ascending.
+    pub written: &'r [PageNo],
+}
+
+/// The pages of one state of a replay.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplayPages<'r> {
+    store: &'r PageStore,
+    pages: &'r [Version],
+    /// This is set for the state before the last transaction.
+    undo: Option<&'r Undo>,
+}
+
+/// One version of a page. The default is a page that was never written.
+#[derive(Clone, Copy, Debug, Default)]
+struct Version {
+    hash: u64,
+    /// Its place in the file. A page of the first state has none.
+    slot: Option<u32>,
+}
+
+/// What the last transaction replaced.
+#[derive(Debug, Default)]
+struct Undo {
+    page_count: u32,
+    written: Vec<PageNo>,
+    /// The old version of each page in `written`.
+    replaced: Vec<Version>,
+    cut_off: Vec<Version>,
+}
+
+#[derive(Debug)]
+struct PageStore {
+    first: Box<dyn PastState>,
+    folder: PathBuf,
+    file: Option<Spill>,
+    free_slots: Vec<u32>,
+}
+
+impl Replay {
+    /// Begins at a state, which is readable until [`Replay::release`]. The temporary file will be in `folder`.
+    pub async fn begin(
+        past: Arc<dyn Past>,
+        database: DatabaseId,
+        at: Position,
+        folder: &Path,
+    ) -> Result<Self, Failure> {
+        let first = past.state(database, at).await?;
+        Ok(Self {
+            past,
+            database,
+            position: at,
+            first_position: None,
+            pages: versions(&*first).collect(),
+            store: PageStore {
+                first,
+                folder: folder.to_owned(),
+                file: None,
+                free_slots: Vec::new(),
+            },
+            undo: Undo::default(),
+            block: VecDeque::new(),
+            loaded: None,
+        })
+    }
+
+    /// Returns the position that the replay has reached.
+    pub fn position(&self) -> Position {
+        self.position
+    }
+
+    /// Returns the state that the replay has reached.
+    pub fn state(&self) -> ReplayPages<'_> {
+        ReplayPages {
+            store: &self.store,
+            pages: &self.pages,
+            undo: None,
+        }
+    }
+
+    /// Prepares further steps, and makes the state readable. Returns false, and leaves the replay released, if this voter
+    /// has applied no later transaction. It is safe to cancel.
+    pub async fn load(&mut self) -> Result<bool, Failure> {
+        if self.block.is_empty() && self.loaded.is_none() {
+            // This may wait for another node.
+            self.release();
+            match self.past.following(self.database, self.position).await? {
+                Following::Nothing => return Ok(false),
+                Following::Blocks(blocks) => self.loaded = Some(blocks),
+                Following::Epoch(next) => self.queue(next, self.state().page_count(), Vec::new()),
+                Following::FirstState(next) => {
+                    let first = self.past.state(self.database, next).await?;
+                    let pages = (1..).map(PageNo).zip(versions(&*first)).collect();
+                    self.queue(next, first.page_count(), pages);
+                    (self.store.first, self.first_position) = (first, Some(next));
+                }
+            }
+        }
+        if !self.store.first.resume().await {
+            let at = self.first_position.unwrap_or(self.position);
+            self.store.first = self.past.state(self.database, at).await?;
+        }
+        Ok(true)
+    }
+
+    /// Applies the next transaction. Returns `None` when [`Replay::load`] is needed. It blocks.
+    pub fn step(&mut self) -> Result<Option<Step<'_>>, Failure> {
+        let Undo {
+            replaced, cut_off, ..
+        } = std::mem::take(&mut self.undo);
+        let unused = replaced.iter().chain(&cut_off).filter_map(|old| old.slot);
+        self.store.free_slots.extend(unused);
+        if self.block.is_empty() {
+            self.read_block()?;
+        }
+        let Some((commit, pages)) = self.block.pop_front() else {
+            return Ok(None);
+        };
+        let base = self.position;
+        self.apply(&commit, pages)?;
+        let new = self.state();
+        let undo = Some(&self.undo);
+        Ok(Some(Step {
+            base,
+            commit,
+            old: ReplayPages { undo, ..new },
+            new,
+            written: &self.undo.written,
+        }))
+    }
+
+    /// Drops the snapshot of the live database, until the next [`Replay::load`].
+    pub fn release(&mut self) {
+        self.store.first.release();
+    }
+
+    /// Adds a step that the history has no transaction for.
+    fn queue(&mut self, position: Position, page_count: u32, pages: Vec<(PageNo, Version)>) {
+        let commit = Commit {
+            position,
+            page_count,
+            ts_ms: None,
+            request: None,
+        };
+        self.block.push_back((commit, pages));
+    }
+
+    fn read_block(&mut self) -> Result<(), Failure> {
+        let Some(mut loaded) = self.loaded.take() else {
+            return Ok(());
+        };
+        let mut pages: Vec<Vec<_>> = Vec::new();
+        let commits = loaded.read_block(&mut |index, page, content| {
+            pages.resize_with(pages.len().max(index + 1), Vec::new);
+            pages[index].push((page, self.store.add(page, content)?));
+            Ok(())
+        })?;
+        pages.resize_with(commits.len(), Vec::new);
+        self.block = commits.into_iter().zip(pages).collect();
+        self.loaded = Some(loaded).filter(|rest| !rest.is_done());
+        Ok(())
+    }
+
+    fn apply(&mut self, commit: &Commit, pages: Vec<(PageNo, Version)>) -> Result<(), Failure> {
+        let count = commit.page_count as usize;
+        self.undo.page_count = self.state().page_count();
+        self.undo.cut_off = self.pages.split_off(count.min(self.pages.len()));
+        self.pages.resize(count, Version::default());
+        let cut_off = self.undo.cut_off.iter();
+        let mut checksum = cut_off.fold(self.position.checksum.0, |sum, old| sum ^ old.hash);
+        for (page, new) in pages {
+            let Some(version) = self.pages.get_mut(index(page)) else {
+                self.store.free_slots.extend(new.slot);
+                continue;
+            };
+            checksum ^= version.hash ^ new.hash;
+            self.undo.written.push(page);
+            self.undo.replaced.push(std::mem::replace(version, new));
+        }
+        if checksum != commit.position.checksum.0 {
+            let text = format!(
+                "the history of database {} does not lead from position {} to {}: try another node",
+                self.database, self.position, commit.position
+            );
+            return Err(Failure::new(FailureKind::Damaged, text));
+        }
+        (self.position, self.first_position) = (commit.position, None);
+        Ok(())
+    }
+}
+
+impl ReplayPages<'_> {
+    fn version(&self, page: PageNo) -> Option<Version> {
+        if !(1..=self.page_count()).contains(&page.0) {
+            return None;
+        }
+        let old = self
+            .undo
+            .and_then(|undo| match undo.written.binary_search(&page) {
+                Ok(place) => undo.replaced.get(place),
+                Err(_) => undo.cut_off.get(index(page).checked_sub(self.pages.len())?),
+            });
+        old.or(self.pages.get(index(page))).copied()
+    }
+}
+
+impl Pages for ReplayPages<'_> {
+    fn page_count(&self) -> u32 {
+        let newest = u32::try_from(self.pages.len()).expect("page numbers are 32 bits wide");
+        self.undo.map_or(newest, |undo| undo.page_count)
+    }
+
+    fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
+        let version = self.version(page).ok_or_else(|| no_page(page))?;
+        self.store.read(page, version, into)
+    }
+}
+
+impl PageStore {
+    fn add(&mut self, page: PageNo, content: &[u8; PAGE_SIZE]) -> io::Result<Version> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            none @ None => {
+                std::fs::create_dir_all(&self.folder)?;
+                none.insert(Spill::new(&self.folder)?)
+            }
+        };
+        let slot = if let Some(slot) = self.free_slots.pop() {
+            file.bytes_mut().as_chunks_mut().0[slot as usize] = *content;
+            slot
+        } else {
+            let slot = u32::try_from(file.bytes().len() / PAGE_SIZE).map_err(io::Error::other)?;
+            file.extend(content)?;
+            slot
+        };
+        Ok(Version {
+            hash: page_hash(page, content),
+            slot: Some(slot),
+        })
+    }
+
+    fn read(&self, page: PageNo, version: Version, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
+        match self.file.as_ref().zip(version.slot) {
+            Some((file, slot)) => *into = file.bytes().as_chunks().0[slot as usize],
+            // This is the page with SQLite's lock bytes, which is never written.
+            None if version.hash == 0 => into.fill(0),
+            // The first state may already be that of a branch.
+            None if page.0 == 1 && version.hash == genesis_position().checksum.0 => {
+                *into = *Owner::EMPTY_PAGE
+            }
+            None => return self.first.page(page, into),
+        }
+        if page_hash(page, into) != version.hash {
+            let text = format!("page {page} of the past state changed on disk");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        Ok(())
+    }
+}
+
+fn versions(state: &dyn PastState) -> impl Iterator<Item = Version> {
+    state
+        .hashes()
+        .iter()
+        .map(|&hash| Version { hash, slot: None })
+}
+
+fn index(page: PageNo) -> usize {
+    (page.0 as usize).wrapping_sub(1)
+}
