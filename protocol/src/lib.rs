@@ -25,6 +25,7 @@ pub mod headers;
 pub mod id;
 pub mod index_advice;
 pub mod interactive;
+pub mod layout;
 pub mod live;
 mod moment;
 pub mod node;

@@ -1,0 +1,101 @@
+//! What a decoder reports.
+
+use std::ops::ControlFlow;
+
+use tidemark_protocol::ValueRef;
+use tidemark_protocol::layout::Layout;
+
+/// Names of the rowid, unless a column has them.
+const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
+
+/// Receives changes, in the order that the [crate] describes.
+pub trait Sink {
+    /// Takes one change. `Break` ends the work with [`crate::Error::Stopped`].
+    fn change(&mut self, change: Change<'_>) -> ControlFlow<()>;
+}
+
+impl<F: FnMut(Change<'_>) -> ControlFlow<()>> Sink for F {
+    fn change(&mut self, change: Change<'_>) -> ControlFlow<()> {
+        self(change)
+    }
+}
+
+/// One change of a table or a row.
+#[derive(Clone, Copy, Debug)]
+pub enum Change<'a> {
+    /// The table is gone, with its rows.
+    Drop(&'a Table),
+    /// The table has a new name, and keeps its rows.
+    Rename {
+        from: &'a Table,
+        to: &'a Table,
+    },
+    /// All rows are gone, because they do not fit the new definition. That follows, and then all new rows.
+    Truncate(&'a Table),
+    /// The table is new, or has a new definition. Rows that it has keep their values by position. The last `added` columns are
+    /// new, and have their `default` in those rows.
+    Schema {
+        before: Option<&'a Table>,
+        after: &'a Table,
+        added: usize,
+    },
+    /// The content of a virtual table changed, but pages do not show its rows.
+    Touched(&'a Table),
+    /// A row of a snapshot.
+    Read(Row<'a>),
+    Create(Row<'a>),
+    /// Both rows have the same key, and the table's new columns.
+    Update {
+        before: Row<'a>,
+        after: Row<'a>,
+    },
+    Delete(Row<'a>),
+}
+
+/// A table in one state.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Table {
+    pub name: String,
+    /// The text in `sqlite_schema`.
+    pub sql: String,
+    pub layout: Layout,
+}
+
+impl Table {
+    /// Returns the first name of the rowid that no column has.
+    pub fn rowid_name(&self) -> &'static str {
+        let columns = &self.layout.columns;
+        let is_free = |name: &&str| !columns.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+        ROWID_NAMES.into_iter().find(is_free).unwrap_or("rowid")
+    }
+
+    /// Whether pages show the rows. If not, the table only gives [`Change::Touched`].
+    pub fn has_rows(&self) -> bool {
+        let shadows = self.layout.shadows.as_ref();
+        shadows.is_none_or(|shadows| shadows.content.is_some())
+    }
+}
+
+/// The values of a row.
+#[derive(Clone, Copy, Debug)]
+pub struct Row<'a> {
+    pub table: &'a Table,
+    /// One for each column of the table's layout.
+    pub values: &'a [ValueRef<'a>],
+    /// Present if the rowid is the row's key: the table declares none, or that key has a NULL in this row.
+    pub rowid: Option<i64>,
+}
+
+impl<'a> Row<'a> {
+    /// Returns the names and values that identify the row.
+    pub fn key(self) -> impl Iterator<Item = (&'a str, ValueRef<'a>)> {
+        let Self {
+            table,
+            values,
+            rowid,
+        } = self;
+        let declared = table.layout.key.iter().filter(move |_| rowid.is_none());
+        let declared = declared.map(move |at| (&*table.layout.columns[*at].name, values[*at]));
+        declared.chain(rowid.map(|rowid| (table.rowid_name(), ValueRef::Integer(rowid))))
+    }
+}

@@ -1,0 +1,312 @@
+//! Counts what differs between two states, for the preview of a restore.
+//!
+//! Unlike a stream, it matches tables and columns by name alone, and compares the columns that both states have. A row is identified
+//! by its rowid, or by its primary key in a table without rowids. In a virtual table, or where the kind of key has changed, all its
+//! values identify it.
+//!
+//! It reads the interior pages of the present state, and the leaves that differ. Only if an overflow page differs and its leaf does
+//! not, it must read all leaves of the present to find that one.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{DefaultHasher, Hasher};
+
+use tidemark_protocol::dump::quoted;
+use tidemark_protocol::layout::{Column, Layout};
+use tidemark_protocol::node::{Difference, SchemaChange};
+use tidemark_protocol::{PageNo, ValueRef};
+
+use crate::change::{Change, Table};
+use crate::cursor::Rows;
+use crate::decoder::KEY_BYTES_MAX;
+use crate::error::{Error, Result};
+use crate::pages::{Pager, Pages};
+use crate::pairing::report_rows;
+use crate::record::append_to_key;
+use crate::schema::{Layouts, Object, SCHEMA_ROOT, Schema, extends};
+use crate::table_pair::{States, TablePair};
+use crate::walk::{PageMap, Walk};
+
+/// Rows without a key whose hashes are held at a time. More take several passes.
+const HASHES_MAX: usize = if cfg!(test) { 64 } else { 1 << 20 };
+
+/// A state that also answers SQL. Only SQLite can tell the rows of R*Tree, and of FTS5 without its own content.
+pub trait Queryable: Pages {
+    /// Gives each value of each row of a query. Returns `false` if the query failed, which ends in [`Error::Stopped`].
+    fn select(&self, sql: &str, take: &mut dyn FnMut(ValueRef<'_>)) -> bool;
+}
+
+/// Lists the tables, indexes, views and triggers that differ, by kind and name. `differing` must have every page that is in both
+/// states and differs.
+pub fn compare(
+    now: &dyn Queryable,
+    then: &dyn Queryable,
+    differing: &[PageNo],
+    layouts: &dyn Layouts,
+) -> Result<Vec<Difference>> {
+    // The walk goes back in time, because it needs a map of the state where it begins, and the present is cheaper to read.
+    let states = States {
+        old: Pager::new(now),
+        new: Pager::new(then),
+    };
+    let (present, past) = (objects(&states.old)?, objects(&states.new)?);
+    let is_wanted = |table: &Object| !table.is_of_sqlite();
+    let present_schema = Schema::new(&present, is_wanted, &Schema::default(), layouts)?;
+    let past_schema = Schema::new(&past, is_wanted, &present_schema, layouts)?;
+
+    let differing: Vec<_> = differing.iter().map(|page| page.0).collect();
+    let mut map = map(&states.old, &present, &present_schema, &differing)?;
+    let mut walk = Walk::new(&mut map, states.old.count.max(states.new.count));
+    walk.mark(&differing);
+    let mut pairs = TablePair::all(&present_schema, &past_schema, false);
+    let shared: Vec<_> = pairs.iter_mut().map(SharedColumns::of).collect();
+    TablePair::walk_all(&mut pairs, &mut walk, &states)?;
+
+    // `fts5vocab` has no pages, and shows another virtual table.
+    let mut is_any_touched = false;
+    for pair in pairs
+        .iter()
+        .filter(|pair| pair.table.layout.shadows.is_some())
+    {
+        is_any_touched = is_any_touched || pair.is_touched(&states)?;
+    }
+    let mut found = other_objects(&present, &past);
+    for (pair, shared) in pairs.iter().zip(&shared) {
+        let texts = [pair.old, pair.new].map(|it| it.map(|it| &*it.table.sql));
+        let mut difference = difference("table", &pair.table.name, texts);
+        let may_show_change = is_any_touched && pair.new.is_some_and(|it| it.roots.is_empty());
+        if difference.schema == SchemaChange::Same
+            && !may_show_change
+            && !pair.is_touched(&states)?
+        {
+            continue;
+        }
+        let (old, new) = pair.rows(&states);
+        let (old, new) = (
+            Rows {
+                table: &shared.now,
+                ..old
+            },
+            Rows {
+                table: &shared.then,
+                ..new
+            },
+        );
+        if shared.has_key {
+            count_by_key(old, new, pair.keeps_rows.then_some(&walk), &mut difference)?;
+        } else {
+            let sides = [pair.old.map(|_| (now, old)), pair.new.map(|_| (then, new))];
+            count_by_values(sides, &mut difference)?;
+        }
+        found.push(difference);
+    }
+    found.retain(|it| {
+        it.schema != SchemaChange::Same
+            || it.rows_only_now + it.rows_only_then + it.rows_changed > 0
+    });
+    found.sort_by(|one, other| (&one.kind, &one.name).cmp(&(&other.kind, &other.name)));
+    Ok(found)
+}
+
+fn objects(pager: &Pager<'_>) -> Result<Vec<Object>> {
+    let runs =
+        Walk::new(&mut PageMap::default(), pager.count).new_tree(pager, SCHEMA_ROOT, None)?;
+    Object::read_all(pager, &runs)
+}
+
+fn map(
+    pager: &Pager<'_>,
+    objects: &[Object],
+    schema: &Schema,
+    differing: &[u32],
+) -> Result<PageMap> {
+    let roots = objects.iter().map(|it| it.root).filter(|root| *root != 0);
+    if let Some(map) = PageMap::around(pager, roots.chain([SCHEMA_ROOT]), differing)? {
+        return Ok(map);
+    }
+    let mut map = PageMap::default();
+    let mut walk = Walk::new(&mut map, pager.count);
+    for root in schema.tables.iter().flat_map(|table| &table.roots) {
+        walk.new_tree(pager, *root, None)?;
+    }
+    walk.commit();
+    Ok(map)
+}
+
+/// Compares indexes, views and triggers by their text.
+fn other_objects(present: &[Object], past: &[Object]) -> Vec<Difference> {
+    let mut texts = BTreeMap::<_, [Option<&str>; 2]>::new();
+    for (side, objects) in [present, past].into_iter().enumerate() {
+        for it in objects
+            .iter()
+            .filter(|it| it.kind != "table" && !it.is_of_sqlite())
+        {
+            texts.entry((&it.kind, &it.name)).or_default()[side] = Some(&it.sql);
+        }
+    }
+    texts
+        .into_iter()
+        .map(|((kind, name), texts)| difference(kind, name, texts))
+        .collect()
+}
+
+fn difference(kind: &str, name: &str, [now, then]: [Option<&str>; 2]) -> Difference {
+    Difference {
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        schema: match (now, then) {
+            (None, _) => SchemaChange::OnlyThen,
+            (_, None) => SchemaChange::OnlyNow,
+            _ if now == then => SchemaChange::Same,
+            _ => SchemaChange::Changed,
+        },
+        rows_only_now: 0,
+        rows_only_then: 0,
+        rows_changed: 0,
+    }
+}
+
+/// A table in each state, with only the columns that both have, in the same order.
+struct SharedColumns {
+    now: Table,
+    then: Table,
+    has_key: bool,
+}
+
+impl SharedColumns {
+    /// Also decides whether the pair keeps its rows.
+    fn of(pair: &mut TablePair<'_>) -> Self {
+        let (Some(now), Some(then)) = (pair.old, pair.new) else {
+            let table = project(pair.table, &[]);
+            return Self {
+                now: table.clone(),
+                then: table,
+                has_key: false,
+            };
+        };
+        let (one, other) = (&now.table.layout, &then.table.layout);
+        let in_both = |(at, column): (usize, &Column)| {
+            let is_it = |it: &Column| {
+                !it.is_generated
+                    && !column.is_generated
+                    && it.name.eq_ignore_ascii_case(&column.name)
+            };
+            Some((at, other.columns.iter().position(is_it)?))
+        };
+        let (ones, others): (Vec<_>, Vec<_>) =
+            one.columns.iter().enumerate().filter_map(in_both).unzip();
+        let (mut now, mut then) = (project(&now.table, &ones), project(&then.table, &others));
+        let mut has_key = one.is_without_rowid == other.is_without_rowid
+            && one.shadows.is_none()
+            && other.shadows.is_none();
+        if one.is_without_rowid {
+            let key = one
+                .key
+                .iter()
+                .filter_map(|at| ones.iter().position(|it| it == at));
+            let key: Vec<_> = key.filter(|at| other.key.contains(&others[*at])).collect();
+            has_key &= key.len() == one.key.len() && key.len() == other.key.len();
+            (now.layout.key, then.layout.key) = (key.clone(), key);
+        }
+        pair.keeps_rows = now.has_rows() == then.has_rows() && extends(&now.layout, &then.layout);
+        Self { now, then, has_key }
+    }
+}
+
+/// Returns a table that has only these columns, and no declared key.
+fn project(table: &Table, columns: &[usize]) -> Table {
+    let layout = &table.layout;
+    let place = |at: Option<usize>| columns.iter().position(|it| Some(*it) == at);
+    let mut fields: Vec<_> = layout.fields.iter().copied().map(place).collect();
+    while fields.pop_if(|field| field.is_none()).is_some() {}
+    Table {
+        name: table.name.clone(),
+        sql: String::new(),
+        layout: Layout {
+            columns: columns
+                .iter()
+                .map(|at| layout.columns[*at].clone())
+                .collect(),
+            key: Vec::new(),
+            rowid_alias: place(layout.rowid_alias),
+            is_without_rowid: layout.is_without_rowid,
+            fields,
+            shadows: layout.shadows.clone(),
+        },
+    }
+}
+
+fn count_by_key(
+    now: Rows<'_>,
+    then: Rows<'_>,
+    walk: Option<&Walk<'_>>,
+    counts: &mut Difference,
+) -> Result<()> {
+    report_rows(now, then, walk, KEY_BYTES_MAX, &mut |change| {
+        counts.rows_only_now += u64::from(matches!(change, Change::Delete(_)));
+        counts.rows_only_then += u64::from(matches!(change, Change::Create(_)));
+        counts.rows_changed += u64::from(matches!(change, Change::Update { .. }));
+        Ok(())
+    })
+}
+
+/// Counts rows that have no key, and so may be there several times. `sides` has the present and the past.
+fn count_by_values(
+    sides: [Option<(&dyn Queryable, Rows<'_>)>; 2],
+    counts: &mut Difference,
+) -> Result<()> {
+    // Each pass takes the hashes with one remainder of a divisor. If those are too many, it becomes two passes.
+    let mut passes = vec![(0, 1_u64)];
+    while let Some((remainder, divisor)) = passes.pop() {
+        let mut surplus = HashMap::<u64, i64>::new();
+        for (side, sign) in sides.into_iter().zip([1, -1]) {
+            let Some((state, rows)) = side else { continue };
+            hash_rows(state, rows, |hash| {
+                if hash % divisor == remainder && surplus.len() <= HASHES_MAX {
+                    *surplus.entry(hash).or_default() += sign;
+                }
+            })?;
+        }
+        if surplus.len() > HASHES_MAX {
+            passes.extend([(remainder, 2 * divisor), (remainder + divisor, 2 * divisor)]);
+            continue;
+        }
+        for count in surplus.into_values() {
+            counts.rows_only_now += count.max(0).unsigned_abs();
+            counts.rows_only_then += count.min(0).unsigned_abs();
+        }
+    }
+    Ok(())
+}
+
+fn hash_rows(state: &dyn Queryable, rows: Rows<'_>, mut take: impl FnMut(u64)) -> Result<()> {
+    let columns = &rows.table.layout.columns;
+    let (mut bytes, mut taken) = (Vec::new(), 0);
+    // Each row ends with a NULL of ours, so that a row without columns counts too.
+    let mut add = |value: ValueRef<'_>| {
+        append_to_key(value, &mut bytes);
+        taken += 1;
+        if taken > columns.len() {
+            let mut hasher = DefaultHasher::new();
+            hasher.write(&bytes);
+            take(hasher.finish());
+            bytes.clear();
+            taken = 0;
+        }
+    };
+    if rows.table.has_rows() {
+        return rows.for_each(|row| {
+            row.values
+                .iter()
+                .copied()
+                .chain([ValueRef::Null])
+                .for_each(&mut add);
+            Ok(())
+        });
+    }
+    let names: String = columns.iter().map(|it| quoted(&it.name) + ", ").collect();
+    let sql = format!("SELECT {names}NULL FROM {}", quoted(&rows.table.name));
+    state
+        .select(&sql, &mut add)
+        .then_some(())
+        .ok_or(Error::Stopped)
+}

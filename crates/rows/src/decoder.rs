@@ -1,0 +1,294 @@
+//! Follows a database from state to state, and reports what changes.
+
+use std::fmt;
+use std::sync::Arc;
+
+use tidemark_protocol::PageNo;
+
+use crate::change::{Change, Sink, Table};
+use crate::cursor::Rows;
+use crate::error::{Error, Result};
+use crate::node::FILE_HEADER_BYTES;
+use crate::pages::{Pager, Pages};
+use crate::pairing::report_rows;
+use crate::sabotage::{Fault, is_planted};
+use crate::schema::{Layouts, Object, SCHEMA_ROOT, Schema, vector_tables};
+use crate::table_pair::{States, TablePair};
+use crate::walk::{PageMap, Runs, Walk};
+
+pub(crate) const KEY_BYTES_MAX: usize = 64 << 20;
+
+type Report<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<()>;
+
+/// What a decoder reports.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Options {
+    /// The tables to report, in any case, or `None` for all. Others count as absent, and their pages are not read. So a table that
+    /// is renamed to one of these is new, and comes with all its rows.
+    pub tables: Option<Vec<String>>,
+    /// Report no changes of tables. A table that is dropped, truncated or renamed gives a delete for each row instead.
+    pub rows_only: bool,
+    /// The memory for pairing rows whose key is not the rowid. Less makes huge changes slower, with the same result.
+    pub key_bytes_max: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            tables: None,
+            rows_only: false,
+            key_bytes_max: KEY_BYTES_MAX,
+        }
+    }
+}
+
+/// Knows the tables of one state, and which pages they have. It holds no page.
+#[derive(Clone)]
+pub struct Decoder {
+    layouts: Arc<dyn Layouts>,
+    options: Options,
+    map: PageMap,
+    schema: Schema,
+}
+
+impl Decoder {
+    /// Begins at a state. It reads the pages of the wanted tables once.
+    pub fn open(pages: &dyn Pages, layouts: Arc<dyn Layouts>, options: Options) -> Result<Self> {
+        Self::begin(pages, layouts, options, None)
+    }
+
+    /// Like [`Decoder::open`], and reports the state: a [`Change::Schema`] for each table, and a [`Change::Read`] for each row.
+    pub fn snapshot(
+        pages: &dyn Pages,
+        layouts: Arc<dyn Layouts>,
+        options: Options,
+        sink: &mut dyn Sink,
+    ) -> Result<Self> {
+        let mut report = |change: Change<'_>| {
+            let change = if let Change::Create(row) = change {
+                Change::Read(row)
+            } else {
+                change
+            };
+            send(sink, change)
+        };
+        Self::begin(pages, layouts, options, Some(&mut report))
+    }
+
+    /// Goes from `old`, where the decoder is, to `new`, and reports the net change. Any number of transactions may lie between them.
+    ///
+    /// `written` must have every page that is in both states and differs. More pages, in any order, give the same result.
+    /// After an error the decoder is still at `old`.
+    pub fn advance(
+        &mut self,
+        old: &dyn Pages,
+        new: &dyn Pages,
+        written: impl IntoIterator<Item = PageNo>,
+        sink: &mut dyn Sink,
+    ) -> Result<()> {
+        let (old, new) = (Pager::new(old), Pager::new(new));
+        let mut written: Vec<_> = written.into_iter().map(|page| page.0).collect();
+        // The header changes whenever the file grows. That is no reason to read the schema.
+        if written.contains(&SCHEMA_ROOT)
+            && old.get(SCHEMA_ROOT)?[FILE_HEADER_BYTES..]
+                == new.get(SCHEMA_ROOT)?[FILE_HEADER_BYTES..]
+        {
+            written.retain(|page| *page != SCHEMA_ROOT);
+        }
+        self.step(
+            &States { old, new },
+            &written,
+            Some(&mut |change| send(sink, change)),
+        )
+    }
+
+    /// Returns the wanted tables of the present state, sorted by name.
+    pub fn tables(&self) -> impl Iterator<Item = &Table> {
+        self.schema.tables.iter().map(|stored| &*stored.table)
+    }
+
+    /// Returns the memory that grows with the database.
+    pub fn bytes(&self) -> usize {
+        self.map.bytes()
+    }
+
+    fn begin(
+        pages: &dyn Pages,
+        layouts: Arc<dyn Layouts>,
+        options: Options,
+        report: Option<Report<'_>>,
+    ) -> Result<Self> {
+        let mut decoder = Self {
+            layouts,
+            options,
+            map: PageMap::default(),
+            schema: Schema::default(),
+        };
+        let nothing = Vec::new();
+        let (old, new) = (Pager::new(&nothing), Pager::new(pages));
+        decoder.step(&States { old, new }, &[], report)?;
+        Ok(decoder)
+    }
+
+    fn step(
+        &mut self,
+        states: &States<'_>,
+        written: &[u32],
+        report: Option<Report<'_>>,
+    ) -> Result<()> {
+        let Self {
+            layouts,
+            options,
+            map,
+            schema,
+        } = self;
+        let mut walk = Walk::new(map, states.old.count.max(states.new.count));
+        let roots = walk.mark(written);
+        let is_schema_written = roots.contains(&SCHEMA_ROOT);
+        let mut next = None;
+        let mut pairs = if is_schema_written || states.old.count == 0 {
+            let runs = walk.new_tree(&states.new, SCHEMA_ROOT, None)?;
+            let next = next.insert(read_schema(
+                &states.new,
+                &runs,
+                options,
+                schema,
+                &**layouts,
+            )?);
+            TablePair::all(schema, next, !options.rows_only)
+        } else {
+            written_tables(schema, &roots)
+        };
+        TablePair::walk_all(&mut pairs, &mut walk, states)?;
+        if is_schema_written {
+            walk.old_tree(&states.old, SCHEMA_ROOT)?;
+        }
+        if let Some(report) = report {
+            if !options.rows_only {
+                report_tables(&pairs, states, report)?;
+            }
+            for pair in &pairs {
+                report_table_rows(pair, states, &walk, options, report)?;
+            }
+        }
+        walk.commit();
+        if let Some(next) = next {
+            *schema = next;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Decoder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Decoder")
+            .field("options", &self.options)
+            .finish_non_exhaustive()
+    }
+}
+
+fn send(sink: &mut dyn Sink, change: Change<'_>) -> Result<()> {
+    sink.change(change).continue_value().ok_or(Error::Stopped)
+}
+
+fn read_schema(
+    pager: &Pager<'_>,
+    runs: &Runs,
+    options: &Options,
+    known: &Schema,
+    layouts: &dyn Layouts,
+) -> Result<Schema> {
+    let objects = Object::read_all(pager, runs)?;
+    let of_vectors = vector_tables(&objects);
+    let is_wanted = |table: &Object| {
+        let is_internal =
+            table.is_of_sqlite() || of_vectors.contains(&table.name.to_ascii_lowercase());
+        let has_name = |names: &Vec<String>| {
+            names
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(&table.name))
+        };
+        (!is_internal || is_planted(Fault::ShowsInternalTables))
+            && options.tables.as_ref().is_none_or(has_name)
+    };
+    Schema::new(&objects, is_wanted, known, layouts)
+}
+
+/// Pairs each table that has one of these roots with itself.
+fn written_tables<'a>(schema: &'a Schema, roots: &[u32]) -> Vec<TablePair<'a>> {
+    let mut indexes: Vec<_> = roots
+        .iter()
+        .filter_map(|root| schema.by_root.get(root))
+        .collect();
+    indexes.sort_unstable();
+    indexes.dedup();
+    let tables = indexes.into_iter().map(|at| &schema.tables[*at]);
+    tables
+        .map(|it| TablePair::new(Some(it), it, true))
+        .collect()
+}
+
+fn report_tables(pairs: &[TablePair<'_>], states: &States<'_>, report: Report<'_>) -> Result<()> {
+    for pair in pairs.iter().filter(|pair| pair.new.is_none()) {
+        report(Change::Drop(pair.table))?;
+    }
+    for pair in pairs {
+        if let Some(old) = pair.old
+            && old.table.name != pair.table.name
+            && !is_planted(Fault::HidesRenames)
+        {
+            report(Change::Rename {
+                from: &old.table,
+                to: pair.table,
+            })?;
+        }
+    }
+    for pair in pairs.iter().filter(|pair| pair.new.is_some()) {
+        let (before, after) = (pair.old.map(|old| &*old.table), pair.table);
+        let mut added = 0;
+        match before {
+            Some(before) if pair.keeps_rows => {
+                added = after
+                    .layout
+                    .columns
+                    .len()
+                    .saturating_sub(before.layout.columns.len());
+            }
+            Some(before) => report(Change::Truncate(before))?,
+            None => {}
+        }
+        if before.is_none_or(|before| before.sql != after.sql) {
+            report(Change::Schema {
+                before,
+                after,
+                added,
+            })?;
+        }
+        if !after.has_rows() && (!pair.keeps_rows || pair.is_touched(states)?) {
+            report(Change::Touched(after))?;
+        }
+    }
+    Ok(())
+}
+
+fn report_table_rows(
+    pair: &TablePair<'_>,
+    states: &States<'_>,
+    walk: &Walk<'_>,
+    options: &Options,
+    report: Report<'_>,
+) -> Result<()> {
+    let (old, new) = pair.rows(states);
+    if options.rows_only
+        && !pair.keeps_rows
+        && let Some(table) = pair.old.map(|old| &*old.table)
+        && table.has_rows()
+    {
+        Rows { table, ..old }.for_each(|row| report(Change::Delete(row)))?;
+    }
+    match (pair.table.has_rows(), pair.keeps_rows) {
+        (true, true) => report_rows(old, new, Some(walk), options.key_bytes_max, report),
+        (true, false) => new.for_each(|row| report(Change::Create(row))),
+        (false, _) => Ok(()),
+    }
+}

@@ -1,0 +1,92 @@
+//! The pages of one state, and a small cache of them.
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+
+use tidemark_protocol::{PAGE_SIZE, PageNo};
+
+use crate::error::{Error, Result, corrupt};
+
+/// Enough for a small transaction to read each page once.
+const CACHED_PAGES: usize = 31;
+
+pub(crate) type Image = [u8; PAGE_SIZE];
+
+/// One state of a database. It must not change while it is read.
+pub trait Pages {
+    fn page_count(&self) -> u32;
+
+    /// Reads a page, from 1 up to the count. Long work reads pages all the time, so an error here is the way to cancel it.
+    fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()>;
+}
+
+/// A database file in memory.
+impl Pages for Vec<u8> {
+    fn page_count(&self) -> u32 {
+        u32::try_from(self.len() / PAGE_SIZE).unwrap_or(u32::MAX)
+    }
+
+    fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
+        let image = self.as_chunks().0.get(page.0.wrapping_sub(1) as usize);
+        *into = *image.ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok(())
+    }
+}
+
+type Slot = Option<(u32, Rc<Image>)>;
+
+/// Reads the pages of a state during one call.
+pub(crate) struct Pager<'a> {
+    pages: &'a dyn Pages,
+    pub(crate) count: u32,
+    cache: RefCell<[Slot; CACHED_PAGES]>,
+}
+
+impl<'a> Pager<'a> {
+    pub(crate) fn new(pages: &'a dyn Pages) -> Self {
+        Self {
+            pages,
+            count: pages.page_count(),
+            cache: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn check(&self, page: u32) -> Result<()> {
+        match page == 0 || page > self.count {
+            true => Err(corrupt(
+                page,
+                "it is referred to, but lies outside the database",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn get(&self, page: u32) -> Result<Rc<Image>> {
+        let slot = &mut self.cache.borrow_mut()[page as usize % CACHED_PAGES];
+        if let Some((cached, image)) = slot
+            && *cached == page
+        {
+            return Ok(image.clone());
+        }
+        self.check(page)?;
+        let mut image = match slot.take() {
+            Some((_, image)) => image,
+            None => Rc::new([0; PAGE_SIZE]),
+        };
+        let read = self.pages.page(PageNo(page), Rc::make_mut(&mut image));
+        read.map_err(|source| Error::Read {
+            page: PageNo(page),
+            source,
+        })?;
+        *slot = Some((page, image.clone()));
+        Ok(image)
+    }
+}
+
+/// Reads a big-endian number. Beyond the end it is 0, which is no page.
+#[inline]
+pub(crate) fn u32_at(image: &Image, at: usize) -> u32 {
+    let bytes = image.get(at..).and_then(<[u8]>::first_chunk);
+    bytes.map_or(0, |bytes| u32::from_be_bytes(*bytes))
+}

@@ -1,0 +1,241 @@
+//! Pairs the old and new rows of a table by key, in bounded memory and without sorting.
+//!
+//! Both sides come in the order of their B-trees, so a merge finds most partners, and all if the key is the rowid. With another key
+//! the partner may be anywhere: `REPLACE` gives a row a new rowid, and the merge knows no collations. So the keys that the merge
+//! leaves over are collected, as many as fit in memory, and looked up in one pass over the other side. The bound on memory decides
+//! how many such passes there are, but never the result.
+
+use std::cmp::Ordering;
+use std::collections::HashMap;
+
+use crate::change::Change;
+use crate::cursor::{Cursor, Entry, Rows};
+use crate::error::Result;
+use crate::node::Node;
+use crate::record::is_identical;
+use crate::sabotage::{Fault, is_planted};
+use crate::walk::{Runs, Walk};
+
+/// What a key takes in the hash table beside its own bytes.
+const KEY_OVERHEAD_BYTES: usize = 64;
+
+/// The page and cell of the row with each key, if there is such a row.
+type Partners = HashMap<Box<[u8]>, Option<(u32, u16)>>;
+
+/// Reports the deletes, and then the creates and updates. `walk` is given if equal cells mean equal rows.
+pub(crate) fn report_rows(
+    old: Rows<'_>,
+    new: Rows<'_>,
+    walk: Option<&Walk<'_>>,
+    key_bytes_max: usize,
+    report: &mut dyn FnMut(Change<'_>) -> Result<()>,
+) -> Result<()> {
+    let (mut old_runs, mut new_runs) = (old.runs.clone(), new.runs.clone());
+    if let Some(walk) = walk {
+        trim::<true>(walk, (old, &mut old_runs), (new, &mut new_runs))?;
+        trim::<false>(walk, (old, &mut old_runs), (new, &mut new_runs))?;
+    }
+    let old = Rows {
+        runs: &old_runs,
+        ..old
+    };
+    let new = Rows {
+        runs: &new_runs,
+        ..new
+    };
+    Merge::new(old, new, walk)?.pair(key_bytes_max, |entry, partner| match partner {
+        Some(_) => Ok(()),
+        None => old.with_row(entry, |row| report(Change::Delete(row))),
+    })?;
+    Merge::new(new, old, walk)?.pair(key_bytes_max, |entry, partner| {
+        new.with_row(entry, |after| {
+            let Some((page, index)) = partner else {
+                return report(Change::Create(after));
+            };
+            let node = Node::read(old.pager, page)?;
+            old.with_row(&Entry { node, index }, |before| {
+                let mut pairs = before.values.iter().zip(after.values);
+                match pairs.all(|(before, after)| is_identical(*before, *after)) {
+                    true => Ok(()),
+                    false => report(Change::Update { before, after }),
+                }
+            })
+        })
+    })
+}
+
+/// Whether the two sides differ in any record. It needs no layout.
+pub(crate) fn records_differ(old: Rows<'_>, new: Rows<'_>) -> Result<bool> {
+    let (mut olds, mut news) = (old.cursor(), new.cursor());
+    loop {
+        let (before, after) = match (olds.next()?, news.next()?) {
+            (Some(before), Some(after)) => (before, after),
+            (before, after) => return Ok(before.is_some() || after.is_some()),
+        };
+        let (before, after) = (before.cell()?, after.cell()?);
+        if before.rowid != after.rowid || before.record(old.pager)? != after.record(new.pager)? {
+            return Ok(true);
+        }
+    }
+}
+
+/// Removes the cells with which both sides begin, or end. Of a small transaction this leaves only the changed rows.
+fn trim<const FRONT: bool>(
+    walk: &Walk<'_>,
+    (old, old_runs): (Rows<'_>, &mut Runs),
+    (new, new_runs): (Rows<'_>, &mut Runs),
+) -> Result<()> {
+    let outer = |runs: &Runs| if FRONT { 0 } else { runs.len() - 1 };
+    while !old_runs.is_empty() && !new_runs.is_empty() {
+        let (old_at, new_at) = (outer(old_runs), outer(new_runs));
+        let before = Node::read(old.pager, old_runs[old_at].page)?;
+        let after = Node::read(new.pager, new_runs[new_at].page)?;
+        let (olds, news) = (&mut old_runs[old_at].cells, &mut new_runs[new_at].cells);
+        for _ in 0..olds.len().min(news.len()) {
+            let (one, other) = if FRONT {
+                (olds.start, news.start)
+            } else {
+                (olds.end - 1, news.end - 1)
+            };
+            if !walk.is_same(&before.cell(one)?, &after.cell(other)?) {
+                return Ok(());
+            }
+            match FRONT {
+                true => (olds.start, news.start) = (one + 1, other + 1),
+                false => (olds.end, news.end) = (one, other),
+            }
+        }
+        for (runs, at) in [(&mut *old_runs, old_at), (&mut *new_runs, new_at)] {
+            if runs[at].cells.is_empty() {
+                runs.remove(at);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Goes through the left rows, and keeps pace on the right.
+#[derive(Clone)]
+struct Merge<'a> {
+    left: Rows<'a>,
+    right: Rows<'a>,
+    lefts: Cursor<'a>,
+    rights: Cursor<'a>,
+    /// The first right row that is not passed yet.
+    candidate: Option<Entry>,
+    walk: Option<&'a Walk<'a>>,
+    /// Whether rowids do not suffice to find partners.
+    uses_keys: bool,
+    /// With `uses_keys`, the key of the last left row.
+    key: Vec<u8>,
+    /// Empty until it is needed.
+    candidate_key: Vec<u8>,
+}
+
+impl<'a> Merge<'a> {
+    fn new(left: Rows<'a>, right: Rows<'a>, walk: Option<&'a Walk<'a>>) -> Result<Self> {
+        let (mut rights, layout) = (right.cursor(), &left.table.layout);
+        let candidate = rights.next()?;
+        Ok(Self {
+            left,
+            right,
+            lefts: left.cursor(),
+            rights,
+            uses_keys: candidate.is_some()
+                && !layout.key.is_empty()
+                && layout.rowid_alias.is_none(),
+            candidate,
+            walk,
+            key: Vec::new(),
+            candidate_key: Vec::new(),
+        })
+    }
+
+    /// Gives each left row with the page and cell of its partner. Rows that surely did not change may be left out.
+    fn pair(
+        mut self,
+        key_bytes_max: usize,
+        mut take: impl FnMut(&Entry, Option<(u32, u16)>) -> Result<()>,
+    ) -> Result<()> {
+        let mut partners = Partners::new();
+        while let Some((entry, partner)) = self.next()? {
+            let mut partner = partner.map(|it| (it.node.page, it.index));
+            if partner.is_none() && self.uses_keys && !is_planted(Fault::PairsOnlyNeighbours) {
+                partner = match partners.get(&*self.key) {
+                    Some(partner) => *partner,
+                    None => {
+                        self.clone().look_ahead(key_bytes_max, &mut partners)?;
+                        partners[&*self.key]
+                    }
+                };
+            }
+            take(&entry, partner)?;
+        }
+        Ok(())
+    }
+
+    /// Looks up the present key, and the following ones for which the merge finds no partner.
+    fn look_ahead(mut self, key_bytes_max: usize, partners: &mut Partners) -> Result<()> {
+        partners.clear();
+        partners.insert(self.key[..].into(), None);
+        let mut bytes = self.key.len();
+        while bytes < key_bytes_max
+            && let Some((_, partner)) = self.next()?
+        {
+            if partner.is_none() {
+                bytes += self.key.len() + KEY_OVERHEAD_BYTES;
+                partners.insert(self.key[..].into(), None);
+            }
+        }
+        let (mut rights, mut missing) = (self.right.cursor(), partners.len());
+        while missing > 0
+            && let Some(entry) = rights.next()?
+        {
+            self.right.key(&entry, &mut self.key)?;
+            if let Some(partner @ None) = partners.get_mut(&*self.key) {
+                *partner = Some((entry.node.page, entry.index));
+                missing -= 1;
+            }
+        }
+        Ok(())
+    }
+
+    fn next(&mut self) -> Result<Option<(Entry, Option<Entry>)>> {
+        'left: while let Some(entry) = self.lefts.next()? {
+            let cell = entry.cell()?;
+            self.key.clear();
+            while let Some(candidate) = &self.candidate {
+                let other = candidate.cell()?;
+                if self.walk.is_some_and(|walk| walk.is_same(&cell, &other)) {
+                    self.pass_candidate()?;
+                    continue 'left;
+                }
+                let mut order = other.rowid.cmp(&cell.rowid);
+                if order.is_eq() && self.uses_keys {
+                    if self.key.is_empty() {
+                        self.left.key(&entry, &mut self.key)?;
+                    }
+                    if self.candidate_key.is_empty() {
+                        self.right.key(candidate, &mut self.candidate_key)?;
+                    }
+                    order = self.candidate_key.cmp(&self.key);
+                }
+                match order {
+                    Ordering::Less => drop(self.pass_candidate()?),
+                    Ordering::Equal => return Ok(Some((entry, self.pass_candidate()?))),
+                    Ordering::Greater => break,
+                }
+            }
+            if self.uses_keys && self.key.is_empty() {
+                self.left.key(&entry, &mut self.key)?;
+            }
+            return Ok(Some((entry, None)));
+        }
+        Ok(None)
+    }
+
+    fn pass_candidate(&mut self) -> Result<Option<Entry>> {
+        self.candidate_key.clear();
+        Ok(std::mem::replace(&mut self.candidate, self.rights.next()?))
+    }
+}

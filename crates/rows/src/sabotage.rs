@@ -1,0 +1,29 @@
+//! Faults that this crate's tests plant, to see that they find them. Other builds have none.
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Fault {
+    IgnoresOverflowPages,
+    SkipsUnwrittenPages,
+    RemembersFreedPages,
+    ReadsOnlyLeaves,
+    PairsOnlyNeighbours,
+    TakesNullAsKey,
+    NeverResets,
+    HidesRenames,
+    ShowsInternalTables,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static PLANTED: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(test)]
+pub(crate) fn is_planted(fault: Fault) -> bool {
+    PLANTED.get() == Some(fault)
+}
+
+#[cfg(not(test))]
+pub(crate) fn is_planted(_: Fault) -> bool {
+    false
+}

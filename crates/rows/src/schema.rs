@@ -1,0 +1,217 @@
+//! The tables of a state, from the rows of `sqlite_schema`.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use tidemark_protocol::layout::{Column, Layout};
+use tidemark_protocol::sql::{tokens, unquoted};
+use tidemark_protocol::{PAGE_SIZE, Value, ValueRef};
+
+use crate::change::Table;
+use crate::cursor::Rows;
+use crate::error::{Error, Result, corrupt};
+use crate::pages::{Pager, u32_at};
+use crate::record::{borrowed, is_identical};
+use crate::walk::Runs;
+
+/// The root of `sqlite_schema`.
+pub(crate) const SCHEMA_ROOT: u32 = 1;
+
+/// Says how tables are stored. The engine's `table_layout` is one. A decoder asks only for definitions that are new to it.
+pub trait Layouts: Send + Sync {
+    /// Takes a table's name and text as `sqlite_schema` has them.
+    fn layout(&self, name: &str, sql: &str) -> std::result::Result<Layout, String>;
+}
+
+impl<F: Fn(&str, &str) -> std::result::Result<Layout, String> + Send + Sync> Layouts for F {
+    fn layout(&self, name: &str, sql: &str) -> std::result::Result<Layout, String> {
+        self(name, sql)
+    }
+}
+
+/// A row of `sqlite_schema`.
+pub(crate) struct Object {
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    /// 0 for views, triggers and virtual tables.
+    pub(crate) root: u32,
+    /// Empty for the index of a constraint.
+    pub(crate) sql: String,
+}
+
+impl Object {
+    /// Reads the cells of `sqlite_schema`.
+    pub(crate) fn read_all(pager: &Pager<'_>, runs: &Runs) -> Result<Vec<Self>> {
+        let header = pager.get(SCHEMA_ROOT)?;
+        let (page_size, reserved_bytes, encoding) =
+            (u32_at(&header, 16) >> 16, header[20], u32_at(&header, 56));
+        if page_size as usize != PAGE_SIZE || reserved_bytes != 0 || encoding > 1 {
+            return Err(corrupt(
+                SCHEMA_ROOT,
+                "it names another page size or encoding",
+            ));
+        }
+        let (table, mut objects) = (&schema_table(), Vec::new());
+        Rows { pager, table, runs }.for_each(|row| {
+            let [kind, name, sql] = [0, 1, 4].map(|at| {
+                let ValueRef::Text(text) = row.values[at] else {
+                    return String::new();
+                };
+                String::from_utf8_lossy(text).into_owned()
+            });
+            let root = if let ValueRef::Integer(root) = row.values[3] {
+                root
+            } else {
+                0
+            };
+            let root =
+                u32::try_from(root).map_err(|_| corrupt(SCHEMA_ROOT, "a root is no page"))?;
+            objects.push(Self {
+                kind,
+                name,
+                root,
+                sql,
+            });
+            Ok(())
+        })?;
+        Ok(objects)
+    }
+
+    pub(crate) fn is_of_sqlite(&self) -> bool {
+        self.name.starts_with("sqlite_")
+    }
+}
+
+fn schema_table() -> Table {
+    let columns = ["type", "name", "tbl_name", "rootpage", "sql"].map(|name| Column {
+        name: name.to_owned(),
+        declared_type: String::new(),
+        is_real: false,
+        is_generated: false,
+        default: Value::Null,
+    });
+    Table {
+        name: "sqlite_schema".to_owned(),
+        sql: String::new(),
+        layout: Layout {
+            fields: (0..columns.len()).map(Some).collect(),
+            columns: columns.into(),
+            ..Layout::default()
+        },
+    }
+}
+
+/// Returns the names, in lower case, of the tables in which libSQL keeps vector indexes.
+pub(crate) fn vector_tables(objects: &[Object]) -> HashSet<String> {
+    let is_vector_index = |object: &&Object| {
+        object.kind == "index"
+            && tokens(&object.sql)
+                .any(|word| unquoted(word.text).eq_ignore_ascii_case("libsql_vector_idx"))
+    };
+    let indexes = objects
+        .iter()
+        .filter(is_vector_index)
+        .map(|index| &*index.name);
+    let names = indexes.chain(["libsql_vector_meta"]);
+    names
+        .map(|name| name.to_ascii_lowercase() + "_shadow")
+        .collect()
+}
+
+/// A table and where it is stored.
+#[derive(Clone)]
+pub(crate) struct Stored {
+    pub(crate) table: Arc<Table>,
+    /// The root of the tree with its rows. If it has no such tree, the roots of all its shadow tables.
+    pub(crate) roots: Vec<u32>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Schema {
+    /// Sorted by name.
+    pub(crate) tables: Vec<Stored>,
+    /// Indexes into `tables`.
+    pub(crate) by_root: HashMap<u32, usize>,
+}
+
+impl Schema {
+    /// Takes the wanted tables, but no shadow tables. Layouts come from `known` where the text is the same.
+    pub(crate) fn new(
+        objects: &[Object],
+        is_wanted: impl Fn(&Object) -> bool,
+        known: &Self,
+        layouts: &dyn Layouts,
+    ) -> Result<Self> {
+        let table_of = |object: &Object| match known.get(&object.name) {
+            Some(known) if known.table.sql == object.sql => Ok(known.table.clone()),
+            _ => define(object, layouts).map(Arc::new),
+        };
+        let all = objects.iter().filter(|object| object.kind == "table");
+        let ordinary = all.clone().filter(|object| object.root != 0);
+        let mut ordinary: BTreeMap<_, _> = ordinary
+            .map(|it| (it.name.to_ascii_lowercase(), it))
+            .collect();
+        let mut tables = Vec::new();
+        for object in all.filter(|object| object.root == 0) {
+            let (table, mut roots) = (table_of(object)?, Vec::new());
+            let shadows = table.layout.shadows.clone().unwrap_or_default();
+            for name in &shadows.tables {
+                let shadow = ordinary.remove(&name.to_ascii_lowercase());
+                if shadows
+                    .content
+                    .as_ref()
+                    .is_none_or(|content| content == name)
+                {
+                    roots.extend(shadow.map(|shadow| shadow.root));
+                }
+            }
+            if is_wanted(object) {
+                tables.push(Stored { table, roots });
+            }
+        }
+        for object in ordinary.into_values().filter(|object| is_wanted(object)) {
+            tables.push(Stored {
+                table: table_of(object)?,
+                roots: vec![object.root],
+            });
+        }
+        tables.sort_by(|one, other| one.table.name.cmp(&other.table.name));
+        let numbered = tables.iter().enumerate();
+        let by_root = numbered
+            .flat_map(|(at, it)| it.roots.iter().map(move |root| (*root, at)))
+            .collect();
+        Ok(Self { tables, by_root })
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Stored> {
+        let at = self.tables.binary_search_by_key(&name, |it| &it.table.name);
+        at.ok().map(|at| &self.tables[at])
+    }
+}
+
+fn define(object: &Object, layouts: &dyn Layouts) -> Result<Table> {
+    let (name, sql) = (object.name.clone(), object.sql.clone());
+    let message = match layouts.layout(&name, &sql) {
+        Ok(layout) if layout.key.iter().all(|at| *at < layout.columns.len()) => {
+            return Ok(Table { name, sql, layout });
+        }
+        Ok(_) => "its key is not among its columns".to_owned(),
+        Err(message) => message,
+    };
+    Err(Error::Layout {
+        table: name,
+        message,
+    })
+}
+
+/// Whether any record means the same under both layouts, but for columns that `new` adds at the end. Names do not count.
+pub(crate) fn extends(new: &Layout, old: &Layout) -> bool {
+    let reads_alike = |(new, old): (&Column, &Column)| {
+        new.is_real == old.is_real && is_identical(borrowed(&new.default), borrowed(&old.default))
+    };
+    (&new.key, new.rowid_alias, new.is_without_rowid)
+        == (&old.key, old.rowid_alias, old.is_without_rowid)
+        && new.fields.starts_with(&old.fields)
+        && new.columns.len() >= old.columns.len()
+        && new.columns.iter().zip(&old.columns).all(reads_alike)
+}

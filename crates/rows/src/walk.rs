@@ -1,0 +1,350 @@
+//! Finds the cells in which two states may differ, without reading what they share.
+//!
+//! The map has the parent of each page in the old state. A page is never judged by its content alone: `DELETE` and `DROP` free
+//! pages without writing them, and a restore takes them back in the same way.
+//!
+//! 1. [`Walk::mark`] marks each written page and its ancestors. If an overflow page is marked, the page with its cell counts as
+//!    written, because an update of equal length may write nothing else.
+//! 2. [`Walk::new_tree`] goes down from a root. A page that was in the same tree and is not written is *kept*, and only its marked
+//!    children are visited. Any other page gives its cells, and all its children are visited.
+//! 3. [`Walk::old_tree`] does the same in the old state, once all new trees are walked. It skips exactly the kept pages.
+//! 4. [`Walk::commit`] makes the map that of the new state.
+//!
+//! No page is visited twice in a state, so a walk ends on any bytes.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use tidemark_protocol::PAGE_SIZE;
+
+use crate::error::{Result, corrupt};
+use crate::node::{Cell, Node};
+use crate::pages::{Pager, u32_at};
+use crate::sabotage::{Fault, is_planted};
+
+/// SQLite refuses a deeper tree.
+const DEPTH_MAX: usize = 20;
+/// Where page 1 names the first page of the list of free pages.
+const FREELIST_AT: usize = 32;
+
+/// The page is an overflow page. This is the only flag that outlasts a walk.
+const OVERFLOW: u8 = 1;
+const WRITTEN: u8 = 1 << 1;
+const MARKED: u8 = 1 << 2;
+const KEPT: u8 = 1 << 3;
+const IN_OLD: u8 = 1 << 4;
+const IN_NEW: u8 = 1 << 5;
+const NEW_OVERFLOW: u8 = 1 << 6;
+
+/// The parent of each page of some trees, by page number. It takes five bytes a page.
+#[derive(Clone, Default)]
+pub(crate) struct PageMap {
+    /// A root is its own parent. That of an overflow page is the page that points to it. 0: the page is in none of the trees.
+    parents: Vec<u32>,
+    flags: Vec<u8>,
+}
+
+impl PageMap {
+    /// Maps no more than a walk with these written pages needs: interior pages, and the leaves that are written. `roots` must be
+    /// all roots, those of indexes too. Returns `None` if a written page is an overflow page of another leaf.
+    pub(crate) fn around(
+        pager: &Pager<'_>,
+        roots: impl Iterator<Item = u32>,
+        written: &[u32],
+    ) -> Result<Option<Self>> {
+        let mut map = Self::default();
+        let mut walk = Walk::new(&mut map, pager.count);
+        let written = written.iter().filter(|page| pager.check(**page).is_ok());
+        written.clone().for_each(|page| walk.set(*page, WRITTEN));
+        for root in roots {
+            let mut tree = Tree::new(pager, IN_NEW, None);
+            tree.skips_leaves = true;
+            walk.visit(&mut tree, root, root, 0)?;
+        }
+        walk.visit_free_pages(pager)?;
+        let is_complete = written.clone().all(|page| walk.has(*page, IN_NEW));
+        walk.commit();
+        Ok(is_complete.then_some(map))
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.parents.capacity() * size_of::<u32>() + self.flags.capacity()
+    }
+
+    fn root_of(&self, mut page: u32) -> Option<u32> {
+        for _ in 0..=DEPTH_MAX {
+            match self.parents[page as usize] {
+                0 => break,
+                parent if parent == page => return Some(page),
+                parent => page = parent,
+            }
+        }
+        None
+    }
+}
+
+/// Neighbouring cells of a page, at least one.
+#[derive(Clone)]
+pub(crate) struct Run {
+    pub(crate) page: u32,
+    pub(crate) cells: Range<u16>,
+}
+
+/// Cells in the order of their tree.
+pub(crate) type Runs = VecDeque<Run>;
+
+/// One step from the map's state to another. Without [`Walk::commit`] the map stays as it was.
+pub(crate) struct Walk<'m> {
+    map: &'m mut PageMap,
+    /// The pages whose flags must be cleared at the end.
+    flagged: Vec<u32>,
+    /// The parent of each marked page, and that page. Sorted.
+    marked: Vec<(u32, u32)>,
+    /// Each page that was visited in the new state, and its parent there.
+    parents: Vec<(u32, u32)>,
+}
+
+/// The walk of one tree in one state.
+struct Tree<'a> {
+    pager: &'a Pager<'a>,
+    /// [`IN_OLD`] or [`IN_NEW`].
+    state: u8,
+    /// The root of the old tree whose pages this new one may keep.
+    old_root: Option<u32>,
+    /// Leaves that are not written enter the map unread. All leaves of a tree have the same depth.
+    skips_leaves: bool,
+    leaf_depth: Option<usize>,
+    runs: Runs,
+}
+
+impl<'a> Tree<'a> {
+    fn new(pager: &'a Pager<'a>, state: u8, old_root: Option<u32>) -> Self {
+        Self {
+            pager,
+            state,
+            old_root,
+            skips_leaves: false,
+            leaf_depth: None,
+            runs: Runs::new(),
+        }
+    }
+}
+
+impl<'m> Walk<'m> {
+    /// `page_count` is that of the larger state.
+    pub(crate) fn new(map: &'m mut PageMap, page_count: u32) -> Self {
+        let length = map.parents.len().max(page_count as usize + 1);
+        map.parents.resize(length, 0);
+        map.flags.resize(length, 0);
+        Self {
+            map,
+            flagged: Vec::new(),
+            marked: Vec::new(),
+            parents: Vec::new(),
+        }
+    }
+
+    /// Returns the roots of the trees that have a written page.
+    pub(crate) fn mark(&mut self, written: &[u32]) -> Vec<u32> {
+        let mut roots = Vec::new();
+        for mut page in written.iter().copied() {
+            let mut flags = WRITTEN | MARKED;
+            while let Some(&parent @ 1..) = self.map.parents.get(page as usize) {
+                let was_marked = self.has(page, MARKED);
+                self.set(page, flags);
+                if was_marked || self.has(page, OVERFLOW) && is_planted(Fault::IgnoresOverflowPages)
+                {
+                    break;
+                }
+                if parent == page {
+                    roots.push(page);
+                    break;
+                }
+                if !self.has(page, OVERFLOW) {
+                    self.marked.push((parent, page));
+                    flags = MARKED;
+                }
+                page = parent;
+            }
+        }
+        self.marked.sort_unstable();
+        roots
+    }
+
+    /// Returns the cells of a new tree that it does not share with the old tree at `old_root`.
+    pub(crate) fn new_tree(
+        &mut self,
+        pager: &Pager<'_>,
+        root: u32,
+        old_root: Option<u32>,
+    ) -> Result<Runs> {
+        let mut tree = Tree::new(pager, IN_NEW, old_root);
+        self.visit(&mut tree, root, root, 0)?;
+        Ok(tree.runs)
+    }
+
+    /// Returns the cells of an old tree that no new tree has kept.
+    pub(crate) fn old_tree(&mut self, pager: &Pager<'_>, root: u32) -> Result<Runs> {
+        let mut tree = Tree::new(pager, IN_OLD, None);
+        self.visit(&mut tree, root, root, 0)?;
+        Ok(tree.runs)
+    }
+
+    /// Whether a cell of each state surely hold the same record. It reads no overflow page.
+    #[inline]
+    pub(crate) fn is_same(&self, one: &Cell<'_>, other: &Cell<'_>) -> bool {
+        one == other && !self.has(one.overflow, MARKED)
+    }
+
+    pub(crate) fn commit(self) {
+        for page in &self.flagged {
+            if self.has(*page, IN_OLD) && !is_planted(Fault::RemembersFreedPages) {
+                self.map.parents[*page as usize] = 0;
+                self.map.flags[*page as usize] &= !OVERFLOW;
+            }
+        }
+        for (page, parent) in &self.parents {
+            let is_overflow = self.has(*page, NEW_OVERFLOW);
+            self.map.parents[*page as usize] = *parent;
+            self.map.flags[*page as usize] = if is_overflow { OVERFLOW } else { 0 };
+        }
+    }
+
+    fn visit(&mut self, tree: &mut Tree<'_>, page: u32, parent: u32, depth: usize) -> Result<()> {
+        if depth > DEPTH_MAX {
+            return Err(corrupt(page, "its tree is too deep"));
+        }
+        self.enter(tree, page, parent)?;
+        if !self.has(page, WRITTEN | OVERFLOW) {
+            if tree.old_root.is_some() && self.map.root_of(page) == tree.old_root {
+                self.set(page, KEPT);
+            }
+            if self.has(page, KEPT) {
+                return self.visit_marked_children(tree, page, depth);
+            }
+            if tree.skips_leaves && tree.leaf_depth == Some(depth)
+                || tree.state == IN_OLD && is_planted(Fault::SkipsUnwrittenPages)
+            {
+                return Ok(());
+            }
+        }
+        let node = Node::read(tree.pager, page)?;
+        if node.has_rows() {
+            self.visit_overflow_pages(tree, &node)?;
+        }
+        if node.is_leaf {
+            tree.leaf_depth = Some(depth);
+            if node.cell_count > 0 {
+                let cells = 0..node.cell_count;
+                tree.runs.push_back(Run { page, cells });
+            }
+        }
+        for (index, child) in (0..).zip(node.children()) {
+            self.visit(tree, child, page, depth + 1)?;
+            if node.has_rows() && index < node.cell_count && !is_planted(Fault::ReadsOnlyLeaves) {
+                let cells = index..index + 1;
+                tree.runs.push_back(Run { page, cells });
+            }
+        }
+        Ok(())
+    }
+
+    fn visit_marked_children(
+        &mut self,
+        tree: &mut Tree<'_>,
+        page: u32,
+        depth: usize,
+    ) -> Result<()> {
+        if !self.has(page, MARKED) {
+            return Ok(());
+        }
+        let first = self.marked.partition_point(|(parent, _)| *parent < page);
+        let end = self.marked.partition_point(|(parent, _)| *parent <= page);
+        if let [(_, child)] = self.marked[first..end] {
+            return self.visit(tree, child, page, depth + 1);
+        }
+        // Only the page knows the order of several children.
+        for child in Node::read(tree.pager, page)?.children() {
+            if self.has(child, MARKED) {
+                self.visit(tree, child, page, depth + 1)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn visit_overflow_pages(&mut self, tree: &Tree<'_>, node: &Node) -> Result<()> {
+        let mut local_bytes = 0;
+        for index in 0..node.cell_count {
+            let cell = node.cell(index)?;
+            local_bytes += cell.local.len();
+            let (mut page, mut parent) = (cell.overflow, node.page);
+            for remaining in (0..cell.overflow_pages()).rev() {
+                self.enter(tree, page, parent)?;
+                if tree.state == IN_NEW {
+                    // The rest of an unmarked chain is as it was, whichever cell has it now.
+                    let is_kept = self.has(page, OVERFLOW) && !self.has(page, MARKED);
+                    self.set(page, NEW_OVERFLOW | if is_kept { KEPT } else { 0 });
+                }
+                if remaining == 0 || self.has(page, KEPT) {
+                    break;
+                }
+                (page, parent) = (u32_at(&*tree.pager.get(page)?, 0), page);
+            }
+        }
+        match local_bytes > PAGE_SIZE {
+            true => Err(corrupt(node.page, "its cells overlap")),
+            false => Ok(()),
+        }
+    }
+
+    fn visit_free_pages(&mut self, pager: &Pager<'_>) -> Result<()> {
+        let list = Tree::new(pager, IN_NEW, None);
+        let mut trunk = u32_at(&*pager.get(1)?, FREELIST_AT);
+        while trunk != 0 {
+            self.enter(&list, trunk, 0)?;
+            let image = pager.get(trunk)?;
+            for index in 0..u32_at(&image, 4) as usize {
+                self.enter(&list, u32_at(&image, 8 + 4 * index), 0)?;
+            }
+            trunk = u32_at(&image, 0);
+        }
+        Ok(())
+    }
+
+    fn enter(&mut self, tree: &Tree<'_>, page: u32, parent: u32) -> Result<()> {
+        tree.pager.check(page)?;
+        if self.has(page, tree.state) {
+            return Err(corrupt(page, "it is used twice"));
+        }
+        self.set(page, tree.state);
+        if tree.state == IN_NEW {
+            self.parents.push((page, parent));
+        }
+        Ok(())
+    }
+
+    /// Whether the page has any of these flags.
+    #[inline]
+    fn has(&self, page: u32, flags: u8) -> bool {
+        self.map
+            .flags
+            .get(page as usize)
+            .is_some_and(|has| has & flags != 0)
+    }
+
+    fn set(&mut self, page: u32, flags: u8) {
+        let has = &mut self.map.flags[page as usize];
+        if *has & !OVERFLOW == 0 {
+            self.flagged.push(page);
+        }
+        *has |= flags;
+    }
+}
+
+impl Drop for Walk<'_> {
+    fn drop(&mut self) {
+        for page in &self.flagged {
+            self.map.flags[*page as usize] &= OVERFLOW;
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! How a table's rows are stored. The engine learns this from SQLite, and the decoder of rows uses it.
+
+use crate::Value;
+
+/// The columns of a table, and where its records have them.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Layout {
+    /// In the order of the definition, without VIRTUAL generated columns.
+    pub columns: Vec<Column>,
+    /// The declared primary key, as indexes into `columns`. Empty if there is none.
+    pub key: Vec<usize>,
+    /// The column that is another name for the rowid.
+    pub rowid_alias: Option<usize>,
+    /// Whether the table is `WITHOUT ROWID`.
+    pub is_without_rowid: bool,
+    /// For each field of a record, the column whose value it holds, if any.
+    pub fields: Vec<Option<usize>>,
+    /// Present for a virtual table.
+    pub shadows: Option<Shadows>,
+}
+
+/// A stored column.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Column {
+    /// The name, without quotes.
+    pub name: String,
+    /// The type as it was declared. It may be empty.
+    pub declared_type: String,
+    /// Whether the affinity is REAL. SQLite may store such a value as an integer.
+    pub is_real: bool,
+    /// Whether this is a STORED generated column.
+    pub is_generated: bool,
+    /// The value in rows that were written before the column was added.
+    pub default: Value,
+}
+
+/// The ordinary tables in which a virtual table keeps its content.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Shadows {
+    /// Their names, sorted.
+    pub tables: Vec<String>,
+    /// The one whose records are the virtual table's rows. Only FTS5 with its own content has one.
+    pub content: Option<String>,
+}
