@@ -8,6 +8,8 @@
 //! the answers. [`check_values`] uses only the values, as if positions and places could be false. A [`Summary`] has the
 //! counts of a run.
 //!
+//! A [`Mirror`] checks a stream of changes, of any tables.
+//!
 //! This crate does no IO and never waits, so the simulation uses it too.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,12 +21,14 @@ use tidemark_protocol::{Position, RequestId};
 mod acknowledged;
 mod check;
 mod dialogue;
+mod mirror;
 mod seen;
 mod summary;
 mod values;
 
 pub use check::{Check, Guarantee, Reach, Violation, broken_guarantees, check, check_with};
 pub use dialogue::{Dialogue, Ending, Plan, Reply};
+pub use mirror::{Mirror, Mismatch};
 pub use summary::Summary;
 pub use values::{Contradiction, check_values};
 
