@@ -7,11 +7,11 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::bail;
-use tidemark_gateway::{Claims, SigningKey};
+use anyhow::{Context as _, anyhow, bail};
+use tidemark_gateway::{Claims, QueryClaim, SigningKey};
 use tidemark_host::{SystemClock, SystemRandom};
-use tidemark_protocol::Right;
 use tidemark_protocol::env::{Clock as _, Random as _};
+use tidemark_protocol::{DatabaseId, Right};
 
 use self::revocation::{NodeArgs, RevokeArgs};
 use super::private_file;
@@ -72,6 +72,55 @@ struct CreateArgs {
     /// How long the token counts, such as 30d [default: as long as the nodes have the key]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     expires: Option<Duration>,
+
+    #[command(flatten)]
+    query: QueryArgs,
+}
+
+#[derive(clap::Args, Debug)]
+#[command(next_help_heading = "A token for one query")]
+struct QueryArgs {
+    /// The only SQL that the token may run, by GET or as a live query. Such a token may stand in a URL
+    #[arg(long, value_name = "SQL", requires = "database", conflicts_with_all = WIDER)]
+    query: Option<String>,
+
+    /// The UUID of the query's database
+    #[arg(long, value_name = "UUID", requires = "query", conflicts_with_all = WIDER)]
+    database: Option<DatabaseId>,
+
+    /// Fixed values of the first parameters, such as '["lobby", 7]'. The caller chooses the others
+    #[arg(long, value_name = "JSON", requires = "query", conflicts_with_all = WIDER)]
+    params: Option<String>,
+
+    /// How long a cache may serve an answer without asking again [default: 0s]
+    #[arg(long, value_name = "TIME", requires = "query", conflicts_with_all = WIDER, value_parser = humantime::parse_duration)]
+    max_age: Option<Duration>,
+
+    /// How much longer a cache may serve it while it asks again [default: 0s]
+    #[arg(long, value_name = "TIME", requires = "query", conflicts_with_all = WIDER, value_parser = humantime::parse_duration)]
+    stale_while_revalidate: Option<Duration>,
+}
+
+/// The flags for rights on whole databases.
+const WIDER: [&str; 4] = ["read", "write", "schema", "administer"];
+
+impl QueryArgs {
+    fn claim(self) -> anyhow::Result<Option<QueryClaim>> {
+        let Some((sql, database)) = self.query.zip(self.database) else {
+            return Ok(None);
+        };
+        let params = serde_json::from_str(self.params.as_deref().unwrap_or("[]"));
+        let claim = QueryClaim {
+            params: params.context("--params is not a JSON array")?,
+            max_age: self.max_age.unwrap_or_default().as_secs(),
+            stale_while_revalidate: self.stale_while_revalidate.unwrap_or_default().as_secs(),
+            ..QueryClaim::new(database, &sql)
+        };
+        claim
+            .values()
+            .map_err(|reason| anyhow!("--params: {reason}"))?;
+        Ok(Some(claim))
+    }
 }
 
 /// Runs the command.
@@ -117,7 +166,9 @@ fn create(args: CreateArgs) -> anyhow::Result<Created> {
         schema,
         administer,
         expires,
+        query,
     } = args;
+    let query = query.claim()?;
     let rights = BTreeMap::from([
         (Right::Read, read),
         (Right::Write, write),
@@ -128,9 +179,9 @@ fn create(args: CreateArgs) -> anyhow::Result<Created> {
         .into_iter()
         .filter(|(_, databases)| !databases.is_empty())
         .collect();
-    if rights.is_empty() {
+    if rights.is_empty() && query.is_none() {
         bail!(
-            "the token has no rights: name databases with --read, --write, --schema or --administer"
+            "the token has no rights: name databases with --read, --write, --schema or --administer, or use --query"
         );
     }
     let key = SigningKey::read(&key)?;
@@ -144,7 +195,10 @@ fn create(args: CreateArgs) -> anyhow::Result<Created> {
         tidemark: Some(rights),
         ..Claims::default()
     };
-    let token = key.sign(&claims);
+    let token = match &query {
+        Some(query) => key.sign_query(&claims, query),
+        None => key.sign(&claims),
+    };
     Ok(Created { token, id })
 }
 
@@ -190,5 +244,22 @@ mod tests {
         assert!(nothing.contains("--read"), "{nothing}");
         let token = made(&[&words[..], &["--read", "shop,blog"]].concat()).unwrap();
         assert_eq!(token.split('.').count(), 3);
+
+        let uuid = "5e0d5bd4-6d05-4b9f-9a73-0f3a1d2c4b5e";
+        let query = [&words[..], &["--query", "SELECT ?", "--database", uuid]].concat();
+        for (first, more, reason) in [
+            (&query[..], &["--read", "shop"][..], "cannot be used with"),
+            (&query, &["--params", "7"], "JSON array"),
+            (&query, &["--params", "[{}]"], "params[0]"),
+            (&words, &["--query", "SELECT 1"], "--database"),
+            (
+                &words,
+                &["--read", "shop", "--params", "[1]"],
+                "cannot be used with",
+            ),
+        ] {
+            let error = made(&[first, more].concat()).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
     }
 }

@@ -82,7 +82,12 @@ fn identify(text: &str) -> anyhow::Result<RevokedToken> {
         });
     };
     let claims = BASE64_URL_SAFE_NO_PAD.decode(claims).ok();
-    let claims = claims.and_then(|claims| serde_json::from_slice::<Claims>(&claims).ok());
+    let claims = claims.and_then(|claims| {
+        let mut claims: serde_json::Map<_, _> = serde_json::from_slice(&claims).ok()?;
+        // A token can be revoked whatever its rights are.
+        claims.remove("tidemark");
+        serde_json::from_value::<Claims>(claims.into()).ok()
+    });
     let claims = claims.context("this has the form of a signed token, but cannot be read")?;
     let Some(id) = claims.jti else {
         bail!("the token has no identifier (jti): to revoke it, change the key that signed it");
