@@ -78,6 +78,13 @@ impl Api {
         Self::trusting(base, &Trust::system())
     }
 
+    /// Stops comparing answers with the description of the API.
+    #[must_use]
+    pub fn undescribed(mut self) -> Self {
+        self.described = false;
+        self
+    }
+
     fn trusting(base: &str, trust: &Trust) -> Self {
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(trust.client_config())

@@ -147,7 +147,7 @@ impl Description {
         }
         let response = self.followed(&response);
         self.check_headers(&response, &reply.headers)?;
-        if *method == Method::HEAD {
+        if *method == Method::HEAD || reply.status == 304 {
             return Ok(());
         }
         let media = reply.header("content-type").unwrap_or_default();

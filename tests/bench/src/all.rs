@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use crate::plot::{self, Series};
 
 /// What is run, as words of this program's command line.
-const RUNS: [&[&str]; 21] = [
+const RUNS: [&[&str]; 22] = [
     &["http"],
     &["steady"],
     &["secured"],
@@ -33,6 +33,7 @@ const RUNS: [&[&str]; 21] = [
     &["branch"],
     &["new-replica"],
     &["on-demand"],
+    &["changes"],
 ];
 
 /// Connections of the rows that are drawn.

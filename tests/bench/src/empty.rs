@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
-use axum::routing::post;
+use axum::routing::{any, post};
 use tokio::net::TcpListener;
 
 use crate::append::Segment;
@@ -38,7 +38,7 @@ pub(crate) async fn serve(syncing: Syncing) -> anyhow::Result<()> {
     std::io::stdin().read_to_end(&mut answer)?;
     let answer = ([(CONTENT_TYPE, "application/json")], Bytes::from(answer));
     let handler = match syncing.directory {
-        None => post(async move |_body: Bytes| answer.clone()),
+        None => any(async move |_body: Bytes| answer.clone()),
         Some(directory) => {
             let segment = Arc::new(Mutex::new(Segment::open(&directory)?));
             let record = Bytes::from(vec![0xa5; syncing.bytes]);

@@ -21,7 +21,7 @@ pub(crate) struct Round {
     pub(crate) micros: Histogram<u64>,
 }
 
-/// Loads `address` over `connections` for `duration`. Any answer but 200 is an error.
+/// Loads `address` over `connections` for `duration`. Any answer but 200 and 304 is an error.
 pub(crate) async fn run(
     address: SocketAddr,
     connections: u64,
@@ -137,6 +137,9 @@ pub(crate) async fn read_answer(
             continue;
         };
         let status = answer.code.unwrap_or(0);
+        if status == 304 {
+            return Ok(());
+        }
         let length = answer
             .headers
             .iter()

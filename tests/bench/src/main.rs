@@ -15,6 +15,7 @@ mod append;
 mod branch;
 mod catch_up;
 mod cell;
+mod changes;
 mod density;
 mod empty;
 mod faces;
@@ -187,6 +188,8 @@ enum What {
     Updates(updates::Args),
     /// Two cells far apart: a near write, a far write, and what writers wait during moves.
     Placement(placement::Args),
+    /// Streams of changes, live queries and reads by GET, each beside its aim.
+    Changes(changes::Args),
     /// Start time and memory.
     Footprint,
     /// Many databases on one node, few of them in use: memory, start, first queries.
@@ -372,6 +375,7 @@ async fn main() -> anyhow::Result<()> {
         What::Parents(args) => parents::run(args).await,
         What::Updates(args) => updates::run(args).await,
         What::Placement(args) => placement::run(args).await,
+        What::Changes(args) => changes::run(args).await,
         What::Footprint => lag::footprint().await,
         What::Density {
             databases,
