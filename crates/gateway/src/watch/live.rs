@@ -15,11 +15,12 @@ use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use tidemark_protocol::live::{ETag, WatchMessage};
 use tidemark_protocol::render::ValueForm;
-use tidemark_protocol::{Bookmark, Failure, FailureKind};
+use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
 
 use self::watches::Watches;
 use super::message::Message;
 use super::response::{Framing, last_event_id, stay_open, streaming};
+use super::search::as_reader;
 use crate::access::Credential;
 use crate::gateway::{Gateway, Shared};
 use crate::http::header::FORWARDED_BY;
@@ -84,7 +85,20 @@ async fn begin(
     }
     let permit = gateway.sockets.take()?;
     let mut watches = Watches::new(gateway, name, form.unwrap_or(options.form));
-    if let Some(watch) = watch {
+    if let Some(mut watch) = watch {
+        if let ReadContract::Bookmark(session) = options.read {
+            watch.after.get_or_insert(session);
+        }
+        // The source checks this too, but a refusal need not wait for one.
+        let mut statement = watch
+            .parse(watches.form, &gateway.admission.limits().query)?
+            .statement;
+        as_reader(
+            gateway,
+            &credential.clone().for_query(&mut statement),
+            async { Ok(()) },
+        )
+        .await?;
         watches.watch(watch, credential.clone())?;
     }
     if options.forwarded {

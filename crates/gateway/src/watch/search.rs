@@ -277,7 +277,9 @@ pub(super) async fn as_reader<T>(
     credential: &Credential,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let permissions = gateway.permissions(credential)?;
+    let permissions = gateway
+        .permissions(credential)
+        .inspect_err(|it| gateway.node.audit.refuse(&credential.who(), None, it))?;
     with_context(credential.who(), permissions, Right::Read, work).await
 }
 

@@ -12,6 +12,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tidemark_gateway::ServeConfig;
 use tidemark_net::{Certificate, PlainHttp, TlsListener, Trust};
+use tidemark_protocol::changes::Since;
 use tidemark_protocol::node::Role;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -22,10 +23,15 @@ use tokio_rustls::client::TlsStream;
 
 use crate::double::{Double, Reply};
 use crate::server::{DATABASES, Server, WAIT_MAX, in_time, until};
+use crate::streams::{CHANGES, Script, flood};
 
 const SHORT: Duration = Duration::from_millis(50);
 
 async fn start(change: impl FnOnce(&mut ServeConfig)) -> (Server, Trust) {
+    start_with(change, Arc::default()).await
+}
+
+async fn start_with(change: impl FnOnce(&mut ServeConfig), script: Arc<Script>) -> (Server, Trust) {
     let files = tempfile::tempdir().unwrap();
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let (chain, key) = (files.path().join("chain"), files.path().join("key"));
@@ -36,7 +42,13 @@ async fn start(change: impl FnOnce(&mut ServeConfig)) -> (Server, Trust) {
     let listener = TlsListener::new(socket, &certificate, PlainHttp::Nobody, None);
     let mut serving = ServeConfig::default();
     change(&mut serving);
-    let server = Server::start_on(listener, Double::leading(), Role::Primary, |_| {}, serving);
+    let server = Server::start_on(
+        listener,
+        Double::leading(),
+        Role::Primary,
+        |config| config.changes = Some(script),
+        serving,
+    );
     (server, Trust::file(chain).unwrap())
 }
 
@@ -189,4 +201,31 @@ async fn stop_cuts_streams_that_do_not_finish() {
     server.stop.cancel();
     in_time(server.ended).await.unwrap();
     assert_eq!(length(busy).await, None);
+}
+
+#[tokio::test]
+async fn streams_of_changes_leave_the_places_of_queries_and_do_not_delay_a_stop() {
+    let script = Arc::<Script>::default();
+    let change = |serving: &mut ServeConfig| {
+        (serving.connections_max, serving.drain) = (1, Duration::from_secs(600))
+    };
+    let (server, trust) = start_with(change, Arc::clone(&script)).await;
+    let mut client = connect(&server, &trust).await;
+    let mut unread = Vec::new();
+    for _ in 0..3 {
+        let request = Request::get(format!("https://localhost{CHANGES}")).body(Body::empty());
+        unread.push(
+            in_time(client.send_request(request.unwrap()))
+                .await
+                .unwrap(),
+        );
+        flood(&script.stream(Since::Now).await);
+    }
+    assert_eq!(list(&mut client, "localhost").await, 200);
+    assert_eq!(
+        list(&mut connect(&server, &trust).await, "localhost").await,
+        200
+    );
+    server.stop.cancel();
+    in_time(server.ended).await.unwrap();
 }

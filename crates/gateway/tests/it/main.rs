@@ -21,6 +21,7 @@ mod rights;
 mod server;
 mod serving;
 mod sockets;
+mod streams;
 mod tokens;
 mod tools;
 mod transfer;

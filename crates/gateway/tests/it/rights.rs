@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reqwest::Method;
 use serde_json::Value;
-use tidemark_gateway::{Claims, DESCRIPTION, GatewayConfig, SigningKey, TokenKeys};
+use tidemark_gateway::{Claims, DESCRIPTION, GatewayConfig, QueryClaim, SigningKey, TokenKeys};
 use tidemark_protocol::{Right, Rights};
 
 use crate::double::KNOWN;
@@ -44,7 +44,7 @@ const FILE: &str = r#"{"action":"init","etag":"0123456789abcdef0123456789abcdef"
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the description, below [`DATABASES`] where it begins with a dot, with a body that it understands.
-const TABLE: [(&str, &str, &str, Needs); 71] = [
+const TABLE: [(&str, &str, &str, Needs); 74] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -152,6 +152,19 @@ const TABLE: [(&str, &str, &str, Needs); 71] = [
         "POST",
         "/tidemark/v1/databases/{database}/suggest-index",
         r#"{"sql":"SELECT 1"}"#,
+        READ,
+    ),
+    (
+        "GET",
+        "/tidemark/v1/databases/{database}/query?sql=SELECT+1",
+        "",
+        READ,
+    ),
+    ("GET", "/tidemark/v1/databases/{database}/changes", "", READ),
+    (
+        "GET",
+        "/tidemark/v1/databases/{database}/live?sql=SELECT+1",
+        "",
         READ,
     ),
     ("GET", "/tidemark/v1/tokens/revoked", "", Everywhere),
@@ -318,6 +331,21 @@ async fn each_token_opens_what_it_says_and_nothing_else() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[tokio::test]
+async fn token_for_one_query_opens_no_other_route() {
+    let key = SigningKey::generate();
+    let server = server(&key).await;
+    // The bodies have this very text. The URLs have it in upper case, which is another query.
+    let claim = QueryClaim::new(KNOWN.parse().unwrap(), "select 1");
+    let token = key.sign_query(&Claims::default(), &claim);
+    for (row, (method, of, _, needs)) in TABLE.iter().enumerate() {
+        if !matches!(needs, Nothing | Secret) {
+            let got = ask(&server, Some(&token), row, KNOWN).await;
+            assert_eq!(got.status, 403, "{method} {of}: {}", got.text());
+        }
+    }
 }
 
 #[tokio::test]

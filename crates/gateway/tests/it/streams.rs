@@ -1,0 +1,376 @@
+//! Streams of changes over a scripted source: their framing, their bounds, and how they change sources.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tidemark_gateway::{GatewayConfig, Keyring, ServeConfig};
+use tidemark_protocol::changes::{
+    ChangeSource, ChangeStream, ChangesRequest, Cursor, Forward, Item, Opened, Since,
+};
+use tidemark_protocol::node::Role;
+use tidemark_protocol::{DatabaseId, Failure};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio_tungstenite::tungstenite::Error;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+
+use crate::double::{Double, KNOWN};
+use crate::server::{Server, in_time, until};
+
+pub(crate) const CHANGES: &str = "/tidemark/v1/databases/shop/changes";
+const TOKEN: (&str, &str) = ("authorization", "Bearer secret");
+
+type Sender = mpsc::UnboundedSender<Item>;
+
+/// A source whose items come from the test.
+#[derive(Default)]
+pub(crate) struct Script {
+    opened: Mutex<VecDeque<(Since, Sender)>>,
+    /// It hands back all cursors before this transaction.
+    begins_at: Option<u32>,
+}
+
+#[derive(Debug)]
+struct Scripted(mpsc::UnboundedReceiver<Item>);
+
+#[async_trait]
+impl ChangeSource for Script {
+    async fn open(&self, _: DatabaseId, request: ChangesRequest) -> Result<Opened, Failure> {
+        if let until @ Some(first) = self.begins_at.map(|seq| cursor(seq).bookmark)
+            && !matches!(request.since, Since::Cursor(at) if at.has_reached(&first))
+        {
+            return Ok(Opened::Forward(Forward { until }));
+        }
+        let (sender, items) = mpsc::unbounded_channel();
+        if let (Some(seq), Since::Cursor(_)) = (self.begins_at, request.since) {
+            sender.send(item(seq, &[])).unwrap();
+        }
+        self.opened.lock().push_back((request.since, sender));
+        Ok(Opened::Stream(Box::new(Scripted(items))))
+    }
+}
+
+#[async_trait]
+impl ChangeStream for Scripted {
+    async fn next(&mut self) -> Result<Item, Failure> {
+        Ok(self
+            .0
+            .recv()
+            .await
+            .unwrap_or(Item::Forward(Forward::default())))
+    }
+}
+
+impl Script {
+    /// Returns the next stream that is opened, which must begin at `since`.
+    pub(crate) async fn stream(&self, since: impl Into<Since>) -> Sender {
+        until(|| !self.opened.lock().is_empty()).await;
+        let (asked, sender) = self.opened.lock().pop_front().unwrap();
+        assert_eq!(asked, since.into());
+        sender
+    }
+}
+
+fn cursor(seq: u32) -> Cursor {
+    format!("00000001-00000000-{seq:08x}-{:032x}", 0)
+        .parse()
+        .unwrap()
+}
+
+fn event(seq: u32, changes: &[Value]) -> Value {
+    let at = cursor(seq);
+    json!({ "type": "changes", "cursor": at, "bookmark": at, "last": true, "changes": changes })
+}
+
+fn item(seq: u32, changes: &[Value]) -> Item {
+    Item::Changes {
+        cursor: cursor(seq),
+        rows: changes.len() as u64,
+        json: event(seq, changes).to_string().into(),
+    }
+}
+
+/// Sends more than the buffers of a connection hold.
+pub(crate) fn flood(sender: &Sender) {
+    let large = item(1, &[" ".repeat(64 << 10).into()]);
+    (0..1000).for_each(|_| sender.send(large.clone()).unwrap());
+}
+
+async fn leader(
+    serving: ServeConfig,
+    change: impl FnOnce(&mut GatewayConfig),
+) -> (Server, Arc<Script>) {
+    let script = Arc::<Script>::default();
+    let change = |config: &mut GatewayConfig| {
+        config.changes = Some(script.clone());
+        change(config);
+    };
+    (
+        Server::start_as(Double::leading(), Role::Primary, change, serving).await,
+        script,
+    )
+}
+
+async fn open(server: &Server, query: &str, headers: &[(&str, &str)]) -> reqwest::Response {
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let request = client.get(format!("{}{CHANGES}{query}", server.base));
+    let request = headers
+        .iter()
+        .fold(request, |it, (name, value)| it.header(*name, *value));
+    in_time(request.send()).await.unwrap()
+}
+
+/// Reads the one message that is on its way.
+async fn next(response: &mut reqwest::Response) -> Value {
+    serde_json::from_slice(&in_time(response.chunk()).await.unwrap().unwrap()).unwrap()
+}
+
+async fn rest(response: reqwest::Response) -> Vec<Value> {
+    let text = in_time(response.text()).await.unwrap();
+    text.lines().map(|line| line.parse().unwrap()).collect()
+}
+
+#[tokio::test]
+async fn events_resume_at_their_id_and_pass_no_buffer() {
+    let (server, script) = leader(ServeConfig::default(), |_| {}).await;
+    let (one, two) = (cursor(1).to_string(), cursor(2));
+    let headers = [
+        ("accept", "text/event-stream"),
+        ("accept-encoding", "gzip"),
+        ("last-event-id", &one),
+    ];
+    let response = open(&server, "?since=snapshot", &headers).await;
+    assert_eq!(response.headers()["x-accel-buffering"], "no");
+    assert_eq!(response.headers()["x-d1-database-id"], KNOWN);
+    let source = script.stream(cursor(1)).await;
+    for item in [item(2, &[]), Item::Stale("cut".to_owned()), Item::End(two)] {
+        source.send(item).unwrap();
+    }
+    let expected = [
+        format!("id: {two}\ndata: {}\n\n", event(2, &[])),
+        "data: {\"type\":\"stale\",\"message\":\"cut\"}\n\n".to_owned(),
+        format!("id: {two}\ndata: {{\"type\":\"end\",\"cursor\":\"{two}\"}}\n\n"),
+    ];
+    assert_eq!(in_time(response.text()).await.unwrap(), expected.concat());
+}
+
+#[tokio::test]
+async fn debezium_has_a_line_for_each_row_also_through_a_relay() {
+    let (server, script) = leader(ServeConfig::default(), |_| {}).await;
+    let replica = Server::replica_of(&server.base).await;
+    let rows = [1, 2].map(|seq| json!({ "op": "c", "source": { "cursor": cursor(seq) } }));
+    let text = async |query, accept| {
+        let response = open(&replica, query, &[("accept", accept)]).await;
+        let source = script.stream(Since::Now).await;
+        source.send(item(2, &rows)).unwrap();
+        source.send(Item::End(cursor(2))).unwrap();
+        in_time(response.text()).await.unwrap()
+    };
+    let ([a, b], one, two) = (&rows, cursor(1), cursor(2));
+    assert_eq!(text("?format=debezium", "*/*").await, format!("{a}\n{b}\n"));
+    let events = text("?format=debezium", "text/event-stream").await;
+    assert_eq!(
+        events,
+        format!("id: {one}\ndata: {a}\n\nid: {two}\ndata: {b}\n\n")
+    );
+    let wrapped = text("?format=debezium&unwrap=false", "*/*").await;
+    assert!(
+        wrapped.starts_with(&event(2, &rows).to_string()),
+        "{wrapped}"
+    );
+}
+
+#[tokio::test]
+async fn replica_relays_until_its_own_buffer_begins_and_again_when_it_falls_out() {
+    let (server, there) = leader(ServeConfig::default(), |_| {}).await;
+    let here = Arc::new(Script {
+        begins_at: Some(2),
+        ..Script::default()
+    });
+    let change = |config: &mut GatewayConfig| config.changes = Some(here.clone());
+    let replica = Server::start_with(Double::following(&server.base), change).await;
+    let response = open(&replica, &format!("?since={}", cursor(1)), &[]).await;
+    let row = [json!("row")];
+
+    let relayed = there.stream(cursor(1)).await;
+    relayed.send(item(2, &row)).unwrap();
+    relayed.send(item(3, &row)).unwrap();
+    here.stream(cursor(2)).await.send(item(3, &row)).unwrap();
+    in_time(relayed.closed()).await;
+    there
+        .stream(cursor(3))
+        .await
+        .send(Item::End(cursor(3)))
+        .unwrap();
+
+    let end = json!({ "type": "end", "cursor": cursor(3) });
+    assert_eq!(
+        rest(response).await,
+        [event(2, &row), event(2, &[]), event(3, &row), end]
+    );
+}
+
+/// Passes bytes on to `server`. It damages an answer that has a `#`, and goes silent at a `~`.
+async fn faulty_link(server: &Server) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let address = server.base.replace("http://", "");
+    tokio::spawn(async move {
+        loop {
+            let (mut requests, mut back) = listener.accept().await.unwrap().0.into_split();
+            let (mut answers, mut forth) = TcpStream::connect(&address).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut requests, &mut forth).await });
+            tokio::spawn(async move {
+                while let Ok(byte) = answers.read_u8().await {
+                    let _ = match byte {
+                        b'#' => back.write_u8(b'!').await,
+                        b'~' => std::future::pending().await,
+                        _ => back.write_u8(byte).await,
+                    };
+                }
+            });
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn relay_resumes_after_damage_and_after_silence() {
+    let (server, script) = leader(ServeConfig::default(), |_| {}).await;
+    let replica = Server::replica_of(&faulty_link(&server).await).await;
+    let mut response = open(&replica, "", &[]).await;
+    let first = script.stream(Since::Now).await;
+    first.send(item(1, &[])).unwrap();
+    first.send(item(2, &[json!("#")])).unwrap();
+    assert_eq!(next(&mut response).await, event(1, &[]));
+
+    let second = script.stream(cursor(1)).await;
+    second.send(item(2, &[])).unwrap();
+    assert_eq!(next(&mut response).await, event(2, &[]));
+    second.send(item(3, &[json!("~")])).unwrap();
+    // Bytes of that message may still be on their way, so the time passes in steps.
+    for _ in 0..1000 {
+        if second.is_closed() {
+            break;
+        }
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_millis(100)).await;
+        tokio::time::resume();
+    }
+    assert!(second.is_closed());
+    let third = script.stream(cursor(2)).await;
+    third.send(Item::End(cursor(2))).unwrap();
+    let mut rest = rest(response).await;
+    rest.retain(|message| message["type"] != "stale");
+    assert_eq!(rest, [json!({ "type": "end", "cursor": cursor(2) })]);
+}
+
+#[tokio::test]
+async fn leader_without_the_route_is_named_as_an_older_release() {
+    use tidemark_protocol::crc::MessageCrc;
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let replica = Server::replica_of(&format!("http://{}", listener.local_addr().unwrap())).await;
+    let refusal = replica.get("/nowhere").await.text().to_owned();
+    let crc = MessageCrc::of(
+        &["404"],
+        [("content-type", &b"application/json"[..])].into_iter(),
+        None,
+    );
+    let headers = [
+        ("content-type", "application/json".to_owned()),
+        ("tidemark-guard", crc.to_string()),
+    ];
+    let old = axum::Router::new().fallback((axum::http::StatusCode::NOT_FOUND, headers, refusal));
+    tokio::spawn(axum::serve(listener, old).into_future());
+    for path in [CHANGES, "/tidemark/v1/databases/shop/live?sql=SELECT+1"] {
+        let message = replica.get(path).await.failure(503, 7905, "unavailable");
+        assert!(message.contains("older release"), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn token_has_a_bound_and_a_rate_and_its_removal_ends_its_streams() {
+    let keyring = Keyring::default();
+    keyring.set_tokens(vec!["secret".to_owned(), "other".to_owned()]);
+    let change = |config: &mut GatewayConfig| {
+        config.keyring = keyring.clone();
+        config.limits.token_subscriptions_max = 1;
+        config.limits.token_rows_max = Some(1);
+    };
+    let (server, script) = leader(ServeConfig::default(), change).await;
+    let response = open(&server, "", &[TOKEN]).await;
+    let source = script.stream(Since::Now).await;
+    assert_eq!(open(&server, "", &[TOKEN]).await.status(), 429);
+
+    let other = [("authorization", "Bearer other")];
+    let greedy = open(&server, "", &other).await;
+    script
+        .stream(Since::Now)
+        .await
+        .send(item(1, &vec![json!(0); 100]))
+        .unwrap();
+    assert_eq!(rest(greedy).await[1]["status"], 429);
+    assert_eq!(open(&server, "", &other).await.status(), 429);
+
+    keyring.set_tokens(vec!["other".to_owned()]);
+    assert_eq!(rest(response).await[0]["status"], 401);
+    assert!(source.is_closed());
+}
+
+#[tokio::test]
+async fn consumer_that_takes_nothing_is_cut_off() {
+    let serving = ServeConfig {
+        write_wait: Duration::from_millis(50),
+        ..ServeConfig::default()
+    };
+    let (server, script) = leader(serving, |_| {}).await;
+    let _unread = open(&server, "", &[]).await;
+    let source = script.stream(Since::Now).await;
+    flood(&source);
+    in_time(source.closed()).await;
+}
+
+#[tokio::test]
+async fn streams_leave_the_places_of_queries_and_do_not_delay_a_stop() {
+    let serving = ServeConfig {
+        connections_max: 1,
+        drain: Duration::from_secs(600),
+        ..ServeConfig::default()
+    };
+    let change = |config: &mut GatewayConfig| {
+        (config.limits.requests_max, config.limits.sockets_max) = (1, 2)
+    };
+    let (server, script) = leader(serving, change).await;
+    let _unread = open(&server, "", &[]).await;
+    flood(&script.stream(Since::Now).await);
+    let idle = open(&server, "", &[]).await;
+    let message = server.get(CHANGES).await.failure(429, 7500, "overloaded");
+    assert!(message.contains("2 WebSockets and streams"), "{message}");
+
+    server.stop.cancel();
+    assert_eq!(rest(idle).await[0]["status"], 503);
+    in_time(server.ended).await.unwrap();
+}
+
+#[tokio::test]
+async fn node_without_tokens_opens_sockets_only_for_allowed_pages() {
+    let allowed = vec!["https://app.example".parse().unwrap()];
+    let server = Server::leading_with(|config| config.origins = allowed).await;
+    let connect = async |origin: &str| {
+        let url = server.base.replace("http", "ws") + "/tidemark/v1/databases/shop/live";
+        let mut request = url.into_client_request().unwrap();
+        request
+            .headers_mut()
+            .insert("origin", origin.parse().unwrap());
+        in_time(tokio_tungstenite::connect_async(request)).await
+    };
+    connect("https://app.example").await.unwrap();
+    let refused = connect("https://other.example").await;
+    assert!(matches!(refused, Err(Error::Http(refusal)) if refusal.status() == 403));
+}
