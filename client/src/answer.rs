@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::exact_json::Exact;
 use tidemark_protocol::{Delivered, RequestId, Value};
 
 use crate::error::Error;
-use crate::exact_json::Exact;
 use crate::row;
 
 /// The server's account of one statement: D1's `meta`.

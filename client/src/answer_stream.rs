@@ -14,13 +14,13 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes, BytesMut};
 use serde::Deserialize;
 use tidemark_protocol::Value;
+use tidemark_protocol::exact_json::Exact;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{sleep, timeout};
 
 use crate::answer::{Answers, Meta, RawResult};
 use crate::answer_body::AnswerBody;
 use crate::error::Error;
-use crate::exact_json::Exact;
 use crate::unread_rows::UnreadResult;
 
 /// What is read of an answer before its first row is given away: until then a try that breaks off is made again.

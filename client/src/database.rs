@@ -1,7 +1,9 @@
 //! One database, by name or UUID.
 
 use tidemark_protocol::Statement;
+use tidemark_protocol::changes::Since;
 
+use crate::changes::Changes;
 use crate::connection::Connection;
 use crate::query::{Batch, Query};
 use crate::session::{Session, SessionStart};
@@ -34,6 +36,12 @@ impl Database {
     /// Opens a connection, which keeps its settings and its transaction between statements. Nothing is sent.
     pub fn connect(&self) -> Connection {
         Connection::new(self.target.clone())
+    }
+
+    /// Asks for the changes after a cursor, a bookmark or a moment, from now on, or with all rows first. The node that is
+    /// asked serves them, also a replica.
+    pub fn changes(&self, since: impl Into<Since>) -> Changes {
+        Changes::new(self.target.clone(), since.into())
     }
 
     /// A statement, to be given values and run.

@@ -82,6 +82,11 @@
 //! Sessions keep what they promise meanwhile, as their bookmark goes along. An address that leads nowhere, or to a different
 //! node, is not used and gets no token.
 //!
+//! # Changes and live queries
+//!
+//! [`Database::changes`] streams every changed row. [`Session::watch`] streams the answers of a query. Both reconnect by
+//! themselves, to any node.
+//!
 //! # Placement
 //!
 //! In a cluster of several cells, [`NewDatabase`] chooses where a database takes its writes, and [`Client::move_database`]
@@ -103,12 +108,12 @@ mod answer;
 mod answer_body;
 mod answer_stream;
 mod builder;
+mod changes;
 mod client;
 mod connection;
 mod database;
 mod discovery;
 mod error;
-mod exact_json;
 mod hrana;
 mod liveness;
 mod moves;
@@ -116,6 +121,7 @@ mod node_client;
 mod node_selection;
 mod nodes;
 mod query;
+mod reconnect;
 mod request_body;
 mod row;
 mod session;
@@ -127,13 +133,18 @@ mod transaction;
 mod transfer;
 mod transport;
 mod unread_rows;
+mod watch;
 
 pub use tidemark_protocol::cell::{
     CellRefusal, CellRefusalCode, RemoveAnswer, RemoveRequest, TransferAnswer, TransferRequest,
 };
+pub use tidemark_protocol::changes::{
+    Change, Column, Cursor, CursorError, Event as ChangeSet, Format as ChangeFormat, Row, Since,
+};
 pub use tidemark_protocol::contract::Past;
 pub use tidemark_protocol::d1::{ReadReplication, ReplicationMode};
 pub use tidemark_protocol::dump::DumpOptions;
+pub use tidemark_protocol::exact_json::ExactJson;
 pub use tidemark_protocol::node::{
     DatabaseStatus, Difference, HistoryEntry, HistoryQuery, NodeStatus, ReplicaStatus,
     RevokedToken, Role, SchemaChange, SchemaEdit, SchemaEditKind, Verification,
@@ -151,11 +162,11 @@ pub use crate::builder::{
     ACCOUNT_DEFAULT, ANSWER_BYTES_MAX_DEFAULT, BACKOFF_MAX_DEFAULT, BACKOFF_MIN_DEFAULT,
     CONNECT_WAIT_DEFAULT, ClientBuilder, LOOK_EVERY_DEFAULT,
 };
+pub use crate::changes::{ChangeEvent, ChangeStream, Changes, TypedRow};
 pub use crate::client::Client;
 pub use crate::connection::{Connection, Progress, TransactionState};
 pub use crate::database::Database;
 pub use crate::error::Error;
-pub use crate::exact_json::ExactJson;
 pub use crate::moves::MoveTo;
 pub use crate::node_client::{AuditQuery, NodeClient, NodeError, Rejection};
 pub use crate::nodes::KnownNode;
@@ -165,3 +176,4 @@ pub use crate::time_travel::Restored;
 pub use crate::transaction::Transaction;
 pub use crate::transfer::{ExportFrom, ExportRequest, ImportRequest, JobReport, JobStatus};
 pub use crate::unread_rows::{UnreadResult, UnreadRows};
+pub use crate::watch::{LiveAnswer, Watch, WatchEvent};

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tidemark_protocol::{Bookmark, Statement};
+use tokio::sync::watch;
 
 use crate::connection::Connection;
 use crate::error::Error;
 use crate::query::{Batch, Query};
 use crate::target::Target;
 use crate::transaction::Transaction;
+use crate::watch::{SharedSocket, Watch};
 
 /// How fresh the first read of a session must be.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -113,6 +114,16 @@ impl Session {
         Connection::new(self.target.clone())
     }
 
+    /// Makes a live query. Its answers include what this session has written and read. All watches of a session share one
+    /// socket. As in a batch, only the statement of a [`Query`] counts, and not its options.
+    pub fn watch(&self, query: impl Into<Statement>) -> Watch {
+        Watch::new(self.clone(), query.into(), None)
+    }
+
+    pub(crate) fn target(&self) -> &Target {
+        &self.target
+    }
+
     pub(crate) fn state(&self) -> Arc<SessionState> {
         Arc::clone(&self.state)
     }
@@ -129,9 +140,8 @@ impl Session {
 pub(crate) struct SessionState {
     start: SessionStart,
     /// The greatest bookmark seen. Text order is age order.
-    ///
-    /// The lock is held for one comparison, and never across an await.
-    newest: Mutex<Option<String>>,
+    newest: watch::Sender<Option<String>>,
+    pub(crate) socket: SharedSocket,
 }
 
 impl SessionState {
@@ -144,7 +154,8 @@ impl SessionState {
         };
         Self {
             start,
-            newest: Mutex::new(newest),
+            newest: watch::Sender::new(newest),
+            socket: SharedSocket::default(),
         }
     }
 
@@ -159,13 +170,30 @@ impl SessionState {
 
     /// Takes note of an answer's bookmark. Answers may arrive out of order, so the greatest counts.
     pub(crate) fn observe(&self, bookmark: &str) {
-        let mut newest = self.newest.lock();
-        if newest.as_deref().is_none_or(|held| held < bookmark) {
-            *newest = Some(bookmark.to_owned());
-        }
+        self.newest.send_if_modified(|newest| {
+            let is_newer = newest.as_deref().is_none_or(|held| held < bookmark);
+            if is_newer {
+                *newest = Some(bookmark.to_owned());
+            }
+            is_newer
+        });
+    }
+
+    pub(crate) fn bookmark(&self) -> Option<Bookmark> {
+        self.newest.borrow().as_deref()?.parse().ok()
+    }
+
+    /// Returns a receiver that wakes when the bookmark moves.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<String>> {
+        self.newest.subscribe()
+    }
+
+    /// Whether the session's start asks for something that no bookmark stands for yet.
+    pub(crate) fn needs_first_request(&self) -> bool {
+        self.start != SessionStart::Unconstrained && self.bookmark().is_none()
     }
 
     fn newest(&self) -> Option<String> {
-        self.newest.lock().clone()
+        self.newest.borrow().clone()
     }
 }

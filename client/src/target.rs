@@ -9,6 +9,7 @@ use reqwest::header::{HeaderMap, HeaderValue};
 use serde::ser::SerializeSeq as _;
 use serde::{Serialize, Serializer};
 use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::exact_json::ExactJson;
 use tidemark_protocol::headers::{BOOKMARK, DELIVERED, ON_MISS, READ, REPEATED, SERVED_BY, VALUES};
 use tidemark_protocol::{Freshness, OnMiss, RequestId, Statement, Value};
 
@@ -16,7 +17,6 @@ use crate::answer::{Answers, StatementResult};
 use crate::answer_stream::{self, AnswerStream, BEGINNING_BYTES};
 use crate::client::{Client, path_segment};
 use crate::error::Error;
-use crate::exact_json::ExactJson;
 use crate::session::SessionState;
 use crate::transport::{Call, Effect, Reply};
 use crate::unread_rows::UnreadResult;

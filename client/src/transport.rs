@@ -50,7 +50,7 @@ const OWN_CODES: RangeInclusive<u32> = 7900..=7999;
 /// Characters of a foreign error page that are worth repeating.
 const FOREIGN_TEXT_MAX: usize = 200;
 /// rustls reports an untrusted certificate with these words.
-const UNTRUSTED: &str = "invalid peer certificate";
+pub(crate) const UNTRUSTED: &str = "invalid peer certificate";
 
 /// Whether a call can change anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -433,7 +433,7 @@ pub(crate) enum ReadError {
 }
 
 /// What a status outside 2xx means.
-fn failure(call: &Call, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Error {
+pub(crate) fn failure(call: &Call, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Error {
     #[derive(Deserialize)]
     struct Envelope {
         #[serde(default)]
@@ -538,7 +538,7 @@ fn seconds(value: &HeaderValue) -> Option<Duration> {
     value.to_str().ok()?.parse().ok().map(Duration::from_secs)
 }
 
-fn retry_after(error: &Error) -> Duration {
+pub(crate) fn retry_after(error: &Error) -> Duration {
     match error {
         Error::Failed {
             retry_after: Some(wait),

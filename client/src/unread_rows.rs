@@ -4,10 +4,10 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tidemark_protocol::Value;
+use tidemark_protocol::exact_json::Exact;
 
 use crate::answer::Meta;
 use crate::error::Error;
-use crate::exact_json::Exact;
 
 /// Rows of one statement, read one at a time: a million of them take no more room than their text.
 ///

@@ -4,6 +4,7 @@
 
 mod admin;
 mod answers;
+mod changes;
 mod failures;
 mod mock_server;
 mod moves;
@@ -12,3 +13,4 @@ mod proxies;
 mod sessions;
 mod streams;
 mod values;
+mod watches;

@@ -11,13 +11,15 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
+use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::extract::ws::{WebSocket, WebSocketUpgrade};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::get;
 use futures_util::{StreamExt as _, stream};
 use tidemark_client::{Client, ClientBuilder};
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 /// What the server does with one request.
 pub(crate) enum Reply {
@@ -39,6 +41,8 @@ pub(crate) enum Reply {
     InTwoParts(String, Arc<Notify>, Option<String>),
     /// Never answers.
     Silence,
+    /// Accepts a WebSocket, and hands it to the test.
+    Socket(oneshot::Sender<WebSocket>),
 }
 
 impl Reply {
@@ -251,6 +255,11 @@ async fn map(State(shared): State<Arc<Shared>>) -> Response {
         .unwrap()
 }
 
+/// The bookmark of the state with this sequence number.
+pub(crate) fn bookmark(seq: u32) -> String {
+    format!("00000001-00000000-{seq:08x}-{:032x}", 0)
+}
+
 pub(crate) fn quick(builder: ClientBuilder) -> ClientBuilder {
     builder
         .token("secret")
@@ -275,6 +284,7 @@ async fn serve(
     method: Method,
     uri: Uri,
     headers: HeaderMap,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
     body: Bytes,
 ) -> Response {
     let body = String::from_utf8(body.to_vec()).unwrap();
@@ -289,6 +299,11 @@ async fn serve(
         });
         shared.script.lock().unwrap().pop_front()
     };
+    if let Some(Reply::Socket(test)) = reply {
+        return upgrade
+            .unwrap()
+            .on_upgrade(async |socket| drop(test.send(socket)));
+    }
     perform(reply.unwrap_or_else(|| Reply::failure(400, "bad_request", 7400, "script is over")))
         .await
 }
@@ -333,6 +348,7 @@ async fn perform(reply: Reply) -> Response {
             let parts = stream::iter([Ok(Bytes::from(beginning))]).chain(stream::once(rest));
             Response::new(Body::from_stream(parts))
         }
+        Reply::Socket(_) => panic!("a socket cannot wait for a gate"),
         Reply::Silence => std::future::pending::<Result<Response, Infallible>>()
             .await
             .unwrap(),

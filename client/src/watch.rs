@@ -1,0 +1,319 @@
+//! Live queries.
+//!
+//! The watches of a session share one socket, which a task owns (`socket`). The task keeps the newest answer of each watch in a
+//! [`Latest`]. So nothing queues, and a watch that is not polled holds up no other.
+//!
+//! A watch holds a new answer back until it is true at the session's bookmark. It takes that bookmark once, when it finds the
+//! answer. Otherwise a session that writes all the time would never see one.
+
+mod socket;
+mod watches;
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt as _};
+use serde::de::DeserializeOwned;
+use tidemark_protocol::live::ETag;
+use tidemark_protocol::{Bookmark, Delivered, FailureKind, RequestId, Statement, Value};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use self::socket::Registration;
+pub(crate) use self::socket::SharedSocket;
+use crate::answer::{Answers, RawResult};
+use crate::answer_stream::AnswerStream;
+use crate::error::Error;
+use crate::session::Session;
+
+type Item = Result<WatchEvent, Error>;
+/// The rows or the error of a query, with their ETag.
+type TaggedAnswer = (ETag, Result<LiveAnswer, Error>);
+
+/// A live query: a stream of its answers. It begins when it is first polled, and ends when it is dropped.
+///
+/// ```no_run
+/// # async fn example(session: tidemark_client::Session) -> Result<(), tidemark_client::Error> {
+/// use tidemark_client::WatchEvent;
+///
+/// let mut watch = session.watch(session.prepare("SELECT text FROM messages WHERE room = ?").bind(7));
+/// while let Some(event) = watch.next().await {
+///     match event? {
+///         WatchEvent::Answer(answer) => println!("{:?}", answer.typed::<String>()?),
+///         WatchEvent::Stale(reason) => eprintln!("this may be old: {reason}"),
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// A slow reader skips answers, and gets the newest. An error of the query, as after `DROP TABLE`, has the kind
+/// [`Sql`](crate::FailureKind::Sql), and the stream continues. Any other error ends it.
+#[must_use = "a watch does nothing until it is polled"]
+pub struct Watch {
+    source: Arc<Source>,
+    events: BoxStream<'static, Item>,
+}
+
+/// An item of a [`Watch`].
+#[derive(Clone, PartialEq, Debug)]
+pub enum WatchEvent {
+    /// The first answer, or one that differs from the last.
+    Answer(LiveAnswer),
+    /// The last answer may be old, for this reason. The client keeps trying, and then gives an answer even if it is equal.
+    Stale(String),
+}
+
+/// The whole answer of a live query.
+#[derive(Clone, PartialEq, Debug)]
+#[non_exhaustive]
+pub struct LiveAnswer {
+    /// The names of the columns.
+    pub columns: Vec<String>,
+    /// Each row has one value per column.
+    pub rows: Vec<Vec<Value>>,
+    /// A state in which the query has this answer.
+    pub bookmark: Bookmark,
+}
+
+impl LiveAnswer {
+    /// Returns the rows as `T`: a struct by column name, a tuple by place, anything else from the only column.
+    pub fn typed<T: DeserializeOwned>(self) -> Result<Vec<T>, Error> {
+        Ok(RawResult::from(self).typed()?.rows)
+    }
+}
+
+/// A live query has no `meta`, so that is empty.
+impl From<LiveAnswer> for RawResult {
+    fn from(answer: LiveAnswer) -> Self {
+        Self {
+            columns: answer.columns,
+            rows: answer.rows,
+            bookmark: Some(answer.bookmark.to_string()),
+            ..Self::default()
+        }
+    }
+}
+
+/// Lets the same code read the answers of requests and of live queries.
+impl From<LiveAnswer> for AnswerStream {
+    fn from(answer: LiveAnswer) -> Self {
+        Self::from(Answers {
+            bookmark: Some(answer.bookmark.to_string()),
+            results: vec![answer.into()],
+            served_by: None,
+            repeated: false,
+            delivered: Delivered::default(),
+            request: RequestId::new(Uuid::nil()),
+            attempts: 1,
+        })
+    }
+}
+
+impl Watch {
+    pub(crate) fn new(session: Session, statement: Statement, every: Option<Duration>) -> Self {
+        let source = Arc::new(Source {
+            session,
+            statement,
+            every,
+            registration: OnceLock::new(),
+        });
+        let reader = Reader {
+            source: Arc::clone(&source),
+            given: Given::Nothing,
+        };
+        let events = stream::unfold(reader, |mut reader| async move {
+            Some((reader.next().await?, reader))
+        });
+        Self {
+            source,
+            events: events.fuse().boxed(),
+        }
+    }
+
+    /// Runs the query at this interval, and not after each write. A query needs this if it is slow, or depends on the time or
+    /// on chance. Its answers may lag behind the session.
+    pub fn every(self, interval: Duration) -> Self {
+        let Source {
+            session, statement, ..
+        } = &*self.source;
+        Self::new(session.clone(), statement.clone(), Some(interval))
+    }
+
+    /// Waits until the answer includes all that the session has written and read, and returns it even if it has not changed.
+    /// It takes no item from the stream. It fails after the client's deadline, and for a watch with an interval.
+    pub async fn reach(&mut self) -> Result<LiveAnswer, Error> {
+        let Source { session, every, .. } = &*self.source;
+        if every.is_some() {
+            return Err(Error::config(
+                "a watch with an interval does not follow its session",
+            ));
+        }
+        let mut latest = self.source.subscribe().await?;
+        let wanted = session.state().bookmark();
+        let reached = async {
+            loop {
+                if let Some((_, answer)) = latest.borrow_and_update().answer_at(wanted)? {
+                    return answer;
+                }
+                latest.changed().await.map_err(|_| runtime_stopped())?;
+            }
+        };
+        let deadline = session.target().client().deadline();
+        timeout(deadline, reached).await.unwrap_or_else(|_| {
+            let text =
+                format!("the live query has not reached the session's bookmark in {deadline:?}");
+            Err(Error::failed(FailureKind::Stale, text))
+        })
+    }
+
+    /// Waits for the next item. It is cancel-safe.
+    pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
+        self.events.next().await
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<WatchEvent, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.events.poll_next_unpin(context)
+    }
+}
+
+impl fmt::Debug for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watch")
+            .field("sql", &self.source.statement.sql)
+            .finish_non_exhaustive()
+    }
+}
+
+/// What the socket knows of one watch.
+#[derive(Default, Debug)]
+struct Latest {
+    answer: Option<TaggedAnswer>,
+    /// The newest state in which the answer is known to be true.
+    bookmark: Option<Bookmark>,
+    /// Why the answer may be old.
+    stale: Option<String>,
+    /// Why the watch has ended.
+    end: Option<Error>,
+}
+
+impl Latest {
+    /// Returns the answer, if it is true at `wanted` or later. Fails if the watch has ended.
+    fn answer_at(&self, wanted: Option<Bookmark>) -> Result<Option<TaggedAnswer>, Error> {
+        match (&self.end, &self.answer, self.bookmark) {
+            (Some(error), ..) => Err(error.clone()),
+            (None, Some((etag, answer)), Some(bookmark)) if has_reached(self.bookmark, wanted) => {
+                let answer = answer.clone().map(|it| LiveAnswer { bookmark, ..it });
+                Ok(Some((*etag, answer)))
+            }
+            _ => Ok(None),
+        }
+    }
+}
+
+/// The query of a watch, and its place on the socket once it has begun.
+struct Source {
+    session: Session,
+    statement: Statement,
+    every: Option<Duration>,
+    registration: OnceLock<(Registration, watch::Receiver<Latest>)>,
+}
+
+impl Source {
+    async fn subscribe(&self) -> Result<watch::Receiver<Latest>, Error> {
+        let state = self.session.state();
+        // A socket takes only bookmarks. A request turns any other start of the session into one.
+        if state.needs_first_request() {
+            self.session.prepare("SELECT 1").run().await?;
+        }
+        let register = || {
+            state
+                .socket
+                .register(&self.session, self.statement.clone(), self.every)
+        };
+        Ok(self.registration.get_or_init(register).1.clone())
+    }
+}
+
+/// The last item that a watch has given.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Given {
+    Nothing,
+    Answer(ETag),
+    Stale,
+    End,
+}
+
+struct Reader {
+    source: Arc<Source>,
+    given: Given,
+}
+
+impl Reader {
+    async fn next(&mut self) -> Option<Item> {
+        if self.given == Given::End {
+            return None;
+        }
+        let (given, item) = self
+            .wait()
+            .await
+            .unwrap_or_else(|error| (Given::End, Err(error)));
+        self.given = given;
+        Some(item)
+    }
+
+    async fn wait(&self) -> Result<(Given, Item), Error> {
+        let mut latest = self.source.subscribe().await?;
+        let mut wanted = None;
+        loop {
+            if let Some(news) = self.news(&latest.borrow_and_update(), &mut wanted)? {
+                return Ok(news);
+            }
+            latest.changed().await.map_err(|_| runtime_stopped())?;
+        }
+    }
+
+    /// Returns the next item, if one is due. `wanted` keeps the bookmark that a new answer must reach.
+    fn news(
+        &self,
+        latest: &Latest,
+        wanted: &mut Option<Bookmark>,
+    ) -> Result<Option<(Given, Item)>, Error> {
+        latest.end.clone().map_or(Ok(()), Err)?;
+        let is_new = match self.given {
+            Given::Answer(given) => latest
+                .answer
+                .as_ref()
+                .is_some_and(|(etag, _)| *etag != given),
+            Given::Stale => latest.stale.is_none(),
+            Given::Nothing | Given::End => latest.answer.is_some(),
+        };
+        let follows = is_new && self.source.every.is_none();
+        *wanted = wanted
+            .or_else(|| self.source.session.state().bookmark())
+            .filter(|_| follows);
+        if is_new && let Some((etag, answer)) = latest.answer_at(*wanted)? {
+            return Ok(Some((Given::Answer(etag), answer.map(WatchEvent::Answer))));
+        }
+        let reason = latest.stale.clone().filter(|_| self.given != Given::Stale);
+        Ok(reason.map(|reason| (Given::Stale, Ok(WatchEvent::Stale(reason)))))
+    }
+}
+
+fn runtime_stopped() -> Error {
+    Error::config("the runtime of the session's live queries has stopped")
+}
+
+/// Compares two bookmarks by age, as a session does. `None` is older than all.
+fn has_reached(state: Option<Bookmark>, wanted: Option<Bookmark>) -> bool {
+    state.map(|it| it.text()) >= wanted.map(|it| it.text())
+}

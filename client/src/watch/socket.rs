@@ -1,0 +1,270 @@
+//! The task that owns a session's socket.
+//!
+//! The first watch starts it. It ends with the last watch, or with an error that it gives to all of them. The socket is an
+//! upgraded request of the client's HTTP, so it has the same TLS and proxies.
+//!
+//! The session takes note of every state. Each new connection asks for the session's bookmark, so no answer goes back.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::{SinkExt as _, StreamExt as _};
+use parking_lot::Mutex;
+use reqwest::header::{CONNECTION, HeaderValue, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE};
+use reqwest::{Method, Response, StatusCode, Upgraded};
+use tidemark_protocol::changes::StreamError;
+use tidemark_protocol::live::{ClientMessage, ServerMessage};
+use tidemark_protocol::{Statement, with_causes};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::client::generate_key;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
+
+use super::Latest;
+use super::watches::{Entry, Watches};
+use crate::client::Client;
+use crate::error::Error;
+use crate::reconnect::{self, Break, Connected, Reconnect, SILENCE_MAX};
+use crate::session::Session;
+use crate::transport::{Call, Effect};
+
+/// The library's default is sixteen times this, which adds up in a program with many sessions.
+const READ_BUFFER_BYTES: usize = 8 << 10;
+
+/// A session's way to its task, if one runs.
+#[derive(Debug, Default)]
+pub(crate) struct SharedSocket(Mutex<Handle>);
+
+#[derive(Debug, Default)]
+struct Handle {
+    last_id: u64,
+    /// The queue holds two commands for each watch at most.
+    commands: Option<mpsc::WeakUnboundedSender<Command>>,
+}
+
+#[derive(Debug)]
+enum Command {
+    Add(u64, Entry),
+    Remove(u64),
+}
+
+/// Keeps a watch on the socket, and the task running.
+pub(super) struct Registration {
+    id: u64,
+    commands: mpsc::UnboundedSender<Command>,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        // The task may have failed.
+        let _ = self.commands.send(Command::Remove(self.id));
+    }
+}
+
+impl SharedSocket {
+    pub(super) fn register(
+        &self,
+        session: &Session,
+        statement: Statement,
+        every: Option<Duration>,
+    ) -> (Registration, watch::Receiver<Latest>) {
+        let (sender, latest) = watch::channel(Latest::default());
+        let mut handle = self.0.lock();
+        handle.last_id += 1;
+        let id = handle.last_id;
+        let mut add = Command::Add(id, Entry::new(statement, every, sender));
+        if let Some(commands) = handle.commands.as_ref().and_then(|weak| weak.upgrade()) {
+            match commands.send(add) {
+                Ok(()) => return (Registration { id, commands }, latest),
+                Err(unsent) => add = unsent.0,
+            }
+        }
+        let (commands, receiver) = mpsc::unbounded_channel();
+        handle.commands = Some(commands.downgrade());
+        let mut task = Task {
+            reconnect: Reconnect::new(session.target()),
+            session: session.clone(),
+            commands: receiver,
+            watches: Watches::default(),
+            retry_at: None,
+        };
+        task.obey(add);
+        tokio::spawn(task.run());
+        (Registration { id, commands }, latest)
+    }
+}
+
+struct Task {
+    session: Session,
+    commands: mpsc::UnboundedReceiver<Command>,
+    reconnect: Reconnect,
+    watches: Watches,
+    /// When postponed watches are sent again.
+    retry_at: Option<Instant>,
+}
+
+impl Task {
+    async fn run(mut self) {
+        if let Err(error) = self.stay_connected().await {
+            self.commands.close();
+            while let Some(command) = self.commands.recv().await {
+                self.obey(command);
+            }
+            self.watches.end(&error);
+        }
+    }
+
+    /// Returns when no watch is left.
+    async fn stay_connected(&mut self) -> Result<(), Error> {
+        let client = self.session.target().client().clone();
+        let path = reconnect::path(self.session.target(), "live")?;
+        loop {
+            tokio::select! {
+                command = self.commands.recv() => match command {
+                    Some(command) => self.obey(command),
+                    None => return Ok(()),
+                },
+                connected = self.reconnect.connect(|| call(&client, &path)) => match connected? {
+                    Connected::NotYet(reason) => self.watches.set_stale(&reason),
+                    Connected::Yes(response) => match self.serve(&client, response).await {
+                        Ok(()) => return Ok(()),
+                        Err(broken) => self.reconnect.record_break(broken)?,
+                    },
+                },
+            }
+        }
+    }
+
+    /// Uses one connection until it breaks, or no watch is left.
+    async fn serve(&mut self, client: &Client, response: Response) -> Result<(), Break> {
+        let (mut sink, mut incoming) = upgrade(client, response).await?.split();
+        // Writing must not hold up reading, or both sides could wait for each other.
+        let (outbox, mut unsent) = mpsc::channel::<Vec<ClientMessage>>(1);
+        let mut writing = pin!(async move {
+            while let Some(messages) = unsent.recv().await {
+                for message in messages {
+                    let text = serde_json::to_string(&message).expect("a message is plain JSON");
+                    // Reading finds a broken connection too, and first the node's reason.
+                    let _ = sink.feed(Message::text(text)).await;
+                }
+                let _ = sink.flush().await;
+            }
+        });
+        let state = self.session.state();
+        let mut bookmarks = state.subscribe();
+        let mut due = vec![ClientMessage::Hello {
+            token: None,
+            values: Some("exact".to_owned()),
+        }];
+        let mut heard = Instant::now();
+        self.watches.start_over();
+        loop {
+            if due.is_empty() {
+                due = self.watches.outgoing(state.bookmark());
+            }
+            tokio::select! {
+                () = &mut writing => return Err(Break::closed()),
+                Ok(room) = outbox.reserve(), if !due.is_empty() => room.send(std::mem::take(&mut due)),
+                command = self.commands.recv() => match command {
+                    Some(command) => self.obey(command),
+                    None => return Ok(()),
+                },
+                Ok(()) = bookmarks.changed() => {}
+                message = incoming.next() => match message {
+                    Some(Ok(Message::Text(text))) => {
+                        heard = Instant::now();
+                        self.take(serde_json::from_str(&text).map_err(Break::unreadable)?)?;
+                    }
+                    None | Some(Ok(Message::Close(_))) => return Err(Break::closed()),
+                    Some(Ok(_)) => {}
+                    Some(Err(SocketError::Capacity(error))) => return Err(Break::unreadable(error)),
+                    Some(Err(error)) => return Err(Break::Cut(error.to_string())),
+                },
+                () = sleep_until(self.retry_at.unwrap_or(heard)), if self.retry_at.is_some() => {
+                    self.retry_at = None;
+                    self.watches.retry_postponed();
+                }
+                () = sleep_until(heard + SILENCE_MAX) => return Err(Break::silence()),
+            }
+        }
+    }
+
+    fn obey(&mut self, command: Command) {
+        match command {
+            Command::Add(id, entry) => self.watches.add(id, entry),
+            Command::Remove(id) => self.watches.remove(id),
+        }
+    }
+
+    fn take(&mut self, message: ServerMessage) -> Result<(), Break> {
+        match message {
+            ServerMessage::State { bookmark, answers } => {
+                // The session comes first: a request that follows an answer must not read an older state.
+                let own = answers.iter().filter_map(|answer| answer.bookmark);
+                for bookmark in own.chain([bookmark]) {
+                    self.session.state().observe(&bookmark.to_string());
+                }
+                let is_newer = self.watches.apply(bookmark, answers);
+                self.reconnect.record_message(is_newer);
+            }
+            ServerMessage::Stale { message } => {
+                self.reconnect.record_stale();
+                self.watches.set_stale(&message);
+                if self.reconnect.has_other_node() {
+                    return Err(Break::stale(&message));
+                }
+            }
+            ServerMessage::Error {
+                id,
+                status,
+                code,
+                kind,
+                message,
+            } => {
+                let error = reconnect::error_of(StreamError {
+                    status,
+                    code,
+                    kind,
+                    message,
+                });
+                let Some(id) = id else {
+                    return Err(Break::Failed(error));
+                };
+                if self.watches.refuse(id, error) {
+                    let (_, pause) = self.session.target().client().backoff();
+                    self.retry_at.get_or_insert(Instant::now() + pause);
+                }
+            }
+            ServerMessage::Other => {}
+        }
+        Ok(())
+    }
+}
+
+fn call(client: &Client, path: &str) -> Call {
+    let mut call = client.plain(Method::GET, path.to_owned(), Effect::None);
+    let key = HeaderValue::try_from(generate_key()).expect("base64 fits a header");
+    call.headers.extend([
+        (CONNECTION, HeaderValue::from_static("upgrade")),
+        (UPGRADE, HeaderValue::from_static("websocket")),
+        (SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13")),
+        (SEC_WEBSOCKET_KEY, key),
+    ]);
+    call
+}
+
+async fn upgrade(client: &Client, response: Response) -> Result<WebSocketStream<Upgraded>, Break> {
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let reason = "it is no WebSocket: check the URL, and that proxies pass upgrades on";
+        return Err(Break::unreadable(reason));
+    }
+    let upgraded = response.upgrade().await;
+    let connection = upgraded.map_err(|error| Break::Cut(with_causes(&error)))?;
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
+        .max_message_size(Some(client.answer_bytes_max()))
+        .max_frame_size(Some(client.answer_bytes_max()));
+    Ok(WebSocketStream::from_raw_socket(connection, Role::Client, Some(config)).await)
+}
