@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod cell;
 pub(crate) mod cells;
+pub(crate) mod changes;
 pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod convert;

@@ -11,7 +11,10 @@ type Group = (&'static str, &'static str);
 
 const COMMANDS: [Group; 4] = [
     ("Setup commands", "dev login logout completions"),
-    ("Database commands", "db shell migrations import export"),
+    (
+        "Database commands",
+        "db shell migrations import export changes",
+    ),
     (
         "Cluster commands",
         "primary replica cluster cell cells token wan",

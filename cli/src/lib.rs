@@ -27,8 +27,8 @@ use tidemark_protocol::node::Role;
 
 pub use crate::access::use_configuration_folder;
 use crate::commands::{
-    audit, cell, cells, cluster, completions, db, dev, health, login, migrations, recover, restore,
-    serve, token, transfer, verify, wan,
+    audit, cell, cells, changes, cluster, completions, db, dev, health, login, migrations, recover,
+    restore, serve, token, transfer, verify, wan,
 };
 use crate::progress::during;
 use crate::terminal::note;
@@ -73,6 +73,8 @@ enum Command {
     Import(transfer::ImportArgs),
     /// Write a database to a file: SQL, SQLite, CSV or JSON
     Export(transfer::ExportArgs),
+    /// Print the changed rows of a database as they come, or post them to a webhook
+    Changes(changes::Args),
     /// Convert a file for the node that started this process
     #[command(hide = true)]
     Convert,
@@ -136,6 +138,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Migrations(args)) => migrations::run(args).await,
             Some(Command::Import(args)) => transfer::import(args).await,
             Some(Command::Export(args)) => transfer::export(args).await,
+            Some(Command::Changes(args)) => changes::run(args).await,
             Some(Command::Convert) => commands::convert::run(),
             Some(Command::Verify(args)) => during("verifying", verify::run(args)).await,
             Some(Command::Restore(args)) => during("restoring", restore::run(args)).await,

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::ValueEnum as _;
 use tidemark_protocol::{Bookmark, Moment, MomentError};
@@ -37,6 +38,8 @@ pub(crate) const HELP: &str = "\
 .tables               Tables and views
 .timer [on|off]       Show what each request cost; so does .timing
 .undo                 Undo the last .restore
+.watch [TIME] SQL     Show a query's answer whenever it changes, until Ctrl-C; with a time such as 5s,
+                      run it that often
 
 A moment is 5m ago, 2026-12-26 09:46, a bookmark, or its short form such as 1.42.
 help, exit and quit need no dot. SQL ends with a semicolon and may span lines.
@@ -94,6 +97,8 @@ pub(crate) enum DotCommand {
     /// `None` toggles it.
     Timing(Option<bool>),
     Undo,
+    /// This has the interval, if the query does not run after each write, and the query.
+    Watch(Option<Duration>, String),
 }
 
 /// How fresh reads are.
@@ -227,9 +232,24 @@ impl FromStr for DotCommand {
             ".tables" => nothing(".tables", Self::Tables),
             ".timer" | ".timing" => switch(".timing").map(Self::Timing),
             ".undo" => nothing(".undo", Self::Undo),
+            ".watch" => watch(argument)
+                .ok_or_else(|| wrong(".watch", "a query, perhaps after a time such as 5s")),
             _ => Err(DotCommandError::Unknown { name }),
         }
     }
+}
+
+/// Reads the argument of `.watch`. As in psql, a time without a unit is in seconds.
+fn watch(text: &str) -> Option<DotCommand> {
+    if !text.chars().next()?.is_ascii_digit() {
+        return Some(DotCommand::Watch(None, text.to_owned()));
+    }
+    let (time, sql) = text.split_once(char::is_whitespace)?;
+    let every = match time.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok()?,
+        Err(_) => humantime::parse_duration(time).ok()?,
+    };
+    Some(DotCommand::Watch(Some(every), sql.trim().to_owned()))
 }
 
 /// Reads a moment, if there is one. It may be in quotes, as on a command line.
@@ -273,7 +293,7 @@ mod tests {
             ".branch copy 1970-01-01T00:00:01Z;",
             DotCommand::Branch(name(), past),
         );
-        let ago = Some(Moment::Ago(std::time::Duration::from_secs(300)));
+        let ago = Some(Moment::Ago(Duration::from_secs(300)));
         check(".branch copy  '5m ago'", DotCommand::Branch(name(), ago));
         check(".restore 5m ago;", DotCommand::Restore(ago));
         check(".timing", DotCommand::Timing(None));
@@ -283,6 +303,10 @@ mod tests {
         check(".use shop", DotCommand::Open("shop".to_owned()));
         check(".timer on", DotCommand::Timing(Some(true)));
         check(".mode CSV", DotCommand::Mode(Some(Mode::Csv)));
+        let watch = |every| DotCommand::Watch(every, "SELECT 1".to_owned());
+        check(".watch SELECT 1;", watch(None));
+        check(".watch 1m  SELECT 1", watch(Some(Duration::from_secs(60))));
+        check(".watch 2 SELECT 1", watch(Some(Duration::from_secs(2))));
         check(".dump", DotCommand::Dump(None));
         let words = ["my file.csv", "towns"].map(str::to_owned).to_vec();
         check(".import 'my file.csv' towns", DotCommand::Import(words));
@@ -330,6 +354,9 @@ mod tests {
             text(".timing maybe"),
             ".timing takes on or off, got 'maybe'"
         );
+        for wrong in [".watch", ".watch 5s", ".watch 5x SELECT 1"] {
+            assert!(text(wrong).starts_with(".watch takes a query"), "{wrong}");
+        }
         assert_eq!(text(".open"), ".open takes a name, got ''");
         assert_eq!(text(".open a b"), ".open takes one name, got 'a b'");
         assert_eq!(text(".branch"), ".branch takes a name, got ''");

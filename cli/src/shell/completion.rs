@@ -105,7 +105,7 @@ pub(crate) fn candidates(typed: &str, names: &Names) -> (usize, Vec<String>) {
             ".session" => ["unconstrained", "primary", "none"]
                 .map(str::to_owned)
                 .to_vec(),
-            ".explain" => return words(typed, names),
+            ".explain" | ".watch" => return words(typed, names),
             _ => Vec::new(),
         };
         let fitting = choice.into_iter().filter(|name| begins(name, word));

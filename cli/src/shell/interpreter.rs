@@ -7,6 +7,7 @@ mod inspect;
 mod loading;
 mod sql;
 mod time_travel;
+mod watch;
 
 use std::io::Write;
 use std::time::Duration;
@@ -267,8 +268,8 @@ impl Interpreter {
         self.end_dump(out).await?;
         self.run_queued(out).await?;
         let command = text.parse()?;
-        if let DotCommand::Read(_) = command {
-            // Each answer to its statements is read in a pager by itself.
+        if let DotCommand::Read(_) | DotCommand::Watch(..) = command {
+            // Each answer to a file's statements gets its own pager. A watch has no end, and gets none.
             return self.run_command(command, out).await;
         }
         let mut screen = self.pager.screen(out);
@@ -294,12 +295,16 @@ impl Interpreter {
             | DotCommand::Import(_)
             | DotCommand::Restore(_)
             | DotCommand::Undo
+            | DotCommand::Watch(..)
             | DotCommand::Session(_)
                 if self.in_transaction() =>
             {
                 bail!("a transaction has begun: end it with COMMIT or ROLLBACK first");
             }
-            DotCommand::Dump(_) | DotCommand::Export(_) | DotCommand::Import(_)
+            DotCommand::Dump(_)
+            | DotCommand::Export(_)
+            | DotCommand::Import(_)
+            | DotCommand::Watch(..)
                 if self.past.is_some() =>
             {
                 bail!("this works only in the present: .at alone returns to it");
@@ -343,6 +348,7 @@ impl Interpreter {
             }
             DotCommand::Status => self.status(out).await?,
             DotCommand::Tables => self.tables(out).await?,
+            DotCommand::Watch(every, sql) => self.watch(every, &sql, out).await?,
             DotCommand::Timing(on) => {
                 self.timing = on.unwrap_or(!self.timing);
                 writeln!(out, "timing is {}", on_or_off(self.timing))?;

@@ -63,7 +63,7 @@ impl Interpreter {
     }
 
     /// Writes the rows of all results as they come.
-    async fn show(
+    pub(super) async fn show(
         &self,
         answer: &mut AnswerStream,
         read: &mut Read,

@@ -1,0 +1,211 @@
+//! `tidemark changes` prints the changes of a database as JSON lines, or posts them to a webhook.
+//!
+//! Invariant: the cursor file never leads the output. A crash can repeat changes, and cannot lose one. A signal ends the command
+//! between two messages, with the cursor saved.
+
+mod cursor_file;
+mod lines;
+mod webhook;
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use serde_json::value::RawValue;
+use tidemark_client::{ChangeEvent, ChangeStream, Cursor, Error, FailureKind, Moment, Since};
+use tidemark_protocol::changes::{Format, Message, Tables};
+use tokio::time::{Instant, sleep_until};
+
+use self::cursor_file::CursorFile;
+use self::webhook::Webhook;
+use super::transfer::Target;
+use crate::moment;
+use crate::output::named;
+use crate::terminal::note;
+
+/// The command fails if no node answers at first for this long. Later it waits without end.
+const CONNECT_WAIT: Duration = Duration::from_secs(10);
+/// The shortest time between two saves of the cursor of printed lines. A sync for each line could not keep up with a database.
+const SAVE_EVERY: Duration = Duration::from_millis(200);
+
+/// A change as the node wrote it.
+type RawChange = Box<RawValue>;
+
+/// The arguments of `tidemark changes`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    target: Target,
+    /// Where to begin: now, snapshot (all rows first), a cursor, a bookmark, or a moment such as '5m ago'
+    #[arg(long, value_name = "START", default_value = "now", value_parser = parse_since)]
+    since: Since,
+    /// End at this state: now, a bookmark, or a past moment
+    #[arg(long, value_name = "MOMENT", value_parser = moment::parse)]
+    until: Option<Moment>,
+    /// Report the difference between --since and --until as one transaction
+    #[arg(long, requires = "until")]
+    net: bool,
+    /// Tables to report, separated by commas [default: all]
+    #[arg(long, value_name = "NAMES")]
+    tables: Vec<Tables>,
+    /// tidemark (a line for each transaction) or debezium (a line for each row)
+    #[arg(long, default_value_t)]
+    format: Format,
+    /// Save the cursor here after the output; a cursor in this file wins over --since
+    #[arg(long, value_name = "FILE")]
+    cursor_file: Option<PathBuf>,
+    /// Post each transaction to this URL instead of printing it
+    #[arg(long, value_name = "URL")]
+    post: Option<reqwest::Url>,
+    /// File with the secret that signs posts [default: the variable TIDEMARK_WEBHOOK_SECRET]
+    #[arg(long, value_name = "FILE", requires = "post")]
+    secret_file: Option<PathBuf>,
+}
+
+fn parse_since(text: &str) -> anyhow::Result<Since> {
+    Ok(match text.trim().parse()? {
+        // A time without an offset is local here.
+        Since::Moment(_) => moment::parse(text)?.into(),
+        since @ (Since::Now | Since::Snapshot | Since::Cursor(_)) => since,
+    })
+}
+
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    let webhook = |url| Webhook::new(url, args.secret_file.as_deref());
+    let mut consumer = Consumer {
+        webhook: args.post.clone().map(webhook).transpose()?,
+        file: (args.cursor_file.as_deref().map(CursorFile::open)).transpose()?,
+        unsaved: None,
+        save_at: Instant::now(),
+    };
+    let stop = tidemark_server::stop_token().context("listen for signals")?;
+    let outcome = tokio::select! {
+        biased;
+        () = stop.cancelled() => match args.until {
+            Some(_) => Err(anyhow!("stopped before --until was reached")),
+            None => Ok(()),
+        },
+        error = lines::closed(), if args.post.is_none() => Err(error.into()),
+        outcome = consumer.follow(&args) => outcome,
+    };
+    let cause = outcome.as_ref().err().and_then(|it| it.downcast_ref());
+    if cause.map(std::io::Error::kind) == Some(ErrorKind::BrokenPipe) {
+        // Without a cursor file, the reader has just seen enough.
+        ensure!(
+            consumer.file.is_none(),
+            "the reader closed the pipe; the cursor file may be past lines that it did not handle"
+        );
+        return Ok(());
+    }
+    outcome.and(consumer.save())
+}
+
+struct Consumer {
+    webhook: Option<Webhook>,
+    file: Option<CursorFile>,
+    /// The cursor of the last output, if the file lacks it.
+    unsaved: Option<Cursor>,
+    save_at: Instant,
+}
+
+impl Consumer {
+    async fn follow(&mut self, args: &Args) -> anyhow::Result<()> {
+        let saved = self.file.as_ref().and_then(CursorFile::cursor);
+        let mut stream = open(args, saved.map_or(args.since, Since::from)).await?;
+        let mut is_stale = false;
+        loop {
+            if self.webhook.is_some() || self.save_at <= Instant::now() {
+                self.save()?;
+            }
+            // Lets a signal in, even if messages are always ready.
+            tokio::task::yield_now().await;
+            let event = tokio::select! {
+                event = stream.next() => event,
+                () = sleep_until(self.save_at), if self.unsaved.is_some() => continue,
+            };
+            let cursor = match event.transpose().map_err(|error| explain(error, args))? {
+                None => return Ok(()),
+                Some(ChangeEvent::Stale(reason)) => {
+                    note!("changes are delayed: {reason}");
+                    is_stale = true;
+                    continue;
+                }
+                Some(ChangeEvent::Heartbeat(cursor)) => cursor,
+                Some(ChangeEvent::Changes(event)) => {
+                    let cursor = event.cursor;
+                    match (&self.webhook, args.format) {
+                        (Some(webhook), _) => {
+                            let body = serde_json::to_vec(&Message::Changes(event))?;
+                            webhook.post(&cursor.to_string(), body.into()).await?;
+                        }
+                        (None, Format::Tidemark) => lines::print(&[Message::Changes(event)])?,
+                        (None, Format::Debezium) => lines::print(&event.changes)?,
+                    }
+                    cursor
+                }
+            };
+            self.unsaved = Some(cursor);
+            if std::mem::take(&mut is_stale) {
+                note!("the stream continues");
+            }
+        }
+    }
+
+    fn save(&mut self) -> anyhow::Result<()> {
+        if let (Some(cursor), Some(file)) = (self.unsaved.take(), &mut self.file)
+            && file.cursor() != Some(cursor)
+        {
+            if self.webhook.is_none() {
+                lines::sync().context("sync standard output")?;
+            }
+            file.save(cursor)?;
+            self.save_at = Instant::now() + SAVE_EVERY;
+        }
+        Ok(())
+    }
+}
+
+async fn open(args: &Args, since: Since) -> anyhow::Result<ChangeStream<RawChange>> {
+    let client = args.target.client(CONNECT_WAIT)?;
+    let name = match args.target.database() {
+        Some(name) => name.to_owned(),
+        None => match &client.list_databases().await.context("list databases")?[..] {
+            [] => bail!("there is no database yet"),
+            [only] => only.name.clone(),
+            several => bail!("say which database with --database: {}", named(several)),
+        },
+    };
+    let mut changes = client.database(&name).changes(since).format(args.format);
+    if let Some(until) = args.until {
+        let bookmark = match until == Moment::Ago(Duration::ZERO) {
+            true => client.current_bookmark(&name).await,
+            false => client.find_bookmark(&name, until).await,
+        };
+        let bookmark = bookmark.context("find the state of --until")?;
+        if since == Since::Now && until == Moment::Ago(Duration::ZERO) {
+            // The two must be the same state, also under writes.
+            changes = client.database(&name).changes(bookmark).format(args.format);
+        }
+        changes = changes.until(bookmark);
+    }
+    if args.net {
+        changes = changes.net();
+    }
+    if !args.tables.is_empty() {
+        changes = changes.tables(args.tables.iter().flat_map(Tables::names));
+    }
+    changes.await.map_err(|error| explain(error, args))
+}
+
+/// Adds what to do if the saved cursor cannot be served.
+fn explain(error: Error, args: &Args) -> anyhow::Error {
+    use FailureKind::{BadBookmark, Gone, LostCursor};
+    match (&args.cursor_file, error.kind()) {
+        (Some(path), Some(BadBookmark | Gone | LostCursor)) if path.exists() => anyhow!(
+            "{error}\nto start over, delete '{}' and use --since snapshot",
+            path.display()
+        ),
+        _ => error.into(),
+    }
+}

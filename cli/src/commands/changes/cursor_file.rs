@@ -1,0 +1,121 @@
+//! The file that keeps a consumer's cursor.
+
+use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use tidemark_client::Cursor;
+
+/// A longer file was named by mistake.
+const BYTES_MAX: u64 = 4096;
+
+#[derive(Debug)]
+pub(super) struct CursorFile {
+    path: PathBuf,
+    cursor: Option<Cursor>,
+    /// The lock is on `<name>.lock`, because each save replaces the file itself.
+    _lock: File,
+}
+
+impl CursorFile {
+    /// Locks and reads the file. A missing or empty one has no cursor. Any other content is an error, and is never overwritten.
+    pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
+        Self::lock_and_read(path).with_context(|| format!("cursor file '{}'", path.display()))
+    }
+
+    fn lock_and_read(path: &Path) -> anyhow::Result<Self> {
+        // A save must not replace a link by a file.
+        let path = match path.is_symlink() {
+            true => fs::canonicalize(path).context("follow the link")?,
+            false => path.to_owned(),
+        };
+        read(&path)?;
+        let lock =
+            File::create(path.with_added_extension("lock")).context("write to its folder")?;
+        match lock.try_lock() {
+            Err(TryLockError::WouldBlock) => bail!("another process uses it"),
+            locked => locked.context("lock it")?,
+        }
+        Ok(Self {
+            // The last holder of the lock may have saved meanwhile.
+            cursor: read(&path)?,
+            path,
+            _lock: lock,
+        })
+    }
+
+    pub(super) fn cursor(&self) -> Option<Cursor> {
+        self.cursor
+    }
+
+    pub(super) fn save(&mut self, cursor: Cursor) -> anyhow::Result<()> {
+        tidemark_host::replace_file(&self.path, format!("{cursor}\n").as_bytes())
+            .with_context(|| format!("save the cursor {cursor} in '{}'", self.path.display()))?;
+        self.cursor = Some(cursor);
+        Ok(())
+    }
+}
+
+/// Accepts what editors, PowerShell and `jq` add: a byte order mark, UTF-16, white space and quotes.
+fn read(path: &Path) -> anyhow::Result<Option<Cursor>> {
+    const NO_CURSOR: &str =
+        "it holds something other than one cursor: correct it, or name another file";
+    let metadata = match fs::metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        metadata => metadata?,
+    };
+    ensure!(metadata.is_file(), "it is not a regular file");
+    ensure!(metadata.len() <= BYTES_MAX, NO_CURSOR);
+    let bytes = fs::read(path)?;
+    match encoding_rs::UTF_8.decode(&bytes).0.trim() {
+        "" => Ok(None),
+        text => {
+            let cursor = text.trim_matches(['"', '\'']).parse().ok();
+            cursor.context(NO_CURSOR).map(Some)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    const CURSOR: &str = "00000001-00000000-0000002a-0123456789abcdef0123456789abcdef";
+
+    #[test]
+    fn file_is_read_as_people_save_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("cursor");
+        let check = |bytes: &[u8]| {
+            fs::write(&path, bytes).unwrap();
+            read(&path).ok()
+        };
+        let marked = format!("\u{feff}{CURSOR}\r\n");
+        let wide = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let quoted = format!("\n \"{CURSOR}\"\n\n").into_bytes();
+        for bytes in [CURSOR.into(), marked.into(), wide, quoted] {
+            assert_eq!(check(&bytes), Some(Some(CURSOR.parse().unwrap())));
+        }
+        assert_eq!(check(b"\n"), Some(None));
+        for wrong in [&CURSOR[..50], "now", "\0\0", &format!("{CURSOR}\n{CURSOR}")] {
+            assert_eq!(check(wrong.as_bytes()), None, "{wrong}");
+        }
+        assert!(read(folder.path()).is_err());
+    }
+
+    #[test]
+    fn link_stays_and_a_second_user_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let [path, link] = ["cursor", "link"].map(|name| folder.path().join(name));
+        fs::write(&path, "").unwrap();
+        std::os::unix::fs::symlink(&path, &link).unwrap();
+        let mut file = CursorFile::open(&link).unwrap();
+        file.save(CURSOR.parse().unwrap()).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), format!("{CURSOR}\n"));
+        let error = CursorFile::open(&path).unwrap_err();
+        assert!(format!("{error:#}").ends_with("another process uses it"));
+    }
+}

@@ -1,0 +1,48 @@
+//! JSON lines on standard output.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Write as _};
+use std::os::fd::AsFd as _;
+
+use anyhow::Context as _;
+use serde::Serialize;
+use tokio::io::Interest;
+use tokio::net::unix::pipe;
+
+use crate::terminal;
+
+/// Prints each value on a line. It blocks, so that a signal cannot end it halfway.
+pub(super) fn print(values: &[impl Serialize]) -> anyhow::Result<()> {
+    let mut text = Vec::new();
+    for value in values {
+        serde_json::to_writer(&mut text, value)?;
+        text.push(b'\n');
+    }
+    let mut out = terminal::stdout();
+    let written = out.write_all(&text).and_then(|()| out.flush());
+    written.context("write to standard output")
+}
+
+/// Makes the lines durable, if they go to a file.
+pub(super) fn sync() -> io::Result<()> {
+    let out = standard_output()?;
+    if out.metadata()?.is_file() {
+        out.sync_data()?;
+    }
+    Ok(())
+}
+
+/// Waits until the reader of a pipe has gone. Where the system does not report that, the next line finds it.
+pub(super) async fn closed() -> io::Error {
+    // Unchecked, because the check would make the pipe non-blocking. Nothing is written through this handle.
+    if let Ok(out) = standard_output().and_then(pipe::Sender::from_file_unchecked)
+        && out.ready(Interest::ERROR).await.is_ok()
+    {
+        return ErrorKind::BrokenPipe.into();
+    }
+    std::future::pending().await
+}
+
+fn standard_output() -> io::Result<File> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from)
+}
