@@ -1,0 +1,272 @@
+//! One copy with watched queries: its table, its listener, and the task that runs its rounds.
+//!
+//! They end when the copy goes, or when the table is empty and no request uses it. They keep no file open between runs.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidemark_engine::{Batch, Listener, Listening};
+use tidemark_protocol::{Bookmark, BookmarkKey, DatabaseId, Position, Why};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::read::Runs;
+use super::table::Table;
+use super::{Shared, round, written};
+use crate::{CopyInfo, OpenCopy};
+
+/// The pause after a round that could not read the copy. It doubles, up to the time between checks.
+const RETRY_MIN: Duration = Duration::from_millis(10);
+/// The table is tidied this many times within the idle time of an answer.
+const TIDIES: u32 = 12;
+pub(super) const UNREADABLE: &str = "this node cannot read its copy of the database now";
+
+pub(super) struct WatchedDatabase {
+    pub(super) shared: Arc<Shared>,
+    pub(super) uuid: DatabaseId,
+    /// The local id.
+    pub(super) id: DatabaseId,
+    pub(super) key: BookmarkKey,
+    pub(super) table: Mutex<Table>,
+    pub(super) runs: Runs,
+    pub(super) health: watch::Sender<Health>,
+    /// Wakes the sockets that wait for a bookmark.
+    pub(super) advanced: Notify,
+    /// Makes the task see whether a round is needed.
+    pub(super) work: Notify,
+    subscribers: AtomicUsize,
+    first_subscriber: Notify,
+    needs_view: AtomicBool,
+    is_unreadable: AtomicBool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Health {
+    Fresh,
+    Stale(&'static str),
+    Ended(Why),
+}
+
+impl WatchedDatabase {
+    /// Returns the watched queries of a copy, and starts them if there are none.
+    pub(super) fn attach(shared: &Arc<Shared>, uuid: DatabaseId, copy: &CopyInfo) -> Arc<Self> {
+        if let Some(database) = shared.databases.read().get(&copy.id) {
+            return Arc::clone(database);
+        }
+        let mut databases = shared.databases.write();
+        if let Some(database) = databases.get(&copy.id) {
+            return Arc::clone(database);
+        }
+        let database = Arc::new(Self {
+            shared: Arc::clone(shared),
+            uuid,
+            id: copy.id,
+            key: copy.key,
+            table: Mutex::new(Table::new(shared.config, Arc::clone(&shared.metrics))),
+            runs: Runs::default(),
+            health: watch::Sender::new(copy.stale.map_or(Health::Fresh, Health::Stale)),
+            advanced: Notify::new(),
+            work: Notify::new(),
+            subscribers: AtomicUsize::new(0),
+            first_subscriber: Notify::new(),
+            needs_view: AtomicBool::new(false),
+            is_unreadable: AtomicBool::new(false),
+        });
+        let listener = Arc::new(TableListener(Arc::downgrade(&database)));
+        let task = Task {
+            database: Arc::clone(&database),
+            _listening: shared.copies.listeners().listen(copy.id, listener),
+        };
+        shared.metrics.databases.inc();
+        databases.insert(copy.id, Arc::clone(&database));
+        drop(databases);
+        tokio::spawn(task.run());
+        database
+    }
+
+    pub(super) fn bookmark(&self, position: Position) -> Bookmark {
+        Bookmark::issue(&self.key, self.id, position)
+    }
+
+    pub(super) async fn open(&self) -> Option<OpenCopy> {
+        let copy = self.shared.copies.open(self.uuid).await;
+        copy.filter(|copy| copy.id() == self.id)
+    }
+
+    pub(super) fn add_subscriber(&self) {
+        self.shared.metrics.subscribers.inc();
+        if self.subscribers.fetch_add(1, Ordering::SeqCst) == 0 {
+            self.check();
+            self.first_subscriber.notify_one();
+            self.work.notify_one();
+        }
+    }
+
+    pub(super) fn remove_subscriber(&self) {
+        self.shared.metrics.subscribers.dec();
+        self.subscribers.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    fn has_subscribers(&self) -> bool {
+        self.subscribers.load(Ordering::SeqCst) > 0
+    }
+
+    /// Starts a round although no query may be due, to find out what state the copy is in.
+    pub(super) fn ask_for_view(&self) {
+        self.needs_view.store(true, Ordering::SeqCst);
+        self.work.notify_one();
+    }
+
+    /// Asks the node about the copy, and tells the sockets if it is stale or gone.
+    fn check(&self) {
+        let copy = self.shared.copies.find(self.uuid);
+        let Some(copy) = copy.filter(|copy| copy.id == self.id && copy.key == self.key) else {
+            return self.end(Why::UnknownDatabase);
+        };
+        if copy
+            .position
+            .is_none_or(|at| !self.table.lock().has_heard_of(at))
+        {
+            self.ask_for_view();
+        }
+        self.work.notify_one();
+        if !self.is_unreadable.load(Ordering::SeqCst) {
+            self.set_health(copy.stale.map_or(Health::Fresh, Health::Stale));
+        } else if copy.leads {
+            self.set_health(Health::Stale(UNREADABLE));
+        } else {
+            self.end(Why::Unreadable);
+        }
+    }
+
+    /// Hands the sockets back to the gateway. The next request starts with an empty table.
+    pub(super) fn end(&self, why: Why) {
+        let mut databases = self.shared.databases.write();
+        if databases
+            .get(&self.id)
+            .is_some_and(|it| std::ptr::eq(&**it, self))
+        {
+            databases.remove(&self.id);
+        }
+        drop(databases);
+        self.set_health(Health::Ended(why));
+    }
+
+    fn set_health(&self, new: Health) {
+        self.health.send_if_modified(|health| {
+            !matches!(health, Health::Ended(_)) && std::mem::replace(health, new) != new
+        });
+    }
+}
+
+struct TableListener(Weak<WatchedDatabase>);
+
+impl Listener for TableListener {
+    fn applying(&self, batch: &Arc<Batch>) {
+        if let Some(database) = self.0.upgrade() {
+            let pages = written::pages(batch);
+            database
+                .table
+                .lock()
+                .applying((batch.base(), batch.next()), &pages);
+        }
+    }
+
+    fn published(&self, position: Option<Position>) {
+        let Some(database) = self.0.upgrade() else {
+            return;
+        };
+        let mut table = database.table.lock();
+        table.published(position);
+        let needs_round = table.needs_round();
+        drop(table);
+        if needs_round {
+            database.work.notify_one();
+        } else {
+            database.advanced.notify_waiters();
+        }
+    }
+}
+
+/// However the task ends, its sockets are told.
+struct Task {
+    database: Arc<WatchedDatabase>,
+    _listening: Listening,
+}
+
+impl Task {
+    async fn run(self) {
+        let mut health = self.database.health.subscribe();
+        tokio::select! {
+            biased;
+            _ = health.wait_for(|health| matches!(health, Health::Ended(_))) => {}
+            () = self.check_until_unused() => {}
+            () = self.run_rounds() => {}
+        }
+    }
+
+    async fn check_until_unused(&self) {
+        let database = &self.database;
+        let config = &database.shared.config;
+        let tidy_every = config.cached_idle_max / TIDIES;
+        let mut tidied = Instant::now();
+        loop {
+            // A check keeps a copy on demand, which cached answers alone must not do.
+            if database.has_subscribers() {
+                sleep(config.check_every).await;
+                database.check();
+            } else {
+                let _ = timeout(tidy_every, database.first_subscriber.notified()).await;
+            }
+            if tidied.elapsed() < tidy_every {
+                continue;
+            }
+            tidied = Instant::now();
+            database.table.lock().tidy(tidied);
+            if database.table.lock().is_empty() {
+                // Requests get their handle under this lock. The other two are the map's and the task's.
+                let mut databases = database.shared.databases.write();
+                let is_listed = databases
+                    .get(&database.id)
+                    .is_some_and(|it| Arc::ptr_eq(it, database));
+                if is_listed && Arc::strong_count(database) == 2 {
+                    databases.remove(&database.id);
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn run_rounds(&self) {
+        let database = &self.database;
+        let pause_max = database.shared.config.check_every;
+        let mut pause = None;
+        loop {
+            let needs_view = database.needs_view.swap(false, Ordering::SeqCst) || pause.is_some();
+            let is_needed = needs_view || database.table.lock().needs_round();
+            let is_idle = !is_needed || !database.has_subscribers();
+            let has_failed = !is_idle && !round::run(database).await;
+            pause = has_failed.then(|| pause.map_or(RETRY_MIN, |last| 2 * last).min(pause_max));
+            // A short failure is usual while the files are replaced.
+            database
+                .is_unreadable
+                .store(pause == Some(pause_max), Ordering::SeqCst);
+            if let Some(pause) = pause {
+                sleep(pause).await;
+            } else if is_idle {
+                // The first view of a read also gives the sockets a state.
+                database.advanced.notify_waiters();
+                database.work.notified().await;
+            }
+        }
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.database.end(Why::Unreadable);
+        self.database.shared.metrics.databases.dec();
+    }
+}

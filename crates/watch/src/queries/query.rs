@@ -1,0 +1,118 @@
+//! A query as the key of the table, and its answer.
+
+use std::hash::{Hash, Hasher};
+
+use tidemark_protocol::d1::ErrorItem;
+use tidemark_protocol::live::{Body, ETag};
+use tidemark_protocol::render::{Tally, ValueForm};
+use tidemark_protocol::sql::tokens;
+use tidemark_protocol::{Failure, FailureKind, PageNo, Position, Statement, Value};
+use tokio::time::Instant;
+
+/// About the memory of an entry, besides its SQL, its body and its pages.
+const ENTRY_BYTES: usize = 768;
+/// About the memory of one page of an answer, with its place in the table's map.
+const PAGE_BYTES: usize = 32;
+
+/// All that selects an answer in one state.
+pub(crate) struct Query {
+    pub(super) statement: Statement,
+    pub(super) form: ValueForm,
+}
+
+impl Query {
+    pub(super) fn bytes(&self) -> usize {
+        let params = self
+            .params()
+            .map(|(_, _, bytes)| size_of::<Value>() + bytes.len());
+        ENTRY_BYTES + self.statement.sql.len() + params.sum::<usize>()
+    }
+
+    /// Fails unless the SQL is one statement.
+    pub(super) fn check_single(&self) -> Result<(), Failure> {
+        let mut tokens = tokens(&self.statement.sql).skip_while(|token| token.ends_statement);
+        let first = tokens.by_ref().take_while(|token| !token.ends_statement);
+        if first.count() > 0 && tokens.all(|token| token.ends_statement) {
+            return Ok(());
+        }
+        let text = "Invalid property: sql => expected exactly one statement";
+        Err(Failure::new(FailureKind::BadRequest, text))
+    }
+
+    /// Whether it may change the settings of its connection, which the queries of a round share.
+    pub(super) fn may_be_pragma(&self) -> bool {
+        let first = tokens(&self.statement.sql).find(|token| !token.ends_statement);
+        first.is_some_and(|token| token.is_any(&["PRAGMA", "EXPLAIN"]))
+    }
+
+    /// Returns the type and the bits of each parameter. SQL can tell 0.0 from -0.0, though they are equal as numbers.
+    fn params(&self) -> impl Iterator<Item = (u8, u64, &[u8])> {
+        self.statement.params.iter().map(|value| match value {
+            Value::Null => (0, 0, &[][..]),
+            Value::Integer(integer) => (1, integer.cast_unsigned(), &[][..]),
+            Value::Real(real) => (2, real.to_bits(), &[][..]),
+            Value::Text(text) => (3, 0, text.as_bytes()),
+            Value::Blob(blob) => (4, 0, &blob[..]),
+        })
+    }
+}
+
+impl PartialEq for Query {
+    fn eq(&self, other: &Self) -> bool {
+        self.form == other.form
+            && self.statement.sql == other.statement.sql
+            && self.params().eq(other.params())
+    }
+}
+
+impl Eq for Query {}
+
+impl Hash for Query {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.statement.sql.hash(hasher);
+        self.params().for_each(|param| param.hash(hasher));
+    }
+}
+
+/// What one run gave: rows, or an error that the same state would give again.
+pub(crate) struct Answer {
+    /// For an error this is `{"error":{…}}`.
+    pub(super) body: Body,
+    pub(super) error: Option<Box<Failure>>,
+    /// The state that it read.
+    pub(super) position: Position,
+    /// The pages that it depends on, in order.
+    pub(super) pages: Box<[PageNo]>,
+    pub(super) is_volatile: bool,
+    /// It took too long for a round.
+    pub(super) is_slow: bool,
+    pub(super) tally: Tally,
+    /// A time before its view was taken.
+    pub(super) begun: Instant,
+}
+
+impl Answer {
+    pub(super) fn bytes(&self) -> usize {
+        self.body.json.len() + self.pages.len() * PAGE_BYTES
+    }
+
+    pub(super) fn needs_interval(&self) -> bool {
+        self.is_volatile || self.is_slow
+    }
+}
+
+pub(super) fn error_body(failure: &Failure) -> Body {
+    let json = serde_json::json!({ "error": ErrorItem::from(failure) }).to_string();
+    Body {
+        etag: ETag::of(json.as_bytes()),
+        json: json.into(),
+    }
+}
+
+/// Refuses a live query. `reason` completes "the query …".
+pub(super) fn needs_interval(reason: &str) -> Failure {
+    let text = format!(
+        "the query {reason}, so it cannot follow each write; watch it with an interval, such as \"every\":\"5s\""
+    );
+    Failure::new(FailureKind::BadRequest, text)
+}

@@ -1,0 +1,324 @@
+//! Reads by GET, and the runs outside of rounds.
+//!
+//! A read first meets its contract as any other does. That gives the oldest state which it accepts. If the table has no answer for
+//! that state or a later one, the read joins the query's run, or starts one. If that run saw too old a state, the next one will do.
+//! A run belongs to no request, and stops when none waits for it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidemark_engine::ReadPermit;
+use tidemark_host::Deadline;
+use tidemark_protocol::contract::{DEADLINE_MAX, Past};
+use tidemark_protocol::live::{ETag, Read, ReadAnswer, ReadOutcome, Subscription, Update, Watch};
+use tidemark_protocol::render::Tally;
+use tidemark_protocol::{Failure, FailureKind, Freshness, OnMiss, Position, ReadContract, Why};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::Shared;
+use super::database::{UNREADABLE, WatchedDatabase};
+use super::query::{Answer, Query};
+use super::run::{RunError, Runner, too_late};
+use super::socket::Socket;
+use super::table::includes;
+use crate::copies::{Admitted, Contract};
+
+/// A long poll runs a query at this interval if rounds cannot.
+const POLL_EVERY: Duration = Duration::from_secs(1);
+
+/// The runs that requests may join.
+pub(super) type Runs = Mutex<HashMap<Arc<Query>, watch::Sender<Option<Result<Found, RunError>>>>>;
+
+#[derive(Clone)]
+pub(super) struct Found {
+    pub(super) answer: Arc<Answer>,
+    /// A state in which the answer is true.
+    pub(super) position: Position,
+    /// Whether SQL ran for this request.
+    pub(super) has_run: bool,
+}
+
+/// One request by GET.
+struct Reader<'a> {
+    shared: &'a Arc<Shared>,
+    request: Read,
+    query: Arc<Query>,
+    /// The exact state that the request names.
+    at: Option<Position>,
+    deadline: Deadline,
+    needs_interval: bool,
+}
+
+pub(super) async fn answer(
+    shared: &Arc<Shared>,
+    mut request: Read,
+) -> Result<ReadOutcome, Failure> {
+    let mut at = None;
+    if let Freshness::At(moment) = request.freshness {
+        let Some(Past::Bookmark(bookmark)) = moment.as_past() else {
+            return Ok(ReadOutcome::Past);
+        };
+        // The contract verifies the bookmark, and waits for it.
+        (request.read, request.freshness) = (ReadContract::Bookmark(bookmark), Freshness::Any);
+        at = Some(bookmark.claimed());
+    }
+    let statement = std::mem::take(&mut request.statement);
+    let mut reader = Reader {
+        shared,
+        query: Arc::new(Query {
+            statement,
+            form: request.form,
+        }),
+        at,
+        deadline: Deadline::after(request.deadline),
+        needs_interval: false,
+        request,
+    };
+    match reader.request.unless.filter(|_| at.is_none()) {
+        Some(etag) => Box::pin(reader.long_poll(etag)).await,
+        None => reader.read().await,
+    }
+}
+
+impl Reader<'_> {
+    async fn read(&mut self) -> Result<ReadOutcome, Failure> {
+        let (request, copies) = (&self.request, &self.shared.copies);
+        let contract = Contract {
+            read: request.read,
+            freshness: request.freshness,
+            on_miss: request.on_miss,
+            deadline: self.deadline.remaining(),
+        };
+        let (present, delivered) = match copies.admit(request.database, contract).await? {
+            Admitted::At(position, delivered) => (position, delivered),
+            Admitted::Forward(why) => return Ok(ReadOutcome::Forward(why)),
+        };
+        let Some(copy) = copies.find(request.database) else {
+            return Ok(ReadOutcome::Forward(Why::UnknownDatabase));
+        };
+        let database = WatchedDatabase::attach(self.shared, request.database, &copy);
+        let oldest = self.at.unwrap_or(present);
+        let found = match kept(&database, &self.query, oldest) {
+            Some(found) => Ok(found),
+            None if oldest != present => return Ok(ReadOutcome::Past),
+            None => {
+                self.query.check_single()?;
+                let run = run(&database, &self.query, oldest, request.run_max, false);
+                let ran = Box::pin(self.deadline.timeout(run)).await;
+                ran.map_err(|_| too_late(self.deadline.limit))?
+            }
+        };
+        let Found {
+            answer,
+            position,
+            has_run,
+        } = match found {
+            Ok(found) => found,
+            Err(RunError::Failed(failure)) => return Err(failure),
+            Err(RunError::Unreadable) if !copy.leads && request.on_miss == OnMiss::Forward => {
+                return Ok(ReadOutcome::Forward(Why::Unreadable));
+            }
+            Err(RunError::Unreadable) => {
+                return Err(Failure::new(FailureKind::Damaged, UNREADABLE));
+            }
+        };
+        if self.at.is_some_and(|at| at != position) {
+            return Ok(ReadOutcome::Past);
+        }
+        if let Some(failure) = &answer.error {
+            return Err(Failure::clone(failure));
+        }
+        let mut tally = answer.tally;
+        if !has_run {
+            self.shared.metrics.hits.inc();
+            tally = Tally {
+                rows_returned: tally.rows_returned,
+                ..Tally::default()
+            };
+        }
+        self.needs_interval = answer.needs_interval();
+        Ok(ReadOutcome::Answer(ReadAnswer {
+            body: answer.body.clone(),
+            bookmark: copy.bookmark(position),
+            is_volatile: answer.is_volatile,
+            has_jurisdiction: copy.has_jurisdiction,
+            tally,
+            delivered,
+        }))
+    }
+
+    /// Reads until the answer has another ETag, or the time is over. The last read meets the contract again.
+    async fn long_poll(&mut self, etag: ETag) -> Result<ReadOutcome, Failure> {
+        let patience = self.deadline.limit.mul_f64(0.9);
+        let wait = Deadline::after(self.shared.config.long_poll.min(patience));
+        loop {
+            match self.read().await? {
+                ReadOutcome::Answer(equal) if equal.body.etag == etag && !wait.has_passed() => {
+                    wait.timeout(self.changed(&equal)).await.unwrap_or(Ok(()))?;
+                }
+                outcome
+                @ (ReadOutcome::Answer(_) | ReadOutcome::Forward(_) | ReadOutcome::Past) => {
+                    return Ok(outcome);
+                }
+            }
+        }
+    }
+
+    /// Subscribes to the query, and returns when a read may give something else than `last`.
+    async fn changed(&self, last: &ReadAnswer) -> Result<(), Failure> {
+        let uuid = self.request.database;
+        let Some(copy) = self.shared.copies.find(uuid) else {
+            return Ok(());
+        };
+        let mut socket = Socket::new(
+            WatchedDatabase::attach(self.shared, uuid, &copy),
+            self.query.form,
+        );
+        let needs_interval = self.needs_interval || self.query.may_be_pragma();
+        socket.watch(Watch {
+            statement: self.query.statement.clone(),
+            after: Some(last.bookmark),
+            etag: Some(last.body.etag),
+            every: needs_interval.then(|| POLL_EVERY.max(self.shared.config.every_min)),
+            run_max: self.request.run_max,
+            ..Watch::default()
+        })?;
+        loop {
+            match socket.next().await {
+                Update::State(state) if state.etags.iter().any(|(_, it)| *it != last.body.etag) => {
+                    return Ok(());
+                }
+                Update::State(_) | Update::Stale(_) => {}
+                // The next read finds the reason, if it concerns reads at all.
+                Update::Refused { .. } | Update::Forward(_) | Update::Failed(_) => break,
+            }
+        }
+        sleep(self.shared.config.check_every).await;
+        Ok(())
+    }
+}
+
+/// Returns the table's answer for the state `oldest`, or else for a later one.
+pub(super) fn kept(database: &WatchedDatabase, query: &Query, oldest: Position) -> Option<Found> {
+    let kept = database.table.lock().get(query, Instant::now())?;
+    let read = kept.answer.position;
+    let position = if includes(read, oldest) { read } else { oldest };
+    kept.is_true_at(position).then_some(Found {
+        answer: kept.answer,
+        position,
+        has_run: false,
+    })
+}
+
+/// Gets an answer for the state `oldest` or a later one from a run. The copy must have reached that state.
+///
+/// Without `shares_volatile`, two callers never get the same random numbers.
+pub(super) async fn run(
+    database: &Arc<WatchedDatabase>,
+    query: &Arc<Query>,
+    oldest: Position,
+    run_max: Option<Duration>,
+    shares_volatile: bool,
+) -> Result<Found, RunError> {
+    let own = loop {
+        let (mut outcome, is_own) = join(database, query, run_max);
+        let ran = outcome
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|ran| ran.clone());
+        match ran.transpose()? {
+            ran if is_own => break ran.ok_or(RunError::Unreadable)?,
+            Some(found) if found.answer.is_volatile && !shares_volatile => {
+                break run_alone(database, query, run_max).await?;
+            }
+            Some(found) if includes(found.position, oldest) => {
+                return Ok(Found {
+                    has_run: false,
+                    ..found
+                });
+            }
+            // That run began too early, or was being stopped.
+            _ => {}
+        }
+    };
+    // The files may have been replaced by older ones since the contract was met.
+    includes(own.position, oldest)
+        .then_some(own)
+        .ok_or(RunError::Unreadable)
+}
+
+/// Returns where the outcome of the query's run will be, and whether this call has started it.
+fn join(
+    database: &Arc<WatchedDatabase>,
+    query: &Arc<Query>,
+    run_max: Option<Duration>,
+) -> (watch::Receiver<Option<Result<Found, RunError>>>, bool) {
+    /// However the task ends, no request joins it afterwards.
+    struct Listed(Arc<WatchedDatabase>, Arc<Query>);
+
+    impl Drop for Listed {
+        fn drop(&mut self) {
+            self.0.runs.lock().remove(&self.1);
+        }
+    }
+
+    let mut runs = database.runs.lock();
+    if let Some(running) = runs.get(query) {
+        return (running.subscribe(), false);
+    }
+    let (sender, outcome) = watch::channel(None);
+    runs.insert(Arc::clone(query), sender.clone());
+    drop(runs);
+    let listed = Listed(Arc::clone(database), Arc::clone(query));
+    tokio::spawn(async move {
+        let ran = tokio::select! {
+            biased;
+            () = sender.closed() => return,
+            ran = run_alone(&listed.0, &listed.1, run_max) => ran,
+        };
+        drop(listed);
+        sender.send_replace(Some(ran));
+    });
+    (outcome, true)
+}
+
+async fn run_alone(
+    database: &Arc<WatchedDatabase>,
+    query: &Arc<Query>,
+    run_max: Option<Duration>,
+) -> Result<Found, RunError> {
+    let begun = Instant::now();
+    let copy = database.open().await.ok_or(RunError::Unreadable)?;
+    let (held, lent, query) = (Arc::clone(database), copy.clone(), Arc::clone(query));
+    let read = move |permit: &ReadPermit| {
+        let runner = Runner::new(Arc::clone(&held), lent.clone(), begun)?;
+        let kept = runner.kept(&query);
+        let has_run = kept.is_none();
+        let answer = match kept {
+            Some(answer) => answer,
+            None => runner.run(&query, |view, sink| {
+                view.read_tracked_in(permit, run_max, &query.statement, sink)
+            })?,
+        };
+        Ok(Found {
+            answer,
+            position: runner.position(),
+            has_run,
+        })
+    };
+    let expires = std::time::Instant::now() + DEADLINE_MAX;
+    let Some(ran) = copy
+        .queue_read(&*database.shared.threads, expires, read)
+        .await
+    else {
+        return Err(RunError::Failed(Failure::new(
+            FailureKind::Internal,
+            "the read panicked",
+        )));
+    };
+    ran.map_err(|error| RunError::new(error, run_max.unwrap_or(DEADLINE_MAX)))
+}

@@ -1,0 +1,163 @@
+//! A round brings the live queries of a database to one new state.
+//!
+//! It runs the queries that are due on one view, in turns with the rounds of other databases. Subscribers see nothing of it until
+//! it ends. Writes that come meanwhile belong to the next round. So under load answers come later, and stay right.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidemark_engine::{Control, ReadError};
+use tidemark_host::on_thread;
+
+use super::database::WatchedDatabase;
+use super::patch::Patch;
+use super::query::{Answer, needs_interval};
+use super::run::{RunError, Runner, timed};
+use super::table::{Due, EntryId, Shown};
+
+/// A query that ran out of time on a busy machine gets twice as much, until it has had this.
+const TIME_MAX: Duration = Duration::from_secs(10);
+
+struct Round {
+    runner: Runner,
+    /// The entries that are left. The last `new` of all had no shown answer, and may wait for the next round.
+    due: VecDeque<EntryId>,
+    new: usize,
+    answers: Vec<(EntryId, Shown)>,
+}
+
+enum Turn {
+    Paused(Box<Round>),
+    Ended,
+}
+
+/// Runs one round. Returns `false` if the copy could not be read.
+pub(super) async fn run(database: &Arc<WatchedDatabase>) -> bool {
+    let has_ended = take_turns(database).await.is_some();
+    if !has_ended {
+        database.table.lock().leave_round();
+    }
+    database.advanced.notify_waiters();
+    has_ended
+}
+
+async fn take_turns(database: &Arc<WatchedDatabase>) -> Option<()> {
+    let shared = &database.shared;
+    let (copy, held) = (database.open().await?, Arc::clone(database));
+    let mut permit = shared.turns.acquire().await.ok()?;
+    let begun = tokio::time::Instant::now();
+    let first = move || {
+        held.table.lock().begin_round();
+        let runner = Runner::new(held, copy, begun).ok()?;
+        let (hit, new) = runner.database.table.lock().all_due();
+        Round {
+            runner,
+            new: new.len(),
+            due: hit.into_iter().chain(new).collect(),
+            answers: Vec::new(),
+        }
+        .turn()
+    };
+    shared.metrics.rounds.inc();
+    let mut turn = on_thread(&*shared.threads, first).await??;
+    while let Turn::Paused(round) = turn {
+        drop(permit);
+        permit = shared.turns.acquire().await.ok()?;
+        turn = on_thread(&*shared.threads, || round.turn()).await??;
+    }
+    Some(())
+}
+
+impl Round {
+    fn turn(mut self) -> Option<Turn> {
+        let database = Arc::clone(&self.runner.database);
+        let ends = Instant::now() + database.shared.config.turn;
+        while let Some(id) = self.due.pop_front() {
+            let Some(due) = database.table.lock().due(id) else {
+                continue;
+            };
+            match self.show(due) {
+                Ok(shown) => self.answers.push((id, shown)),
+                Err(RunError::Failed(failure)) => {
+                    database
+                        .table
+                        .lock()
+                        .refuse(id, &failure, self.runner.begun);
+                }
+                Err(RunError::Unreadable) => return None,
+            }
+            if Instant::now() >= ends && !self.due.is_empty() {
+                // Many new queries must not hold up the answers of the others.
+                if self.due.len() < self.new {
+                    break;
+                }
+                return Some(Turn::Paused(Box::new(self)));
+            }
+        }
+        let view = self.runner.position();
+        drop(self.runner);
+        let sockets = database.table.lock().end_round(view, self.answers);
+        sockets.iter().for_each(|socket| socket.notify_one());
+        Some(Turn::Ended)
+    }
+
+    fn show(&self, due: Due) -> Result<Shown, RunError> {
+        let shared = &self.runner.database.shared;
+        let answer = match self.runner.kept(&due.query) {
+            Some(answer) if !answer.is_slow => answer,
+            _ => self.run(&due)?,
+        };
+        if answer.is_volatile {
+            let reason = "depends on more than the database's rows, such as the time or chance";
+            return Err(RunError::Failed(needs_interval(reason)));
+        }
+        if answer.is_slow {
+            return Err(self.too_slow());
+        }
+        // The answer is counted already. Those that do not grow may stay on a full node.
+        if due
+            .shown
+            .as_ref()
+            .is_none_or(|old| old.answer.bytes() < answer.bytes())
+        {
+            shared
+                .metrics
+                .check_room(&shared.config, (0, 1))
+                .map_err(RunError::Failed)?;
+        }
+        let patch = match due.shown {
+            Some(old) if old.answer.body.etag == answer.body.etag => old.patch,
+            Some(old) if due.wants_patch => {
+                Patch::between(&old.answer.body, &answer.body).map(Arc::new)
+            }
+            _ => None,
+        };
+        Ok(Shown { answer, patch })
+    }
+
+    fn run(&self, due: &Due) -> Result<Arc<Answer>, RunError> {
+        let work_max = self.runner.database.shared.config.live_run_max;
+        let time_max = due.run_max.map_or(TIME_MAX, |max| max.min(TIME_MAX));
+        let mut limit = work_max;
+        loop {
+            limit = time_max.min(2 * limit);
+            let control = Control::until(Instant::now() + limit);
+            let (ran, worked) = timed(|| {
+                self.runner.run(&due.query, |view, sink| {
+                    view.read_tracked(&due.query.statement, &control, sink)
+                })
+            });
+            match ran {
+                Err(ReadError::Deadline) if worked > work_max => return Err(self.too_slow()),
+                Err(ReadError::Deadline) if limit < time_max => {}
+                ran => return ran.map_err(|error| RunError::new(error, limit)),
+            }
+        }
+    }
+
+    fn too_slow(&self) -> RunError {
+        let max = self.runner.database.shared.config.live_run_max;
+        RunError::Failed(needs_interval(&format!("takes more than {max:?}")))
+    }
+}

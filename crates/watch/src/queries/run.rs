@@ -1,0 +1,192 @@
+//! Runs queries on one state, and stores their answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_engine::{ReadError, Tracked, View, thread_time};
+use tidemark_protocol::live::Body;
+use tidemark_protocol::render::{AnswerBounds, AnswerLimit, Renderer, RowShape, ServedBy};
+use tidemark_protocol::{Failure, FailureKind, Position};
+use tokio::time::Instant;
+
+use super::database::WatchedDatabase;
+use super::query::{Answer, Query, error_body};
+use super::table::Ticket;
+use super::written::{ANY, SCHEMA};
+use crate::OpenCopy;
+
+/// A view is taken again only after a jump.
+const VIEWS_MAX: usize = 4;
+/// Room for the `meta` that a body leaves out. Its length varies, so it must not count.
+const META_BYTES_MAX: usize = 4096;
+/// The same statement fails with these codes again in the same state. Other failures may pass, and are never kept.
+const LASTING_CODES: [&str; 7] = [
+    "SQLITE_AUTH",
+    "SQLITE_CONSTRAINT",
+    "SQLITE_CORRUPT_VTAB",
+    "SQLITE_ERROR",
+    "SQLITE_MISMATCH",
+    "SQLITE_RANGE",
+    "SQLITE_TOOBIG",
+];
+
+/// A view that the table knows. Its methods block.
+pub(super) struct Runner {
+    /// It is dropped before the copy.
+    view: View,
+    _copy: OpenCopy,
+    ticket: Ticket,
+    pub(super) database: Arc<WatchedDatabase>,
+    /// The caller reads the time, because a SQL thread does not have the runtime's clock.
+    pub(super) begun: Instant,
+}
+
+/// Why a run has no answer.
+#[derive(Clone, Debug)]
+pub(super) enum RunError {
+    /// No query can run on the copy now.
+    Unreadable,
+    Failed(Failure),
+}
+
+impl Runner {
+    pub(super) fn new(
+        database: Arc<WatchedDatabase>,
+        copy: OpenCopy,
+        begun: Instant,
+    ) -> Result<Self, ReadError> {
+        for _ in 0..VIEWS_MAX {
+            let ticket = database.table.lock().ticket();
+            if ticket.is_first() {
+                copy.wait_for_apply();
+            }
+            let view = copy.view()?;
+            let viewed = database.table.lock().viewed(ticket, view.position());
+            if let Some(ticket) = viewed {
+                return Ok(Self {
+                    view,
+                    _copy: copy,
+                    ticket,
+                    database,
+                    begun,
+                });
+            }
+        }
+        Err(ReadError::Damaged {
+            database: copy.id(),
+        })
+    }
+
+    pub(super) fn position(&self) -> Position {
+        self.view.position()
+    }
+
+    /// Returns the answer of another run, if it is true in this state.
+    pub(super) fn kept(&self, query: &Query) -> Option<Arc<Answer>> {
+        self.database.table.lock().reusable(query, self.position())
+    }
+
+    /// Runs a query by `read`, and stores its answer.
+    pub(super) fn run(
+        &self,
+        query: &Arc<Query>,
+        read: impl FnOnce(&View, &mut Renderer) -> Tracked,
+    ) -> Result<Arc<Answer>, ReadError> {
+        let shared = &self.database.shared;
+        let max = shared.config.answer_bytes_max;
+        let bounds = AnswerBounds {
+            rows_max: u64::MAX,
+            bytes_max: max + META_BYTES_MAX,
+        };
+        let served_by = ServedBy {
+            region: String::new(),
+            primary: false,
+        };
+        let mut sink = Renderer::new(RowShape::Arrays, query.form, bounds, &served_by);
+        shared.metrics.runs.inc();
+        let (tracked, worked) = timed(|| read(&self.view, &mut sink));
+        let rendered = sink.finish();
+        let body = match tracked.result {
+            Ok(()) => match Body::from_results(&rendered.results) {
+                Ok(body) if body.json.len() > max => Err(too_large(max)),
+                body => body,
+            },
+            Err(ReadError::Answer(AnswerLimit::Bytes { .. })) => Err(too_large(max)),
+            Err(ReadError::Sql(error))
+                if LASTING_CODES
+                    .iter()
+                    .any(|code| error.code.starts_with(code)) =>
+            {
+                Err(error.into())
+            }
+            Err(error) => return Err(error),
+        };
+        let (body, error) = match body {
+            Ok(body) => (body, None),
+            Err(failure) => (error_body(&failure), Some(Box::new(failure))),
+        };
+        let pages = if tracked.pages.len() > shared.config.pages_max {
+            [ANY, SCHEMA].into()
+        } else {
+            [SCHEMA].into_iter().chain(tracked.pages).collect()
+        };
+        let answer = Arc::new(Answer {
+            body,
+            error,
+            position: self.position(),
+            pages,
+            is_volatile: tracked.is_volatile,
+            is_slow: worked > shared.config.live_run_max,
+            tally: rendered.tally,
+            begun: self.begun,
+        });
+        self.database
+            .table
+            .lock()
+            .store(&self.ticket, query, &answer);
+        Ok(answer)
+    }
+}
+
+/// Returns the processor time of `work` too. A busy machine does not lengthen it.
+pub(super) fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let before = thread_time().unwrap_or_default();
+    let output = work();
+    (
+        output,
+        thread_time().unwrap_or_default().saturating_sub(before),
+    )
+}
+
+fn too_large(max: usize) -> Failure {
+    let text = format!(
+        "the answer exceeds the limit of {max} bytes for live queries and reads by GET; add a LIMIT, or read it by POST"
+    );
+    Failure::new(FailureKind::TooLarge, text)
+}
+
+pub(super) fn too_late(limit: Duration) -> Failure {
+    let text = format!("the read did not end within the deadline of {limit:?}");
+    Failure::new(FailureKind::Deadline, text)
+}
+
+impl RunError {
+    /// Describes the failure of a run that had `limit` of time.
+    pub(super) fn new(error: ReadError, limit: Duration) -> Self {
+        Self::Failed(match error {
+            ReadError::NotReadOnly { .. } => {
+                let text =
+                    "Invalid property: sql => writes, but this route only reads; send it by POST";
+                Failure::new(FailureKind::BadRequest, text)
+            }
+            ReadError::Sql(error) if error.blames_the_file() => {
+                Failure::new(FailureKind::Damaged, error.message)
+            }
+            ReadError::Sql(error) => error.into(),
+            ReadError::Answer(limit) => limit.into(),
+            ReadError::Deadline | ReadError::Budget { .. } => too_late(limit),
+            ReadError::Busy { .. } => Failure::new(FailureKind::Overloaded, error.to_string()),
+            ReadError::Damaged { .. } | ReadError::Storage(_) | _ => return Self::Unreadable,
+        })
+    }
+}

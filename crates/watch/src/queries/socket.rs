@@ -1,0 +1,363 @@
+//! The live queries of one client.
+//!
+//! A socket keeps only the ETags that it has sent. When it is asked for a message, it compares them with the table under one lock.
+//! So all its answers are true at one bookmark, and a slow client skips states. It sends no state
+//!
+//! * before the last one that it sent, or before a `reach` that came ahead of its first state;
+//! * while the client has an answer from elsewhere that is neither confirmed nor replaced.
+//!
+//! If that lasts until a heartbeat is due, it says that it is stale.
+
+mod bookmarks;
+mod interval;
+mod job;
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tidemark_protocol::live::{ETag, State, Subscription, Update, Watch};
+use tidemark_protocol::render::ValueForm;
+use tidemark_protocol::{Bookmark, Failure, FailureKind, Position};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until};
+
+use self::bookmarks::Bookmarks;
+use self::interval::{EVERY_MAX, Interval};
+use super::database::{Health, WatchedDatabase};
+use super::query::{Query, needs_interval};
+use super::table::{Shown, Watcher, includes};
+
+const BEHIND: &str = "this node has not yet reached the state that the client has seen";
+
+pub(super) struct Socket {
+    database: Arc<WatchedDatabase>,
+    form: ValueForm,
+    wake: Arc<Notify>,
+    health: watch::Receiver<Health>,
+    watches: BTreeMap<u64, Watched>,
+    bookmarks: Bookmarks,
+    /// No state before this one may be sent.
+    floor: Option<Position>,
+    has_sent: bool,
+    /// A `reach` is met, and no state has said so.
+    owes_state: bool,
+    /// The last message was `stale`.
+    said_stale: bool,
+    /// Whether a newer state could lead to a message, even if no answer changes.
+    is_held: bool,
+    heartbeat: Instant,
+}
+
+struct Watched {
+    source: Source,
+    /// The answer that the client has.
+    etag: Option<ETag>,
+    is_answered: bool,
+    takes_patch: bool,
+    /// The size of the last answer.
+    bytes: usize,
+}
+
+enum Source {
+    Rounds(Arc<Watcher>),
+    Interval(Box<Interval>),
+}
+
+/// The id of a watch that must end, and the reason.
+type Refusal = (u64, Failure);
+
+/// An answer that the client lacks.
+struct News {
+    id: u64,
+    shown: Shown,
+    /// The state of an answer with an interval.
+    position: Option<Position>,
+}
+
+#[async_trait]
+impl Subscription for Socket {
+    fn watch(&mut self, watch: Watch) -> Result<(), Failure> {
+        let Watch {
+            id,
+            statement,
+            after,
+            etag,
+            patch,
+            every,
+            run_max,
+        } = watch;
+        self.unwatch(id);
+        let database = &self.database;
+        let config = &database.shared.config;
+        if self.watches.len() >= config.socket_watches_max {
+            let max = config.socket_watches_max;
+            let text = format!("a socket may watch {max} queries; end one, or open another socket");
+            return Err(Failure::new(FailureKind::TooLarge, text));
+        }
+        after.map_or(Ok(()), |after| self.verify(after))?;
+        let query = Arc::new(Query {
+            statement,
+            form: self.form,
+        });
+        query.check_single()?;
+        let source = match every {
+            Some(every) if !(config.every_min..=EVERY_MAX).contains(&every) => {
+                let min = config.every_min;
+                let text = format!(
+                    "Invalid property: every => is {every:?}, expected {min:?} to {EVERY_MAX:?}"
+                );
+                return Err(Failure::new(FailureKind::BadRequest, text));
+            }
+            Some(every) => {
+                Source::Interval(Box::new(Interval::new(database, query, every, run_max)?))
+            }
+            None if query.may_be_pragma() => {
+                return Err(needs_interval("is a PRAGMA or an EXPLAIN"));
+            }
+            None => Source::Rounds(
+                database
+                    .table
+                    .lock()
+                    .watch(&query, &self.wake, patch, run_max)?,
+            ),
+        };
+        database.work.notify_one();
+        if let Some(after) = after {
+            self.bookmarks.add(Some(id), after);
+        }
+        let watched = Watched {
+            source,
+            etag,
+            is_answered: false,
+            takes_patch: patch,
+            bytes: 0,
+        };
+        self.watches.insert(id, watched);
+        Ok(())
+    }
+
+    fn unwatch(&mut self, id: u64) {
+        self.bookmarks.remove(id);
+        if let Some(Source::Rounds(watcher)) = self.watches.remove(&id).map(|it| it.source) {
+            self.database.table.lock().unwatch(&watcher);
+        }
+    }
+
+    fn reach(&mut self, bookmark: Bookmark) -> Result<(), Failure> {
+        self.verify(bookmark)?;
+        self.bookmarks.add(None, bookmark);
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Update {
+        let database = Arc::clone(&self.database);
+        loop {
+            let advanced = database.advanced.notified();
+            if let Some(update) = self.update() {
+                match &update {
+                    Update::Refused { id, .. } => self.unwatch(*id),
+                    Update::State(_) | Update::Stale(_) => {
+                        self.said_stale = matches!(update, Update::Stale(_));
+                        self.heartbeat = Instant::now() + database.shared.config.heartbeat;
+                    }
+                    Update::Forward(_) | Update::Failed(_) => {}
+                }
+                return update;
+            }
+            tokio::select! {
+                biased;
+                () = self.wake.notified() => {}
+                () = advanced, if self.is_held || !self.bookmarks.is_empty() => {}
+                _ = self.health.changed() => {}
+                () = sleep_until(self.heartbeat) => {}
+            }
+        }
+    }
+}
+
+impl Socket {
+    pub(super) fn new(database: Arc<WatchedDatabase>, form: ValueForm) -> Self {
+        database.add_subscriber();
+        Self {
+            form,
+            wake: Arc::default(),
+            health: database.health.subscribe(),
+            watches: BTreeMap::new(),
+            bookmarks: Bookmarks::default(),
+            floor: None,
+            has_sent: false,
+            owes_state: false,
+            said_stale: false,
+            is_held: false,
+            heartbeat: Instant::now() + database.shared.config.heartbeat,
+            database,
+        }
+    }
+
+    fn verify(&self, bookmark: Bookmark) -> Result<(), Failure> {
+        let verified = bookmark.verify(&self.database.key, self.database.id);
+        verified.map(drop).map_err(|error| {
+            Failure::new(
+                FailureKind::BadBookmark,
+                format!("bookmark {bookmark}: {error}"),
+            )
+        })
+    }
+
+    /// Returns the message that is due now.
+    fn update(&mut self) -> Option<Update> {
+        let stale = match *self.health.borrow_and_update() {
+            Health::Fresh => None,
+            Health::Stale(reason) => Some(reason),
+            Health::Ended(why) => return Some(Update::Forward(why)),
+        };
+        let compared = match self.compare() {
+            Ok(compared) => compared,
+            Err((id, failure)) => return Some(Update::Refused { id, failure }),
+        };
+        if let Some(update) = self.bookmarks.check(&self.database, &self.wake) {
+            return Some(update);
+        }
+        self.is_held = compared.is_none();
+        let is_heartbeat = Instant::now() >= self.heartbeat;
+        if let Some((position, news)) = compared {
+            for watched in self.watches.values_mut() {
+                if let Source::Interval(interval) = &mut watched.source
+                    && interval.take()
+                {
+                    self.wake.notify_one();
+                }
+            }
+            let shows_health = stale.is_none() && (is_heartbeat || self.said_stale);
+            if !news.is_empty() || self.owes_state || shows_health {
+                return Some(Update::State(self.state(position, news)));
+            }
+        }
+        (is_heartbeat || (stale.is_some() && !self.said_stale))
+            .then(|| Update::Stale(stale.unwrap_or(BEHIND).to_owned()))
+    }
+
+    /// Returns the shown state and what is new in it, unless no state may be sent now. Fails if a watch must end.
+    fn compare(&mut self) -> Result<Option<(Position, Vec<News>)>, Refusal> {
+        let table = self.database.table.lock();
+        let Some(at) = table.shown_at() else {
+            return Ok(None);
+        };
+        self.owes_state |= self.bookmarks.pass(at, &mut self.floor);
+        if self.floor.is_some_and(|floor| !includes(at, floor))
+            || (!self.has_sent && self.bookmarks.waits(None))
+        {
+            return Ok(None);
+        }
+        let max = self.database.shared.config.socket_bytes_max;
+        let mut bytes: usize = self.watches.values().map(|it| it.bytes).sum();
+        let (mut news, mut is_held) = (Vec::new(), false);
+        for (&id, watched) in &mut self.watches {
+            let waits = !watched.is_answered && self.bookmarks.waits(Some(id));
+            let (answer, patch, position) = match &mut watched.source {
+                Source::Rounds(watcher) => {
+                    if let Some(failure) = watcher.refusal.get() {
+                        return Err((id, failure.clone()));
+                    }
+                    let Some(shown) = table.shown(watcher).filter(|_| !waits) else {
+                        // The reply to a `reach` also waits, so that it stands for all watches.
+                        is_held |= watched.etag.is_some() || self.owes_state;
+                        continue;
+                    };
+                    (&shown.answer, shown.patch.as_ref(), None)
+                }
+                Source::Interval(_) if waits => continue,
+                Source::Interval(interval) => match interval.poll(&self.database, &self.wake, at) {
+                    Ok(Some(found)) => (&found.answer, None, Some(found.position)),
+                    Ok(None) => continue,
+                    Err(failure) => return Err((id, failure)),
+                },
+            };
+            if watched.is_answered && watched.etag == Some(answer.body.etag) {
+                continue;
+            }
+            bytes = bytes - watched.bytes + answer.body.json.len();
+            if bytes > max {
+                let text = format!(
+                    "the answers of this socket exceed the limit of {max} bytes; watch this query on another socket"
+                );
+                return Err((id, Failure::new(FailureKind::TooLarge, text)));
+            }
+            let shown = Shown {
+                answer: Arc::clone(answer),
+                patch: patch.cloned(),
+            };
+            news.push(News {
+                id,
+                shown,
+                position,
+            });
+        }
+        Ok((!is_held).then_some((at, news)))
+    }
+
+    /// Writes a state, and notes it as sent.
+    fn state(&mut self, position: Position, news: Vec<News>) -> State {
+        (self.floor, self.has_sent, self.owes_state) = (Some(position), true, false);
+        let bookmark = self.database.bookmark(position);
+        let mut json = format!(r#"{{"type":"state","bookmark":"{bookmark}","answers":["#);
+        let (mut etags, mut rows) = (Vec::with_capacity(news.len()), 0);
+        for News {
+            id,
+            shown,
+            position,
+        } in news
+        {
+            let watched = self.watches.get_mut(&id).expect("it was just compared");
+            let body = &shown.answer.body;
+            let comma = if etags.is_empty() { "" } else { "," };
+            let _ = write!(json, r#"{comma}{{"id":{id},"etag":"{}""#, body.etag);
+            if let Some(position) = position {
+                let _ = write!(
+                    json,
+                    r#","bookmark":"{}""#,
+                    self.database.bookmark(position)
+                );
+            }
+            let base = watched.etag.filter(|_| watched.takes_patch);
+            if let Some(patch) = shown.patch.filter(|patch| Some(patch.base) == base) {
+                let _ = write!(json, r#","patch":{}"#, patch.json);
+                rows += patch.rows;
+            } else if watched.etag != Some(body.etag) {
+                let fields = &body.json[1..body.json.len() - 1];
+                json.reserve(body.json.len() + 2);
+                json.push(',');
+                json.push_str(std::str::from_utf8(fields).expect("a body is JSON"));
+                rows += shown.answer.tally.rows_returned;
+            }
+            json.push('}');
+            etags.push((id, body.etag));
+            (watched.etag, watched.is_answered) = (Some(body.etag), true);
+            watched.bytes = body.json.len();
+        }
+        json.push_str("]}");
+        State {
+            json,
+            bookmark,
+            etags,
+            rows,
+        }
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        while let Some(&id) = self.watches.keys().next() {
+            self.unwatch(id);
+        }
+        self.database.remove_subscriber();
+    }
+}
+
+impl fmt::Debug for Socket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Socket").field(&self.database.uuid).finish()
+    }
+}

@@ -1,0 +1,117 @@
+//! The bookmarks that a socket waits for.
+//!
+//! A bookmark that the shown state plainly includes needs no check. Any other is checked as that of a read: a recovery may have
+//! lost its state, or the copy may not get there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_protocol::live::Update;
+use tidemark_protocol::{Bookmark, Failure, Freshness, OnMiss, Position, ReadContract, Why};
+use tokio::sync::Notify;
+
+use super::job::Job;
+use crate::copies::{Admitted, Contract};
+use crate::queries::database::WatchedDatabase;
+use crate::queries::table::includes;
+
+/// A copy that does not reach a bookmark in this time leaves the socket to the leader.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Beyond so many waiting `reach`es, the newest stands for those before it.
+const REACHES_MAX: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Bookmarks {
+    wanted: Vec<Wanted>,
+    check: Option<Job<(Bookmark, Result<Admitted, Failure>)>>,
+}
+
+struct Wanted {
+    /// The watch whose `after` it is. `None` means a `reach`.
+    watch: Option<u64>,
+    bookmark: Bookmark,
+    is_checked: bool,
+}
+
+impl Bookmarks {
+    /// Adds a bookmark whose signature is verified.
+    pub(super) fn add(&mut self, watch: Option<u64>, bookmark: Bookmark) {
+        let new = Wanted {
+            watch,
+            bookmark,
+            is_checked: false,
+        };
+        let mut reaches = self.wanted.iter_mut().filter(|it| it.watch.is_none());
+        match reaches.nth(REACHES_MAX).filter(|_| watch.is_none()) {
+            Some(last) if last.bookmark.claimed().reached(&bookmark.claimed()) => {}
+            Some(last) => *last = new,
+            None => self.wanted.push(new),
+        }
+    }
+
+    pub(super) fn remove(&mut self, watch: u64) {
+        self.wanted.retain(|it| it.watch != Some(watch));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.wanted.is_empty()
+    }
+
+    pub(super) fn waits(&self, watch: Option<u64>) -> bool {
+        self.wanted.iter().any(|it| it.watch == watch)
+    }
+
+    /// Drops the bookmarks that `shown` includes, and raises `floor` to them. Returns whether a `reach` was among them.
+    pub(super) fn pass(&mut self, shown: Position, floor: &mut Option<Position>) -> bool {
+        let is_met = |it: &mut Wanted| {
+            let wanted = it.bookmark.claimed();
+            (it.is_checked || wanted.epoch == shown.epoch) && includes(shown, wanted)
+        };
+        let mut has_reached = false;
+        for met in self.wanted.extract_if(.., is_met) {
+            has_reached |= met.watch.is_none();
+            *floor = floor.filter(|floor| floor.reached(&shown)).or(Some(shown));
+        }
+        has_reached
+    }
+
+    /// Checks one bookmark at a time. Returns what to tell the gateway if one cannot be met here.
+    pub(super) fn check(
+        &mut self,
+        database: &WatchedDatabase,
+        socket: &Arc<Notify>,
+    ) -> Option<Update> {
+        match Job::finish(&mut self.check) {
+            Ok(Some((bookmark, outcome))) => {
+                for wanted in self.wanted.iter_mut().filter(|it| it.bookmark == bookmark) {
+                    match (outcome.clone(), wanted.watch) {
+                        (Ok(Admitted::At(..)), _) => wanted.is_checked = true,
+                        (Ok(Admitted::Forward(why)), _) => return Some(Update::Forward(why)),
+                        (Err(failure), _) if failure.kind.retryable() => {
+                            return Some(Update::Forward(Why::Behind));
+                        }
+                        (Err(failure), Some(id)) => return Some(Update::Refused { id, failure }),
+                        (Err(failure), None) => return Some(Update::Failed(failure)),
+                    }
+                }
+                socket.notify_one();
+            }
+            Ok(None) => {}
+            Err(failure) => return Some(Update::Failed(failure)),
+        }
+        let bookmark = self.wanted.iter().find(|it| !it.is_checked)?.bookmark;
+        self.check.get_or_insert_with(|| {
+            let (copies, uuid) = (Arc::clone(&database.shared.copies), database.uuid);
+            let contract = Contract {
+                read: ReadContract::Bookmark(bookmark),
+                freshness: Freshness::Any,
+                on_miss: OnMiss::Error,
+                deadline: WAIT_MAX,
+            };
+            Job::spawn(socket, async move {
+                (bookmark, copies.admit(uuid, contract).await)
+            })
+        });
+        None
+    }
+}

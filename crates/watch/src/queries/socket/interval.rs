@@ -1,0 +1,158 @@
+//! A watch that runs at an interval, outside the rounds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_protocol::{Failure, Position};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::job::Job;
+use crate::queries::database::WatchedDatabase;
+use crate::queries::metrics::Counted;
+use crate::queries::query::Query;
+use crate::queries::read::{self, Found};
+use crate::queries::run::RunError;
+use crate::queries::table::includes;
+
+/// A longer interval could overflow the clock.
+pub(super) const EVERY_MAX: Duration = Duration::from_secs(24 * 3600);
+
+pub(super) struct Interval {
+    query: Arc<Query>,
+    every: Duration,
+    run_max: Option<Duration>,
+    job: Option<Job<Result<Sample, Failure>>>,
+    /// The next job starts when the socket has taken this. So nothing runs for a client that does not read.
+    ready: Option<Sample>,
+    /// The state of the last answer, and when the next one is due.
+    last: Option<(Position, Instant)>,
+    _counted: Counted,
+}
+
+struct Sample {
+    found: Found,
+    /// The answer was the newest at this time or later.
+    taken: Instant,
+    _counted: Counted,
+}
+
+impl Interval {
+    pub(super) fn new(
+        database: &WatchedDatabase,
+        query: Arc<Query>,
+        every: Duration,
+        run_max: Option<Duration>,
+    ) -> Result<Self, Failure> {
+        let shared = &database.shared;
+        shared
+            .metrics
+            .check_room(&shared.config, (1, query.bytes()))?;
+        let _counted = shared.metrics.live.add(query.bytes());
+        Ok(Self {
+            query,
+            every,
+            run_max,
+            job: None,
+            ready: None,
+            last: None,
+            _counted,
+        })
+    }
+
+    /// Starts the next run, or collects its answer. The first answer is at `oldest` or later.
+    pub(super) fn poll(
+        &mut self,
+        database: &Arc<WatchedDatabase>,
+        socket: &Arc<Notify>,
+        oldest: Position,
+    ) -> Result<Option<&Found>, Failure> {
+        if let Some(outcome) = Job::finish(&mut self.job)? {
+            self.ready = Some(outcome?);
+        }
+        if self.job.is_none() && self.ready.is_none() {
+            let (oldest, due) = self.last.unwrap_or_else(|| (oldest, Instant::now()));
+            let (database, query) = (Arc::clone(database), Arc::clone(&self.query));
+            let (every, run_max) = (self.every, self.run_max);
+            self.job = Some(Job::spawn(socket, async move {
+                sleep_until(due).await;
+                loop {
+                    match Box::pin(sample(&database, &query, oldest, every, run_max)).await {
+                        Ok(sample) => return Ok(sample),
+                        Err(RunError::Failed(failure)) => return Err(failure),
+                        // A round then finds the same, and the socket tells its client.
+                        Err(RunError::Unreadable) => database.ask_for_view(),
+                    }
+                    sleep(database.shared.config.check_every).await;
+                }
+            }));
+        }
+        Ok(self.ready.as_ref().map(|sample| &sample.found))
+    }
+
+    /// Notes that the socket has dealt with the answer. Returns whether there was one.
+    pub(super) fn take(&mut self) -> bool {
+        let Some(Sample { found, taken, .. }) = self.ready.take() else {
+            return false;
+        };
+        // A query that takes longer than its interval still pauses.
+        let due = (taken + self.every).max(Instant::now() + self.every / 2);
+        self.last = Some((found.position, due));
+        true
+    }
+}
+
+/// Takes any answer that is younger than the interval. So all sockets that watch a query share its runs.
+async fn sample(
+    database: &Arc<WatchedDatabase>,
+    query: &Arc<Query>,
+    oldest: Position,
+    every: Duration,
+    run_max: Option<Duration>,
+) -> Result<Sample, RunError> {
+    let (shared, now) = (&database.shared, Instant::now());
+    let present = shared
+        .copies
+        .find(database.uuid)
+        .and_then(|copy| copy.position);
+    let present = present
+        .filter(|at| includes(*at, oldest))
+        .ok_or(RunError::Unreadable)?;
+    let latest = database
+        .table
+        .lock()
+        .get(query, now)
+        .map(|kept| kept.answer);
+    let recent = latest.filter(|it| now < it.begun + every && includes(it.position, oldest));
+    let (taken, found) = match (read::kept(database, query, present), recent) {
+        (Some(found), _) => (now, found),
+        (None, Some(answer)) => (
+            answer.begun,
+            Found {
+                position: answer.position,
+                answer,
+                has_run: false,
+            },
+        ),
+        (None, None) => (
+            now,
+            read::run(database, query, oldest, run_max, true).await?,
+        ),
+    };
+    // A client that does not read holds this answer.
+    let bytes = if found.has_run {
+        found.answer.bytes()
+    } else {
+        0
+    };
+    shared
+        .metrics
+        .check_room(&shared.config, (0, bytes))
+        .map_err(RunError::Failed)?;
+    let _counted = shared.metrics.live.add_bytes(bytes);
+    Ok(Sample {
+        found,
+        taken,
+        _counted,
+    })
+}

@@ -1,0 +1,47 @@
+//! Work of a socket that may hold a copy open. It has a task of its own, so that a slow client cannot stall it.
+
+use std::sync::Arc;
+
+use tidemark_protocol::{Failure, FailureKind};
+use tokio::sync::Notify;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+/// Dropping this stops the work.
+pub(super) struct Job<T>(oneshot::Receiver<T>);
+
+impl<T: Send + 'static> Job<T> {
+    /// Wakes `socket` when the work is done.
+    pub(super) fn spawn(
+        socket: &Arc<Notify>,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Self {
+        let (mut done, output) = oneshot::channel();
+        let socket = Arc::clone(socket);
+        tokio::spawn(async move {
+            let output = tokio::select! {
+                biased;
+                () = done.closed() => return,
+                output = work => output,
+            };
+            // The socket may have gone.
+            let _ = done.send(output);
+            socket.notify_one();
+        });
+        Self(output)
+    }
+
+    /// Removes the job if it is done, and returns its output.
+    pub(super) fn finish(job: &mut Option<Self>) -> Result<Option<T>, Failure> {
+        match job.as_mut().map(|job| job.0.try_recv()) {
+            Some(Ok(output)) => {
+                *job = None;
+                Ok(Some(output))
+            }
+            Some(Err(TryRecvError::Empty)) | None => Ok(None),
+            Some(Err(TryRecvError::Closed)) => Err(Failure::new(
+                FailureKind::Internal,
+                "a task of this socket has ended early",
+            )),
+        }
+    }
+}

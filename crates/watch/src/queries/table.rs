@@ -1,0 +1,300 @@
+//! The answers of one database, and the states in which they are true. Nothing here waits or runs SQL.
+//!
+//! ```text
+//! shown_at <= visible <= head            (between two jumps)
+//! ```
+//!
+//! An entry has two answers, which are usually the same:
+//!
+//! * The *latest* comes from any run. It is true from the state that it read until a write hits one of its pages.
+//! * The *shown* one is what subscribers get. All shown answers are true at `shown_at`.
+//!
+//! An entry with subscribers is *due* unless its shown answer is known to be true up to the head. While none is due, `shown_at`
+//! follows the writes without any run. A jump hits every entry.
+
+mod live;
+mod timeline;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_protocol::{PageNo, Position};
+use tokio::time::Instant;
+
+pub(super) use self::live::{Due, Shown, Watcher};
+use self::timeline::Timeline;
+pub(super) use self::timeline::{Ticket, includes};
+use super::QueriesConfig;
+use super::metrics::{Counted, Metrics};
+use super::query::{Answer, Query};
+use super::written::SCHEMA;
+
+/// The time of an entry's last use is this exact, so that most reads leave the order of eviction alone.
+const USE_PRECISION: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EntryId(u64);
+
+pub(super) struct Table {
+    config: QueriesConfig,
+    metrics: Arc<Metrics>,
+    timeline: Timeline,
+    ids: HashMap<Arc<Query>, EntryId>,
+    entries: BTreeMap<EntryId, Entry>,
+    /// Numbers both entries and watchers.
+    last_id: u64,
+    /// The pages of the latest answers. A write takes its pages out, so it does not pay for an answer that it has ended before.
+    by_page: BTreeSet<(PageNo, EntryId)>,
+    /// The entries without subscribers, by their last use.
+    cached: BTreeSet<(Instant, EntryId)>,
+    due: BTreeSet<EntryId>,
+    shown_at: Option<Position>,
+    /// `shown_at` must not pass the view of a round that runs.
+    is_in_round: bool,
+}
+
+struct Entry {
+    query: Arc<Query>,
+    latest: Option<Arc<Answer>>,
+    /// The last state in which `latest` is known to be true. `None` means the head.
+    until: Option<Position>,
+    shown: Option<Shown>,
+    watchers: BTreeMap<u64, Arc<Watcher>>,
+    wants_patch: bool,
+    used: Instant,
+    counted: Option<Counted>,
+}
+
+impl Entry {
+    fn kept(&self, head: Option<Position>) -> Option<Kept> {
+        Some(Kept {
+            answer: Arc::clone(self.latest.as_ref()?),
+            until: self.until.or(head)?,
+        })
+    }
+
+    /// Returns the latest answer, if no write has hit it.
+    fn current(&self) -> Option<&Arc<Answer>> {
+        self.latest.as_ref().filter(|_| self.until.is_none())
+    }
+}
+
+/// An answer that is true from the state that it read up to `until`, unless it is volatile.
+pub(super) struct Kept {
+    pub(super) answer: Arc<Answer>,
+    pub(super) until: Position,
+}
+
+impl Kept {
+    pub(super) fn is_true_at(&self, state: Position) -> bool {
+        let from = self.answer.position;
+        // A state of an earlier epoch may have been lost.
+        let is_later = state.epoch == self.until.epoch && includes(state, from);
+        !self.answer.is_volatile && (state == from || (is_later && includes(self.until, state)))
+    }
+}
+
+impl Table {
+    pub(super) fn new(config: QueriesConfig, metrics: Arc<Metrics>) -> Self {
+        Self {
+            config,
+            metrics,
+            timeline: Timeline::default(),
+            ids: HashMap::new(),
+            entries: BTreeMap::new(),
+            last_id: 0,
+            by_page: BTreeSet::new(),
+            cached: BTreeSet::new(),
+            due: BTreeSet::new(),
+            shown_at: None,
+            is_in_round: false,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(super) fn has_heard_of(&self, state: Position) -> bool {
+        self.timeline.head.is_some_and(|head| includes(head, state))
+    }
+
+    /// Ends the answers that depend on the pages of a batch.
+    pub(super) fn applying(&mut self, (base, next): (Position, Position), pages: &[PageNo]) {
+        if self.timeline.head != Some(base) {
+            self.jump(Some(base));
+        }
+        self.timeline
+            .write(next, pages, self.config.recent_pages_max);
+        for page in pages {
+            self.hit(*page, base);
+        }
+    }
+
+    pub(super) fn published(&mut self, position: Option<Position>) {
+        if position != self.timeline.head {
+            self.jump(position);
+        }
+        self.timeline.visible = position;
+        self.advance();
+    }
+
+    fn jump(&mut self, to: Option<Position>) {
+        if let Some(head) = self.timeline.head {
+            self.hit(SCHEMA, head);
+        }
+        self.timeline.jump(to);
+    }
+
+    fn hit(&mut self, page: PageNo, last_true: Position) {
+        let readers = (page, EntryId(0))..=(page, EntryId(u64::MAX));
+        for (_, id) in self.by_page.extract_if(readers, |_| true) {
+            let entry = self.entries.get_mut(&id).expect("its pages go with it");
+            entry.until.get_or_insert(last_true);
+            if !entry.watchers.is_empty() {
+                self.due.insert(id);
+            }
+        }
+    }
+
+    pub(super) fn ticket(&self) -> Ticket {
+        self.timeline.ticket()
+    }
+
+    /// Places a view on the timeline. Returns `None` if it may be from before a jump, so that the caller must take another.
+    pub(super) fn viewed(&mut self, ticket: Ticket, view: Position) -> Option<Ticket> {
+        if self.timeline.leads_to(&ticket, view) {
+            if self.timeline.head == Some(view) {
+                self.timeline.visible = Some(view);
+            }
+            return Some(ticket);
+        }
+        if self.timeline.has_moved(&ticket) {
+            return None;
+        }
+        // This is the first view, or the listener has yet to hear of the jump.
+        self.jump(Some(view));
+        self.advance();
+        Some(self.ticket())
+    }
+
+    /// Returns the latest answer, and notes that it is in use.
+    pub(super) fn get(&mut self, query: &Query, now: Instant) -> Option<Kept> {
+        let id = *self.ids.get(query)?;
+        let entry = self.entries.get_mut(&id)?;
+        if now > entry.used + USE_PRECISION && self.cached.remove(&(entry.used, id)) {
+            entry.used = now;
+            self.cached.insert((now, id));
+        }
+        entry.kept(self.timeline.head)
+    }
+
+    /// Returns an answer that can stand for a run on this view.
+    pub(super) fn reusable(&self, query: &Query, view: Position) -> Option<Arc<Answer>> {
+        let entry = self.entries.get(self.ids.get(query)?)?;
+        let kept = entry.kept(self.timeline.head)?;
+        // A jump may come back to the state of an answer that it ended. Only a run makes that follow the writes again.
+        let must_run = entry.until.is_some() && self.timeline.head == Some(view);
+        (kept.is_true_at(view) && !must_run).then_some(kept.answer)
+    }
+
+    /// Keeps the answer of a run, unless the entry has a better one.
+    pub(super) fn store(&mut self, ticket: &Ticket, query: &Arc<Query>, answer: &Arc<Answer>) {
+        let is_current = !answer.is_volatile
+            && self
+                .timeline
+                .is_unwritten(ticket, answer.position, &answer.pages);
+        let id = self.find_or_add(query, answer.begun);
+        let entry = self.entries.get_mut(&id).expect("it was found or added");
+        let is_older = |old: &Arc<Answer>| !answer.position.reached(&old.position);
+        let is_worse = match entry.current() {
+            Some(old) => !(is_current && old.is_slow),
+            None => !is_current && entry.latest.as_ref().is_some_and(is_older),
+        };
+        if is_worse {
+            return;
+        }
+        entry.until = (!is_current).then_some(answer.position);
+        let pages = if is_current { &answer.pages[..] } else { &[] };
+        if let Some(old) = entry.latest.replace(Arc::clone(answer)) {
+            for page in old
+                .pages
+                .iter()
+                .filter(|page| pages.binary_search(page).is_err())
+            {
+                self.by_page.remove(&(*page, id));
+            }
+        }
+        self.by_page.extend(pages.iter().map(|page| (*page, id)));
+        self.count(id);
+    }
+
+    fn find_or_add(&mut self, query: &Arc<Query>, now: Instant) -> EntryId {
+        *self.ids.entry(Arc::clone(query)).or_insert_with(|| {
+            self.last_id += 1;
+            let id = EntryId(self.last_id);
+            let entry = Entry {
+                query: Arc::clone(query),
+                latest: None,
+                until: None,
+                shown: None,
+                watchers: BTreeMap::new(),
+                wants_patch: false,
+                used: now,
+                counted: None,
+            };
+            self.entries.insert(id, entry);
+            self.cached.insert((now, id));
+            id
+        })
+    }
+
+    /// Counts the memory of an entry that has changed. If it has no subscriber, that may evict it or others.
+    fn count(&mut self, id: EntryId) {
+        let entry = self
+            .entries
+            .get_mut(&id)
+            .expect("the caller has changed it");
+        let patch = entry.shown.as_ref().and_then(|shown| shown.patch.as_ref());
+        let bytes = entry.query.bytes()
+            + entry.latest.as_ref().map_or(0, |answer| answer.bytes())
+            + patch.map_or(0, |patch| patch.json.len());
+        if entry.watchers.is_empty() {
+            entry.counted = Some(self.metrics.cached.add(bytes));
+            while self.metrics.cached.bytes() > self.config.cached_bytes_max && self.evict() {}
+        } else {
+            entry.counted = Some(self.metrics.live.add(bytes));
+        }
+    }
+
+    /// Drops the answers that are not in use. If the node is nearly full, it also makes room for other databases.
+    pub(super) fn tidy(&mut self, now: Instant) {
+        let idle_max = self.config.cached_idle_max;
+        while self
+            .cached
+            .first()
+            .is_some_and(|(used, _)| *used + idle_max <= now)
+        {
+            self.evict();
+        }
+        if self.metrics.cached.bytes() > self.config.cached_bytes_max / 8 * 7 {
+            for _ in 0..self.cached.len().div_ceil(16) {
+                self.evict();
+            }
+        }
+    }
+
+    /// Drops the least recently used entry without subscribers, if there is one.
+    fn evict(&mut self) -> bool {
+        let Some((_, id)) = self.cached.pop_first() else {
+            return false;
+        };
+        let entry = self.entries.remove(&id).expect("only this removes entries");
+        self.ids.remove(&entry.query);
+        for page in entry.latest.iter().flat_map(|answer| &answer.pages) {
+            self.by_page.remove(&(*page, id));
+        }
+        true
+    }
+}

@@ -1,0 +1,206 @@
+//! The part of the table that serves subscribers.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tidemark_protocol::{Failure, Position};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::{EntryId, Table, includes};
+use crate::queries::patch::Patch;
+use crate::queries::query::{Answer, Query};
+
+/// One watch of one socket, as the table knows it.
+pub(crate) struct Watcher {
+    id: u64,
+    entry: EntryId,
+    run_max: Option<Duration>,
+    socket: Arc<Notify>,
+    /// Why the table has ended the watch.
+    pub(crate) refusal: OnceLock<Failure>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Shown {
+    pub(crate) answer: Arc<Answer>,
+    /// It leads here from the answer that was shown before.
+    pub(crate) patch: Option<Arc<Patch>>,
+}
+
+/// What a round needs to run an entry.
+pub(crate) struct Due {
+    pub(crate) query: Arc<Query>,
+    pub(crate) shown: Option<Shown>,
+    pub(crate) wants_patch: bool,
+    pub(crate) run_max: Option<Duration>,
+}
+
+impl Table {
+    pub(crate) fn watch(
+        &mut self,
+        query: &Arc<Query>,
+        socket: &Arc<Notify>,
+        wants_patch: bool,
+        run_max: Option<Duration>,
+    ) -> Result<Arc<Watcher>, Failure> {
+        let known = self.ids.get(query).map(|id| &self.entries[id]);
+        let is_first = known.is_none_or(|entry| entry.watchers.is_empty());
+        if is_first {
+            let latest = known.and_then(|entry| entry.latest.as_ref());
+            let bytes = query.bytes() + latest.map_or(0, |answer| answer.bytes());
+            self.metrics.check_room(&self.config, (1, bytes))?;
+        }
+        let id = self.find_or_add(query, Instant::now());
+        self.last_id += 1;
+        let watcher = Arc::new(Watcher {
+            id: self.last_id,
+            entry: id,
+            run_max,
+            socket: Arc::clone(socket),
+            refusal: OnceLock::new(),
+        });
+        let entry = self.entries.get_mut(&id).expect("it was found or added");
+        entry.watchers.insert(watcher.id, Arc::clone(&watcher));
+        entry.wants_patch |= wants_patch;
+        if is_first {
+            self.cached.remove(&(entry.used, id));
+            // With nothing to catch up on, a kept answer needs no round. So it does not wake a sleeping database.
+            let is_idle = !self.is_in_round && self.shown_at == self.timeline.visible;
+            let kept = entry.current().filter(|answer| is_idle && !answer.is_slow);
+            entry.shown = kept.cloned().map(|answer| Shown {
+                answer,
+                patch: None,
+            });
+            if entry.shown.is_none() {
+                self.due.insert(id);
+            }
+            self.count(id);
+        }
+        Ok(watcher)
+    }
+
+    pub(crate) fn unwatch(&mut self, watcher: &Watcher) {
+        if let Some(entry) = self.entries.get_mut(&watcher.entry)
+            && entry.watchers.remove(&watcher.id).is_some()
+            && entry.watchers.is_empty()
+        {
+            self.release(watcher.entry, Instant::now());
+        }
+    }
+
+    /// Ends all watches of an entry.
+    pub(crate) fn refuse(&mut self, id: EntryId, failure: &Failure, now: Instant) {
+        let Some(entry) = self
+            .entries
+            .get_mut(&id)
+            .filter(|it| !it.watchers.is_empty())
+        else {
+            return;
+        };
+        for watcher in std::mem::take(&mut entry.watchers).values() {
+            watcher.refusal.get_or_init(|| failure.clone());
+            watcher.socket.notify_one();
+        }
+        self.release(id, now);
+    }
+
+    /// Makes a cached entry of one that has lost its last watcher.
+    fn release(&mut self, id: EntryId, now: Instant) {
+        let entry = self.entries.get_mut(&id).expect("it had watchers");
+        (entry.shown, entry.wants_patch, entry.used) = (None, false, now);
+        self.due.remove(&id);
+        self.cached.insert((now, id));
+        self.count(id);
+    }
+
+    pub(crate) fn shown_at(&self) -> Option<Position> {
+        self.shown_at
+    }
+
+    pub(crate) fn shown(&self, watcher: &Watcher) -> Option<&Shown> {
+        self.entries.get(&watcher.entry)?.shown.as_ref()
+    }
+
+    /// Lets the shown answers follow the writes, if none was hit.
+    pub(super) fn advance(&mut self) {
+        if self.due.is_empty() && !self.is_in_round {
+            self.shown_at = self.timeline.visible;
+        }
+    }
+
+    pub(crate) fn needs_round(&self) -> bool {
+        let Some(visible) = self.timeline.visible else {
+            return true;
+        };
+        // A round cannot see a batch that is being applied. Its publication will ask again.
+        let is_applying = self.timeline.head != Some(visible);
+        self.shown_at != Some(visible) || (!self.due.is_empty() && !is_applying)
+    }
+
+    /// Call this before the round takes its view.
+    pub(crate) fn begin_round(&mut self) {
+        self.is_in_round = true;
+    }
+
+    /// Lists the entries that are due: those with a shown answer, and those without.
+    pub(crate) fn all_due(&self) -> (Vec<EntryId>, Vec<EntryId>) {
+        let has_shown = |id: &EntryId| self.entries[id].shown.is_some();
+        self.due.iter().copied().partition(has_shown)
+    }
+
+    /// Returns `None` if the entry has lost its watchers.
+    pub(crate) fn due(&self, id: EntryId) -> Option<Due> {
+        let entry = self.entries.get(&id)?;
+        Some(Due {
+            run_max: entry.watchers.values().next()?.run_max,
+            query: Arc::clone(&entry.query),
+            shown: entry.shown.clone(),
+            wants_patch: entry.wants_patch,
+        })
+    }
+
+    /// Shows the answers of a round. Returns the sockets to wake, which the caller does without the lock.
+    pub(crate) fn end_round(
+        &mut self,
+        view: Position,
+        answers: Vec<(EntryId, Shown)>,
+    ) -> Vec<Arc<Notify>> {
+        let mut sockets = Vec::new();
+        for (id, shown) in answers {
+            let Some(entry) = self
+                .entries
+                .get_mut(&id)
+                .filter(|it| !it.watchers.is_empty())
+            else {
+                continue;
+            };
+            // After a jump back, the head is before the view.
+            if self.timeline.head.is_some_and(|head| includes(head, view))
+                && entry
+                    .current()
+                    .is_some_and(|it| includes(view, it.position))
+            {
+                self.due.remove(&id);
+            }
+            let etag = shown.answer.body.etag;
+            if entry
+                .shown
+                .replace(shown)
+                .is_none_or(|old| old.answer.body.etag != etag)
+            {
+                sockets.extend(entry.watchers.values().map(|it| Arc::clone(&it.socket)));
+                self.count(id);
+            }
+        }
+        self.shown_at = Some(view);
+        self.leave_round();
+        sockets
+    }
+
+    /// Ends a round, which may have failed.
+    pub(crate) fn leave_round(&mut self) {
+        self.is_in_round = false;
+        self.advance();
+    }
+}
