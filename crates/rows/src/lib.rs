@@ -34,6 +34,10 @@ mod record;
 mod sabotage;
 mod schema;
 mod table_pair;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
 mod walk;
 
 pub use change::{Change, Row, Sink, Table};

@@ -1,0 +1,7 @@
+//! Tests against a real SQLite.
+
+mod cases;
+mod comparison;
+mod database;
+mod differential;
+mod malformed;

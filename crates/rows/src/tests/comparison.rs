@@ -1,0 +1,133 @@
+//! The counts from pages must equal those from reading both states by SQL.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidemark_engine::ExecuteError;
+use tidemark_protocol::Value;
+
+use super::cases::LARGE;
+use super::database::{Content, Database, differing, layout, seeds};
+use crate::compare;
+use crate::testing::Generator;
+
+/// For each table with differing rows: those only now, only then, and changed.
+type Counts = BTreeMap<String, [u64; 3]>;
+
+fn by_pages(now: &Database, then: &Database) -> Counts {
+    let found = compare(now, then, &differing(&now.file, &then.file), &layout).unwrap();
+    let counts = found.into_iter().map(|it| {
+        (
+            it.name,
+            [it.rows_only_now, it.rows_only_then, it.rows_changed],
+        )
+    });
+    counts.filter(|(_, counts)| *counts != [0; 3]).collect()
+}
+
+fn by_sql(now: &Database, then: &Database) -> Counts {
+    let (now, then) = (now.content("0"), then.content("0"));
+    let length = |table: Option<&Content>| table.map_or(0, |it| it.rows.len() as u64);
+    let names: BTreeSet<_> = now.keys().chain(then.keys()).collect();
+    let counts = names
+        .into_iter()
+        .map(|name| match (now.get(name), then.get(name)) {
+            (Some(now), Some(then)) => (name.clone(), count(now, then)),
+            (now, then) => (name.clone(), [length(now), length(then), 0]),
+        });
+    counts.filter(|(_, counts)| *counts != [0; 3]).collect()
+}
+
+fn count(now: &Content, then: &Content) -> [u64; 3] {
+    let shared: BTreeSet<_> = now
+        .columns
+        .iter()
+        .filter(|it| then.columns.contains(it))
+        .cloned()
+        .collect();
+    let key_of = |table: &Content| match table.has_rowid {
+        true => BTreeSet::from(["_rowid_".to_owned()]),
+        false => table
+            .key
+            .iter()
+            .map(|at| table.columns[*at].clone())
+            .collect(),
+    };
+    let key = if key_of(now) == key_of(then) && !now.is_virtual {
+        key_of(now)
+    } else {
+        shared.clone()
+    };
+    let pick = |table: &Content, row: &[Value], names: &BTreeSet<String>| -> Vec<Value> {
+        let place = |name| {
+            table
+                .columns
+                .iter()
+                .position(|it| it == name)
+                .unwrap_or(row.len() - 1)
+        };
+        names.iter().map(|name| row[place(name)].clone()).collect()
+    };
+    let mut rows = BTreeMap::<String, [Vec<Vec<Value>>; 2]>::new();
+    for (side, table) in [now, then].into_iter().enumerate() {
+        for row in &table.rows {
+            rows.entry(format!("{:?}", pick(table, row, &key)))
+                .or_default()[side]
+                .push(pick(table, row, &shared));
+        }
+    }
+    let differs = |pair: (&Value, &Value)| match pair {
+        (Value::Real(now), Value::Real(then)) => now.to_bits() != then.to_bits(),
+        (now, then) => now != then,
+    };
+    let mut counts = [0; 3];
+    for [now, then] in rows.values() {
+        counts[0] += now.len().saturating_sub(then.len()) as u64;
+        counts[1] += then.len().saturating_sub(now.len()) as u64;
+        counts[2] += u64::from(now.iter().flatten().zip(then.iter().flatten()).any(differs));
+    }
+    counts
+}
+
+#[test]
+fn random_states_give_the_same_counts_as_sql() {
+    for seed in seeds() {
+        let (mut now, mut then) = (Database::new("SELECT 1"), Database::new("SELECT 1"));
+        let mut generator = Generator::new(seed);
+        for step in 0..30 {
+            then.restore(&now.file);
+            for _ in 0..[20, 1, 4][step % 3] {
+                let written = now.write(&generator.transaction());
+                assert!(matches!(written, Ok(_) | Err(ExecuteError::Sql(_))));
+            }
+            let (now, then) = if step % 2 == 0 {
+                (&now, &then)
+            } else {
+                (&then, &now)
+            };
+            assert_eq!(
+                by_pages(now, then),
+                by_sql(now, then),
+                "seed {seed}, step {step}"
+            );
+        }
+    }
+}
+
+#[test]
+fn leaves_that_do_not_differ_are_not_read() {
+    let (mut now, then) = (Database::new(LARGE), Database::new(LARGE));
+    let sql =
+        "UPDATE large SET n = 0 WHERE id = 500; DELETE FROM large WHERE id BETWEEN 1500 AND 1509";
+    now.write(sql).unwrap();
+    assert_eq!(by_pages(&now, &then)["large"], [0, 10, 1]);
+    let reads = now.reads.get() + then.reads.get();
+    assert!(reads < 50, "{reads} pages were read");
+
+    let wider = Database::new(&format!("{LARGE} ALTER TABLE large ADD x"));
+    assert_eq!(by_pages(&wider, &then), Counts::new());
+    assert!(wider.reads.get() < 50, "{:?}", wider.reads);
+
+    let written = now.write("UPDATE large SET v = substr(v, 2) || 'b' WHERE id = 999");
+    assert_eq!(written.unwrap().len(), 1, "only an overflow page");
+    assert_eq!(by_pages(&now, &then)["large"], [0, 10, 2]);
+}
