@@ -157,7 +157,8 @@ impl Mirror {
             (true, false) => event.bookmark == old.bookmark,
             (true, true) => event.bookmark == old.bookmark && received == 0,
             (false, true) => received == 0 && (age.is_gt() || new == old),
-            (false, false) => age.is_gt() && (event.last || new.bookmark == old.bookmark),
+            // Transactions without changes may lie in between.
+            (false, false) => age.is_gt() && new.has_reached(&old.bookmark),
         };
         ensure!(
             follows && event.snapshot == old.is_in_snapshot(),
