@@ -6,7 +6,10 @@
 #![allow(clippy::print_stdout)]
 
 mod cells;
+mod control;
+mod nodes;
 mod sample;
+mod tokens;
 mod wan;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,12 +22,12 @@ use tidemark_deploy::{Link, Relay};
 use tidemark_gateway::Origin;
 use tidemark_protocol::Region;
 use tidemark_protocol::node::Role;
-use tidemark_server::config::{Config, LogFormat, PORT_DEFAULT, REGION_DEFAULT};
+use tidemark_server::config::{Config, LogFormat, PORT_DEFAULT, REGION_DEFAULT, Secret};
 use tidemark_server::logging;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
+use self::control::Action;
+use self::nodes::Nodes;
 use self::sample::SAMPLE;
 use self::wan::{WAN_DEFAULT, Wan};
 
@@ -40,6 +43,8 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 /// The arguments of `tidemark dev`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Option<Action>,
     /// Replicas, by region, and the one-way delay between each and the primary
     #[arg(long, value_name = "REGION=TIME,...", default_value = WAN_DEFAULT)]
     wan: Wan,
@@ -50,11 +55,14 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = PORT_DEFAULT)]
     port: u16,
     /// Directory of the cluster's files, kept between runs
-    #[arg(long, value_name = "DIR", default_value = DATA_DEFAULT)]
+    #[arg(long, global = true, value_name = "DIR", default_value = DATA_DEFAULT)]
     data: PathBuf,
     /// Sites whose pages may use the nodes (CORS), such as `http://localhost:5173`
     #[arg(long, value_name = "ORIGIN", value_delimiter = ',')]
     allow_origin: Vec<Origin>,
+    /// Require tokens; a token for everything and a key that signs others are put into the directory
+    #[arg(long)]
+    tokens: bool,
     /// What to log: a level, or levels by module as in RUST_LOG
     #[arg(long, env = "TIDEMARK_LOG", value_name = "FILTER")]
     log: Option<String>,
@@ -63,11 +71,13 @@ pub(crate) struct Args {
 impl Default for Args {
     fn default() -> Self {
         Self {
+            action: None,
             wan: WAN_DEFAULT.parse().expect("the default is well-formed"),
             cells: false,
             port: PORT_DEFAULT,
             data: PathBuf::from(DATA_DEFAULT),
             allow_origin: Vec::new(),
+            tokens: false,
             log: None,
         }
     }
@@ -79,11 +89,15 @@ struct Site {
     address: SocketAddr,
     /// The one-way delay to the primary.
     delay: Duration,
+    token: Option<Secret>,
 }
 
 impl Site {
     fn client(&self) -> anyhow::Result<Client> {
-        let client = Client::builder(format!("http://{}", self.address));
+        let mut client = Client::builder(format!("http://{}", self.address));
+        if let Some(token) = &self.token {
+            client = client.token(token.reveal());
+        }
         Ok(client.deadline(READY_DEADLINE).build()?)
     }
 
@@ -100,8 +114,14 @@ impl Site {
 
 /// Runs a dev cluster until a signal stops it.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    if args.allow_origin.iter().any(Origin::is_any) {
-        anyhow::bail!("--allow-origin *: a dev cluster has no tokens, so name the origins");
+    if let Some(action) = &args.action {
+        println!("{}", control::send(&args.data, action).await?);
+        return Ok(());
+    }
+    if !args.tokens && args.allow_origin.iter().any(Origin::is_any) {
+        anyhow::bail!(
+            "--allow-origin *: a dev cluster has no tokens, so name the origins or add --tokens"
+        );
     }
     let _logging = logging::start(args.log.as_deref(), LogFormat::Human, LOG_DEFAULT, None)?;
     let stop = tidemark_server::stop_token()?;
@@ -111,38 +131,32 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         sites,
         mut nodes,
         relays,
-        stop_replicas,
-        stop_primary,
     } = cluster;
 
     let greet = async {
-        if args.cells {
-            return cells::demonstrate(&sites, &args.data).await;
+        // Once a node answers, no other dev cluster runs in this directory.
+        sites[0].client()?.node_status().await?;
+        let listener = control::listen(&args.data);
+        if args.tokens {
+            println!("{}", tokens::advice(&args.data));
         }
-        prepare(&sites).await?;
-        println!("{}", lines_to_try(&sites, &args.data, started.elapsed()));
-        Ok(())
+        if args.cells {
+            cells::demonstrate(&sites, &args.data).await?;
+        } else {
+            prepare(&sites).await?;
+            println!("{}", lines_to_try(&sites, &args.data, started.elapsed()));
+        }
+        anyhow::Ok(listener)
     };
-    let prepared = tokio::select! {
-        prepared = greet => prepared,
-        ended = first_end(&mut nodes) => ended,
-        () = stop.cancelled() => Ok(()),
+    let serve = async {
+        let listener = tokio::select! {
+            listener = greet => listener?,
+            error = nodes.failure() => return Err(error),
+        };
+        match control::serve(listener, &sites, &mut nodes).await? {}
     };
-    let ended = match prepared {
-        Ok(()) => tokio::select! {
-            ended = first_end(&mut nodes) => ended,
-            () = stop.cancelled() => Ok(()),
-        },
-        Err(error) => Err(error),
-    };
-
-    // Stop the replicas first, so that the primary has nothing left to ship.
-    stop_replicas.cancel();
-    while nodes.len() > 1 {
-        nodes.join_next().await;
-    }
-    stop_primary.cancel();
-    while nodes.join_next().await.is_some() {}
+    let ended = stop.run_until_cancelled(serve).await.unwrap_or(Ok(()));
+    nodes.stop_all().await;
     drop(relays);
     ended
 }
@@ -151,10 +165,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 struct Cluster {
     /// The primary first.
     sites: Vec<Site>,
-    nodes: JoinSet<anyhow::Result<()>>,
+    nodes: Nodes,
     relays: Vec<Relay>,
-    stop_replicas: CancellationToken,
-    stop_primary: CancellationToken,
 }
 
 impl Cluster {
@@ -182,6 +194,15 @@ impl Cluster {
             !args.cells || !replicas.is_empty(),
             "--cells needs a second region: name one in --wan"
         );
+        let mut shared = Config {
+            origins: args.allow_origin.clone(),
+            converter: super::convert::program(),
+            ..Config::default()
+        };
+        let token = args
+            .tokens
+            .then(|| tokens::require(&args.data, &mut shared));
+        let token = token.transpose()?;
         let places = [(primary_region, Duration::ZERO)]
             .into_iter()
             .chain(replicas.clone());
@@ -192,19 +213,17 @@ impl Cluster {
                 region,
                 address,
                 delay,
+                token: token.clone(),
             });
         }
 
-        let (stop_primary, stop_replicas) = (CancellationToken::new(), CancellationToken::new());
-        let (mut nodes, mut relays) = (JoinSet::new(), Vec::new());
+        let (mut nodes, mut relays) = (Nodes::default(), Vec::new());
         for (number, (site, listener)) in sites.iter().zip(listeners).enumerate() {
             let folder = site.region.as_str().to_ascii_lowercase();
             let mut config = Config {
                 data: args.data.join(&folder),
                 region: site.region.clone(),
-                origins: args.allow_origin.clone(),
-                converter: super::convert::program(),
-                ..Config::default()
+                ..shared.clone()
             };
             let mut role = Role::Primary;
             if args.cells {
@@ -215,19 +234,12 @@ impl Cluster {
                 role = Role::Replica;
                 config.upstreams = vec![site.way_to(&sites[0], &mut relays).await?];
             }
-            let stop = if number == 0 {
-                &stop_primary
-            } else {
-                &stop_replicas
-            };
-            nodes.spawn(tidemark_server::run(role, config, listener, stop.clone()));
+            nodes.add(role, config, listener);
         }
         Ok(Self {
             sites,
             nodes,
             relays,
-            stop_replicas,
-            stop_primary,
         })
     }
 }
@@ -236,14 +248,6 @@ async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     tidemark_server::bind(address)
         .await
         .context("is another dev cluster running? --port takes other ports")
-}
-
-/// Waits until any node ends. A node ends only when it is stopped, or with an error.
-async fn first_end(nodes: &mut JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
-    match nodes.join_next().await {
-        Some(ended) => ended.context("a node broke")?,
-        None => Ok(()),
-    }
 }
 
 /// Loads the sample and waits until all replicas have it.
@@ -289,6 +293,7 @@ fn lines_to_try(sites: &[Site], data: &Path, took: Duration) -> String {
             region,
             address,
             delay,
+            ..
         } = site;
         let link = match number {
             0 => String::new(),
@@ -298,9 +303,13 @@ fn lines_to_try(sites: &[Site], data: &Path, took: Duration) -> String {
     }
     let near = sites.get(1).unwrap_or(&sites[0]);
     let far = sites.last().unwrap_or(near);
+    let authorization = match near.token {
+        Some(_) => r#" -H "authorization: Bearer $TIDEMARK_TOKEN""#,
+        None => "",
+    };
     let url = |site: &Site| {
         format!(
-            "http://{}/client/v4/accounts/dev/d1/database/{SAMPLE}/query",
+            "http://{}/client/v4/accounts/dev/d1/database/{SAMPLE}/query{authorization}",
             site.address
         )
     };
@@ -323,6 +332,9 @@ fn lines_to_try(sites: &[Site], data: &Path, took: Duration) -> String {
          \x20 {program} shell --url http://{far_address} --database {SAMPLE}\n\
          \x20 {program} verify{verify_urls}\n\n\
          Or open the console of {near} in a browser: http://{near_address}/\n\n\
+         Take a region away, and bring it back:\n\n\
+         \x20 {program} dev stop {far} --data '{data}'\n\
+         \x20 {program} dev start {far} --data '{data}'\n\n\
          Files are in {data} and stay there. Ctrl-C stops.\n",
         near = near.region,
         far = far.region,

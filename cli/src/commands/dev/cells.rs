@@ -57,6 +57,7 @@ pub(super) async fn demonstrate(sites: &[Site], data: &Path) -> anyhow::Result<(
             region,
             address,
             delay,
+            ..
         } = site;
         let joined = during("joining", site.client()?.describe_database(SAMPLE)).await;
         joined.with_context(|| format!("wait for the cell in {region}"))?;

@@ -1,0 +1,134 @@
+//! `tidemark dev stop REGION` and its like. They reach the running cluster through a Unix socket in its directory.
+//!
+//! A request is one line of JSON, and the reply is a `Result` in JSON. Standard input cannot serve here: a shell suspends
+//! `tidemark dev &` when it reads from the terminal.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::Region;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
+
+use super::nodes::Nodes;
+use super::{READY_DEADLINE, Site};
+
+const SOCKET: &str = "control";
+const REQUEST_BYTES_MAX: u64 = 1024;
+const REQUEST_WAIT: Duration = Duration::from_secs(5);
+
+/// What to do with one node of a running dev cluster.
+#[derive(clap::Subcommand, Debug, Serialize, Deserialize)]
+pub(super) enum Action {
+    /// Stop one region's node in a running dev cluster
+    Stop {
+        /// The node's region, such as APAC
+        region: Region,
+    },
+    /// Start that node again
+    Start {
+        /// The node's region, such as APAC
+        region: Region,
+    },
+}
+
+/// Has the cluster in `data` perform the action, and returns its report.
+pub(super) async fn send(data: &Path, action: &Action) -> anyhow::Result<String> {
+    let mut stream = UnixStream::connect(data.join(SOCKET))
+        .await
+        .with_context(|| {
+            format!(
+                "reach a dev cluster in '{}' (--data names its directory)",
+                data.display()
+            )
+        })?;
+    let request = serde_json::to_string(action)? + "\n";
+    stream.write_all(request.as_bytes()).await?;
+    let mut reply = String::new();
+    let read = timeout(2 * READY_DEADLINE, stream.read_to_string(&mut reply)).await;
+    read.context("wait for the dev cluster")??;
+    let reply: Result<String, String> =
+        serde_json::from_str(&reply).context("the dev cluster ended without an answer")?;
+    reply.map_err(anyhow::Error::msg)
+}
+
+/// Opens the socket. The nodes must hold the locks of their directories, so that an existing socket is an earlier run's.
+///
+/// The cluster also runs without it, as in a directory whose path is too long for a socket.
+pub(super) fn listen(data: &Path) -> Option<UnixListener> {
+    let path = data.join(SOCKET);
+    // If the file stays, binding reports it.
+    let _ = std::fs::remove_file(&path);
+    let listener = UnixListener::bind(&path);
+    if let Err(error) = &listener {
+        println!(
+            "`dev stop` will not work: listen on '{}': {error}",
+            path.display()
+        );
+    }
+    listener.ok()
+}
+
+/// Performs one action after another, until a node fails.
+pub(super) async fn serve(
+    listener: Option<UnixListener>,
+    sites: &[Site],
+    nodes: &mut Nodes,
+) -> anyhow::Result<Infallible> {
+    let Some(listener) = listener else {
+        return Err(nodes.failure().await);
+    };
+    loop {
+        let (mut stream, _) = tokio::select! {
+            accepted = listener.accept() => accepted.context("accept a command")?,
+            error = nodes.failure() => return Err(error),
+        };
+        let reply = perform(&mut stream, sites, nodes).await;
+        let reply = serde_json::to_vec(&reply.map_err(|error| format!("{error:#}")))?;
+        // The user may have interrupted the command.
+        let _ = stream.write_all(&reply).await;
+    }
+}
+
+async fn perform(
+    stream: &mut UnixStream,
+    sites: &[Site],
+    nodes: &mut Nodes,
+) -> anyhow::Result<String> {
+    let (mut reader, mut line) = (
+        BufReader::new(stream.take(REQUEST_BYTES_MAX)),
+        String::new(),
+    );
+    timeout(REQUEST_WAIT, reader.read_line(&mut line)).await??;
+    let action: Action = serde_json::from_str(&line)?;
+    let (Action::Stop { region } | Action::Start { region }) = &action;
+    let number = sites.iter().position(|site| site.region == *region);
+    let number = number.with_context(|| {
+        let regions: Vec<_> = sites.iter().map(|site| site.region.as_str()).collect();
+        format!(
+            "there is no node in {region}; the regions are {}",
+            regions.join(", ")
+        )
+    })?;
+    let site = &sites[number];
+    if matches!(action, Action::Stop { .. }) {
+        nodes.stop(number).await?;
+        return Ok(format!("The node in {region} is stopped."));
+    }
+    if !nodes.is_running(number) {
+        nodes.start(number, tidemark_server::bind(site.address).await?);
+    }
+    let client = site.client()?;
+    tokio::select! {
+        status = client.node_status() => status.context("wait for the node")?,
+        error = nodes.failure() => return Err(error),
+    };
+    Ok(format!(
+        "The node in {region} runs at http://{}.",
+        site.address
+    ))
+}
