@@ -168,7 +168,7 @@ impl Database {
 }
 
 /// Returns how long the calling thread has run.
-fn thread_time() -> Option<Duration> {
+pub fn thread_time() -> Option<Duration> {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     time.try_into().ok()
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use tidemark_gateway::{Limits, Origin, SpoolConfig};
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{NodeId, Region, Regions, render::AnswerBounds};
+use tidemark_watch::{ChangesConfig, QueriesConfig};
 
 pub use self::choices::{
     Copies, LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCompression,
@@ -191,6 +192,8 @@ pub struct Config {
     pub converter: Option<PathBuf>,
     /// Replaces the defaults of a voter's log. No setting changes it.
     pub log_bounds: Option<LogBounds>,
+    /// Replaces the defaults of change streams and watched queries. No setting changes it.
+    pub watch_bounds: Option<(ChangesConfig, QueriesConfig)>,
 }
 
 /// How much of its log a voter keeps. A simulation chooses small values, to reach rare paths often.
@@ -281,6 +284,7 @@ impl Default for Config {
             spool_age: spool.age_max,
             converter: None,
             log_bounds: None,
+            watch_bounds: None,
         }
     }
 }
@@ -396,6 +400,17 @@ impl Config {
             converter: self.converter.clone(),
             ..SpoolConfig::new(self.data.join(SPOOL))
         }
+    }
+
+    /// Returns the bounds of change streams and watched queries.
+    pub(crate) fn watch(&self) -> (ChangesConfig, QueriesConfig) {
+        self.watch_bounds.clone().unwrap_or_else(|| {
+            let changes = ChangesConfig {
+                spool_bytes: usize::try_from(self.spool_bytes).unwrap_or(usize::MAX),
+                ..ChangesConfig::new(self.data.join(SPOOL))
+            };
+            (changes, QueriesConfig::default())
+        })
     }
 
     /// Returns the bounds of one answer.

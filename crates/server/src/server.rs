@@ -19,6 +19,8 @@ use tidemark_primary::{Join, Primary, PrimaryConfig, Voter};
 use tidemark_protocol::Node;
 use tidemark_protocol::node::Role;
 use tidemark_replica::{Replica, ReplicaConfig};
+use tidemark_watch::changes::past::Past;
+use tidemark_watch::{Changes, Queries};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, Copies, JurisdictionStore, NodeCertificates, StreamCompression};
@@ -81,7 +83,12 @@ impl Server {
                     let primary =
                         Primary::start(setup.primary_config()?, environment, &mut registry);
                     let primary = primary.await.context("start the primary")?;
-                    let router = setup.router(primary.clone(), primary.directory(), registry)?;
+                    let router = setup.router(
+                        primary.clone(),
+                        Some(primary.past()),
+                        primary.directory(),
+                        registry,
+                    )?;
                     let router = router.merge(primary.routes());
                     (RunningNode::Primary(primary), router)
                 }
@@ -89,7 +96,8 @@ impl Server {
                     let replica =
                         Replica::start(setup.replica_config()?, environment, &mut registry);
                     let replica = replica.await.context("start the replica")?;
-                    let router = setup.router(replica.clone(), replica.directory(), registry)?;
+                    let router =
+                        setup.router(replica.clone(), None, replica.directory(), registry)?;
                     let router = setup.with_children(router, &replica);
                     (RunningNode::Replica(replica), router)
                 }
@@ -288,7 +296,8 @@ impl Setup<'_> {
 
     fn router(
         &self,
-        node: Arc<dyn Node>,
+        node: Arc<impl Node + tidemark_watch::Copies>,
+        past: Option<Arc<dyn Past>>,
         directory: Arc<tidemark_directory::Directory>,
         mut registry: Registry,
     ) -> anyhow::Result<Dispatch> {
@@ -316,7 +325,13 @@ impl Setup<'_> {
         let bodies_bytes = self
             .resources
             .map_or(usize::MAX, |resources| resources.bodies_bytes);
+        let (changes, queries) = config.watch();
+        let threads = || Arc::clone(&environment.threads);
+        let changes = Changes::new(node.clone(), past, changes, threads(), &mut registry);
+        let queries = Queries::new(node.clone(), threads(), queries, &mut registry);
         let mut gateway = GatewayConfig {
+            changes: Some(Arc::new(changes)),
+            queries: Some(Arc::new(queries)),
             keyring: self.secrets.clients.clone(),
             urls: self.own_urls().collect(),
             origins: config.origins.clone(),
