@@ -121,10 +121,17 @@ impl<O: Open> Search<O> {
         let options = RequestOptions::read(&head.headers)?;
         self.is_for_node = options.forwarded;
         let mut opening = Opening::new(&self.gateway, &self.name, wanted, credential)?;
-        match opening.route(&options).await? {
+        // Clients would not try again after 408.
+        let late = |mut failure: Failure| {
+            if failure.kind == FailureKind::Deadline {
+                failure.kind = FailureKind::Unavailable;
+            }
+            failure
+        };
+        match opening.route(&options).await.map_err(late)? {
             Routed::Answer(pointer) if self.is_for_node => Ok(Err(pointer)),
             routed @ (Routed::Here(..) | Routed::Answer(_)) => {
-                let (uuid, found) = routed.accept(&self.gateway, &options).await?;
+                let (uuid, found) = routed.accept(&self.gateway, &options).await.map_err(late)?;
                 self.uuid = Some(uuid);
                 Ok(Ok(found))
             }

@@ -326,7 +326,13 @@ impl Watches {
             (Ok(Ok(source)), _) => self.attach(source)?,
             (Ok(Err(reason)), _) => return Ok(Some(Message::Stale(reason))),
             (Err(failure), Some(id)) if matches!(failure.kind.status(), 401 | 403) => {
-                self.end(id, failure)
+                let was_answered = self.watches[&id].message.etag.is_some();
+                let failure = if was_answered {
+                    self.search.explain(failure)
+                } else {
+                    failure
+                };
+                self.end(id, failure);
             }
             (Err(failure), _) => return Err(self.search.explain(failure)),
         }
