@@ -1,7 +1,11 @@
 //! Tells clients what changes in a database: streams of rows, and watched queries.
 
+pub mod changes;
 mod copies;
+mod queries;
 #[cfg(test)]
 mod testing;
 
+pub use changes::{Changes, ChangesConfig};
 pub use copies::{Copies, CopyInfo, OpenCopy};
+pub use queries::{Queries, QueriesConfig};

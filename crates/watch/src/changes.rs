@@ -1,0 +1,124 @@
+//! Streams of changed rows.
+//!
+//! ```text
+//! owner ──> inbox ──> decoder ──> buffer ──> consumer ──> gateway
+//!           history or view ──> catch-up ──────┘
+//! ```
+//!
+//! A database has one *decoder* for each format that is in use. It turns each transaction into an *entry* of encoded changes,
+//! and puts that into a *buffer* which all consumers share. A consumer is only a cursor. If the buffer lacks the entry that
+//! follows it, a *catch-up* makes that from the history, with the same code. So do snapshots and net changes.
+//!
+//! - **No gap, no double.** A consumer takes only an entry whose base is its own position, checksum included. An entry
+//!   depends on its two states alone, so a count within it means the same at every node.
+//! - **Nobody waits for a consumer.** The owner never waits for the decoder, and the decoder never for a consumer. Whatever
+//!   does not fit is dropped, which leaves a gap in the buffer. A jump of the copy leaves one too.
+//! - **No view is held while a consumer reads.** Large entries and snapshots are written to a file first. That file has no
+//!   name, so a crash leaves nothing behind.
+//! - **What this node cannot serve is forwarded.** Only the leader says that a cursor is too old.
+
+mod buffer;
+mod catch_up;
+mod config;
+mod consumer;
+mod context;
+mod decoder;
+mod encoder;
+mod entry;
+mod inbox;
+mod metrics;
+mod pages;
+pub mod past;
+mod selection;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use prometheus_client::registry::Registry;
+use tidemark_host::Threads;
+use tidemark_protocol::changes::{ChangeSource, ChangeStream, ChangesRequest, Item, Opened};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+
+pub use self::config::ChangesConfig;
+use self::consumer::Consumer;
+use self::context::{Context, Stop};
+use self::past::Past;
+use crate::Copies;
+
+/// The streams of changes of one node. Dropping it ends them.
+#[derive(Debug)]
+pub struct Changes {
+    context: Arc<Context>,
+}
+
+impl Changes {
+    /// A replica has no `past`. Nothing runs until the first stream opens.
+    pub fn new(
+        copies: Arc<dyn Copies>,
+        past: Option<Arc<dyn Past>>,
+        config: ChangesConfig,
+        threads: Arc<dyn Threads>,
+        registry: &mut Registry,
+    ) -> Self {
+        let context = Arc::new(Context::new(copies, past, config, threads));
+        context.metrics.register(registry);
+        Self { context }
+    }
+}
+
+impl Drop for Changes {
+    fn drop(&mut self) {
+        self.context.decoders.stop();
+    }
+}
+
+#[async_trait]
+impl ChangeSource for Changes {
+    async fn open(&self, database: DatabaseId, request: ChangesRequest) -> Result<Opened, Failure> {
+        request.validate()?;
+        // The first item shows whether the cursor can be served, while a failure can still have its HTTP status.
+        let opened = async {
+            let mut consumer = Consumer::open(&self.context, database, request).await?;
+            Ok((consumer.next().await?, consumer))
+        };
+        match opened.await {
+            Ok((first, consumer)) => Ok(Opened::Stream(Box::new(Stream::new(first, consumer)))),
+            Err(Stop::Forward(forward)) => Ok(Opened::Forward(forward)),
+            Err(Stop::Failed(failure)) => Err(failure),
+        }
+    }
+}
+
+/// Keeps a consumer's unfinished call, which makes [`ChangeStream::next`] safe to cancel.
+struct Stream(BoxStream<'static, Result<Item, Failure>>);
+
+impl Stream {
+    fn new(first: Item, consumer: Consumer) -> Self {
+        let rest = stream::unfold(Some(Box::new(consumer)), |consumer| async {
+            let mut consumer = consumer?;
+            Some(match consumer.next().await {
+                Ok(item) => (Ok(item), Some(consumer)),
+                Err(Stop::Forward(forward)) => (Ok(Item::Forward(forward)), None),
+                Err(Stop::Failed(failure)) => (Err(failure), None),
+            })
+        });
+        Self(stream::iter([Ok(first)]).chain(rest.fuse()).boxed())
+    }
+}
+
+#[async_trait]
+impl ChangeStream for Stream {
+    async fn next(&mut self) -> Result<Item, Failure> {
+        let ended = || Err(Failure::new(FailureKind::Internal, "the stream has ended"));
+        self.0.next().await.unwrap_or_else(ended)
+    }
+}
+
+impl std::fmt::Debug for Stream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Stream")
+    }
+}

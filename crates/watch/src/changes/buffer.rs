@@ -1,0 +1,117 @@
+//! What a decoder shares with its consumers: the recent entries, and the state of the copy.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tidemark_protocol::{Failure, Position};
+
+use super::context::Context;
+use super::entry::Entry;
+use super::metrics::Share;
+
+pub(super) struct Buffer {
+    /// The state that the decoder has reached. It is `None` until the decoder has read the tables.
+    pub(super) head: Option<Position>,
+    /// Why the copy may be missing transactions.
+    pub(super) stale: Option<&'static str>,
+    /// Why the decoder has ended.
+    pub(super) ended: Option<Failure>,
+    /// The number of spooled entries that were ever added.
+    pub(super) spooled_count: u64,
+    /// Oldest first, and all on the way to `head`. There may be gaps.
+    entries: VecDeque<Arc<Entry>>,
+    bytes: Share,
+}
+
+/// What follows a position.
+pub(super) enum Found<'b> {
+    Entry(&'b Arc<Entry>),
+    /// Nothing yet.
+    Nothing,
+    /// Only the history knows.
+    Gap,
+    /// The database passed this sequence number without having this state.
+    Lost,
+}
+
+impl Buffer {
+    pub(super) fn new(context: &Context) -> Self {
+        Self {
+            head: None,
+            stale: None,
+            ended: None,
+            spooled_count: 0,
+            entries: VecDeque::new(),
+            bytes: Share::new(&context.metrics.buffer_bytes, 0),
+        }
+    }
+
+    pub(super) fn after(&self, at: Position) -> Found<'_> {
+        match self
+            .head
+            .filter(|head| *head != at)
+            .map(|head| at.age(&head))
+        {
+            None | Some(Ordering::Greater) => return Found::Nothing,
+            Some(Ordering::Equal) => return Found::Lost,
+            Some(Ordering::Less) => {}
+        }
+        let index = self
+            .entries
+            .partition_point(|it| at.reached(&it.header.next));
+        match self.entries.get(index) {
+            Some(entry) if entry.header.base == at => Found::Entry(entry),
+            Some(entry) if at.reached(&entry.header.base) => Found::Lost,
+            Some(_) | None => Found::Gap,
+        }
+    }
+
+    pub(super) fn push(&mut self, entry: Entry, context: &Context) {
+        assert_eq!(
+            self.head,
+            Some(entry.header.base),
+            "an entry is out of order"
+        );
+        self.spooled_count += u64::from(entry.is_spooled());
+        self.bytes.add(entry.bytes);
+        self.head = Some(entry.header.next);
+        self.entries.push_back(Arc::new(entry));
+        self.trim(context, 1);
+    }
+
+    /// Moves the head without entries.
+    pub(super) fn jump(&mut self, to: Position) {
+        // Otherwise the new state may not build on the entries.
+        let goes_on = |head: Position| head == to || (head.epoch == to.epoch && head.seq < to.seq);
+        if !self.head.is_some_and(goes_on) {
+            self.remove(|_| true);
+        }
+        self.head = Some(to);
+    }
+
+    /// Drops the oldest entries until the limits are met, but for `kept` of them.
+    pub(super) fn trim(&mut self, context: &Context, kept: usize) {
+        let Context {
+            config, metrics, ..
+        } = context;
+        let decoders = usize::try_from(metrics.decoders.get()).unwrap_or(1).max(1);
+        let is_over = |bytes: &Share| {
+            bytes.own() > config.buffer_bytes
+                || (bytes.total() > config.buffers_bytes
+                    && bytes.own() > config.buffers_bytes / decoders)
+        };
+        while self.entries.len() > kept
+            && is_over(&self.bytes)
+            && let Some(oldest) = self.entries.pop_front()
+        {
+            self.bytes.remove(oldest.bytes);
+        }
+    }
+
+    pub(super) fn remove(&mut self, is_removed: impl Fn(&Entry) -> bool) {
+        self.entries.retain(|entry| !is_removed(entry));
+        let left: usize = self.entries.iter().map(|entry| entry.bytes).sum();
+        self.bytes.remove(self.bytes.own() - left);
+    }
+}

@@ -1,0 +1,247 @@
+//! Makes the entries that the buffer lacks, for one consumer: a snapshot, a net change, or transactions from the history.
+//!
+//! This runs as a task of its own. So it gives back its view and its turn also if the consumer never asks again.
+
+use std::sync::Arc;
+
+use tidemark_protocol::changes::ChangesRequest;
+use tidemark_protocol::{Failure, FailureKind, Position};
+use tidemark_rows::Pages;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::time::timeout;
+
+use super::buffer::{Buffer, Found};
+use super::context::{Context, Job, Present, interrupted, unavailable};
+use super::encoder::{self, Encoder};
+use super::entry::{Entry, Header};
+use super::pages;
+use super::past::{Past, Replay, differing_pages};
+use super::selection::Selection;
+
+/// A replay ends after so many idle periods in a row, even if no other stream waits.
+const IDLE_PERIODS_MAX: usize = 30;
+
+/// Consecutive entries, or why there are no more.
+type Made = Result<Vec<Entry>, Failure>;
+
+/// The consumer's end of the task. Dropping it ends the task.
+pub(super) struct CatchUp {
+    made: mpsc::Receiver<Made>,
+    has_delivered: bool,
+}
+
+/// The task's end.
+pub(super) struct Producer {
+    context: Arc<Context>,
+    selection: Arc<Selection>,
+    made: mpsc::Sender<Made>,
+}
+
+impl CatchUp {
+    pub(super) fn spawn<F>(
+        context: &Arc<Context>,
+        selection: &Arc<Selection>,
+        work: impl FnOnce(Producer) -> F,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
+        let (sender, made) = mpsc::channel(1);
+        let work = work(Producer {
+            context: Arc::clone(context),
+            selection: Arc::clone(selection),
+            made: sender.clone(),
+        });
+        tokio::spawn(async move {
+            let outcome = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                outcome = work => outcome,
+            };
+            if let Err(failure) = outcome {
+                // The consumer may have gone.
+                let _ = sender.send(Err(failure)).await;
+            }
+        });
+        Self {
+            made,
+            has_delivered: false,
+        }
+    }
+
+    /// Returns `None` when the consumer must look for its next entry anew. It is safe to cancel.
+    pub(super) async fn next(&mut self) -> Option<Made> {
+        let Some(made) = self.made.recv().await else {
+            return (!self.has_delivered).then(|| Err(interrupted()));
+        };
+        self.has_delivered = true;
+        Some(made)
+    }
+}
+
+impl Producer {
+    pub(super) async fn present_snapshot(
+        self,
+        present: Present,
+        _turn: OwnedSemaphorePermit,
+    ) -> Result<(), Failure> {
+        let selection = Arc::clone(&self.selection);
+        self.make_one(move |job| {
+            // The closure must own the copy, and not only its view.
+            let Present { view, .. } = &{ present };
+            snapshot(job, &selection, view.position(), &pages::of_view(job, view))
+        })
+        .await
+    }
+
+    pub(super) async fn past_snapshot(self, at: Position) -> Result<(), Failure> {
+        let (past, _turn) = self.past(at).await?;
+        let state = past.state(self.selection.database, at).await?;
+        let selection = Arc::clone(&self.selection);
+        self.make_one(move |job| snapshot(job, &selection, at, &pages::of_past(job, &*state)))
+            .await
+    }
+
+    pub(super) async fn net(self, header: Header) -> Result<(), Failure> {
+        let (past, _turn) = self.past(header.base).await?;
+        let old = past.state(self.selection.database, header.base).await?;
+        let new = past.state(self.selection.database, header.next).await?;
+        let selection = Arc::clone(&self.selection);
+        self.make_one(move |job| {
+            let differing = differing_pages(old.hashes(), new.hashes());
+            let (old, new) = (pages::of_past(job, &*old), pages::of_past(job, &*new));
+            open(&selection, &old)?.advance(&job.context, header, (&old, &new), differing)
+        })
+        .await
+    }
+
+    /// Replays the history from a position until the buffer can take over, or the consumer is too slow.
+    pub(super) async fn replay(
+        self,
+        from: Position,
+        buffer: watch::Receiver<Buffer>,
+    ) -> Result<(), Failure> {
+        let Self {
+            context, selection, ..
+        } = &self;
+        let (past, _turn) = self.past(from).await?;
+        let replay = Replay::begin(past, selection.database, from, &context.config.folder).await?;
+        let mut replaying = Replaying {
+            replay,
+            encoder: None,
+            selection: Arc::clone(selection),
+        };
+        while let Some(room) = self.room().await {
+            let at = replaying.replay.position();
+            let is_buffered = !matches!(buffer.borrow().after(at), Found::Gap);
+            if replaying.is_at_end() || (at != from && is_buffered) {
+                break;
+            }
+            if !replaying.replay.load().await? {
+                let database = selection.database;
+                return Err(unavailable(format!(
+                    "this node's history of database {database} has nothing after position {at} yet: try again"
+                )));
+            }
+            let entries;
+            (entries, replaying) = context
+                .run(move |job| Ok((replaying.turn(job)?, replaying)))
+                .await?;
+            room.send(Ok(entries));
+        }
+        Ok(())
+    }
+
+    async fn past(&self, at: Position) -> Result<(Arc<dyn Past>, OwnedSemaphorePermit), Failure> {
+        let Some(past) = self.context.past.clone() else {
+            let text = format!(
+                "this node has no history of position {at}: begin again with since=snapshot"
+            );
+            return Err(Failure::new(FailureKind::Gone, text));
+        };
+        let turn = self.context.replays.take().await?;
+        self.context.metrics.replays.inc();
+        Ok((past, turn))
+    }
+
+    async fn make_one(
+        &self,
+        make: impl FnOnce(&Job) -> Result<Entry, Failure> + Send + 'static,
+    ) -> Result<(), Failure> {
+        let entry = self.context.run(make).await?;
+        // The channel is empty, so this fails only if the consumer has gone.
+        let _ = self.made.try_send(Ok(vec![entry]));
+        Ok(())
+    }
+
+    /// Waits until the consumer has taken the last entries. Returns `None` if the replay must give up its turn.
+    async fn room(&self) -> Option<mpsc::Permit<'_, Made>> {
+        for _ in 0..IDLE_PERIODS_MAX {
+            match timeout(self.context.config.replay_idle, self.made.reserve()).await {
+                Ok(room) => return room.ok(),
+                Err(_) if self.context.replays.is_awaited() => break,
+                Err(_) => {}
+            }
+        }
+        None
+    }
+}
+
+struct Replaying {
+    replay: Replay,
+    /// The first turn makes it.
+    encoder: Option<Encoder>,
+    selection: Arc<Selection>,
+}
+
+impl Replaying {
+    /// Makes about one part's worth of entries, and releases the replay.
+    fn turn(&mut self, job: &Job) -> Made {
+        let mut encoder = match self.encoder.take() {
+            Some(encoder) => encoder,
+            None => open(&self.selection, &pages::of_past(job, &self.replay.state()))?,
+        };
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        while bytes < self.selection.part_bytes
+            && !self.is_at_end()
+            && let Some(step) = self.replay.step()?
+        {
+            let header = Header {
+                ts_ms: step.commit.ts_ms,
+                request: step.commit.request,
+                ..Header::between(step.base, step.commit.position)
+            };
+            let (old, new) = (
+                pages::of_past(job, &step.old),
+                pages::of_past(job, &step.new),
+            );
+            let written = step.written.iter().copied();
+            let entry = encoder.advance(&job.context, header, (&old, &new), written)?;
+            bytes += entry.bytes;
+            entries.push(entry);
+        }
+        self.replay.release();
+        self.encoder = Some(encoder);
+        Ok(entries)
+    }
+
+    fn is_at_end(&self) -> bool {
+        let until = self.selection.request.until;
+        until.is_some_and(|until| self.replay.position().reached(&until.claimed()))
+    }
+}
+
+fn open(selection: &Selection, state: &dyn Pages) -> Result<Encoder, Failure> {
+    let ChangesRequest { format, tables, .. } = &selection.request;
+    Encoder::open(state, *format, tables.as_ref())
+}
+
+fn snapshot(
+    job: &Job,
+    selection: &Selection,
+    at: Position,
+    state: &dyn Pages,
+) -> Result<Entry, Failure> {
+    let ChangesRequest { format, tables, .. } = &selection.request;
+    encoder::snapshot(&job.context, at, state, *format, tables.as_ref())
+}

@@ -1,0 +1,59 @@
+//! The limits of a node's streams of changes.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The limits of a node's streams of changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChangesConfig {
+    /// The folder for temporary files, which have no names.
+    pub folder: PathBuf,
+    /// The size of a message, unless one row is larger. A larger transaction comes in parts, from a file.
+    pub part_bytes: usize,
+    /// The recent changes that one decoder keeps.
+    pub buffer_bytes: usize,
+    /// The recent changes that all decoders keep. Beyond it each shrinks to an equal share.
+    pub buffers_bytes: usize,
+    /// The pages that may wait for one decoder. Beyond it the decoder skips them, and consumers use the history.
+    pub inbox_bytes: usize,
+    /// The pages that may wait for all decoders.
+    pub inboxes_bytes: usize,
+    /// The size of all files of snapshots and large transactions. Snapshots may take three quarters.
+    pub spool_bytes: usize,
+    /// The streams that may read the history at once.
+    pub replays_max: usize,
+    /// The snapshots of the present that may be written at once.
+    pub snapshots_max: usize,
+    /// How long a request waits for the copy, for its decoder, or for its turn.
+    pub wait_max: Duration,
+    /// How often a replay whose consumer takes nothing looks whether another stream needs its turn.
+    pub replay_idle: Duration,
+    /// The longest time between two messages.
+    pub heartbeat: Duration,
+    /// How often a decoder looks whether its copy is stale or gone.
+    pub poll: Duration,
+    /// How long a decoder lives after its last consumer.
+    pub linger: Duration,
+}
+
+impl ChangesConfig {
+    /// Returns the defaults.
+    pub fn new(folder: impl Into<PathBuf>) -> Self {
+        Self {
+            folder: folder.into(),
+            part_bytes: 1 << 20,
+            buffer_bytes: 8 << 20,
+            buffers_bytes: 64 << 20,
+            inbox_bytes: 64 << 20,
+            inboxes_bytes: 128 << 20,
+            spool_bytes: 16 << 30,
+            replays_max: 2,
+            snapshots_max: 4,
+            wait_max: Duration::from_secs(4),
+            replay_idle: Duration::from_secs(1),
+            heartbeat: Duration::from_secs(15),
+            poll: Duration::from_millis(500),
+            linger: Duration::from_secs(300),
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! One stream: a cursor, and the search for what follows it.
+
+mod open;
+
+use std::collections::VecDeque;
+use std::future::pending;
+use std::sync::Arc;
+
+use tidemark_protocol::changes::{Cursor, Forward, Item};
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Position};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::buffer::{Buffer, Found};
+use super::catch_up::CatchUp;
+use super::context::{Context, Stop, interrupted};
+use super::entry::{Entry, Header};
+use super::metrics::Share;
+use super::selection::{Reading, Selection, heartbeat, lost};
+
+pub(super) struct Consumer {
+    context: Arc<Context>,
+    selection: Arc<Selection>,
+    buffer: watch::Receiver<Buffer>,
+    /// The client has all selected changes up to here. Its bookmark is verified.
+    cursor: Cursor,
+    /// The entry that follows the cursor's bookmark.
+    reading: Option<Reading>,
+    /// The next entries, from `catch_up`.
+    made: VecDeque<Entry>,
+    catch_up: Option<CatchUp>,
+    /// Whether the client is still waiting to hear where the stream begins.
+    owes_beginning: bool,
+    /// Whether the last item said that the copy is stale.
+    told_stale: bool,
+    heartbeat_at: Instant,
+    _counted: Share,
+}
+
+impl Consumer {
+    /// It is not safe to cancel.
+    pub(super) async fn next(&mut self) -> Result<Item, Stop> {
+        let item = self.next_item().await.map_err(|failure| {
+            // At the head the buffer has most time left. A net change never comes from it.
+            let buffer = self.buffer.borrow();
+            let takes_over = buffer.ended.is_none() && !self.selection.request.net;
+            let head = buffer.head.filter(|_| takes_over);
+            drop(buffer);
+            let until = head.map(|head| self.selection.bookmark(head));
+            let until = until.filter(|until| !self.cursor.has_reached(until));
+            forward_or_fail(&self.context, self.selection.database, failure, until)
+        })?;
+        self.owes_beginning = false;
+        self.told_stale = matches!(item, Item::Stale(_));
+        self.heartbeat_at = Instant::now() + self.context.config.heartbeat;
+        Ok(item)
+    }
+
+    async fn next_item(&mut self) -> Result<Item, Failure> {
+        loop {
+            // Whatever changes in the buffer from here on ends the wait below.
+            let stale = match &*self.buffer.borrow_and_update() {
+                Buffer {
+                    ended: Some(failure),
+                    ..
+                } => return Err(failure.clone()),
+                buffer => buffer.stale,
+            };
+            let is_at_end = self.selection.request.until.map(Cursor::from) == Some(self.cursor);
+            if !is_at_end && self.reading.is_none() {
+                self.reading = self.find()?;
+            }
+            let is_due = || Instant::now() >= self.heartbeat_at;
+            let is_waiting = self.reading.is_none() && self.catch_up.is_some();
+            if self.owes_beginning && (!is_waiting || is_due()) {
+                return Ok(heartbeat(self.cursor));
+            }
+            if is_at_end {
+                return Ok(Item::End(self.cursor));
+            }
+            let mut has_skipped = false;
+            if let Some(reading) = self.reading.take() {
+                let header = &reading.entry.header;
+                if reading.total > 0 || header.is_snapshot() {
+                    return self.send(reading).await;
+                }
+                self.cursor = self.selection.bookmark(header.next).into();
+                has_skipped = true;
+            }
+            let is_idle = !has_skipped && !is_waiting;
+            if is_due() || (is_idle && stale.is_some() != self.told_stale) {
+                let stale = stale.map(|why| Item::Stale(why.to_owned()));
+                return Ok(stale.unwrap_or_else(|| heartbeat(self.cursor)));
+            }
+            if has_skipped {
+                tokio::task::consume_budget().await;
+            } else {
+                self.wait().await?;
+            }
+        }
+    }
+
+    fn position(&self) -> Position {
+        self.cursor.bookmark.claimed()
+    }
+
+    /// Returns the entry that follows the cursor if it is ready. Otherwise it starts a catch-up, if one is needed.
+    fn find(&mut self) -> Result<Option<Reading>, Failure> {
+        let entry = match self.made.pop_front() {
+            Some(entry) => Some(Arc::new(entry)),
+            None if self.catch_up.is_some() => None,
+            None => self.look_up()?,
+        };
+        let Some(entry) = entry else {
+            return Ok(None);
+        };
+        let Header { base, next, .. } = entry.header;
+        assert_eq!(base, self.position(), "an entry does not follow the cursor");
+        if let Some(until) = self.selection.request.until
+            && next.reached(&until.claimed())
+            && next != until.claimed()
+        {
+            return Err(lost(until.into()));
+        }
+        self.selection.begin(entry, self.cursor).map(Some)
+    }
+
+    fn look_up(&mut self) -> Result<Option<Arc<Entry>>, Failure> {
+        let Self {
+            context,
+            selection,
+            buffer,
+            ..
+        } = &*self;
+        let at = self.position();
+        let net_until = selection.request.until.filter(|_| selection.request.net);
+        self.catch_up = Some(if self.cursor.is_in_snapshot() {
+            CatchUp::spawn(context, selection, |task| task.past_snapshot(at))
+        } else if let Some(until) = net_until {
+            let header = Header::between(at, until.claimed());
+            CatchUp::spawn(context, selection, |task| task.net(header))
+        } else {
+            match buffer.borrow().after(at) {
+                Found::Entry(entry) if selection.can_share(entry) => {
+                    return Ok(Some(Arc::clone(entry)));
+                }
+                Found::Nothing => return Ok(None),
+                Found::Lost => return Err(lost(self.cursor)),
+                Found::Entry(_) | Found::Gap => {}
+            }
+            CatchUp::spawn(context, selection, |task| task.replay(at, buffer.clone()))
+        });
+        Ok(None)
+    }
+
+    async fn send(&mut self, mut reading: Reading) -> Result<Item, Failure> {
+        let (cursor, count, json) = if reading.entry.is_spooled() {
+            let (selection, reading) = (Arc::clone(&self.selection), reading.clone());
+            // Boxed, so that an idle consumer has no room for it.
+            Box::pin(self.context.run(move |_| selection.part(&reading))).await?
+        } else {
+            self.selection.part(&reading)?
+        };
+        reading.sent += count;
+        self.reading = cursor.inside.map(|_| reading);
+        self.cursor = cursor;
+        Ok(Item::Changes {
+            cursor,
+            rows: count as u64,
+            json: json.into(),
+        })
+    }
+
+    /// Waits for the catch-up, the buffer or the next heartbeat.
+    async fn wait(&mut self) -> Result<(), Failure> {
+        let made = async {
+            match &mut self.catch_up {
+                Some(catch_up) => catch_up.next().await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            made = made => match made {
+                Some(entries) => self.made = entries?.into(),
+                None => (self.catch_up, self.made) = Default::default(),
+            },
+            changed = self.buffer.changed() => changed.map_err(|_| interrupted())?,
+            () = sleep_until(self.heartbeat_at) => {}
+        }
+        Ok(())
+    }
+}
+
+/// Forwards if the failure is this node's own, and another node leads.
+fn forward_or_fail(
+    context: &Context,
+    database: DatabaseId,
+    mut failure: Failure,
+    until: Option<Bookmark>,
+) -> Stop {
+    // Clients would not reconnect after these.
+    if matches!(
+        failure.kind,
+        FailureKind::Deadline | FailureKind::Stale | FailureKind::Unknown
+    ) {
+        failure.kind = FailureKind::Unavailable;
+    }
+    let copy = context.copies.find(database);
+    let Some(copy) = copy.filter(|_| failure.kind != FailureKind::NoDatabase) else {
+        return Stop::Forward(Forward::default());
+    };
+    let is_local = matches!(
+        failure.kind,
+        FailureKind::Gone | FailureKind::Unavailable | FailureKind::Damaged
+    );
+    if is_local && !copy.leads {
+        Stop::Forward(Forward { until })
+    } else {
+        Stop::Failed(failure)
+    }
+}

@@ -1,0 +1,180 @@
+//! Finds where a stream begins.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tidemark_protocol::changes::{ChangesRequest, Cursor, Forward, Since};
+use tidemark_protocol::{
+    Bookmark, DatabaseId, Failure, FailureKind, Freshness, OnMiss, Position, ReadContract,
+};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::{Consumer, forward_or_fail};
+use crate::changes::buffer::Buffer;
+use crate::changes::catch_up::CatchUp;
+use crate::changes::context::{Context, Present, Stop, interrupted, unavailable, unreadable};
+use crate::changes::decoder::Decoders;
+use crate::changes::entry::Header;
+use crate::changes::metrics::Share;
+use crate::changes::selection::{Selection, lost};
+use crate::copies::{Admitted, Contract};
+
+const FORWARD: Stop = Stop::Forward(Forward { until: None });
+
+impl Consumer {
+    pub(in crate::changes) async fn open(
+        context: &Arc<Context>,
+        database: DatabaseId,
+        request: ChangesRequest,
+    ) -> Result<Self, Stop> {
+        // The first message comes soon, but after the wait for a turn has had its outcome.
+        let config = &context.config;
+        let heartbeat_at = Instant::now() + config.heartbeat.min(config.wait_max * 5 / 4);
+        let stop = |failure| forward_or_fail(context, database, failure, None);
+        let copy = context.copies.find(database).ok_or(FORWARD)?;
+        let selection = Arc::new(Selection {
+            database,
+            name: context.copies.name_of(database).ok_or(FORWARD)?,
+            key: copy.key,
+            request,
+            part_bytes: config.part_bytes,
+        });
+        let ChangesRequest {
+            since,
+            until,
+            format,
+            ..
+        } = selection.request;
+        if let Some(until) = until {
+            reach(context, &selection, until).await?;
+        }
+        let named = match since {
+            Since::Now => None,
+            Since::Snapshot => until.map(|until| before_snapshot(&selection, until.claimed())),
+            Since::Cursor(cursor) => {
+                reach(context, &selection, cursor.bookmark).await?;
+                Some(cursor)
+            }
+            Since::Moment(moment) => {
+                let past = context.past.as_ref().filter(|past| past.leads());
+                let position = past.ok_or(FORWARD)?.resolve(database, moment).await;
+                Some(selection.bookmark(position.map_err(stop)?).into())
+            }
+        };
+        let at = named.map(|cursor| cursor.bookmark.claimed());
+        let at = at
+            .or(copy.position)
+            .ok_or_else(|| stop(unreadable(database)))?;
+        // The decoder comes first, so that it has what follows a snapshot.
+        let mut buffer = Decoders::subscribe(context, database, &copy, format);
+        let head = decoded(context, &mut buffer, at).await.map_err(stop)?;
+        let cursor = named.unwrap_or_else(|| selection.bookmark(head).into());
+        check_order(cursor, until)?;
+        let mut consumer = Self {
+            context: Arc::clone(context),
+            selection,
+            buffer,
+            cursor,
+            reading: None,
+            made: VecDeque::new(),
+            catch_up: None,
+            owes_beginning: cursor.inside.is_none() && since != Since::Snapshot,
+            told_stale: false,
+            heartbeat_at,
+            _counted: Share::new(&context.metrics.consumers, 1),
+        };
+        let may_be_present = match named {
+            Some(cursor) => cursor.is_in_snapshot() && at == head,
+            None => since == Since::Snapshot,
+        };
+        if may_be_present {
+            consumer.snapshot_of_present().await.map_err(stop)?;
+        }
+        Ok(consumer)
+    }
+
+    /// Starts a snapshot that needs no history. A cursor that is in one already keeps its state, which may have passed.
+    async fn snapshot_of_present(&mut self) -> Result<(), Failure> {
+        let Self {
+            context,
+            selection,
+            cursor,
+            ..
+        } = self;
+        let turn = context.snapshots.take().await?;
+        let copy = context.open(selection.database).await?;
+        let present = context.run(|_| Present::of(copy)).await?;
+        if !cursor.is_in_snapshot() {
+            *cursor = before_snapshot(selection, present.view.position());
+        }
+        if cursor.bookmark.claimed() == present.view.position() {
+            self.catch_up = Some(CatchUp::spawn(context, selection, |task| {
+                task.present_snapshot(present, turn)
+            }));
+        }
+        Ok(())
+    }
+}
+
+fn before_snapshot(selection: &Selection, at: Position) -> Cursor {
+    selection.inside(&Header::between(at, at), 0)
+}
+
+/// Verifies a bookmark, and waits for it as a read does. That does not compare the checksum of an older state.
+async fn reach(context: &Context, selection: &Selection, bookmark: Bookmark) -> Result<(), Stop> {
+    bookmark
+        .verify(&selection.key, selection.database)
+        .map_err(|error| Failure::new(FailureKind::BadBookmark, error.to_string()))?;
+    let contract = Contract {
+        read: ReadContract::Bookmark(bookmark),
+        freshness: Freshness::Any,
+        on_miss: OnMiss::Forward,
+        deadline: context.config.wait_max,
+    };
+    let failure = match context.copies.admit(selection.database, contract).await {
+        Ok(Admitted::At(..)) => return Ok(()),
+        Ok(Admitted::Forward(_)) => return Err(FORWARD),
+        Err(failure) if failure.kind == FailureKind::LostBookmark => lost(bookmark.into()),
+        Err(failure) => failure,
+    };
+    Err(forward_or_fail(context, selection.database, failure, None))
+}
+
+/// Waits until the decoder has reached a position that the copy has. Returns the decoder's own.
+async fn decoded(
+    context: &Context,
+    buffer: &mut watch::Receiver<Buffer>,
+    at: Position,
+) -> Result<Position, Failure> {
+    let outcome = |buffer: &Buffer| {
+        let head = buffer.head.filter(|head| head.reached(&at));
+        buffer.ended.clone().map(Err).or(head.map(Ok))
+    };
+    let waiting = buffer.wait_for(|buffer| outcome(buffer).is_some());
+    match timeout(context.config.wait_max, waiting).await {
+        Ok(Ok(buffer)) => outcome(&buffer).expect("it was waited for"),
+        Ok(Err(_)) => Err(interrupted()),
+        Err(_) => Err(unavailable(format!(
+            "this node is still reading the tables up to position {at}: try again"
+        ))),
+    }
+}
+
+fn check_order(cursor: Cursor, until: Option<Bookmark>) -> Result<(), Failure> {
+    let Some(until) = until else {
+        return Ok(());
+    };
+    let (from, to) = (cursor.bookmark.claimed(), until.claimed());
+    let is_in_transaction = cursor.inside.is_some() && !cursor.is_in_snapshot();
+    if from.age(&to).is_gt() || (from == to && is_in_transaction) {
+        let text = format!(
+            "the stream begins at {cursor}, which is after until={until}: give an earlier since"
+        );
+        return Err(Failure::new(FailureKind::BadRequest, text));
+    }
+    if from.reached(&to) && from != to {
+        return Err(lost(cursor));
+    }
+    Ok(())
+}

@@ -1,0 +1,180 @@
+//! What all streams of a node share.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use prometheus_client::metrics::gauge::Gauge;
+use tidemark_engine::View;
+use tidemark_host::{Threads, on_thread};
+use tidemark_protocol::changes::Forward;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, with_causes};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use super::ChangesConfig;
+use super::decoder::Decoders;
+use super::metrics::{Metrics, Share};
+use super::past::Past;
+use crate::{Copies, OpenCopy};
+
+/// The longest that one job may hold a view.
+const JOB_TIME_MAX: Duration = Duration::from_secs(600);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+pub(super) struct Context {
+    pub(super) copies: Arc<dyn Copies>,
+    pub(super) past: Option<Arc<dyn Past>>,
+    pub(super) config: ChangesConfig,
+    pub(super) metrics: Metrics,
+    pub(super) decoders: Decoders,
+    pub(super) replays: Turns,
+    pub(super) snapshots: Turns,
+    threads: Arc<dyn Threads>,
+}
+
+impl Context {
+    pub(super) fn new(
+        copies: Arc<dyn Copies>,
+        past: Option<Arc<dyn Past>>,
+        config: ChangesConfig,
+        threads: Arc<dyn Threads>,
+    ) -> Self {
+        Self {
+            copies,
+            past,
+            metrics: Metrics::default(),
+            decoders: Decoders::default(),
+            replays: Turns::new("read the history", config.replays_max, config.wait_max),
+            snapshots: Turns::new("take a snapshot", config.snapshots_max, config.wait_max),
+            config,
+            threads,
+        }
+    }
+
+    /// Runs work on a SQL thread. Dropping the future cancels the [`Job`].
+    pub(super) async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Job) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let caller = Arc::new(());
+        let job = Job {
+            context: Arc::clone(self),
+            caller: Arc::downgrade(&caller),
+        };
+        match timeout(JOB_TIME_MAX, on_thread(&*self.threads, move || work(&job))).await {
+            Ok(Some(done)) => done,
+            Ok(None) => Err(interrupted()),
+            Err(_) => Err(Failure::new(
+                FailureKind::TooLarge,
+                format!("reading the rows takes more than {JOB_TIME_MAX:?}: ask for fewer tables"),
+            )),
+        }
+    }
+
+    pub(super) async fn open(&self, database: DatabaseId) -> Result<OpenCopy, Failure> {
+        let opened = timeout(self.config.wait_max, self.copies.open(database)).await;
+        opened.ok().flatten().ok_or_else(|| unreadable(database))
+    }
+}
+
+impl fmt::Debug for Context {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Context").field(&self.config).finish()
+    }
+}
+
+/// Work on a SQL thread.
+pub(super) struct Job {
+    pub(super) context: Arc<Context>,
+    caller: Weak<()>,
+}
+
+impl Job {
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.caller.strong_count() == 0
+    }
+}
+
+/// The present state of a copy. The view is dropped first.
+pub(super) struct Present {
+    pub(super) view: View,
+    _copy: OpenCopy,
+}
+
+impl Present {
+    /// It blocks.
+    pub(super) fn of(copy: OpenCopy) -> Result<Self, Failure> {
+        let view = copy
+            .view()
+            .map_err(|error| unavailable(with_causes(&error)))?;
+        Ok(Self { view, _copy: copy })
+    }
+}
+
+/// Limits how many streams do something costly at once.
+pub(super) struct Turns {
+    what: &'static str,
+    count: usize,
+    wait_max: Duration,
+    free: Arc<Semaphore>,
+    waiting: Gauge,
+}
+
+impl Turns {
+    fn new(what: &'static str, count: usize, wait_max: Duration) -> Self {
+        Self {
+            what,
+            count,
+            wait_max,
+            free: Arc::new(Semaphore::new(count)),
+            waiting: Gauge::default(),
+        }
+    }
+
+    pub(super) async fn take(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        let _waiting = Share::new(&self.waiting, 1);
+        let turn = timeout(self.wait_max, Arc::clone(&self.free).acquire_owned()).await;
+        turn.ok().and_then(Result::ok).ok_or_else(|| {
+            let Self { what, count, .. } = self;
+            overloaded(format!(
+                "only {count} streams may {what} at once on this node: try again"
+            ))
+        })
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
+        self.waiting.get() > 0
+    }
+}
+
+/// Why a stream does not continue on this node.
+#[derive(Debug)]
+pub(super) enum Stop {
+    Forward(Forward),
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+pub(super) fn overloaded(text: String) -> Failure {
+    Failure::new(FailureKind::Overloaded, text).retry_after(RETRY_AFTER)
+}
+
+pub(super) fn unavailable(text: String) -> Failure {
+    Failure::new(FailureKind::Unavailable, text).retry_after(RETRY_AFTER)
+}
+
+pub(super) fn unreadable(database: DatabaseId) -> Failure {
+    unavailable(format!(
+        "this node cannot read database {database} now: try again"
+    ))
+}
+
+pub(super) fn interrupted() -> Failure {
+    unavailable("this node has stopped reading changes: resume with the last cursor".to_owned())
+}

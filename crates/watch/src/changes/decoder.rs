@@ -1,0 +1,314 @@
+//! The task that follows one copy and fills its buffer.
+//!
+//! It works in rounds. A round takes a view, and then the batches that led to it. The inbox hears of a batch before any view
+//! shows it, so none is missing unless the copy jumped or the inbox overflowed. Then the decoder begins again at the present.
+//! Later batches wait for the next round, so no event leaves before its state can be read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidemark_engine::{Batch, Listener as _, View};
+use tidemark_host::Deadline;
+use tidemark_protocol::changes::Format;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
+
+use super::buffer::Buffer;
+use super::context::{Context, Job, Present, interrupted};
+use super::encoder::Encoder;
+use super::entry::{Entry, Header};
+use super::inbox::Inbox;
+use super::metrics::Share;
+use super::pages::{self, Rewound};
+use super::past::differing_pages;
+use crate::{CopyInfo, OpenCopy};
+
+/// A decoder is busy if it finds work this soon after a round, twice in a row. It then waits for the timer's next tick, because
+/// waking threads and consumers for each transaction would slow the writes.
+const BUSY_WITHIN: Duration = Duration::from_micros(400);
+/// The pause before a copy that cannot be read is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The buffer drops its spooled entries this long after the last of them.
+const SPOOLED_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The running decoders of a node, by local id and format.
+#[derive(Default)]
+pub(super) struct Decoders(Mutex<BTreeMap<(DatabaseId, Format), Running>>);
+
+struct Running {
+    buffer: watch::Sender<Buffer>,
+    /// When it last had a consumer.
+    used: Instant,
+    task: AbortHandle,
+}
+
+impl Decoders {
+    /// Returns the buffer of a copy, and starts its decoder if needed. The decoder runs while a receiver exists.
+    pub(super) fn subscribe(
+        context: &Arc<Context>,
+        database: DatabaseId,
+        copy: &CopyInfo,
+        format: Format,
+    ) -> watch::Receiver<Buffer> {
+        let mut all = context.decoders.0.lock();
+        let running = all.entry((copy.id, format)).or_insert_with(|| {
+            let buffer = watch::Sender::new(Buffer::new(context));
+            let decoder = Arc::new(Decoder {
+                context: Arc::clone(context),
+                database,
+                local_id: copy.id,
+                format,
+                inbox: Arc::new(Inbox::new(context)),
+                buffer: buffer.clone(),
+            });
+            let task = tokio::spawn(decoder.run()).abort_handle();
+            Running {
+                buffer,
+                used: Instant::now(),
+                task,
+            }
+        });
+        running.used = Instant::now();
+        set_stale(&running.buffer, copy);
+        running.buffer.subscribe()
+    }
+
+    pub(super) fn stop(&self) {
+        let all = std::mem::take(&mut *self.0.lock());
+        all.values().for_each(|running| running.task.abort());
+    }
+}
+
+struct Decoder {
+    context: Arc<Context>,
+    /// The UUID.
+    database: DatabaseId,
+    local_id: DatabaseId,
+    format: Format,
+    inbox: Arc<Inbox>,
+    buffer: watch::Sender<Buffer>,
+}
+
+/// Tells the consumers that a decoder has ended, also if it was aborted or has panicked.
+struct Ending<'d>(&'d Decoder, Failure);
+
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        let Self(decoder, failure) = self;
+        let mut all = decoder.context.decoders.0.lock();
+        let listed = all.get(&decoder.key());
+        if listed.is_some_and(|listed| listed.buffer.same_channel(&decoder.buffer)) {
+            all.remove(&decoder.key());
+        }
+        drop(all);
+        decoder.buffer.send_modify(|buffer| {
+            buffer.ended = Some(failure.clone());
+            buffer.remove(|_| true);
+        });
+    }
+}
+
+impl Decoder {
+    fn key(&self) -> (DatabaseId, Format) {
+        (self.local_id, self.format)
+    }
+
+    async fn run(self: Arc<Self>) {
+        let _counted = Share::new(&self.context.metrics.decoders, 1);
+        let mut ending = Ending(&self, interrupted());
+        let listeners = self.context.copies.listeners();
+        let _listening = listeners.listen(self.local_id, Arc::clone(&self.inbox) as _);
+        ending.1 = tokio::select! {
+            biased;
+            failure = self.poll() => failure,
+            failure = self.follow() => failure,
+        };
+    }
+
+    /// Returns when the copy is gone, or no consumer has come for a long time.
+    async fn poll(&self) -> Failure {
+        let Context { config, copies, .. } = &*self.context;
+        let (mut head, mut spooled_count, mut spooled_at) = (None, 0, None);
+        loop {
+            sleep(config.poll).await;
+            if self.retires() {
+                return interrupted();
+            }
+            // Without consumers, a copy on demand may be evicted.
+            if !self.buffer.is_closed() {
+                match copies.find(self.database) {
+                    Some(copy) if copy.id == self.local_id => self.observe(&copy),
+                    Some(_) | None => {
+                        return Failure::new(FailureKind::NoDatabase, "the copy is gone");
+                    }
+                }
+            }
+            self.buffer.send_if_modified(|buffer| {
+                // Consumers have had time to take the newest entry unless it is new.
+                let is_new = std::mem::replace(&mut head, buffer.head) != buffer.head;
+                buffer.trim(&self.context, is_new.into());
+                if std::mem::replace(&mut spooled_count, buffer.spooled_count) != spooled_count {
+                    spooled_at = Some(Instant::now());
+                }
+                if spooled_at
+                    .take_if(|at| at.elapsed() > SPOOLED_AGE_MAX)
+                    .is_some()
+                {
+                    buffer.remove(Entry::is_spooled);
+                }
+                false
+            });
+        }
+    }
+
+    fn observe(&self, copy: &CopyInfo) {
+        set_stale(&self.buffer, copy);
+        // A copy may be replaced or found damaged while its files are closed, which no listener hears.
+        if self.buffer.borrow().head != copy.position {
+            self.inbox.published(copy.position);
+        }
+    }
+
+    /// Leaves the list if the decoder is no longer used. New consumers take the same lock, so none joins meanwhile.
+    fn retires(&self) -> bool {
+        let mut all = self.context.decoders.0.lock();
+        let Some(running) = all.get_mut(&self.key()) else {
+            return true;
+        };
+        if !self.buffer.is_closed() {
+            running.used = Instant::now();
+            return false;
+        }
+        running.used.elapsed() >= self.context.config.linger && all.remove(&self.key()).is_some()
+    }
+
+    /// Returns when the copy has been unreadable for a while.
+    async fn follow(self: &Arc<Self>) -> Failure {
+        let mut encoder = None;
+        let mut failing: Option<Deadline> = None;
+        let mut was_soon = false;
+        loop {
+            let is_first = encoder.is_none();
+            let outcome = self.round(encoder.take()).await;
+            match outcome {
+                Ok(next) => (encoder, failing) = (Some(next), None),
+                Err(failure) => {
+                    let wait_max = self.context.config.wait_max;
+                    let deadline = failing.get_or_insert_with(|| Deadline::after(wait_max));
+                    if is_first && (deadline.has_passed() || !failure.kind.retryable()) {
+                        return failure;
+                    }
+                    self.inbox.clear();
+                    sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+            }
+            self.buffer.send_modify(|_| ());
+            let ended = Instant::now();
+            self.inbox.wait(self.head()).await;
+            let is_soon = ended.elapsed() < BUSY_WITHIN;
+            if std::mem::replace(&mut was_soon, is_soon) && is_soon {
+                sleep(BUSY_WITHIN).await;
+            }
+        }
+    }
+
+    fn head(&self) -> Position {
+        self.buffer.borrow().head.expect("the first round sets it")
+    }
+
+    /// Brings the buffer to the present. The encoder is at the buffer's head, before and after.
+    async fn round(self: &Arc<Self>, encoder: Option<Encoder>) -> Result<Encoder, Failure> {
+        let copy = self.context.open(self.database).await?;
+        let this = Arc::clone(self);
+        let work = move |job: &Job| {
+            if let Some(mut encoder) = encoder {
+                let present = Present::of(copy.clone())?;
+                if let Some(batches) = this.inbox.take(this.head(), present.view.position()) {
+                    this.decode(job, &mut encoder, &present.view, &batches)?;
+                    return Ok(encoder);
+                }
+            }
+            this.begin(job, &copy)
+        };
+        self.context.run(work).await
+    }
+
+    /// Reads the tables of the present state, and moves the head there.
+    fn begin(&self, job: &Job, copy: &OpenCopy) -> Result<Encoder, Failure> {
+        copy.wait_for_apply();
+        let mut old = Present::of(copy.clone())?;
+        let mut encoder = Encoder::open(&pages::of_view(job, &old.view), self.format, None)?;
+        loop {
+            let new = Present::of(copy.clone())?;
+            let from = old.view.position();
+            if let Some(batches) = self.inbox.take(from, new.view.position()) {
+                drop(old);
+                self.buffer.send_modify(|buffer| {
+                    if buffer.head.is_some_and(|head| head != from) {
+                        self.context.metrics.jumps.inc();
+                    }
+                    buffer.jump(from);
+                });
+                self.decode(job, &mut encoder, &new.view, &batches)?;
+                return Ok(encoder);
+            }
+            // The inbox overflowed meanwhile. Reading all tables again would take as long, and end in the same way.
+            let differing = differing_pages(&old.view.known_hashes(), &new.view.known_hashes());
+            encoder.skip(
+                (
+                    &pages::of_view(job, &old.view),
+                    &pages::of_view(job, &new.view),
+                ),
+                differing,
+            )?;
+            old = new;
+        }
+    }
+
+    fn decode(
+        &self,
+        job: &Job,
+        encoder: &mut Encoder,
+        view: &View,
+        batches: &[Arc<Batch>],
+    ) -> Result<(), Failure> {
+        let context = &*self.context;
+        let mut state = Rewound::new(job, view, batches);
+        let mut untold_bytes = 0;
+        for transaction in batches.iter().flat_map(|batch| batch.transactions()) {
+            let record = transaction.header();
+            let header = Header {
+                ts_ms: Some(record.proposed_at_ms),
+                request: record.request,
+                ..Header::between(record.base, record.next)
+            };
+            let written = Vec::from_iter(transaction.pages());
+            let entry = encoder.advance(
+                context,
+                header,
+                (&state.before(), &state.after(&written, record.pages_after)),
+                written.iter().map(|(page, _)| *page),
+            )?;
+            state.apply(&written, record.pages_after);
+            context.metrics.decoded.inc();
+            // A long round wakes the consumers on the way, or its entries would push each other out.
+            untold_bytes += entry.bytes;
+            let tells = untold_bytes >= context.config.part_bytes;
+            untold_bytes %= context.config.part_bytes;
+            self.buffer.send_if_modified(|buffer| {
+                buffer.push(entry, context);
+                tells
+            });
+        }
+        Ok(())
+    }
+}
+
+fn set_stale(buffer: &watch::Sender<Buffer>, copy: &CopyInfo) {
+    buffer.send_if_modified(|it| std::mem::replace(&mut it.stale, copy.stale) != copy.stale);
+}

@@ -1,0 +1,219 @@
+//! The encoded changes of one transaction, snapshot or net change, in memory or in temporary files.
+
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+use tidemark_engine::Spill;
+use tidemark_protocol::transaction::Backing as _;
+use tidemark_protocol::{Failure, FailureKind, Position, RequestId};
+
+use super::context::{Context, overloaded};
+use super::metrics::Share;
+
+/// A message consists of whole runs, so it is nearly full with this many.
+const RUNS_PER_PART: usize = 16;
+/// A file takes about this many parts, which keeps it below the limit of a [`Spill`].
+const PARTS_PER_FILE: usize = 1024;
+
+/// Which changes an entry has.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Header {
+    pub(super) base: Position,
+    /// It equals `base` in a snapshot.
+    pub(super) next: Position,
+    pub(super) ts_ms: Option<u64>,
+    pub(super) request: Option<RequestId>,
+}
+
+impl Header {
+    pub(super) fn between(base: Position, next: Position) -> Self {
+        Self {
+            base,
+            next,
+            ts_ms: None,
+            request: None,
+        }
+    }
+
+    pub(super) fn is_snapshot(&self) -> bool {
+        self.base == self.next
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) header: Header,
+    pub(super) runs: Vec<Run>,
+    /// The old and the new name of each renamed table.
+    pub(super) renames: Vec<(String, String)>,
+    /// What it counts for in memory. A spooled entry counts as one part, which bounds the open files.
+    pub(super) bytes: usize,
+    /// One piece of memory, or mapped files.
+    bodies: Vec<Bytes>,
+    spooled: Option<Share>,
+}
+
+/// Consecutive changes of one table. Each ends with a line feed, which its JSON does not contain.
+#[derive(Debug)]
+pub(super) struct Run {
+    pub(super) table: String,
+    pub(super) count: usize,
+    pub(super) range: Range<usize>,
+    body: usize,
+    /// A run in a file has one.
+    crc: Option<u32>,
+}
+
+impl Entry {
+    /// Whether [`Self::read`] may wait for the disk.
+    pub(super) fn is_spooled(&self) -> bool {
+        self.spooled.is_some()
+    }
+
+    pub(super) fn read(&self, run: &Run) -> Result<&[u8], Failure> {
+        let lines = &self.bodies[run.body][run.range.clone()];
+        if run.crc.is_some_and(|crc| crc != crc32fast::hash(lines)) {
+            let text = "a temporary file of changes is damaged: resume at another node";
+            return Err(Failure::new(FailureKind::Damaged, text));
+        }
+        Ok(lines)
+    }
+}
+
+pub(super) struct EntryBuilder<'c> {
+    context: &'c Context,
+    entry: Entry,
+    /// The lines that are in no file. Their runs have no CRC, and their ranges refer to this.
+    lines: Vec<u8>,
+    file: Option<Box<Spill>>,
+}
+
+impl<'c> EntryBuilder<'c> {
+    pub(super) fn new(context: &'c Context, header: Header) -> Self {
+        Self {
+            context,
+            entry: Entry {
+                header,
+                runs: Vec::with_capacity(1),
+                renames: Vec::new(),
+                bytes: 0,
+                bodies: Vec::with_capacity(1),
+                spooled: None,
+            },
+            lines: Vec::with_capacity(1024),
+            file: None,
+        }
+    }
+
+    pub(super) fn note_rename(&mut self, from: &str, to: &str) {
+        self.entry.renames.push((from.to_owned(), to.to_owned()));
+    }
+
+    /// Adds the change that `write` appends.
+    pub(super) fn push(
+        &mut self,
+        table: &str,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), Failure> {
+        let part_bytes = self.context.config.part_bytes;
+        let start = self.lines.len();
+        write(&mut self.lines);
+        self.lines.push(b'\n');
+        let end = self.lines.len();
+        let has_room =
+            |run: &Run| run.crc.is_none() && end - run.range.start <= part_bytes / RUNS_PER_PART;
+        match self.entry.runs.last_mut() {
+            Some(run) if has_room(run) && run.table == table => {
+                run.count += 1;
+                run.range.end = end;
+            }
+            Some(_) | None => self.entry.runs.push(Run {
+                table: table.to_owned(),
+                count: 1,
+                range: start..end,
+                body: 0,
+                crc: None,
+            }),
+        }
+        if end > part_bytes {
+            self.spool()
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Result<Entry, Failure> {
+        let body_bytes = if self.entry.is_spooled() {
+            self.spool()?;
+            self.entry.bodies.extend(self.file.map(Spill::freeze));
+            self.context.config.part_bytes
+        } else {
+            self.entry.bodies.push(Bytes::copy_from_slice(&self.lines));
+            self.lines.len()
+        };
+        let runs = self.entry.runs.iter();
+        let run_bytes: usize = runs.map(|run| size_of::<Run>() + run.table.len()).sum();
+        self.entry.bytes = size_of::<Entry>() + size_of::<Bytes>() + run_bytes + body_bytes;
+        Ok(self.entry)
+    }
+
+    fn spool(&mut self) -> Result<(), Failure> {
+        let Context {
+            config, metrics, ..
+        } = self.context;
+        let spooled = &mut self.entry.spooled;
+        let share = spooled.get_or_insert_with(|| Share::new(&metrics.spool_bytes, 0));
+        share.add(self.lines.len());
+        // Snapshots that are read slowly must leave room for other consumers' transactions.
+        let quarters = if self.entry.header.is_snapshot() {
+            3
+        } else {
+            4
+        };
+        let max = config.spool_bytes / 4 * quarters;
+        if share.own() > max {
+            let at = self.entry.header.next;
+            let text = format!(
+                "the changes at position {at} exceed the limit of {max} bytes: ask for fewer tables"
+            );
+            return Err(Failure::new(FailureKind::TooLarge, text));
+        }
+        if share.total() > max {
+            return Err(overloaded(format!(
+                "snapshots and large transactions would take more than {max} bytes on this node: try again"
+            )));
+        }
+        self.write().map_err(|error| {
+            overloaded(format!(
+                "cannot write changes to a temporary file: {error}; try another node"
+            ))
+        })
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        let config = &self.context.config;
+        let mut file = match self.file.take() {
+            Some(file) => file,
+            None => {
+                std::fs::create_dir_all(&config.folder)?;
+                Box::new(Spill::new(&config.folder)?)
+            }
+        };
+        let offset = file.bytes().len();
+        file.extend(&self.lines)?;
+        let newest = self.entry.runs.iter_mut().rev();
+        for run in newest.take_while(|run| run.crc.is_none()) {
+            run.crc = Some(crc32fast::hash(&self.lines[run.range.clone()]));
+            run.range = offset + run.range.start..offset + run.range.end;
+            run.body = self.entry.bodies.len();
+        }
+        self.lines.clear();
+        if offset / PARTS_PER_FILE > config.part_bytes {
+            self.entry.bodies.push(file.freeze());
+        } else {
+            self.file = Some(file);
+        }
+        Ok(())
+    }
+}

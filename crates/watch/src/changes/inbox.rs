@@ -1,0 +1,107 @@
+//! The batches that a copy has applied and its decoder has not taken yet.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidemark_engine::{Batch, Listener};
+use tidemark_protocol::Position;
+use tokio::sync::Notify;
+
+use super::context::Context;
+use super::metrics::Share;
+
+/// A batch that pins a snapshot counts with this much more, so that only a few can wait.
+const PINNED_BYTES: usize = 16 << 20;
+
+pub(super) struct Inbox {
+    queue: Mutex<Queue>,
+    changed: Notify,
+    own_bytes_max: usize,
+    total_bytes_max: usize,
+}
+
+struct Queue {
+    batches: VecDeque<Arc<Batch>>,
+    bytes: Share,
+    published: Option<Position>,
+}
+
+impl Inbox {
+    pub(super) fn new(context: &Context) -> Self {
+        Self {
+            queue: Mutex::new(Queue {
+                batches: VecDeque::new(),
+                bytes: Share::new(&context.metrics.inbox_bytes, 0),
+                published: None,
+            }),
+            changed: Notify::new(),
+            own_bytes_max: context.config.inbox_bytes,
+            total_bytes_max: context.config.inboxes_bytes,
+        }
+    }
+
+    /// Waits until there may be work for a decoder that is at this position.
+    pub(super) async fn wait(&self, at: Position) {
+        loop {
+            self.changed.notified().await;
+            let queue = self.queue.lock();
+            if queue.published != Some(at) || !queue.batches.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// Removes all batches up to `to`. Returns those after `from`, or `None` if they do not lead from the one to the other.
+    pub(super) fn take(&self, from: Position, to: Position) -> Option<Vec<Arc<Batch>>> {
+        let mut queue = self.queue.lock();
+        let due = queue.batches.iter().take_while(|it| to.reached(&it.next()));
+        let count = due.count();
+        let mut batches: Vec<_> = queue.batches.drain(..count).collect();
+        queue.bytes.remove(batches.iter().map(|it| bytes(it)).sum());
+        drop(queue);
+        batches.retain(|batch| !from.reached(&batch.next()));
+        let follow = |at, batch: &Arc<Batch>| (batch.base() == at).then(|| batch.next());
+        (batches.iter().try_fold(from, follow)? == to).then_some(batches)
+    }
+
+    pub(super) fn clear(&self) {
+        self.queue.lock().clear();
+    }
+}
+
+impl Queue {
+    fn clear(&mut self) {
+        self.batches.clear();
+        self.bytes.clear();
+    }
+}
+
+impl Listener for Inbox {
+    fn applying(&self, batch: &Arc<Batch>) {
+        let mut queue = self.queue.lock();
+        let is_full =
+            queue.bytes.own() > self.own_bytes_max || queue.bytes.total() > self.total_bytes_max;
+        let last = queue.batches.back();
+        if is_full || last.is_some_and(|last| last.next() != batch.base()) {
+            queue.clear();
+        }
+        queue.bytes.add(bytes(batch));
+        queue.batches.push_back(Arc::clone(batch));
+    }
+
+    fn published(&self, position: Option<Position>) {
+        let mut queue = self.queue.lock();
+        queue.published = position;
+        if position.is_none() {
+            // A batch may keep the files open, which a repair must replace.
+            queue.clear();
+        }
+        drop(queue);
+        self.changed.notify_one();
+    }
+}
+
+fn bytes(batch: &Batch) -> usize {
+    batch.bytes() + usize::from(batch.pins_snapshot()) * PINNED_BYTES
+}

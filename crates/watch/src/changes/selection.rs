@@ -1,0 +1,199 @@
+//! Makes one consumer's messages from shared entries: picks its tables, cuts parts, and adds cursors.
+
+use std::fmt;
+use std::io::Write as _;
+use std::sync::Arc;
+
+use tidemark_protocol::changes::{ChangesRequest, Cursor, Format, Inside, Item};
+use tidemark_protocol::{Bookmark, BookmarkKey, DatabaseId, Failure, FailureKind, Position};
+
+use super::entry::{Entry, Header, Run};
+
+/// Room for the fields around the changes.
+const FRAME_BYTES: usize = 320;
+/// Room for the fields that are added to each of Debezium's envelopes, without the database's name.
+const ENVELOPE_BYTES: usize = 330;
+
+/// What one consumer has asked for.
+pub(super) struct Selection {
+    /// The UUID.
+    pub(super) database: DatabaseId,
+    pub(super) name: String,
+    pub(super) key: BookmarkKey,
+    pub(super) request: ChangesRequest,
+    pub(super) part_bytes: usize,
+}
+
+/// An entry that a consumer is reading. Counts are of the selected changes.
+#[derive(Clone)]
+pub(super) struct Reading {
+    pub(super) entry: Arc<Entry>,
+    pub(super) total: usize,
+    pub(super) sent: usize,
+}
+
+impl Selection {
+    pub(super) fn bookmark(&self, position: Position) -> Bookmark {
+        Bookmark::issue(&self.key, self.database, position)
+    }
+
+    /// Whether picking tables from an entry of all tables gives this selection's changes. A table that is renamed into the
+    /// selection must come with all its rows, which only a replay has.
+    pub(super) fn can_share(&self, entry: &Entry) -> bool {
+        let mut renames = entry.renames.iter();
+        renames.all(|(from, to)| self.has(from) == self.has(to))
+    }
+
+    /// Begins to read the entry that follows a cursor.
+    pub(super) fn begin(&self, entry: Arc<Entry>, cursor: Cursor) -> Result<Reading, Failure> {
+        let total = self.runs(&entry).map(|run| run.count).sum();
+        let mut sent = 0;
+        if let Some(inside) = cursor.inside {
+            if inside.state_check != Inside::check_of(entry.header.next) {
+                return Err(lost(cursor));
+            }
+            sent = inside.count.try_into().unwrap_or(usize::MAX);
+        }
+        if sent > 0 && sent >= total {
+            let text = format!(
+                "cursor {cursor} is not inside the {total} changes that it names: pass a cursor unchanged"
+            );
+            return Err(Failure::new(FailureKind::BadRequest, text));
+        }
+        Ok(Reading { entry, total, sent })
+    }
+
+    /// Returns the cursor after `count` changes of an entry that has more.
+    pub(super) fn inside(&self, header: &Header, count: usize) -> Cursor {
+        Cursor {
+            bookmark: self.bookmark(header.base),
+            inside: Some(Inside {
+                is_snapshot: header.is_snapshot(),
+                count: count as u64,
+                request_check: self.request.check(),
+                state_check: Inside::check_of(header.next),
+            }),
+        }
+    }
+
+    /// Returns the next message, and the number of changes in it.
+    pub(super) fn part(&self, reading: &Reading) -> Result<(Cursor, usize, Vec<u8>), Failure> {
+        let Reading { entry, total, sent } = reading;
+        let header = &entry.header;
+        let (runs, bytes) = self.next_runs(reading);
+        let count = runs.iter().map(|(run, skipped)| run.count - skipped).sum();
+        let bookmark = self.bookmark(header.next);
+        let cursor_after = |count| match count == *total {
+            true => Cursor::from(bookmark),
+            false => self.inside(header, count),
+        };
+        let cursor = cursor_after(sent + count);
+        let mut out = Vec::with_capacity(bytes);
+        begin_message(&mut out, cursor, bookmark, Some(header));
+        let envelope = self.envelope(header);
+        let mut order = *sent;
+        for (run, skipped) in runs {
+            let all = entry.read(run)?;
+            let lines = all.split_inclusive(|byte| *byte == b'\n');
+            if let Some((source, rest)) = &envelope {
+                for line in lines.skip(skipped) {
+                    order += 1;
+                    let cursor = cursor_after(order);
+                    out.extend_from_slice(&line[..line.len() - 1]);
+                    put(&mut out, format_args!("{source}{cursor}{rest}{order}}}}},"));
+                }
+            } else {
+                let rest = &all[lines.take(skipped).map(<[u8]>::len).sum()..];
+                out.extend(rest.iter().map(|&it| if it == b'\n' { b',' } else { it }));
+            }
+        }
+        out.pop_if(|last| *last == b',');
+        out.extend_from_slice(b"]}");
+        Ok((cursor, count, out))
+    }
+
+    /// Returns the runs of the next message, each with the number of its changes that were sent before, and the message's size.
+    fn next_runs<'e>(&self, reading: &'e Reading) -> (Vec<(&'e Run, usize)>, usize) {
+        let added_bytes = match self.request.format {
+            Format::Tidemark => 0,
+            Format::Debezium => ENVELOPE_BYTES + self.name.len(),
+        };
+        let (mut runs, mut bytes) = (Vec::new(), FRAME_BYTES);
+        let mut skipped = reading.sent;
+        for run in self.runs(&reading.entry) {
+            if skipped >= run.count {
+                skipped -= run.count;
+                continue;
+            }
+            let more = run.range.len() + run.count * added_bytes;
+            if bytes + more > self.part_bytes && !runs.is_empty() {
+                break;
+            }
+            bytes += more;
+            runs.push((run, std::mem::take(&mut skipped)));
+        }
+        (runs, bytes)
+    }
+
+    /// Returns the text of Debezium's envelope before a row's cursor, and between that and its number.
+    fn envelope(&self, header: &Header) -> Option<(String, String)> {
+        (self.request.format == Format::Debezium).then(|| {
+            let (db, ts_ms) = (serde_json::json!(self.name), serde_json::json!(header.ts_ms));
+            let (id, snapshot) = (self.bookmark(header.next), header.is_snapshot());
+            (
+                format!(r#","connector":"tidemark","db":{db},"ts_ms":{ts_ms},"snapshot":"{snapshot}","cursor":""#),
+                format!(r#""}},"ts_ms":{ts_ms},"transaction":{{"id":"{id}","total_order":"#),
+            )
+        })
+    }
+
+    fn runs<'e>(&self, entry: &'e Entry) -> impl Iterator<Item = &'e Run> {
+        entry.runs.iter().filter(|run| self.has(&run.table))
+    }
+
+    fn has(&self, table: &str) -> bool {
+        let tables = self.request.tables.as_ref();
+        tables.is_none_or(|tables| tables.contains(table))
+    }
+}
+
+pub(super) fn heartbeat(cursor: Cursor) -> Item {
+    let mut out = Vec::with_capacity(FRAME_BYTES);
+    begin_message(&mut out, cursor, cursor.bookmark, None);
+    out.extend_from_slice(b"]}");
+    Item::Changes {
+        cursor,
+        rows: 0,
+        json: out.into(),
+    }
+}
+
+pub(super) fn lost(cursor: Cursor) -> Failure {
+    let text = format!(
+        "the history of this database does not contain {cursor}, as after the recovery of a cluster: \
+         begin again with since=snapshot"
+    );
+    Failure::new(FailureKind::LostCursor, text)
+}
+
+fn begin_message(out: &mut Vec<u8>, cursor: Cursor, bookmark: Bookmark, header: Option<&Header>) {
+    put(
+        out,
+        format_args!(r#"{{"type":"changes","cursor":"{cursor}","bookmark":"{bookmark}""#),
+    );
+    if let Some(ts_ms) = header.and_then(|header| header.ts_ms) {
+        put(out, format_args!(r#","ts_ms":{ts_ms}"#));
+    }
+    if let Some(request) = header.and_then(|header| header.request) {
+        put(out, format_args!(r#","request":"{request}""#));
+    }
+    if header.map_or(cursor.is_in_snapshot(), Header::is_snapshot) {
+        out.extend_from_slice(br#","snapshot":true"#);
+    }
+    let last = cursor.inside.is_none();
+    put(out, format_args!(r#","last":{last},"changes":["#));
+}
+
+fn put(out: &mut Vec<u8>, text: fmt::Arguments<'_>) {
+    out.write_fmt(text).expect("a Vec takes every write");
+}

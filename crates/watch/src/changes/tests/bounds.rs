@@ -1,0 +1,150 @@
+//! What slow consumers may hold, and what is left when they have gone.
+
+use tidemark_engine::CheckpointMode;
+
+use super::*;
+use crate::Copies as _;
+
+fn assert_wal_starts_over(fixture: &Fixture) {
+    let mut opened = fixture.node.opened.lock();
+    let owner = &mut opened.as_mut().unwrap().owner;
+    assert!(!owner.checkpoint(CheckpointMode::Truncate).unwrap().busy);
+    assert_eq!(owner.wal_frames(), 0);
+    assert_eq!(fixture.past.snapshot_count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hundred_consumers_that_read_nothing_hold_up_nothing() {
+    let fixture = Fixture::new();
+    let server = fixture.voter(|config| config.buffer_bytes = 20_000);
+    let empty = fixture.node.bookmark();
+    fixture.write("CREATE TABLE t(k INTEGER PRIMARY KEY, v)");
+    for _ in 0..4 {
+        fixture.insert(30);
+    }
+    let mut idle = Vec::new();
+    for since in [json!("snapshot"), json!(empty), json!("now")]
+        .iter()
+        .cycle()
+        .take(100)
+    {
+        idle.push(server.open(json!({"since": since})).await);
+    }
+    let mut reader = server.open(json!({})).await;
+    settle().await;
+    let metrics = server.metrics();
+    let held = || (metrics.spool_bytes.get(), metrics.replays.get());
+    let before = held();
+    for round in 0..100 {
+        assert_eq!(reader.read_to(fixture.insert(10)).await.len(), 1);
+        assert!(metrics.buffer_bytes.get() <= 20_000);
+        assert_eq!((metrics.inbox_bytes.get(), held()), (0, before));
+        if round % 40 == 0 {
+            assert_wal_starts_over(&fixture);
+        }
+    }
+    assert_eq!(metrics.decoded.get(), 100);
+    for client in &mut idle[..2] {
+        let mut mirror = Mirror::default();
+        client.mirror_to(fixture.node.bookmark(), &mut mirror).await;
+        fixture.check(&mirror);
+    }
+
+    drop((idle, reader));
+    sleep(Duration::from_secs(290)).await;
+    assert_eq!((metrics.consumers.get(), metrics.spool_bytes.get()), (0, 0));
+    assert_eq!(metrics.decoders.get(), 1);
+    sleep(Duration::from_secs(11)).await;
+    assert_eq!((metrics.decoders.get(), metrics.buffer_bytes.get()), (0, 0));
+    assert!(fixture.node.listeners().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn third_replay_is_refused_while_two_run() {
+    let fixture = Fixture::with_table();
+    let server = fixture.voter(|config| config.replay_idle *= 100);
+    let [since, ..] = [30; 5].map(|count| fixture.insert(count));
+    let request = || json!({"since": since});
+    let (first, _second) = (server.open(request()).await, server.open(request()).await);
+    assert_eq!(server.refusal(request()).await, FailureKind::Overloaded);
+    drop(first);
+    server.open(request()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshots_leave_room_in_the_spool_for_transactions() {
+    let fixture = Fixture::with_table();
+    let server = fixture.voter(|config| config.spool_bytes = 50_000);
+    fixture.insert(100);
+    let request = || json!({"since": "snapshot"});
+    let unread = (server.open(request()).await, server.open(request()).await);
+    assert_eq!(server.refusal(request()).await, FailureKind::Overloaded);
+    let mut client = server.open(json!({})).await;
+    let parts = client.read_to(fixture.insert(100)).await;
+    assert!(parts.len() > 3 && parts.iter().all(|part| part.len() <= 4096));
+    drop(unread);
+    sleep(Duration::from_secs(62)).await;
+    assert_eq!(server.metrics().spool_bytes.get(), 0);
+
+    // A transaction that is too large ends only the streams that want it.
+    let mut other = server.open(json!({"tables": "other"})).await;
+    fixture.insert(400);
+    assert_eq!(
+        other
+            .read_to(fixture.write("CREATE TABLE other(a)"))
+            .await
+            .len(),
+        1
+    );
+    let failure = loop {
+        match client.0.next().await {
+            Ok(item) => assert!(matches!(item, Item::Changes { rows: 0, .. })),
+            Err(failure) => break failure,
+        }
+    };
+    assert_eq!(failure.kind, FailureKind::TooLarge);
+}
+
+#[tokio::test(start_paused = true)]
+async fn decoders_share_the_limits_of_the_node() {
+    let fixture = Fixture::with_table();
+    let server =
+        fixture.voter(|config| (config.buffers_bytes, config.inboxes_bytes) = (10_000, 100_000));
+    let mut clients = [
+        server.open(json!({})).await,
+        server.open(json!({"format": "debezium"})).await,
+    ];
+    for round in 0..60 {
+        fixture.insert(3);
+        assert!(server.metrics().inbox_bytes.get() < 200_000);
+        if round >= 30 {
+            sleep(Duration::from_secs(1)).await;
+            assert!(server.metrics().buffer_bytes.get() <= 10_000);
+        }
+    }
+    assert_eq!(server.metrics().jumps.get(), 2);
+    for client in &mut clients {
+        assert_eq!(client.read_to(fixture.node.bookmark()).await.len(), 60);
+    }
+    drop(server);
+    assert_eq!(
+        clients[0].0.next().await.unwrap_err().kind,
+        FailureKind::Unavailable
+    );
+    settle().await;
+    assert!(fixture.node.listeners().is_empty());
+}
+
+/// The owner pins a snapshot instead of copying so many old pages.
+#[tokio::test(start_paused = true)]
+async fn batch_that_pins_a_snapshot_is_decoded_and_dropped() {
+    let fixture = Fixture::with_table();
+    let server = fixture.voter(|_| ());
+    let small = fixture.node.pages();
+    fixture.write("CREATE TABLE big AS SELECT zeroblob(17 << 20); INSERT INTO t VALUES (1, 2)");
+    let mut client = server.open(json!({})).await;
+    fixture.node.restore(&small);
+    let changes = changes(&client.read_to(fixture.node.bookmark()).await);
+    assert_eq!(changes[1]["before"], json!({"k": 1, "v": 2}));
+    assert_wal_starts_over(&fixture);
+}
