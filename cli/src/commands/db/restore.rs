@@ -20,7 +20,7 @@ pub(super) struct Args {
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
-    /// Do not show what would change, which reads both states whole
+    /// Do not show what would change
     #[arg(long, conflicts_with = "dry_run")]
     no_preview: bool,
     /// Do not ask at a terminal
