@@ -33,7 +33,7 @@ use crate::cells::moves::VoterCopies;
 use crate::config::PrimaryConfig;
 use crate::databases::{Databases, Installer};
 use crate::error::PrimaryError;
-use crate::history::{PastStates, open_archive};
+use crate::history::{PastStates, VoterPast, open_archive};
 use crate::leader::LeaderResources;
 use crate::leader_tracker::LeaderTracker;
 use crate::membership::Membership;
@@ -206,6 +206,11 @@ impl Primary {
     /// Returns what this node knows of the cells, which it shares with its gateway.
     pub fn directory(&self) -> Arc<Directory> {
         Arc::clone(&self.catalogue.directory)
+    }
+
+    /// Returns the history from which this voter replays changes.
+    pub fn past(&self) -> Arc<dyn tidemark_watch::changes::past::Past> {
+        Arc::new(VoterPast(Arc::clone(&self.history)))
     }
 
     /// Reads this voter's copy of the registry, and counts what it has yet to tell the home.

@@ -26,7 +26,7 @@ use crate::config::PrimaryConfig;
 use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;
 
-pub(crate) use self::past_states::{PastStates, present_position};
+pub(crate) use self::past_states::{PastStates, VoterPast, present_position};
 
 /// Opens the voter's archive, unless it keeps no history. The log replays what came after `index`.
 pub(crate) async fn open_archive(

@@ -1,6 +1,7 @@
 //! Finds and builds past states of databases, and explains to clients why one is missing.
 
 mod cell_history;
+mod changes;
 mod copies;
 mod deleted;
 mod origins;
@@ -29,6 +30,7 @@ use crate::failures::{no_database, shut_down};
 use crate::pipeline::DatabaseHandle;
 use crate::standstill::while_moving;
 
+pub(crate) use self::changes::VoterPast;
 pub(crate) use self::copies::copy_routes;
 pub(crate) use self::origins::origin_routes;
 

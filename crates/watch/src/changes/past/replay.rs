@@ -37,7 +37,8 @@ pub struct Replay {
     undo: Undo,
     /// The rest of the block that was read last, with the pages of each transaction.
     block: VecDeque<(Commit, Vec<(PageNo, Version)>)>,
-    loaded: Option<Box<dyn Blocks>>,
+    /// The blocks that are left, and the position at which they were loaded.
+    loaded: Option<(Box<dyn Blocks>, Position)>,
 }
 
 /// One transaction of a replay.
@@ -136,7 +137,7 @@ impl Replay {
             self.release();
             match self.past.following(self.database, self.position).await? {
                 Following::Nothing => return Ok(false),
-                Following::Blocks(blocks) => self.loaded = Some(blocks),
+                Following::Blocks(blocks) => self.loaded = Some((blocks, self.position)),
                 Following::Epoch(next) => self.queue(next, self.state().page_count(), Vec::new()),
                 Following::FirstState(next) => {
                     let first = self.past.state(self.database, next).await?;
@@ -196,7 +197,7 @@ impl Replay {
     }
 
     fn read_block(&mut self) -> Result<(), Failure> {
-        let Some(mut loaded) = self.loaded.take() else {
+        let Some((mut loaded, loaded_at)) = self.loaded.take() else {
             return Ok(());
         };
         let mut pages: Vec<Vec<_>> = Vec::new();
@@ -204,10 +205,15 @@ impl Replay {
             pages.resize_with(pages.len().max(index + 1), Vec::new);
             pages[index].push((page, self.store.add(page, content)?));
             Ok(())
-        })?;
+        });
+        let commits = match commits {
+            // The next load begins with this block, and takes it from another voter if it is damaged.
+            Err(_) if self.position != loaded_at => return Ok(()),
+            commits => commits?,
+        };
         pages.resize_with(commits.len(), Vec::new);
         self.block = commits.into_iter().zip(pages).collect();
-        self.loaded = Some(loaded).filter(|rest| !rest.is_done());
+        self.loaded = (!loaded.is_done()).then_some((loaded, loaded_at));
         Ok(())
     }
 
