@@ -2,13 +2,18 @@
 //! with the drivers that others wrote for D1.
 //!
 //! Its tests are beside its sources, in `client/js/test`. Node.js runs all of them, Bun and Deno those of the package
-//! alone.
+//! alone. workerd runs `worker.js`.
 
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use reqwest::Method;
+use serde_json::Value;
 use tidemark_tests::{Authority, Cluster, Node, Place, program, wait};
 
+use super::worker::{WORKERD, Worker};
 use crate::npm_project::{NpmProject, sources};
 use crate::{PROGRAM, npm};
 
@@ -46,7 +51,7 @@ const STEP_WAIT: Duration = Duration::from_secs(120);
 
 #[test]
 fn the_package_has_our_version_and_names_no_registry() {
-    let read = |name| std::fs::read_to_string(sources(SOURCES).join(name)).expect("read a list");
+    let read = |name| fs::read_to_string(sources(SOURCES).join(name)).expect("read a list");
     let version = format!("\"version\": \"{}\"", env!("CARGO_PKG_VERSION"));
     assert!(read("package.json").contains(&version), "{version}");
     let lock = read("package-lock.json");
@@ -103,11 +108,42 @@ async fn the_javascript_package_is_a_d1_database_for_programs_and_drivers() {
         let Some(package) = npm::package(name, version).await else {
             return;
         };
-        let files = ["./test/built/d1.test.js", "./test/built/failures.test.js"];
+        let files = ["d1", "failures", "live"].map(|name| format!("./test/built/{name}.test.js"));
         run(Command::new(package.join(program))
             .args(arguments)
             .args(files))
         .await;
     }
+    follows_changes_in_a_worker(home.path(), &cluster).await;
     cluster.verified(wait::SOON).await;
+}
+
+/// `home` has the built package.
+async fn follows_changes_in_a_worker(home: &Path, cluster: &Cluster) {
+    let Some(workerd) = npm::workerd(WORKERD).await else {
+        return;
+    };
+    let files = fs::read_dir(home.join("dist")).expect("list the package");
+    let modules: Vec<_> = files
+        .filter_map(|file| file.ok()?.file_name().into_string().ok())
+        .filter(|name| name.ends_with(".js"))
+        .map(|name| format!(r#"(name = "{name}", esModule = embed "dist/{name}")"#))
+        .collect();
+    let text = format!(
+        r#"using Workerd = import "/workerd/workerd.capnp";
+        const config :Workerd.Config = (
+          sockets = [(name = "http", http = (), service = "worker")],
+          services = [(name = "tidemark", external = (http = ())), (name = "worker", worker = (
+            modules = [(name = "worker.js", esModule = embed "test/worker.js"), {}],
+            compatibilityDate = "2026-11-01",
+            bindings = [(name = "NODE", service = "tidemark")]))]);"#,
+        modules.join(", ")
+    );
+    let config = home.join("config.capnp");
+    fs::write(&config, text).expect("write the configuration");
+    cluster.primary.api().create("worker").await;
+    let node = cluster.replicas[0].address().to_string();
+    let worker = Worker::before(&workerd, home, &config, &node).await;
+    let reply = worker.ask(Method::GET, None, &Value::Null).await;
+    assert_eq!(reply.text, r#"[[],[[7]],{"a":7}]"#);
 }

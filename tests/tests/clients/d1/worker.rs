@@ -55,7 +55,12 @@ impl Worker {
     }
 
     /// Serves `config` with its database at `node`, a host and port.
-    async fn before(program: &Path, directory: &Path, config: &Path, node: &str) -> Self {
+    pub(super) async fn before(
+        program: &Path,
+        directory: &Path,
+        config: &Path,
+        node: &str,
+    ) -> Self {
         let port = free_ports(1);
         let arguments = [
             config.display().to_string(),
@@ -65,7 +70,7 @@ impl Worker {
         Self::start(program, directory, port, &arguments).await
     }
 
-    async fn ask(&self, method: Method, cookie: Option<&str>, body: &Value) -> Reply {
+    pub(super) async fn ask(&self, method: Method, cookie: Option<&str>, body: &Value) -> Reply {
         let headers: Vec<_> = cookie
             .map(|cookie| ("cookie", cookie))
             .into_iter()
