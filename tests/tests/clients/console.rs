@@ -42,7 +42,7 @@ const PARTS: [&str; 10] = [
     "src",
     "dist",
     "test",
-    // How values travel, which the console has from the JavaScript client.
+    // The console takes values and live queries from the JavaScript client.
     "../../../client/js/src",
 ];
 /// Where Chromium may be.
@@ -54,7 +54,7 @@ const BROWSERS: [&str; 3] = [
 /// Longest that a script may take between two of its wishes, on a busy machine.
 const SCRIPT_WAIT: Duration = Duration::from_secs(240);
 
-fn browser() -> Option<&'static str> {
+pub(crate) fn browser() -> Option<&'static str> {
     let found = BROWSERS.into_iter().find(|path| Path::new(path).exists());
     if found.is_none() {
         skipped("Chromium is not installed");
@@ -210,6 +210,15 @@ async fn user_works_for_a_day_at_a_desk_and_on_a_phone() {
 async fn grid_scrolls_through_a_million_rows_and_edits_awkward_tables() {
     let cluster = Cluster::start(PROGRAM, &[]).await;
     if let Some(script) = Script::start("grid", &cluster.primary.url()).await {
+        script.ends().await;
+    }
+}
+
+/// At stake: the grid shows what others write, and never moves an edit or a selection to another row.
+#[tokio::test(flavor = "multi_thread")]
+async fn grid_follows_changes_and_says_when_it_cannot() {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    if let Some(script) = Script::start("live", &cluster.primary.url()).await {
         script.ends().await;
     }
 }

@@ -1,1 +1,1 @@
-import{C as o,E as r,I as t,Y as i}from"./chunk.js";var a=()=>import("./pages.js");t().page!=="query"&&a();var e=!1;o(async()=>{if(!e){e=!0;for(let m of[a,()=>import("./charts.js"),i])await m().catch(s=>console.error(s))}});r();
+import{H as o,J as r,N as t,ba as i}from"./chunk.js";var a=()=>import("./pages.js");t().page!=="query"&&a();var e=!1;o(async()=>{if(!e){e=!0;for(let m of[a,()=>import("./charts.js"),i])await m().catch(s=>console.error(s))}});r();

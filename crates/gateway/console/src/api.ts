@@ -60,7 +60,13 @@ export type Value = null | number | string | bigint | Uint8Array;
 /** What D1 says of one statement. */
 export interface StatementResult {
   results?: { columns: string[]; rows: Value[][] };
-  meta?: { changed_db?: boolean; changes?: number; duration?: number; timings?: { sql_duration_ms: number } };
+  meta?: {
+    changed_db?: boolean;
+    changes?: number;
+    duration?: number;
+    rows_read?: number;
+    timings?: { sql_duration_ms: number };
+  };
 }
 
 /** In a statement of a batch, a bigint is an INTEGER and every number is a REAL. */
@@ -166,6 +172,10 @@ function opened({ status, headers, text }: Reply, exact = false): unknown {
   return envelope.result;
 }
 
+/** Writes a parameter of a `Statement`. */
+export const typedJson = (value: Value): string =>
+  Number.isFinite(value) ? (value as number).toExponential() : encode(value, "exact");
+
 /** Runs SQL; returns D1's results with columns apart from rows, who answered, and the new bookmark. */
 export async function run(
   database: string,
@@ -177,12 +187,11 @@ export async function run(
   if (at) sent["tidemark-read"] = `at=${at}`;
   if (request) sent["tidemark-request-id"] = request;
   const exact = (value: Value) => encode(value, "exact");
-  const typed = (value: Value) => (Number.isFinite(value) ? (value as number).toExponential() : exact(value));
   const json = (text: string, values: string[]) => `{"sql":${JSON.stringify(text)},"params":[${values.join()}]}`;
   const body =
     typeof sql === "string"
       ? json(sql, params.map(exact))
-      : `{"batch":[${sql.map((one) => json(one.sql, one.params.map(typed))).join()}]}`;
+      : `{"batch":[${sql.map((one) => json(one.sql, one.params.map(typedJson))).join()}]}`;
   const path = databasePath(database, "/raw");
   const options = { method: "POST", headers: sent, body, exact: true, wait: 40_000, ...(stop && { stop }) };
   const { result, headers, took } = await ask(path, options);

@@ -244,7 +244,19 @@ async function findsRowsByAnyKey(page) {
   }
 }
 
-const prepare = (page) => page.route(`**${PREFIX}/**`, (route) => route.continue(direct(route)));
+async function prepare(page) {
+  await page.route(`**${PREFIX}/**`, (route) => route.continue(direct(route)));
+  // Routes do not apply to sockets.
+  await page.addInitScript((prefix) => {
+    window.WebSocket = class extends WebSocket {
+      constructor(url) {
+        if (!url.includes(prefix)) console.error(`${url} lacks the prefix`);
+        super(url.replace(prefix, ""));
+      }
+    };
+  }, PREFIX);
+}
+
 await visit(url + PREFIX, { program, width: 1440, height: 900, prepare }, async (page) => {
   await createDatabase(page, "grid");
   await sql(TABLES);

@@ -53,7 +53,12 @@ export class Changes {
 
   set(row: Row, column: string, value: Value): void {
     const before = cellOf(row, column);
-    this.#change(row, ({ values }) => {
+    this.#change(row, (change) => {
+      const { values } = change;
+      // The user may have seen this cell change since an edit elsewhere in the row.
+      if (!values.has(column) && primaryKey(this.reader.table).length > 0) {
+        change.row = { ...change.row, cells: new Map(change.row.cells).set(column, before) };
+      }
       if (!isLarge(before) && literal(before) === literal(value)) values.delete(column);
       else values.set(column, value);
     });

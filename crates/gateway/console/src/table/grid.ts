@@ -7,7 +7,7 @@ import type { Column } from "../schema.js";
 import { drawCell, drawHeader, fittingWidth } from "./cells.js";
 import type { Changes } from "./changes.js";
 import { cellOf, type Row } from "./reader.js";
-import type { Rows } from "./rows.js";
+import type { Rows, Span } from "./rows.js";
 import { Scroller } from "./scroller.js";
 import { isLarge, textOf, typedValue } from "./values.js";
 
@@ -75,6 +75,10 @@ export class Grid {
     return Math.max(Math.floor(this.view.clientHeight / ROW_PX) - 1, 1);
   }
 
+  get isEditing(): boolean {
+    return this.#editor !== null;
+  }
+
   get #columns(): Column[] {
     return this.rows.reader.table.columns;
   }
@@ -105,6 +109,35 @@ export class Grid {
     this.#scroller.setHeight(rows.length * ROW_PX);
     if (first !== this.first) this.#scroller.scrollTo(first * ROW_PX);
     this.#layOut();
+  }
+
+  /**
+   * Takes newer rows, as `Rows.replace` does. The view and the active cell stay with their rows, but a view at the very
+   * top stays there. Returns false, and changes nothing, if that would disturb an edit or a click.
+   */
+  replace(span: Span, fresh: Row[], count?: number): boolean {
+    const { rows, first, last } = this;
+    const places = new Map(fresh.map(({ id }, index) => [id, span.start + index]));
+    const placeOf = (index: number) => places.get(rows.at(index)?.id ?? "");
+    if (this.#body.matches(":active")) return false;
+    if (this.#editor && placeOf(this.#editor.index) !== this.#editor.index) return false;
+
+    // The view follows most of its rows, not one that the sort order takes away.
+    const visible = Array.from({ length: last - first + 1 }, (_, index) => first + index);
+    const shifts = visible.map((index) => (placeOf(index) ?? Number.NaN) - index).filter(Number.isFinite);
+    const shift = shifts.sort((a, b) => a - b)[shifts.length >> 1] ?? 0;
+    const moved = (index: number) => placeOf(index) ?? Math.max(index + shift, 0);
+    if (this.#active.index >= 0) this.#active.index = moved(this.#active.index);
+    this.#lastTicked = moved(this.#lastTicked);
+    const { top } = this.#scroller;
+    rows.replace(span, fresh, count);
+    this.#scroller.setHeight(rows.length * ROW_PX);
+    if (shift !== 0 && top > 0) this.#scroller.scrollTo(top + shift * ROW_PX);
+    this.#layOut();
+
+    const changed = new Set<Row | undefined>(fresh);
+    for (const { row, line } of this.#drawn.values()) if (changed.has(row)) line.classList.add("fresh");
+    return true;
   }
 
   close(): void {

@@ -13,6 +13,7 @@ import { cascadeWarning, named, schema, type Table } from "../schema.js";
 import { quoted } from "../sql.js";
 import { Changes, EDITED_BYTES_MAX } from "./changes.js";
 import { showFilters, sortBy } from "./filters.js";
+import { Follower } from "./follower.js";
 import { openForm } from "./form.js";
 import { Grid } from "./grid.js";
 import { cellOf, Reader, type Row } from "./reader.js";
@@ -29,6 +30,7 @@ const unsaved = new Map<string, Changes>();
 let tables: Table[] = [];
 let reader: Reader | undefined;
 let grid: Grid | undefined;
+let follower: Follower | undefined;
 /** These rows are on their way to the grid. */
 let opening: Rows | undefined;
 /** This is the `place()` that is shown. */
@@ -57,8 +59,9 @@ function open(): void {
 
 function leave(): void {
   opening?.close();
+  follower?.close();
   grid?.close();
-  opening = grid = reader = undefined;
+  opening = follower = grid = reader = undefined;
   shown = "";
   $("table").hidden = $("no-table").hidden = true;
 }
@@ -135,6 +138,7 @@ function showTabs(): void {
 async function load(first = grid?.first ?? 0): Promise<void> {
   if (!reader) return;
   opening?.close();
+  follower?.close();
   const rows = new Rows(reader);
   opening = rows;
   showStatus();
@@ -149,6 +153,7 @@ async function load(first = grid?.first ?? 0): Promise<void> {
       $("rows").prepend(grid.view);
     }
     grid.show(rows, first);
+    follower = rows.reader.selection.at ? undefined : new Follower(grid);
     if (notice.textContent === loadFailure) warn("");
   } catch (error) {
     if (opening !== rows) return;

@@ -23,6 +23,12 @@ export interface Row {
   cells: Map<string, Cell>;
 }
 
+/** A query notes here how many rows it read, and how long SQLite worked. */
+export interface Cost {
+  rows: number;
+  ms: number;
+}
+
 export const cellOf = (row: Row, column: string): Cell => row.cells.get(column) ?? null;
 
 export function where(conditions: Statement[]): Statement {
@@ -68,13 +74,22 @@ export class Reader {
   }
 
   /** Counts the selected rows that also meet `more`. */
-  async count(stop: AbortSignal, more: Statement[] = []): Promise<number> {
+  async count(stop: AbortSignal, more: Statement[], cost: Cost): Promise<number> {
+    return Number((await this.#ask(this.countQuery(more), stop, cost))[0]?.[0]);
+  }
+
+  countQuery(more: Statement[] = []): Statement {
     const { sql, params } = where([...conditionsOf(this.table, this.selection), ...more]);
-    return Number((await this.#ask({ sql: `SELECT count(*) ${this.from}${sql}`, params }, stop))[0]?.[0]);
+    return { sql: `SELECT count(*) ${this.from}${sql}`, params };
   }
 
   /** Reads `limit` rows, after skipping rows from the start or from the end. They come in the order shown. */
-  async range(from: "start" | "end", skip: number | Statement, limit: number, stop: AbortSignal): Promise<Row[]> {
+  async range(from: "start" | "end", skip: number | Statement, limit: number, stop: AbortSignal, cost?: Cost) {
+    const rows = (await this.#ask(this.rangeQuery(from, skip, limit), stop, cost)).map((values) => this.row(values));
+    return from === "end" ? rows.reverse() : rows;
+  }
+
+  rangeQuery(from: "start" | "end", skip: number | Statement, limit: number): Statement {
     const [more, offset] = typeof skip === "number" ? [[], skip] : [[skip], 0];
     const { sql, params } = where([...conditionsOf(this.table, this.selection), ...more]);
     const direction = this.selection.descending === (from === "start") ? " DESC" : "";
@@ -91,12 +106,11 @@ export class Reader {
       const keys = offset > SORTED_OFFSET_MAX ? numbered : `SELECT ${key} ${this.from}${rest}`;
       rest = ` WHERE (${key}) IN (${keys})${order}`;
     }
-    const rows = await this.#read({ sql: rest, params }, CELL_BYTES_MAX, stop);
-    return from === "end" ? rows.reverse() : rows;
+    return this.#select({ sql: rest, params }, CELL_BYTES_MAX);
   }
 
-  /** Returns the condition for the rows on one side of `row`, if its values are known well enough. */
-  beyond(row: Row | undefined, side: "after" | "before"): Statement | undefined {
+  /** Returns the condition for the rows on one side of `row`, if its values are known well enough. `from` includes it. */
+  beyond(row: Row | undefined, side: "from" | "after" | "before"): Statement | undefined {
     if (!row?.id) return undefined;
     const cells = this.#order.map((name) => cellOf(row, name));
     if (!cells.every(isExact)) return undefined;
@@ -106,7 +120,8 @@ export class Reader {
     const [first = ""] = this.#order;
     const names = this.#order.slice(isNull ? 1 : 0).map(qualified);
     const params = cells.slice(isNull ? 1 : 0).map(asParam);
-    let sql = `(${names.join(", ")}) ${rises ? ">" : "<"} (${names.map(() => "?").join(", ")})`;
+    const operator = (rises ? ">" : "<") + (side === "from" ? "=" : "");
+    let sql = `(${names.join(", ")}) ${operator} (${names.map(() => "?").join(", ")})`;
     if (isNull) sql += rises ? ` OR ${qualified(first)} IS NOT NULL` : ` AND ${qualified(first)} IS NULL`;
     else if (!rises && !this.key.includes(first)) sql += ` OR ${qualified(first)} IS NULL`;
     return { sql: `(${sql})`, params };
@@ -119,8 +134,9 @@ export class Reader {
 
   /** Reads a row again, with all values of up to `bytes`. */
   async reread(row: Row, bytes: number): Promise<Row | undefined> {
-    if (row.id) return (await this.#read(where(this.find(row)), bytes))[0];
-    return (await this.#read(where(this.unchanged(row, this.#names)), bytes, undefined, " LIMIT 1"))[0];
+    const { sql, params } = where(row.id ? this.find(row) : this.unchanged(row, this.#names));
+    const [values] = await this.#ask(this.#select({ sql: `${sql} LIMIT 1`, params }, bytes));
+    return values && this.row(values);
   }
 
   /** Returns the conditions that these columns still hold what `row` has. */
@@ -145,18 +161,19 @@ export class Reader {
     return { cells, id: parts.length > 0 && parts.every(Boolean) ? parts.join(" and ") : null };
   }
 
-  async #read({ sql, params }: Statement, bytes: number, stop?: AbortSignal, end = ""): Promise<Row[]> {
+  #select({ sql, params }: Statement, bytes: number): Statement {
     const cells = this.#names.map((name) => (this.key.includes(name) ? qualified(name) : clipped(name, bytes)));
     // A view that names something missing has no columns. Reading it yields the reason.
-    const rows = await this.#ask({ sql: `SELECT ${cells.join(", ") || "*"} ${this.from}${sql}${end}`, params }, stop);
-    return rows.map((values) => this.row(values));
+    return { sql: `SELECT ${cells.join(", ") || "*"} ${this.from}${sql}`, params };
   }
 
-  async #ask(statement: Statement, stop?: AbortSignal): Promise<Value[][]> {
+  async #ask(statement: Statement, stop?: AbortSignal, cost?: Cost): Promise<Value[][]> {
     const { at } = this.selection;
     const state = at ? { at } : { bookmark: inSession(this.database) };
     const { results, bookmark } = await run(this.database, [statement], { ...state, stop });
     if (!at) saw(this.database, bookmark);
+    const { rows_read: rows = 0, duration: ms = 0 } = results[0]?.meta ?? {};
+    if (cost) Object.assign(cost, { rows, ms });
     return results[0]?.results?.rows ?? [];
   }
 }

@@ -21,6 +21,11 @@ export const isLarge = (cell: Cell): cell is Large => typeof cell === "object" &
 export const isExact = (cell: Cell): cell is Value =>
   !isLarge(cell) && !(typeof cell === "string" && cell.includes("\ufffd"));
 
+export function isSame(a: Cell, b: Cell): boolean {
+  if (isLarge(a) && isLarge(b)) return a.isBlob === b.isBlob && a.bytes === b.bytes && a.start === b.start;
+  return a === b || (a instanceof Uint8Array && b instanceof Uint8Array && a.join() === b.join());
+}
+
 /** Turns a value from an answer into a parameter of a batch, where only a bigint is an INTEGER. */
 export const asParam = (value: Value): Value => (Number.isSafeInteger(value) ? BigInt(value as number) : value);
 
