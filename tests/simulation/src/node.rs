@@ -11,6 +11,7 @@ use tidemark_protocol::node::Role;
 use tidemark_protocol::{CellId, Incarnation, Node, NodeId, Region};
 use tidemark_server::config::{Config, Copies, LogBounds, Voter};
 use tidemark_server::{Identity, Secrets, Server, Setup};
+use tidemark_watch::{ChangesConfig, QueriesConfig};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -99,6 +100,29 @@ impl Site {
         }
     }
 
+    /// Small tables come in parts and fall out of the buffer. The sizes differ between nodes, because no cursor may depend on them.
+    fn watch_bounds(&self, folder: std::path::PathBuf) -> (ChangesConfig, QueriesConfig) {
+        let mut random = fastrand::Rng::with_seed((self.incarnation.0 >> 64) as u64);
+        let changes = ChangesConfig {
+            part_bytes: 200 << random.u32(..4),
+            buffer_bytes: 4096 << random.u32(..8),
+            inbox_bytes: 32_768 << random.u32(..8),
+            heartbeat: Duration::from_secs(2),
+            linger: Duration::from_secs(random.u64(..30)),
+            ..ChangesConfig::new(folder)
+        };
+        // Neither the cores of the machine nor its speed may count.
+        let queries = QueriesConfig {
+            turns: 1,
+            turn: Duration::ZERO,
+            live_run_max: Duration::from_secs(5),
+            recent_pages_max: 1 << random.u32(..10),
+            cached_idle_max: Duration::from_secs(random.u64(1..30)),
+            ..QueriesConfig::default()
+        };
+        (changes, queries)
+    }
+
     /// The tuning lies below the ranges that the program accepts, so this configuration is not validated.
     fn config(&self) -> anyhow::Result<Config> {
         let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
@@ -109,6 +133,7 @@ impl Site {
             checkpoint_every_bytes: self.tuning.persist_every_bytes,
             idle_wait: self.tuning.idle_wait,
             audit_every: 10 * self.tuning.idle_wait,
+            watch_bounds: Some(self.watch_bounds(folders.now())),
             log_bounds: Some(LogBounds {
                 segment_bytes: 1 << 20,
                 entries_kept: self.tuning.log_entries_kept,

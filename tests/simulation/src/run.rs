@@ -42,6 +42,8 @@ const REGIONS: [&str; 3] = ["WEUR", "APAC", "OC"];
 pub struct Options {
     /// Whether the cluster has several cells, moves, copies on demand and parents.
     pub cells: bool,
+    /// Whether clients also follow changes and live queries.
+    pub changes: bool,
     /// Points of the product that break it on purpose.
     pub broken: Vec<String>,
     /// Time under faults. `None`: of the seed.
@@ -134,6 +136,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         layout,
         rest: tuning.rest,
         forgetful: options.forgetful,
+        changes: options.changes,
         seed,
         monitor: Arc::clone(&monitor),
         phase: AtomicU8::new(Phase::Beginning as u8),

@@ -45,6 +45,15 @@ fn a_seed_of_several_cells_replays() {
     assert_eq!(once(), once());
 }
 
+#[test]
+fn streams_live_queries_and_cached_reads_agree_with_sql_at_every_bookmark() {
+    for more in [&["--minutes", "3"][..], &["--minutes", "1", "--cells"]] {
+        let (succeeded, text) =
+            sim(&[&["--changes", "--seed", "1", "--work", "30"], more].concat());
+        assert!(succeeded, "{text}");
+    }
+}
+
 /// The manual says what they cost: one write waits for 5 s, the next for half of that, and so on, down to half a second.
 #[test]
 fn two_hundred_clients_that_forget_to_commit_cost_the_stated_seconds_and_no_more() {

@@ -34,6 +34,9 @@ struct Args {
     /// Simulate several cells, with moves, copies on demand and parents
     #[arg(long)]
     cells: bool,
+    /// Add consumers of changes, live queries and cached reads
+    #[arg(long)]
+    changes: bool,
     /// Go on after a violation
     #[arg(long)]
     keep_going: bool,
@@ -74,6 +77,7 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         .init();
     let options = Options {
         cells: args.cells,
+        changes: args.changes,
         broken: args.broken.clone(),
         work: args.work.map(Duration::from_secs),
         forgetful: args.forgetful,
@@ -107,6 +111,7 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         let mut command = Command::new(&program);
         command.args(["--once", "--seed", &seed.to_string()]);
         command.args(args.cells.then_some("--cells"));
+        command.args(args.changes.then_some("--changes"));
         for point in &args.broken {
             command.args(["--break", point]);
         }
@@ -133,7 +138,11 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
             let shown = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n");
             writeln!(out, "{shown}\nVIOLATION, seed {seed}: {violation}")?;
             let cells = if args.cells { " --cells" } else { "" };
-            writeln!(out, "replay: tidemark-sim --once --seed {seed}{cells}")?;
+            let changes = if args.changes { " --changes" } else { "" };
+            writeln!(
+                out,
+                "replay: tidemark-sim --once --seed {seed}{cells}{changes}"
+            )?;
             if !args.keep_going {
                 writeln!(out, "{total}")?;
                 return Ok(ExitCode::FAILURE);

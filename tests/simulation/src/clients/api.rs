@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use serde_json::{Value, json};
 use tidemark_checker::Entry;
@@ -69,18 +70,11 @@ impl Api {
     }
 
     pub(super) async fn ask(&self, host: &str, ask: ApiRequest) -> Result<Answer, Refusal> {
-        let mut request = Request::builder()
-            .method(ask.method)
-            .uri(format!("{}{}", url(host), ask.path))
-            .header("content-type", "application/json")
-            .header(headers::DEADLINE, format!("{}s", ask.deadline.as_secs()));
-        for (name, value) in ask.headers {
-            request = request.header(name, value);
-        }
-        let body = Full::new(Bytes::from(ask.body.to_string()));
-        let request = request.body(body).expect("plain text");
         let patience = ask.deadline + GRACE;
-        let answer = self.0.exchange(request, patience, ANSWER_BYTES_MAX).await;
+        let answer = self
+            .0
+            .exchange(ask.to(host), patience, ANSWER_BYTES_MAX)
+            .await;
         let answer = answer.map_err(|error| {
             if error.is_connect() {
                 Refusal::Nobody
@@ -89,21 +83,76 @@ impl Api {
             }
         })?;
         let (head, body) = answer.into_parts();
+        Self::judge(head, &body)
+    }
+
+    /// Opens a stream of server-sent events.
+    pub(super) async fn open(&self, host: &str, ask: ApiRequest) -> Result<Messages, Refusal> {
+        let answer = self
+            .0
+            .send(ask.header("accept", "text/event-stream").to(host))
+            .await;
+        let (head, body) = answer.map_err(|_| Refusal::Silence)?.into_parts();
+        if head.status == StatusCode::OK {
+            return Ok(Messages {
+                body,
+                unread: Vec::new(),
+            });
+        }
+        let body = body.collect().await.map_err(|_| Refusal::Silence)?;
+        Err(Self::judge(head, &body.to_bytes())
+            .err()
+            .expect("no success"))
+    }
+
+    fn judge(head: hyper::http::response::Parts, body: &[u8]) -> Result<Answer, Refusal> {
         let kind = head.headers.get(headers::FAILURE);
         let kind = kind.and_then(|kind| {
             let mut kinds = FailureKind::ALL.into_iter();
             kinds.find(|known| kind == known.name())
         });
-        let text = String::from_utf8_lossy(&body);
+        let text = String::from_utf8_lossy(body);
         match kind {
             Some(kind) => Err(Refusal::Failed(kind, text.into_owned())),
             None if head.status == StatusCode::OK => {
-                let json = serde_json::from_slice(&body);
+                let json = serde_json::from_slice(body);
                 let json = json.map_err(|error| Refusal::Strange(format!("{error}: {text}")))?;
                 let headers = head.headers;
                 Ok(Answer { headers, json })
             }
             None => Err(Refusal::Strange(format!("{}: {text}", head.status))),
+        }
+    }
+}
+
+/// An open stream of server-sent events.
+pub(super) struct Messages {
+    body: Incoming,
+    unread: Vec<u8>,
+}
+
+impl Messages {
+    pub(super) async fn next(&mut self) -> Result<Value, Refusal> {
+        loop {
+            let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') else {
+                let frame = self
+                    .body
+                    .frame()
+                    .await
+                    .and_then(Result::ok)
+                    .ok_or(Refusal::Silence)?;
+                self.unread.extend(frame.into_data().unwrap_or_default());
+                continue;
+            };
+            let line: Vec<u8> = self.unread.drain(..=end).collect();
+            if let Some(data) = line.strip_prefix(b"data:") {
+                let message: Value = serde_json::from_slice(data)
+                    .map_err(|error| Refusal::Strange(error.to_string()))?;
+                return match message["kind"].as_str().and_then(FailureKind::from_name) {
+                    Some(kind) => Err(Refusal::Failed(kind, message.to_string())),
+                    None => Ok(message),
+                };
+            }
         }
     }
 }
@@ -115,6 +164,20 @@ impl std::fmt::Display for ApiRequest {
 }
 
 impl ApiRequest {
+    fn to(self, host: &str) -> Request<Full<Bytes>> {
+        let mut request = Request::builder()
+            .method(self.method)
+            .uri(format!("{}{}", url(host), self.path))
+            .header("content-type", "application/json")
+            .header(headers::DEADLINE, format!("{}s", self.deadline.as_secs()));
+        for (name, value) in self.headers {
+            request = request.header(name, value);
+        }
+        let body = (!self.body.is_null()).then(|| self.body.to_string());
+        let body = Full::new(Bytes::from(body.unwrap_or_default()));
+        request.body(body).expect("plain text")
+    }
+
     fn post(path: String, body: Value) -> Self {
         Self {
             method: Method::POST,
@@ -158,6 +221,28 @@ impl ApiRequest {
             format!("/tidemark/v1/databases/{database}/verify"),
             json!({}),
         )
+    }
+
+    /// Gets one of Tidemark's own routes of a database.
+    pub(super) fn get(database: &str, route: &str) -> Self {
+        Self {
+            method: Method::GET,
+            ..Self::post(
+                format!("/tidemark/v1/databases/{database}/{route}"),
+                Value::Null,
+            )
+        }
+    }
+
+    pub(super) fn restore(database: &str, bookmark: &str) -> Self {
+        Self::post(
+            format!("{DATABASES}/{database}/time_travel/restore?bookmark={bookmark}"),
+            Value::Null,
+        )
+    }
+
+    pub(super) fn at(self, bookmark: &str) -> Self {
+        self.header(headers::READ, &format!("at={bookmark}"))
     }
 
     pub(super) fn in_cell(mut self, cell: u64) -> Self {
@@ -234,7 +319,7 @@ impl Answer {
         rows.iter().map(entry).collect()
     }
 
-    fn header(&self, name: &str) -> Result<&str, String> {
+    pub(super) fn header(&self, name: &str) -> Result<&str, String> {
         let value = self.headers.get(name).and_then(|value| value.to_str().ok());
         value.ok_or_else(|| format!("an answer without {name}: {}", self.json))
     }

@@ -6,6 +6,7 @@
 mod api;
 mod forgetful;
 mod operator;
+mod watchers;
 mod worker;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::api::{Api, ApiRequest};
+use self::watchers::{WATCHED, Watchers};
 use self::worker::Worker;
 use crate::layout::Layout;
 use crate::monitor::{Monitor, agree};
@@ -65,6 +67,8 @@ pub(crate) struct Table {
     pub(crate) rest: Duration,
     /// Clients that forget to commit. With any, nothing else is looked at, and nothing is broken.
     pub(crate) forgetful: u32,
+    /// Whether there are [`Watchers`].
+    pub(crate) changes: bool,
     pub(crate) seed: u64,
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) phase: std::sync::atomic::AtomicU8,
@@ -99,7 +103,7 @@ impl Table {
     async fn conduct(self: Arc<Self>) -> Result<(), String> {
         let mut random = fastrand::Rng::with_seed(self.seed ^ 0x636c_6965_6e74_7300);
         let api = Api::new();
-        self.make_the_table(&api, &mut random).await?;
+        self.make_the_table(DATABASE, &api, &mut random).await?;
         if self.forgetful > 0 {
             return self.count_the_cost(&api, &mut random).await;
         }
@@ -120,9 +124,17 @@ impl Table {
             let number = WRITERS + SESSIONS + READERS + TRANSACTORS;
             let worker = Worker::new(number, random.fork(), Arc::clone(&self), api.clone());
             clients.spawn(read_bounded(worker));
-            clients.spawn(Arc::clone(&self).keep_moving(api.clone(), random.fork()));
+            clients.spawn(Arc::clone(&self).keep_moving(DATABASE, api.clone(), random.fork()));
             for _ in 0..2 {
                 clients.spawn(Arc::clone(&self).keep_creating(api.clone(), random.fork()));
+            }
+        }
+        let mut watchers = None;
+        if self.changes {
+            self.make_the_table(WATCHED, &api, &mut random).await?;
+            watchers = Some(Watchers::start(&self, &api, &mut random, &mut clients));
+            if self.layout.cells > 1 {
+                clients.spawn(Arc::clone(&self).keep_moving(WATCHED, api.clone(), random.fork()));
             }
         }
         self.enter(Phase::Working);
@@ -147,6 +159,7 @@ impl Table {
         };
         let ended = timeout(PROGRESS_MAX, all_ended).await;
         ended.map_err(|_late| "clients wait for ever".to_owned())??;
+        watchers.map_or(Ok(()), |watchers| watchers.check())?;
         if self.layout.cells > 1 {
             self.visit_all_cells(&api).await?;
             let at_rest = || self.monitor.check_at_rest(self.layout);
@@ -156,7 +169,12 @@ impl Table {
         self.check_history(&api).await
     }
 
-    async fn make_the_table(&self, api: &Api, random: &mut fastrand::Rng) -> Result<(), String> {
+    async fn make_the_table(
+        &self,
+        database: &str,
+        api: &Api,
+        random: &mut fastrand::Rng,
+    ) -> Result<(), String> {
         let until = Instant::now() + BEGINNING_MAX;
         let create = RequestId::new(uuid::Builder::from_u128(random.u128(..)).into_uuid());
         let table = RequestId::new(uuid::Builder::from_u128(random.u128(..)).into_uuid());
@@ -166,10 +184,10 @@ impl Table {
             let hosts = self.layout.hosts();
             let host = &hosts[random.usize(..hosts.len())];
             let answer = if created {
-                let ask = ApiRequest::query(DATABASE, &sql).named(table);
+                let ask = ApiRequest::query(database, &sql).named(table);
                 api.ask(host, ask).await
             } else {
-                api.ask(host, ApiRequest::create(DATABASE).named(create))
+                api.ask(host, ApiRequest::create(database).named(create))
                     .await
             };
             match answer {

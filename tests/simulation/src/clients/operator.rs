@@ -16,16 +16,21 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 const FILL: &str = "CREATE TABLE IF NOT EXISTS t AS SELECT zeroblob(100000) AS bytes";
 
 impl Table {
-    /// Moves the database of the history again and again, and cancels some of the moves.
-    pub(super) async fn keep_moving(self: Arc<Self>, api: Api, mut random: fastrand::Rng) {
+    /// Moves a database again and again, and cancels some of the moves.
+    pub(super) async fn keep_moving(
+        self: Arc<Self>,
+        database: &str,
+        api: Api,
+        mut random: fastrand::Rng,
+    ) {
         // Another move may be running, or a move may be too far to cancel.
         let usual = [FailureKind::BadRequest];
         while !self.stop.load(Ordering::Relaxed) {
-            let start = ApiRequest::move_to(DATABASE, random.u64(..self.layout.cells));
+            let start = ApiRequest::move_to(database, random.u64(..self.layout.cells));
             self.ask_anywhere(&api, &mut random, start, &usual).await;
             if random.u32(..3) == 0 {
                 sleep(Duration::from_millis(random.u64(..200))).await;
-                let cancel = ApiRequest::delete(&format!("{DATABASE}/move"));
+                let cancel = ApiRequest::delete(&format!("{database}/move"));
                 self.ask_anywhere(&api, &mut random, cancel, &usual).await;
             }
             sleep(Duration::from_millis(random.u64(..2_500))).await;
