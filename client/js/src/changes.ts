@@ -8,16 +8,14 @@
 import type { ChangeEvent } from "./change.js";
 import { failure, thrown } from "./failure.js";
 import type { Nodes } from "./nodes.js";
+import { type StatusListener, StatusReporter } from "./status.js";
 import {
   Backoff,
   type ErrorMessage,
   failed,
   isTemporary,
-  logStatus,
   SILENCE_MAX_MS,
   type StaleMessage,
-  type Status,
-  type StatusListener,
   streamPath,
 } from "./stream.js";
 import { ANSWER_MAX, bounded, type Fetch } from "./transport.js";
@@ -51,17 +49,21 @@ type Message =
   ({ type: "changes" } & ChangeEvent) | { type: "end" } | StaleMessage | (ErrorMessage & { wait?: number });
 
 export async function* changes(settings: ChangesSettings, options: ChangesOptions): AsyncGenerator<ChangeEvent, void> {
+  const reporter = new StatusReporter(options.onStatus);
+  try {
+    yield* events(settings, options, reporter);
+  } finally {
+    reporter.set("closed");
+  }
+}
+
+async function* events(settings: ChangesSettings, options: ChangesOptions, reporter: StatusReporter) {
   const { nodes, database, deadline } = settings;
-  const { signal, onStatus = logStatus } = options;
+  const { signal } = options;
   const query = queryOf(options);
   const backoff = new Backoff();
   const beginBy = performance.now() + deadline;
   let cursor: string | undefined;
-  let status: Status | undefined;
-  const report = (now: Status, reason: string) => {
-    if (now !== status) onStatus(now, reason);
-    status = now;
-  };
   for (let tries = 1; ; tries += 1) {
     signal?.throwIfAborted();
     const node = nodes.preferred;
@@ -71,18 +73,18 @@ export async function* changes(settings: ChangesSettings, options: ChangesOption
       signal?.throwIfAborted();
       if (message.type === "end") return;
       if (message.type === "changes") {
-        report("live", "");
+        reporter.set("live");
         if (message.cursor === cursor && message.changes.length === 0) continue;
         const { type: _, ...event } = message;
         cursor = event.cursor;
         yield event;
       } else if (message.type === "stale") {
-        report("stale", message.message);
+        reporter.set("stale", message.message);
         if (nodes.count > 1) break;
       } else if (message.type === "error") {
         const neverBegan = cursor === undefined && tries >= nodes.count && performance.now() > beginBy;
         if (!isTemporary(message.status) || neverBegan) throw failed(message.kind, message.message);
-        report("offline", message.message);
+        reporter.set("offline", message.message);
         wait = message.wait ?? 0;
         break;
       }

@@ -17,5 +17,5 @@ export { connect, Database, type Options, Session } from "./database.js";
 export { type Outcome, TidemarkError } from "./error.js";
 export type { ExecResult, Meta, Result } from "./result.js";
 export { Statement } from "./statement.js";
-export type { Status } from "./stream.js";
+export type { Status } from "./status.js";
 export type { LiveResult, Watch, WatchOptions } from "./watch.js";

@@ -10,6 +10,7 @@
 import { type Bookmark, isBookmark } from "./bookmark.js";
 import { refused, type TidemarkError } from "./error.js";
 import type { Nodes } from "./nodes.js";
+import type { Status } from "./status.js";
 import {
   Backoff,
   type ErrorMessage,
@@ -17,7 +18,6 @@ import {
   isTemporary,
   SILENCE_MAX_MS,
   type StaleMessage,
-  type Status,
   streamPath,
 } from "./stream.js";
 import { decode, type Form } from "./values.js";
@@ -189,7 +189,7 @@ export class LiveSocket {
     const { live, backoff } = entry;
     live.isAnswered = false;
     entry.retry = setTimeout(() => this.#send(live.message(id)), backoff.next(this.#settings.nodes));
-    live.setStatus("offline", message);
+    live.reporter.set("offline", message);
     // The socket stays as long as the node has not refused every watch.
     if ([...this.#entries.values()].every(({ live, retry }) => retry !== undefined && !live.isAnswered)) {
       this.#reconnect("offline", message);
@@ -205,7 +205,7 @@ export class LiveSocket {
   }
 
   #setStatus(status: Status, reason: string): void {
-    for (const { live } of [...this.#entries.values()]) live.setStatus(status, reason);
+    for (const { live } of [...this.#entries.values()]) live.reporter.set(status, reason);
   }
 
   #disconnect(): void {

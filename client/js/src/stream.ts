@@ -1,4 +1,4 @@
-/** What streams of changes and live queries have in common: their status, their errors, and when they reconnect. */
+/** What streams of changes and live queries have in common: their errors, and when they reconnect. */
 
 import { TidemarkError } from "./error.js";
 import type { Nodes } from "./nodes.js";
@@ -9,16 +9,6 @@ const WAIT_MIN_MS = 50;
 const WAIT_MAX_MS = 2000;
 /** After a connection that lasted this long, the waits begin short again. */
 const STEADY_MS = 5000;
-
-/**
- * - `live`: changes arrive as they happen.
- * - `stale`: the node has lost its source, so it may miss newer writes.
- * - `offline`: no node serves the client, which keeps trying.
- */
-export type Status = "live" | "stale" | "offline";
-
-/** Receives each new status. The reason is empty for `live`. */
-export type StatusListener = (status: Status, reason: string) => void;
 
 /** A node's message that ends a stream, a socket, or with `id` one watch. */
 export interface ErrorMessage {
@@ -43,11 +33,6 @@ export function failed(kind: string, reason: string): TidemarkError {
 export function streamPath(database: string, route: "changes" | "live"): string {
   return `/tidemark/v1/databases/${encodeURIComponent(database)}/${route}`;
 }
-
-/** The default listener. An outage must not look like a database without writes. */
-export const logStatus: StatusListener = (status, reason) => {
-  if (status !== "live") console.warn(`Tidemark is ${status}: ${reason}`);
-};
 
 /** Growing waits between tries. Their jitter spreads the clients of a node that restarts. */
 export class Backoff {

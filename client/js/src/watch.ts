@@ -2,7 +2,8 @@
 
 import { refused, type TidemarkError } from "./error.js";
 import { named } from "./result.js";
-import { failed, logStatus, type Status, type StatusListener } from "./stream.js";
+import { call, type Status, type StatusListener, StatusReporter } from "./status.js";
+import { failed } from "./stream.js";
 
 /** The whole answer of a live query. Its arrays and objects are the caller's to change. */
 export interface LiveResult<T = Record<string, unknown>> {
@@ -57,7 +58,7 @@ export interface Query extends WatchOptions {
 
 export class LiveQuery {
   readonly query: Query;
-  status: Watch["status"] = "connecting";
+  readonly reporter: StatusReporter;
   bookmark: string | null = null;
   /** The next connection must not answer from a state before this one. */
   after: string | null = null;
@@ -72,6 +73,11 @@ export class LiveQuery {
 
   constructor(query: Query) {
     this.query = query;
+    this.reporter = new StatusReporter(query.onStatus);
+  }
+
+  get status(): Watch["status"] {
+    return this.reporter.current;
   }
 
   /** Returns the message that begins or resumes the watch. */
@@ -107,7 +113,7 @@ export class LiveQuery {
   /** Tells the user what `apply` has changed. */
   deliver(): void {
     if (!this.isAnswered || this.bookmark === null) return;
-    this.setStatus("live", "");
+    this.reporter.set("live");
     if (this.#hasNews && this.status !== "closed") {
       this.#hasNews = false;
       if (this.#error) call(this.query.onError ?? console.error, this.#error);
@@ -119,12 +125,6 @@ export class LiveQuery {
   #result(bookmark: string): LiveResult {
     const [columns, rows] = [[...this.#columns], this.#rows.map((row) => [...row])];
     return { results: named(columns, rows), columns, rows, bookmark };
-  }
-
-  setStatus(status: Status, reason: string): void {
-    if (this.status === status || this.status === "closed") return;
-    this.status = status;
-    call(this.query.onStatus ?? logStatus, status, reason);
   }
 
   /** Waits up to `deadline` milliseconds for an answer at this bookmark or later. */
@@ -148,7 +148,7 @@ export class LiveQuery {
   }
 
   end(error: TidemarkError | undefined): void {
-    this.status = "closed";
+    this.reporter.set("closed");
     this.#error = error;
     if (error) call(this.query.onError ?? console.error, error);
     for (const check of this.#waiting) check();
@@ -163,15 +163,4 @@ function patched(old: unknown[][], patch: Answer["patch"] = []): unknown[][] {
     rows = rows.slice(0, at).concat(insert, rows.slice(at + count));
   }
   return rows;
-}
-
-/** Calls the user's function. What it throws is an uncaught error, as in an event listener, and stops no other watch. */
-function call<Args extends unknown[]>(listener: (...args: Args) => void, ...args: Args): void {
-  try {
-    listener(...args);
-  } catch (error) {
-    queueMicrotask(() => {
-      throw error;
-    });
-  }
 }

@@ -101,25 +101,38 @@ test("only temporary errors are tried again", async (context) => {
   socket.say(state(1, whole(1, "a")), error(429, 2));
   await once(events, "sent");
   assert.deepEqual(socket.sent[3], socket.sent[2]);
-  socket.say(error(403, 2), { type: "stale", message: "lost" }, state(1), error(503));
+  socket.say(error(403, 2), error(503));
   const waiting = one.reach(at(9));
   (await accept()).say(error(401));
   await assert.rejects(waiting, { kind: "kind 401" });
-  assert.deepEqual(one.told, ["live", "a", "stale", "live", "offline", "kind 401"]);
+  assert.deepEqual(one.told, ["live", "a", "offline", "kind 401"]);
   assert.deepEqual([two.told, one.status, two.status], [["offline", "kind 403"], "closed", "closed"]);
 });
 
-test("a stale node, a patch that does not fit and silence each end the connection", async (context) => {
+test("a stale node and a patch that does not fit each end the connection", async (context) => {
   const { db, accept, watch } = scripted(context);
   const one = watch(db.prepare("1"));
   (await accept()).say(state(1, whole(1, "a")), { type: "stale", message: "lost" });
   (await accept()).say(state(2, { id: 1, etag: "b", patch: [{ at: 1, delete: 1, insert: [] }] }));
   const socket = await accept();
   assert.equal(socket.sent[1]?.etag, "a");
-  const timers = context.mock.method(globalThis, "setTimeout");
   socket.say(state(2, whole(1, "b")));
-  timers.mock.calls.find((call) => call.arguments[1] === 40_000)?.arguments[0]?.();
-  assert.deepEqual(one.told, ["live", "a", "stale", "offline", "live", "b", "offline"]);
+  assert.deepEqual(one.told, ["live", "a", "stale", "offline", "b"]);
+});
+
+test("a node that is stale or silent does not count as live", async (context) => {
+  const { db, accept, watch } = scripted(context, NODES.slice(1));
+  context.mock.timers.enable({ apis: ["setTimeout"] });
+  const one = watch(db.prepare("1"));
+  const socket = await accept();
+  const stale = { type: "stale", message: "lost" };
+  for (const messages of [[stale, state(1, whole(1, "a")), stale], [state(2, whole(1, "b"))]]) {
+    socket.say(...messages);
+    context.mock.timers.tick(1000);
+  }
+  assert.deepEqual(one.told, ["stale", "a", "b", "live"]);
+  context.mock.timers.tick(40_000);
+  assert.equal(one.status, "offline");
 });
 
 const line = (message: object) => `${JSON.stringify(message)}\n`;
@@ -150,7 +163,7 @@ test("a stream resumes after its last whole event", async () => {
   for await (const { cursor, changes } of db.changes({ onStatus: (status) => told.push(status) })) {
     told.push(cursor + changes.map(({ table }) => table));
   }
-  assert.deepEqual(told, ["live", "0", "1🌊", "offline", "live", "2b", "stale", "offline", "live", "3c"]);
+  assert.deepEqual(told, ["live", "0", "1🌊", "offline", "live", "2b", "stale", "offline", "3c"]);
   assert.deepEqual(asked, ["a now", "b 1", "a 1", "b 2", "a 2"]);
 });
 

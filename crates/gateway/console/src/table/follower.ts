@@ -123,6 +123,8 @@ export class Follower {
         if (seconds === 0 && messageOf(cause).includes('"every"')) {
           this.#seconds = Math.max(restSeconds(this.#rows.blockCost.ms), REFUSED_SECONDS);
           this.#watchSpan(this.#span);
+        } else if (messageOf(cause).includes("answer exceeds")) {
+          this.#troubles[part] = "they are too large to follow. Refresh to see changes.";
         } else this.#fail(part, cause);
       },
     };
