@@ -83,7 +83,7 @@ fn dump(
 }
 
 /// Runs statements in the read transaction that is open.
-pub(crate) fn read<S: ResultSink>(
+fn read<S: ResultSink>(
     sql: &mut Sql,
     statements: &[Statement],
     control: &Control,

@@ -18,7 +18,6 @@ mod authorizer;
 mod backfill;
 mod branch_view;
 mod cache_metrics;
-mod comparison;
 mod database;
 mod dirty_pages;
 mod error;

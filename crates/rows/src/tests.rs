@@ -1,4 +1,5 @@
 //! Tests against a real SQLite.
+#![allow(clippy::unwrap_used)]
 
 mod cases;
 mod comparison;

@@ -1,11 +1,13 @@
 //! Tells clients what changes in a database: streams of rows, and watched queries.
 
 pub mod changes;
+mod comparison;
 mod copies;
 mod queries;
 #[cfg(test)]
 mod testing;
 
 pub use changes::{Changes, ChangesConfig};
+pub use comparison::{CompareError, differences};
 pub use copies::{Copies, CopyInfo, OpenCopy};
 pub use queries::{Queries, QueriesConfig};

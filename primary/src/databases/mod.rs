@@ -428,7 +428,7 @@ impl Databases {
         threads.run(Box::new(move || drop(value)));
     }
 
-    /// Returns the permit that an export or a restore preview holds while it reads a whole database.
+    /// Returns the permit that an export or a restore preview holds, because it may read a whole database.
     pub(crate) fn begin_export(&self) -> Result<OwnedSemaphorePermit, Failure> {
         export_permit(&self.exports, "exports and previews")
     }

@@ -12,6 +12,7 @@ use tidemark_protocol::node::{
 };
 use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Execute, Exported, Failure, FailureKind};
 use tidemark_replication::read::export_failure;
+use tidemark_watch::{CompareError, differences};
 
 use super::Leader;
 use crate::failures::{read_failure, within};
@@ -139,10 +140,11 @@ impl Leader<'_> {
             let _permit = permit;
             let is_wanted = || advance() && !handle.is_closing();
             let (present, expires) = (handle.database(), deadline.expires.into_std());
-            let compared = present.differences(state.database(), expires, &is_wanted);
-            compared.map_err(|error| match handle.is_closing() {
-                true => handle.closing_failure(),
-                false => read_failure(error, deadline.limit),
+            let past = (state.database(), state.pages().hashes());
+            differences(present, past, expires, &is_wanted).map_err(|error| match error {
+                _ if handle.is_closing() => handle.closing_failure(),
+                CompareError::Read(error) => read_failure(error, deadline.limit),
+                CompareError::Decode(_) => Failure::new(FailureKind::Internal, error.to_string()),
             })
         });
         let compared = while_moving(deadline, || progress.load(Ordering::Relaxed), compared);

@@ -13,7 +13,6 @@ mod connection;
 mod copying;
 mod crash;
 mod damage;
-mod differences;
 mod dirty_pages;
 mod dump;
 mod functions;

@@ -2,9 +2,8 @@
 
 use tidemark_engine::SqliteFile;
 use tidemark_protocol::dump::DumpOptions;
-use tidemark_protocol::node::SchemaChange;
 
-use super::{export, export_with, has_shell, import, shell, until};
+use super::{export, export_with, has_shell, import, shell};
 use crate::support::Node;
 
 /// Each of these is legal in a schema, and fails when it is used.
@@ -65,17 +64,10 @@ fn views_and_triggers_that_cannot_run_are_exported_and_imported() {
 }
 
 #[test]
-fn views_that_cannot_run_are_compared_by_their_text() {
-    let (mut now, mut then) = (Node::new(), Node::new());
-    for node in [&mut now, &mut then] {
-        node.commit(&format!("CREATE TABLE kept(a); {}", UNUSABLE.join(";")));
-    }
-    now.commit("DROP VIEW of_function");
-    let compared = now.database.differences(&then.database, until(), &|| true);
-    let (_, found) = compared.unwrap();
-    let found: Vec<_> = found.iter().map(|it| (&*it.name, it.schema)).collect();
-    assert_eq!(found, [("of_function", SchemaChange::OnlyThen)]);
-    assert_eq!(now.database.table_count().unwrap(), 1);
+fn views_that_cannot_run_do_not_keep_tables_from_being_counted() {
+    let mut node = Node::new();
+    node.commit(&format!("CREATE TABLE kept(a); {}", UNUSABLE.join(";")));
+    assert_eq!(node.database.table_count().unwrap(), 1);
 }
 
 #[test]

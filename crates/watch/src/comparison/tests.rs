@@ -1,0 +1,127 @@
+//! What is different between two states, row by row and word by word.
+#![allow(clippy::unwrap_used)]
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidemark_protocol::node::{Difference, SchemaChange};
+
+use super::{CompareError, differences};
+use crate::testing::TestNode;
+
+fn compare(
+    now: &TestNode,
+    past: &TestNode,
+    is_wanted: bool,
+) -> Result<Vec<Difference>, CompareError> {
+    let hashes = past.database().view().unwrap().known_hashes();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let (position, found) = differences(
+        &now.database(),
+        (&past.database(), &hashes),
+        deadline,
+        &|| is_wanted,
+    )?;
+    assert_eq!(position, now.position());
+    Ok(found)
+}
+
+/// Returns the present and the past.
+fn states(both: &str, since: &str) -> (Arc<TestNode>, Arc<TestNode>) {
+    let (now, past) = (TestNode::new(), TestNode::new());
+    past.write(both);
+    now.write(both);
+    now.write(since);
+    (now, past)
+}
+
+fn difference(kind: &str, name: &str, schema: SchemaChange, rows: [u64; 3]) -> Difference {
+    let [rows_only_now, rows_only_then, rows_changed] = rows;
+    Difference {
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        schema,
+        rows_only_now,
+        rows_only_then,
+        rows_changed,
+    }
+}
+
+#[test]
+fn each_kind_of_difference_is_counted_once() {
+    use SchemaChange::{Changed, OnlyNow, OnlyThen, Same};
+    let both = "
+        CREATE TABLE same(a); INSERT INTO same VALUES (1), (NULL), (x'00');
+        CREATE TABLE rows(id INTEGER PRIMARY KEY, v);
+        INSERT INTO rows VALUES (1, 'a'), (2, 'b'), (3, 'c'), (4, NULL);
+        CREATE TABLE keys(k TEXT, n, v, PRIMARY KEY (k, n)) WITHOUT ROWID;
+        INSERT INTO keys VALUES ('x', 1, 1), ('x', 2, 2);
+        CREATE TABLE wider(a); INSERT INTO wider VALUES (1), (2);
+        CREATE TABLE gone(a); INSERT INTO gone VALUES (1), (1);
+        CREATE INDEX old_index ON rows(v);
+        CREATE VIEW seen AS SELECT 1;
+        CREATE TABLE rekeyed(a, b); INSERT INTO rekeyed VALUES (1, 1), (1, 1), (2, 2);
+        CREATE VIRTUAL TABLE search USING fts5(text); INSERT INTO search VALUES ('tide'), ('mark');";
+    let since = "
+        DELETE FROM rows WHERE id = 1; INSERT INTO rows VALUES (5, 'e'), (6, 'f');
+        UPDATE rows SET v = '' WHERE id = 4;
+        UPDATE keys SET v = 3 WHERE n = 2; UPDATE keys SET k = 'y' WHERE n = 1;
+        ALTER TABLE wider ADD COLUMN b DEFAULT 7; UPDATE wider SET a = 3 WHERE a = 2;
+        DROP TABLE gone; DROP INDEX old_index; CREATE TABLE new(a); INSERT INTO new VALUES (1);
+        DROP VIEW seen; CREATE VIEW seen AS SELECT 2;
+        DROP TABLE rekeyed; CREATE TABLE rekeyed(a PRIMARY KEY, b) WITHOUT ROWID;
+        INSERT INTO rekeyed VALUES (1, 1), (3, 3);
+        DELETE FROM search WHERE text = 'tide';";
+    let (now, past) = states(both, since);
+    compare(&now, &past, false).unwrap_err();
+    let found = compare(&now, &past, true).unwrap();
+    let expected = [
+        difference("index", "old_index", OnlyThen, [0; 3]),
+        difference("table", "gone", OnlyThen, [0, 2, 0]),
+        difference("table", "keys", Same, [1, 1, 1]),
+        difference("table", "new", OnlyNow, [1, 0, 0]),
+        difference("table", "rekeyed", Changed, [1, 2, 0]),
+        difference("table", "rows", Same, [2, 1, 1]),
+        difference("table", "search", Same, [0, 1, 0]),
+        difference("table", "wider", Changed, [0, 0, 1]),
+        difference("view", "seen", Changed, [0; 3]),
+    ];
+    assert_eq!(found, expected);
+}
+
+#[test]
+fn views_that_cannot_run_are_compared_by_their_text() {
+    let both = "CREATE TABLE kept(a);
+        CREATE VIEW of_dropped AS SELECT * FROM gone;
+        CREATE VIEW of_view AS SELECT * FROM of_dropped;
+        CREATE VIEW of_column AS SELECT missing FROM kept;
+        CREATE VIEW of_function AS SELECT title_sort(a) FROM kept;
+        CREATE VIEW of_refused AS SELECT load_extension(a), highlight(a, 1, 2, 3) FROM kept;
+        CREATE VIEW of_collation AS SELECT a FROM kept ORDER BY a COLLATE localized;
+        CREATE VIEW of_itself AS SELECT * FROM of_itself;
+        CREATE TRIGGER on_view INSTEAD OF INSERT ON of_dropped BEGIN SELECT 1; END;
+        CREATE TRIGGER to_dropped AFTER INSERT ON kept BEGIN INSERT INTO gone VALUES(1); END;
+        CREATE TRIGGER to_function AFTER INSERT ON KEPT BEGIN SELECT title_sort(new.a); END";
+    let (now, past) = states(both, "DROP VIEW of_function");
+    let expected = difference("view", "of_function", SchemaChange::OnlyThen, [0; 3]);
+    assert_eq!(compare(&now, &past, true).unwrap(), [expected]);
+}
+
+#[test]
+fn rows_that_pages_do_not_show_are_counted_too() {
+    let (now, past) = states(
+        "CREATE VIRTUAL TABLE boxes USING rtree(id, low, high); INSERT INTO boxes VALUES (1, 2, 3), (2, 2, 3);
+         CREATE TABLE notes(text); CREATE VIRTUAL TABLE search USING fts5(text, content=notes);
+         CREATE VIRTUAL TABLE words USING fts5vocab(search, row)",
+        "UPDATE boxes SET high = 4 WHERE id = 1;
+         INSERT INTO notes VALUES ('high tide'); INSERT INTO search(search) VALUES ('rebuild')",
+    );
+    let expected = [
+        ("boxes", [1, 1, 0]),
+        ("notes", [1, 0, 0]),
+        ("search", [1, 0, 0]),
+        ("words", [2, 0, 0]),
+    ];
+    let expected = expected.map(|(name, rows)| difference("table", name, SchemaChange::Same, rows));
+    assert_eq!(compare(&now, &past, true).unwrap(), expected);
+}
