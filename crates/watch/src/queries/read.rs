@@ -50,6 +50,8 @@ struct Reader<'a> {
     at: Option<Position>,
     deadline: Deadline,
     needs_interval: bool,
+    /// The cost of its last own run. A long poll reads several times.
+    tally: Tally,
 }
 
 pub(super) async fn answer(
@@ -75,6 +77,7 @@ pub(super) async fn answer(
         at,
         deadline: Deadline::after(request.deadline),
         needs_interval: false,
+        tally: Tally::default(),
         request,
     };
     match reader.request.unless.filter(|_| at.is_none()) {
@@ -131,13 +134,11 @@ impl Reader<'_> {
         if let Some(failure) = &answer.error {
             return Err(Failure::clone(failure));
         }
-        let mut tally = answer.tally;
-        if !has_run {
+        if has_run {
+            self.tally = answer.tally;
+        } else {
             self.shared.metrics.hits.inc();
-            tally = Tally {
-                rows_returned: tally.rows_returned,
-                ..Tally::default()
-            };
+            self.tally.rows_returned = answer.tally.rows_returned;
         }
         self.needs_interval = answer.needs_interval();
         Ok(ReadOutcome::Answer(ReadAnswer {
@@ -145,7 +146,7 @@ impl Reader<'_> {
             bookmark: copy.bookmark(position),
             is_volatile: answer.is_volatile,
             has_jurisdiction: copy.has_jurisdiction,
-            tally,
+            tally: self.tally,
             delivered,
         }))
     }

@@ -30,6 +30,24 @@ async fn a_read_runs_again_only_after_a_write_to_its_pages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_depends_on_more_than_pages_runs_for_each_read() {
+    let fixture = Fixture::new();
+    fixture.node.write("CREATE VIEW dice AS SELECT RANDOM()");
+    for sql in [
+        "SELECT * FROM dice",
+        "SELECT CURRENT_TIMESTAMP",
+        "PRAGMA page_count",
+        "SELECT * FROM pragma_freelist_count()",
+    ] {
+        let before = fixture.runs();
+        for _ in 0..2 {
+            assert!(fixture.get(sql).await.is_volatile, "{sql}");
+        }
+        assert_eq!(fixture.runs(), before + 2, "{sql}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_types_of_parameters_and_the_form_select_the_answer() {
     let fixture = Fixture::new();
     for form in [ValueForm::D1, ValueForm::Exact] {
@@ -139,6 +157,20 @@ async fn a_long_poll_ends_with_another_answer_or_its_time() {
             afresh(&fixture.node, sql)
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_poll_pays_for_its_first_run() {
+    let fixture = Fixture::new();
+    let unless = Some(afresh(&fixture.node, FIRST).etag);
+    let answer = fixture
+        .read(Read {
+            unless,
+            ..fixture.request(FIRST)
+        })
+        .await
+        .unwrap();
+    assert_eq!((answer.tally.rows_read, fixture.runs()), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
