@@ -143,11 +143,15 @@ impl Producer {
                     "this node's history of database {database} has nothing after position {at} yet: try again"
                 )));
             }
-            let entries;
-            (entries, replaying) = context
-                .run(move |job| Ok((replaying.turn(job)?, replaying)))
-                .await?;
+            let turn = move |job: &Job| {
+                let mut entries = Vec::new();
+                let outcome = replaying.turn(job, &mut entries);
+                Ok((entries, outcome.map(|()| replaying)))
+            };
+            let (entries, outcome) = context.run(turn).await?;
+            // The consumer gets all that precedes a failure.
             room.send(Ok(entries));
+            replaying = outcome?;
         }
         Ok(())
     }
@@ -196,12 +200,12 @@ struct Replaying {
 
 impl Replaying {
     /// Makes about one part's worth of entries, and releases the replay.
-    fn turn(&mut self, job: &Job) -> Made {
+    fn turn(&mut self, job: &Job, entries: &mut Vec<Entry>) -> Result<(), Failure> {
         let mut encoder = match self.encoder.take() {
             Some(encoder) => encoder,
             None => open(&self.selection, &pages::of_past(job, &self.replay.state()))?,
         };
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut bytes = 0;
         while bytes < self.selection.part_bytes
             && !self.is_at_end()
             && let Some(step) = self.replay.step()?
@@ -222,7 +226,7 @@ impl Replaying {
         }
         self.replay.release();
         self.encoder = Some(encoder);
-        Ok(entries)
+        Ok(())
     }
 
     fn is_at_end(&self) -> bool {

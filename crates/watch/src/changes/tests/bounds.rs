@@ -88,7 +88,7 @@ async fn snapshots_leave_room_in_the_spool_for_transactions() {
 
     // A transaction that is too large ends only the streams that want it.
     let mut other = server.open(json!({"tables": "other"})).await;
-    fixture.insert(400);
+    let [since, small, _] = [1, 1, 400].map(|count| fixture.insert(count));
     assert_eq!(
         other
             .read_to(fixture.write("CREATE TABLE other(a)"))
@@ -96,13 +96,14 @@ async fn snapshots_leave_room_in_the_spool_for_transactions() {
             .len(),
         1
     );
-    let failure = loop {
-        match client.0.next().await {
-            Ok(item) => assert!(matches!(item, Item::Changes { rows: 0, .. })),
-            Err(failure) => break failure,
-        }
-    };
-    assert_eq!(failure.kind, FailureKind::TooLarge);
+    let second = fixture.voter(|config| config.spool_bytes = 50_000);
+    for mut client in [client, second.open(json!({"since": since})).await] {
+        client.read_to(small).await;
+        assert_eq!(
+            client.0.next().await.unwrap_err().kind,
+            FailureKind::TooLarge
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
