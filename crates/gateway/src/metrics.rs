@@ -114,15 +114,15 @@ struct Routed {
 
 /// Status under which requests are counted whose client went away before the answer.
 const CLIENT_GONE: u16 = 499;
-const OK: u16 = 200;
+const SUCCESSES: [u16; 2] = [200, 304];
 
 /// The metrics of the gateway. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
     requests: Family<Served, Counter>,
-    /// Caches the counters of `requests` with status 200. This array and the next are indexed as [`Route::ALL`], so a
+    /// Caches the counters of `requests` with status 200 and 304. This array and the next are indexed as [`Route::ALL`], so a
     /// request needs neither a lookup nor a lock that all databases share.
-    succeeded: Arc<[OnceLock<Counter>; Route::ALL.len()]>,
+    succeeded: Arc<[[OnceLock<Counter>; 2]; Route::ALL.len()]>,
     durations: [Durations; Route::ALL.len()],
     in_flight: Gauge,
     forwarded: Counter,
@@ -223,9 +223,11 @@ impl Drop for InFlight<'_> {
             route: route.name(),
             status,
         };
-        if status == OK {
+        if let Some(at) = SUCCESSES.iter().position(|it| *it == status) {
             let count = || metrics.requests.get_or_create_owned(&served);
-            metrics.succeeded[route as usize].get_or_init(count).inc();
+            metrics.succeeded[route as usize][at]
+                .get_or_init(count)
+                .inc();
         } else {
             metrics.requests.get_or_create(&served).inc();
         }

@@ -79,10 +79,10 @@ pub(crate) fn note_delivered(response: &mut Response, delivered: Delivered) {
         forwarded,
     } = delivered;
     // Most reads wait for nothing and miss nothing.
-    let at_once = waited < Duration::from_millis(1)
-        && staleness == Some(Duration::ZERO)
-        && forwarded.is_none();
-    let text = if at_once {
+    let at_once = waited < Duration::from_millis(1) && forwarded.is_none();
+    let text = if at_once && staleness.is_none() {
+        HeaderValue::from_static("waited-ms=0")
+    } else if at_once && staleness == Some(Duration::ZERO) {
         HeaderValue::from_static("waited-ms=0, staleness-ms=0")
     } else {
         HeaderValue::try_from(delivered.to_string()).expect("plain ASCII")

@@ -12,6 +12,7 @@ mod cache_control;
 mod parameters;
 
 use std::borrow::Cow;
+use std::io::Write as _;
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -276,8 +277,7 @@ impl Get<'_> {
             envelope::json(StatusCode::OK, json.into())
         };
         let headers = response.headers_mut();
-        let etag = HeaderValue::try_from(format!("W/\"{etag}\"")).expect("hex digits");
-        headers.insert(ETAG, etag);
+        headers.insert(ETAG, weak(etag));
         headers.insert(CACHE_CONTROL, control.header());
         headers.insert(VARY, control.vary());
         envelope::note_bookmark(&mut response, &answer.bookmark);
@@ -311,6 +311,12 @@ impl Get<'_> {
         let mut tags = header::list(&self.head.headers, IF_NONE_MATCH);
         tags.any(|tag| tag == "*" || tag.parse() == Ok(etag))
     }
+}
+
+fn weak(etag: ETag) -> HeaderValue {
+    let mut text = [0; 36];
+    write!(&mut text[..], "W/\"{etag}\"").expect("an ETag has 32 digits");
+    HeaderValue::from_bytes(&text).expect("hex digits")
 }
 
 fn unavailable(text: &str) -> Failure {
