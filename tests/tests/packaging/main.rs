@@ -1,5 +1,6 @@
 //! Tests of what `deploy/` has for operators: packages, containers, proxies, Kubernetes objects, systemd units and alerts.
 
+mod caches;
 mod containers;
 mod operator;
 mod packages;

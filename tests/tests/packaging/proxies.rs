@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use futures_util::{SinkExt, StreamExt};
 use reqwest::{Method, Version};
 use serde_json::{Value, json};
-use tidemark_host::{Address, Connector};
+use tidemark_host::{Address, Connector, Io};
 use tidemark_net::{TlsConnector, Trust};
 use tidemark_skip::skipped;
 use tidemark_tests::program::{self, Group};
@@ -18,29 +18,33 @@ use tokio_tungstenite::client_async;
 
 use crate::PROGRAM;
 
-const NGINX: &str = include_str!("../../../deploy/proxy/nginx.conf");
+pub(crate) const NGINX: &str = include_str!("../../../deploy/proxy/nginx.conf");
 const CADDY: &str = include_str!("../../../deploy/proxy/Caddyfile");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_works_behind_nginx() {
-    check(NGINX, |sample, home, port| {
-        let site = sample
-            .replace("listen 443", &format!("listen 127.0.0.1:{port}"))
-            .replace("/etc/ssl/tidemark/", "");
-        let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-        let folders = folders
-            .map(|name| format!("{name}_temp_path {name};"))
-            .concat();
-        let config = format!(
-            "daemon off; master_process off; pid pid; error_log stderr; events {{}}\n\
+    check(NGINX, nginx).await;
+}
+
+/// Adapts the sample to a folder and a port, and returns the command that runs it.
+pub(crate) fn nginx(sample: &str, home: &Path, port: u16) -> Command {
+    let site = sample
+        .replace("listen 443", &format!("listen 127.0.0.1:{port}"))
+        .replace("/etc/ssl/tidemark/", "")
+        .replace("/var/cache/", "")
+        .replace("/var/log/nginx/", "");
+    let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
+    let folders = folders
+        .map(|name| format!("{name}_temp_path {name};"))
+        .concat();
+    let config = format!(
+        "daemon off; master_process off; pid pid; error_log stderr; events {{}}\n\
              http {{ access_log off; {folders}\n{site} }}"
-        );
-        std::fs::write(home.join("nginx.conf"), config).expect("write the configuration");
-        let mut command = Command::new("nginx");
-        command.args(["-c", "nginx.conf", "-p"]).arg(home);
-        command
-    })
-    .await;
+    );
+    std::fs::write(home.join("nginx.conf"), config).expect("write the configuration");
+    let mut command = Command::new("nginx");
+    command.args(["-c", "nginx.conf", "-p"]).arg(home);
+    command
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,7 +52,7 @@ async fn node_works_behind_caddy() {
     check(CADDY, |sample, home, port| {
         let site = format!("localhost:{port} {{\nbind 127.0.0.1\ntls certificate.pem key.pem");
         let site = sample.replace("db.example {", &site);
-        let config = format!("{{\nadmin off\nauto_https off\nlog {{\nlevel error\n}}\n}}\n{site}");
+        let config = site.replace("log {", "admin off\nauto_https off\nlog {\nlevel error");
         std::fs::write(home.join("Caddyfile"), config).expect("write the configuration");
         let mut command = Command::new("caddy");
         command.arg("run").current_dir(home);
@@ -87,6 +91,9 @@ async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
             .await
             .expect("answers in time");
         check_browser(&base, &roots, database).await;
+        timeout(wait::SOON, check_streams(&base, &roots, database, ""))
+            .await
+            .expect("events in time");
     }
     cluster.stop().await;
 }
@@ -128,10 +135,7 @@ async fn check_hrana(base: &str, roots: &Path, database: &str) {
         .expect("an answer");
     assert_rows(&reply.json["results"][0]);
 
-    let trust = Trust::file(roots.to_owned()).expect("the authorities");
-    let address = Address::of(&base.parse().expect("a URL")).expect("an address");
-    let connector = TlsConnector::new(trust, None);
-    let stream = connector.connect(&address).await.expect("a connection");
+    let stream = connect(base, roots).await;
     let url = format!("{}/db/{database}/", base.replace("https", "wss"));
     let (mut socket, _) = client_async(url, stream).await.expect("a WebSocket");
     let request =
@@ -151,6 +155,78 @@ async fn check_hrana(base: &str, roots: &Path, database: &str) {
         let answer: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
         if answer["request_id"] == 2 {
             return assert_rows(&answer);
+        }
+    }
+}
+
+pub(crate) async fn connect(base: &str, roots: &Path) -> Box<dyn Io> {
+    let trust = Trust::file(roots.to_owned()).expect("the authorities");
+    let address = Address::of(&base.parse().expect("a URL")).expect("an address");
+    let connector = TlsConnector::new(trust, None);
+    connector.connect(&address).await.expect("a connection")
+}
+
+/// Checks that one small write arrives on each kind of open stream, and so waits in no buffer.
+pub(crate) async fn check_streams(base: &str, roots: &Path, database: &str, token: &str) {
+    let url = format!("{base}/tidemark/v1/databases/{database}");
+    let tls = Trust::file(roots.to_owned())
+        .expect("the authorities")
+        .client_config();
+    let http = reqwest::Client::builder()
+        .tls_backend_preconfigured(tls)
+        .build()
+        .expect("a client");
+    let sql = "SELECT name FROM sqlite_schema";
+    let mut streams = Vec::new();
+    for (path, accept) in [
+        ("changes", "application/x-ndjson"),
+        ("changes", "text/event-stream"),
+        (&format!("live?sql={sql}"), "text/event-stream"),
+    ] {
+        let request = http.get(format!("{url}/{path}")).header("accept", accept);
+        let mut stream = request.bearer_auth(token).send().await.expect("a stream");
+        assert_eq!(stream.status(), 200, "{path}");
+        stream.chunk().await.expect("its first message");
+        streams.push(stream);
+    }
+    let live = format!("{}/live", url.replacen("http", "ws", 1));
+    let (mut socket, _) = client_async(live, connect(base, roots).await)
+        .await
+        .expect("a WebSocket");
+    for message in [
+        json!({ "type": "hello", "token": token }),
+        json!({ "type": "watch", "id": 1, "sql": sql }),
+    ] {
+        socket.send(message.to_string().into()).await.expect("send");
+    }
+    socket
+        .next()
+        .await
+        .expect("its first message")
+        .expect("a frame");
+
+    let write = Api::believing(base, roots)
+        .undescribed()
+        .query(database, "CREATE TABLE streamed (v)");
+    write
+        .header("authorization", &format!("Bearer {token}"))
+        .ok()
+        .await;
+    for mut stream in streams {
+        let mut text = String::new();
+        while !text.contains("streamed") {
+            let chunk = stream
+                .chunk()
+                .await
+                .expect("a chunk")
+                .expect("an open stream");
+            text += &String::from_utf8_lossy(&chunk);
+        }
+    }
+    loop {
+        let message = socket.next().await.expect("a message").expect("a frame");
+        if message.to_string().contains("streamed") {
+            return;
         }
     }
 }
