@@ -119,9 +119,14 @@ impl Api {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = request.send().await?;
+        let mut response = request.send().await?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        let text = response.text().await?;
+        // Of a stream without an end, only the first piece is read.
+        let text = if headers.contains_key("x-accel-buffering") && !path.contains("until=") {
+            String::from_utf8_lossy(&response.chunk().await?.unwrap_or_default()).into_owned()
+        } else {
+            response.text().await?
+        };
         let reply = Reply::new(status, headers, text);
         if self.described {
             let checked = Description::of_this_build().check(&method, path, &reply);

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use tidemark_protocol::Failure;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use tidemark_protocol::changes::{self, Cursor};
-use tidemark_protocol::live::{ETag, ServerMessage};
+use tidemark_protocol::live::{Answer, ETag, ServerMessage};
+use tidemark_protocol::{Bookmark, Failure};
 
 /// The messages of one subscriber. They must not be polled after [the last](Message::is_last).
 pub(super) type Messages = BoxStream<'static, Message>;
@@ -45,4 +47,23 @@ impl From<Failure> for Message {
     fn from(failure: Failure) -> Self {
         Self::Error(None, failure)
     }
+}
+
+/// Removes from a `state` the answers to these watches that only confirm an ETag.
+pub(super) fn without_confirmations(json: &[u8], ids: &[u64]) -> serde_json::Result<Bytes> {
+    #[derive(Serialize, Deserialize)]
+    struct State<'a> {
+        r#type: &'a str,
+        bookmark: Bookmark,
+        answers: Vec<&'a RawValue>,
+    }
+
+    let confirms = |it: Answer| {
+        ids.contains(&it.id) && it.rows.is_none() && it.patch.is_none() && it.error.is_none()
+    };
+    let mut state: State<'_> = serde_json::from_slice(json)?;
+    state
+        .answers
+        .retain(|answer| !serde_json::from_str(answer.get()).is_ok_and(confirms));
+    serde_json::to_vec(&state).map(Bytes::from)
 }

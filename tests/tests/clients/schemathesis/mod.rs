@@ -25,6 +25,11 @@ const CONFIG: &str = r#"
 [checks.negative_data_rejection]
 expected-statuses = ["400", "401", "403", "404", "405", "408", "412", "413", "424", "429", "503"]
 
+# The tool would wait for the end of a stream. The node reads all parameters before it looks for the database.
+[[operations]]
+include-path-regex = "/(changes|live)$"
+parameters = { "path.database" = "never-created" }
+
 # Here the answer says 200, and within it what is wrong with a statement; or that a version is spoken, whatever the database.
 [[operations]]
 include-path-regex = "/(pipeline|cursor|v1/batch|v2|v3)$"

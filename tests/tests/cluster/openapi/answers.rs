@@ -287,6 +287,8 @@ async fn the_rest(walk: &mut Walk, node: &Node) {
     for operation in Description::of_this_build().operations() {
         let path = operation.path.as_str();
         if operation.method == Method::GET && path.starts_with("/tidemark/v1/databases/") {
+            let path = path.replace("/query", "/query?sql=SELECT+1");
+            let path = path.replace("/live", "/live?sql=SELECT+1");
             let reply = walk.get(node, &path.replace("{database}", "shop")).await;
             assert_eq!(reply.status, 200, "{path}: {}", reply.text);
         }

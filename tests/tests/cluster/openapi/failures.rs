@@ -8,17 +8,20 @@ use reqwest::Method;
 use serde_json::json;
 use tidemark_gateway::{GatewayConfig, Identity, Limits, ServeConfig};
 use tidemark_host::{Environment, Pool, TcpConnector};
+use tidemark_protocol::changes::{ChangeSource, ChangesRequest, Opened};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{Step, StepResult};
+use tidemark_protocol::live::{QuerySource, Read, ReadOutcome, Subscription, Update, Watch};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DeletedDatabase,
     EditDatabase, HistoryEntry, HistoryQuery, Import, ListDatabases, Moment, NodeStatus, Preview,
     Restore, Restored, RevokedToken, Role, Undelete, Verification,
 };
 use tidemark_protocol::placement::{MoveAction, MoveStatus};
+use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Executed, Exported, Failure, FailureKind, Leader, Node, NodeId,
     RequestId, Why,
@@ -31,6 +34,7 @@ const TOKEN: &str = "secret";
 const DATABASE: &str = "0192f3a4-5b6c-7d8e-9fa0-b1c2d3e4f506";
 
 /// A node that has one database and fails at everything in one way.
+#[derive(Debug)]
 struct Failing(FailureKind);
 
 impl Failing {
@@ -51,6 +55,41 @@ impl Failing {
 
 fn unavailable<T>() -> Result<T, Failure> {
     Err(Failure::new(FailureKind::Unavailable, "not offered"))
+}
+
+#[async_trait]
+impl QuerySource for Failing {
+    async fn read(&self, _: Read) -> Result<ReadOutcome, Failure> {
+        self.fail()
+    }
+
+    fn subscribe(&self, _: DatabaseId, _: ValueForm) -> Option<Box<dyn Subscription>> {
+        Some(Box::new(Self(self.0)))
+    }
+}
+
+#[async_trait]
+impl Subscription for Failing {
+    fn watch(&mut self, _: Watch) -> Result<(), Failure> {
+        self.fail()
+    }
+
+    fn unwatch(&mut self, _: u64) {}
+
+    fn reach(&mut self, _: Bookmark) -> Result<(), Failure> {
+        self.fail()
+    }
+
+    async fn next(&mut self) -> Update {
+        std::future::pending().await
+    }
+}
+
+#[async_trait]
+impl ChangeSource for Failing {
+    async fn open(&self, _: DatabaseId, _: ChangesRequest) -> Result<Opened, Failure> {
+        self.fail()
+    }
 }
 
 #[async_trait]
@@ -240,6 +279,8 @@ async fn serve(kind: FailureKind) -> Api {
         region: "WEUR".parse().expect("a region"),
         role: Role::Primary,
     });
+    config.changes = Some(Arc::new(Failing(kind)));
+    config.queries = Some(Arc::new(Failing(kind)));
     if kind != FailureKind::Forbidden {
         config.keyring.set_tokens(vec![TOKEN.to_owned()]);
     }
@@ -290,6 +331,9 @@ fn path(operation: &Operation, kind: FailureKind) -> String {
         .replace("{from}/{to}", "1/2");
     if kind == FailureKind::BadRequest && path.ends_with("/database") {
         return format!("{path}?page=none");
+    }
+    if operation.method == Method::GET && (path.ends_with("/query") || path.ends_with("/live")) {
+        return format!("{path}?sql=SELECT+1");
     }
     if path.ends_with("/restore") || path.ends_with("/preview") {
         return format!("{path}?timestamp=1");
@@ -385,7 +429,7 @@ async fn every_failure_that_is_described_occurs() {
             continue; // Has no kinds: the tests of whole cells ask there.
         }
         for (status, kinds) in description.answers(operation) {
-            if kinds.is_empty() && status != 200 && path != "/ready" {
+            if kinds.is_empty() && status >= 400 && path != "/ready" {
                 wrong.push(format!("{operation:?} {status}: no kinds"));
             }
             for name in kinds {

@@ -12,15 +12,16 @@ use std::sync::Arc;
 
 use axum::http::request::Parts;
 use axum::response::Response;
+use bytes::Bytes;
 use futures_util::FutureExt;
-use tidemark_protocol::live::{ClientMessage, Subscription, Update, WatchMessage};
+use tidemark_protocol::live::{ClientMessage, ETag, Subscription, Update, WatchMessage};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Right};
 use tokio::sync::Notify;
 
 use crate::access::Credential;
 use crate::gateway::Gateway;
-use crate::watch::message::Message;
+use crate::watch::message::{Message, without_confirmations};
 use crate::watch::search::{Found, Open, Search, as_reader, handed_back};
 use crate::watch::tokens::{Registration, Throttle};
 
@@ -54,6 +55,7 @@ pub(super) struct Watches {
 struct Watched {
     /// Its `etag` follows the answers.
     message: WatchMessage,
+    is_answered: bool,
     bytes: usize,
     registration: Registration,
 }
@@ -157,6 +159,7 @@ impl Watches {
             id,
             Box::new(Watched {
                 message,
+                is_answered: false,
                 bytes,
                 registration,
             }),
@@ -204,16 +207,16 @@ impl Watches {
                 () = alarm.notified() => self.check_tokens().map(|()| None)?,
                 message = self.step() => message?,
             };
-            let Some(message) = message else { continue };
-            match &message {
-                Message::Data { cursor, etags, .. } => {
+            let Some(mut message) = message else { continue };
+            match &mut message {
+                Message::Data {
+                    json,
+                    cursor,
+                    etags,
+                } => {
                     self.search.note_message();
                     self.raise_floor(cursor.bookmark);
-                    for (id, etag) in etags {
-                        if let Some(watched) = self.watches.get_mut(id) {
-                            watched.message.etag = Some(*etag);
-                        }
-                    }
+                    self.note_answers(json, etags);
                 }
                 // The leader and this node may both notice that a token has ended.
                 Message::Error(Some(id), _) if !self.watches.contains_key(id) => continue,
@@ -221,6 +224,24 @@ impl Watches {
                 Message::Stale(_) | Message::End(_) | Message::Error(None, _) => {}
             }
             return Ok(message);
+        }
+    }
+
+    /// Keeps the ETags of a `state`. A new source confirms those that it was handed, which is no news for the client.
+    fn note_answers(&mut self, json: &mut Bytes, etags: &[(u64, ETag)]) {
+        let mut known = Vec::new();
+        for (id, etag) in etags {
+            if let Some(watched) = self.watches.get_mut(id) {
+                if watched.is_answered && watched.message.etag == Some(*etag) {
+                    known.push(*id);
+                }
+                (watched.message.etag, watched.is_answered) = (Some(*etag), true);
+            }
+        }
+        if !known.is_empty()
+            && let Ok(rest) = without_confirmations(json, &known)
+        {
+            *json = rest;
         }
     }
 
@@ -326,7 +347,7 @@ impl Watches {
             (Ok(Ok(source)), _) => self.attach(source)?,
             (Ok(Err(reason)), _) => return Ok(Some(Message::Stale(reason))),
             (Err(failure), Some(id)) if matches!(failure.kind.status(), 401 | 403) => {
-                let was_answered = self.watches[&id].message.etag.is_some();
+                let was_answered = self.watches[&id].is_answered;
                 let failure = if was_answered {
                     self.search.explain(failure)
                 } else {

@@ -1,0 +1,289 @@
+//! The Rust client, `tidemark changes` and the shell's `.watch`, against real nodes.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{HeaderMap, StatusCode};
+use serde_json::{Value as Json, json};
+use tidemark_client::{
+    Change, ChangeEvent, Database, FailureKind, SessionStart, TypedRow as _, WatchEvent,
+};
+use tidemark_tests::{Authority, Cell, Cluster, Layout, Node, signal, wait};
+use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
+use tokio::process::{Child, ChildStdout, Command};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::PROGRAM;
+
+const SCHEMA: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, v); CREATE TABLE other (x)";
+
+async fn soon<T>(work: impl IntoFuture<Output = T>) -> T {
+    tokio::time::timeout(wait::SOON, work)
+        .await
+        .expect("done in time")
+}
+
+/// Returns the bookmark of the write.
+async fn write(database: &Database, sql: &str) -> String {
+    let answers = database.exec(sql).await.expect("a write");
+    answers.bookmark.expect("its bookmark")
+}
+
+/// A node with a database, and a folder for the program.
+async fn shop() -> (Cluster, Database, tempfile::TempDir) {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    cluster.primary.api().create("shop").await;
+    let database = Cluster::client(&cluster.primary).database("shop");
+    write(&database, SCHEMA).await;
+    (cluster, database, tempfile::tempdir().expect("a folder"))
+}
+
+fn saved(folder: &Path) -> String {
+    let text = std::fs::read_to_string(folder.join("cursor"));
+    text.unwrap_or_default().trim().to_owned()
+}
+
+struct Running {
+    process: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+}
+
+impl Running {
+    fn start<'w>(node: &Node, folder: &Path, words: impl IntoIterator<Item = &'w str>) -> Self {
+        let mut command = Command::new(PROGRAM);
+        command.args(words).args(["--url", &node.url()]);
+        command.env("TIDEMARK_WEBHOOK_SECRET", "A".repeat(32));
+        command.current_dir(folder).kill_on_drop(true);
+        command.stdin(Stdio::null()).stdout(Stdio::piped());
+        let mut process = command.spawn().expect("start the program");
+        let lines = BufReader::new(process.stdout.take().expect("a pipe")).lines();
+        Self { process, lines }
+    }
+
+    async fn line(&mut self) -> Json {
+        let line = soon(self.lines.next_line()).await.expect("read the pipe");
+        serde_json::from_str(&line.expect("a line")).expect("JSON")
+    }
+
+    fn interrupt(&self) {
+        signal(self.process.id().expect("it runs"), "INT");
+    }
+
+    /// Expects no more lines, and returns the exit code.
+    async fn end(mut self) -> Option<i32> {
+        assert_eq!(soon(self.lines.next_line()).await.ok(), Some(None));
+        self.close_pipe().await
+    }
+
+    async fn close_pipe(mut self) -> Option<i32> {
+        drop(self.lines);
+        soon(self.process.wait()).await.expect("its end").code()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_follows_a_replica_over_tls_until_the_database_is_deleted() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let layout = Layout {
+        voters: 1,
+        ..Layout::default()
+    };
+    let cell = Cell::encrypted(PROGRAM, layout, &Authority::found(folder.path())).await;
+    let client = cell.client(1);
+    client.create_database("shop").await.expect("a database");
+    let database = client.database("shop");
+    write(&database, SCHEMA).await;
+    let session = database.session(SessionStart::Primary);
+    let mut watch = session.watch(session.prepare("SELECT * FROM t WHERE id > ?").bind(0));
+    let first = watch.reach().await.expect("an answer");
+    assert!(first.rows.is_empty());
+    let mut changes = database.changes(first.bookmark).await.expect("a stream");
+
+    let row = (i64::MAX, vec![0_u8, 255]);
+    let insert = session.prepare("INSERT INTO t VALUES (?, ?)").bind(row.0);
+    insert.bind(row.1.clone()).run().await.expect("a write");
+    let Some(Ok(WatchEvent::Answer(answer))) = soon(watch.next()).await else {
+        panic!("no answer");
+    };
+    assert_eq!(answer.typed(), Ok(vec![row.clone()]));
+    let set = loop {
+        if let ChangeEvent::Changes(set) = soon(changes.next())
+            .await
+            .expect("no end")
+            .expect("an event")
+        {
+            break set;
+        }
+    };
+    assert!(
+        matches!(&set.changes[..], [Change::Create { after, .. }] if after.typed() == Ok(row)),
+        "{set:?}"
+    );
+
+    let written = session
+        .exec("INSERT INTO other VALUES (1)")
+        .await
+        .expect("a write");
+    let reached = watch.reach().await.expect("the equal answer");
+    assert_eq!(Some(reached.bookmark.to_string()), written.bookmark);
+    let mut chance = session
+        .watch(session.prepare("SELECT random()"))
+        .every(Duration::from_secs(1));
+    assert!(matches!(
+        soon(chance.next()).await,
+        Some(Ok(WatchEvent::Answer(_)))
+    ));
+
+    client.delete_database("shop").await.expect("delete");
+    let of_stream = wait::soon("the stream ends", async || {
+        soon(changes.next()).await?.err()
+    })
+    .await;
+    let of_watch = wait::soon("the watch ends", async || soon(watch.next()).await?.err()).await;
+    assert_eq!(
+        [of_stream.kind(), of_watch.kind()],
+        [Some(FailureKind::NoDatabase); 2]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_continues_across_restarts_of_the_node_and_of_itself() {
+    let (mut cluster, database, folder) = shop().await;
+    let start = |node: &Node, words: &str| Running::start(node, folder.path(), words.split(' '));
+    let first = write(&database, "INSERT INTO t VALUES (1, 1.0)").await;
+    let follow = "changes --since snapshot --tables t --cursor-file cursor";
+    let mut running = start(&cluster.primary, follow);
+    assert_eq!(
+        running.line().await["changes"][1]["after"],
+        json!({"id": 1, "v": 1.0})
+    );
+    cluster.primary.kill_and_restart().await;
+    let second = write(&database, "UPDATE t SET v = 2").await;
+    assert_eq!(running.line().await["cursor"], second);
+    running.interrupt();
+    assert_eq!(running.end().await, Some(0));
+    assert_eq!(saved(folder.path()), second);
+
+    let third = write(&database, "UPDATE t SET v = 3; INSERT INTO t VALUES (2, 0)").await;
+    let last = write(&database, "INSERT INTO other VALUES (1)").await;
+    let node = &cluster.primary;
+    let catch_up = format!("{follow} --until now");
+    let mut running = start(node, &catch_up);
+    assert_eq!(running.line().await["cursor"], third);
+    assert_eq!(running.end().await, Some(0));
+    assert_eq!(saved(folder.path()), last);
+    assert_eq!(start(node, &catch_up).end().await, Some(0));
+
+    let net = format!("changes --since {first} --until {third} --net --format debezium");
+    let mut running = start(node, &net);
+    let update = running.line().await;
+    assert_eq!(
+        json!([update["before"]["v"], update["after"]["v"]]),
+        json!([1.0, 3])
+    );
+    assert_eq!(running.line().await["op"], "c");
+    assert_eq!(running.end().await, Some(0));
+
+    let mistyped = ["changes", "--until", "now", "--tables", "T,tt"];
+    let output = node.command(folder.path(), &mistyped).await;
+    assert_eq!(
+        String::from_utf8_lossy(&output.stderr),
+        "warning: shop has no table 'tt' at present\n"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closed_pipe_ends_the_command_and_the_cursor_stays_behind() {
+    let (cluster, database, folder) = shop().await;
+    let start = |words: &str| Running::start(&cluster.primary, folder.path(), words.split(' '));
+    let mut running = start("changes --since snapshot");
+    running.line().await;
+    assert_eq!(running.close_pipe().await, Some(0));
+
+    let mut running = start("changes --since snapshot --cursor-file cursor");
+    let before = running.line().await["cursor"].clone();
+    let is_saved = async || (before == saved(folder.path())).then_some(());
+    wait::soon("the cursor is saved", is_saved).await;
+    // The line does not fit the pipe, so its output begins and never ends.
+    write(&database, "INSERT INTO t VALUES (1, zeroblob(1000000))").await;
+    soon(running.lines.get_mut().fill_buf())
+        .await
+        .expect("read the pipe");
+    assert_eq!(running.close_pipe().await, Some(1));
+    assert_eq!(before, saved(folder.path()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn webhook_gets_each_transaction_in_order_until_it_accepts() {
+    let (cluster, database, folder) = shop().await;
+    let mut cursors = Vec::new();
+    for _ in 0..3 {
+        cursors.push(write(&database, "INSERT INTO t (v) VALUES (0)").await);
+    }
+    let (sender, mut posts) = mpsc::channel(1);
+    let receive = move |headers: HeaderMap, body: String| async move {
+        let (answer, status) = oneshot::channel::<StatusCode>();
+        sender
+            .send((headers, body, answer))
+            .await
+            .expect("the test");
+        (status.await.expect("a status"), [("location", "/")])
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("a port");
+    let address = listener.local_addr().expect("its address");
+    tokio::spawn(axum::serve(listener, Router::new().fallback(receive)).into_future());
+
+    let words = format!(
+        "changes --since {} --until now --cursor-file cursor --post http://{address}",
+        cursors[0]
+    );
+    for (tries, code) in [
+        (&[(1, 500), (1, 302), (1, 204), (2, 410)][..], 1),
+        (&[(2, 200)], 0),
+    ] {
+        let running = Running::start(&cluster.primary, folder.path(), words.split(' '));
+        for &(index, status) in tries {
+            let (headers, body, answer) = soon(posts.recv()).await.expect("a post");
+            let body: Json = serde_json::from_str(&body).expect("JSON");
+            assert_eq!(body["changes"][0]["key"]["id"], index + 1);
+            assert_eq!(headers["webhook-id"], cursors[index]);
+            assert!(headers["webhook-signature"].as_bytes().starts_with(b"v1,"));
+            assert_eq!(saved(folder.path()), cursors[index - 1]);
+            answer
+                .send(StatusCode::from_u16(status).expect("a status"))
+                .expect("the receiver");
+        }
+        assert_eq!(running.end().await, Some(code));
+    }
+    assert_eq!(saved(folder.path()), cursors[2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shell_watches_across_a_migration_and_refuses_a_wrong_query() {
+    let (cluster, database, folder) = shop().await;
+    let start = |text| {
+        Running::start(
+            &cluster.primary,
+            folder.path(),
+            ["shell", "--json", "-c", text],
+        )
+    };
+    let mut running = start(".watch SELECT v FROM t");
+    assert_eq!(running.line().await["results"], json!([]));
+    write(&database, "DROP TABLE t").await;
+    assert_eq!(running.line().await["error"]["kind"], "sql");
+    let bookmark = write(&database, "CREATE TABLE t AS SELECT 7 AS v").await;
+    let answer = running.line().await;
+    assert_eq!(answer["results"], json!([{"v": 7}]));
+    assert_eq!(answer["bookmark"], bookmark);
+
+    for wrong in [".watch SELECT * FROM nowhere", ".watch DELETE FROM t"] {
+        let mut running = start(wrong);
+        assert_eq!(running.line().await["success"], false);
+        assert_eq!(running.end().await, Some(1));
+    }
+}
