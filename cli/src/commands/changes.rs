@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::value::RawValue;
-use tidemark_client::{ChangeEvent, ChangeStream, Cursor, Error, FailureKind, Moment, Since};
+use tidemark_client::{
+    ChangeEvent, ChangeStream, Cursor, Database, Error, FailureKind, Moment, SessionStart, Since,
+};
 use tidemark_protocol::changes::{Format, Message, Tables};
 use tokio::time::{Instant, sleep_until};
 
@@ -195,7 +197,33 @@ async fn open(args: &Args, since: Since) -> anyhow::Result<ChangeStream<RawChang
     if !args.tables.is_empty() {
         changes = changes.tables(args.tables.iter().flat_map(Tables::names));
     }
-    changes.await.map_err(|error| explain(error, args))
+    let is_inside = matches!(since, Since::Cursor(cursor) if cursor.inside.is_some());
+    let stream = changes.await.map_err(|error| match error.kind() {
+        Some(FailureKind::LostCursor) if args.net && is_inside => {
+            anyhow!("{error}\nto finish a net change, give --until the bookmark of its first part")
+        }
+        _ => explain(error, args),
+    })?;
+    warn_of_missing(&client.database(&name), &args.tables).await;
+    Ok(stream)
+}
+
+/// A mistyped name would look like a table without changes. It is no error, because the table may come later.
+async fn warn_of_missing(database: &Database, tables: &[Tables]) {
+    let session = database.session(SessionStart::Unconstrained);
+    let query = session.prepare("SELECT lower(name) FROM sqlite_schema WHERE type = 'table'");
+    if !tables.is_empty()
+        && let Ok(existing) = query.all::<String>().await
+    {
+        for name in tables.iter().flat_map(Tables::names) {
+            if !existing.rows.iter().any(|it| it == name) {
+                note!(
+                    "warning: {} has no table '{name}' at present",
+                    database.name()
+                );
+            }
+        }
+    }
 }
 
 /// Adds what to do if the saved cursor cannot be served.
