@@ -37,14 +37,18 @@ use tidemark_protocol::live::{QuerySource, Read, ReadOutcome, Subscription};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{DatabaseId, Failure, Seq, Why};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use self::database::WatchedDatabase;
 use self::metrics::Metrics;
 use self::socket::Socket;
 use crate::Copies;
 
+/// Heartbeats leave at so many moments within their interval.
+const HEARTBEAT_STEPS: u32 = 15;
+
 /// The limits of a node's watched queries.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueriesConfig {
     /// The size of the largest body.
     pub answer_bytes_max: usize,
@@ -117,6 +121,17 @@ struct Shared {
     turns: Semaphore,
     /// The key is the local id.
     databases: RwLock<BTreeMap<DatabaseId, Arc<WatchedDatabase>>>,
+    started: Instant,
+}
+
+impl Shared {
+    /// Returns when a socket that sends now owes a heartbeat. It is rounded down, so that idle sockets wake together.
+    fn next_heartbeat(&self) -> Instant {
+        let latest = Instant::now() + self.config.heartbeat;
+        let step = (self.config.heartbeat / HEARTBEAT_STEPS).as_nanos().max(1);
+        let early = (latest - self.started).as_nanos() % step;
+        latest - Duration::from_nanos(u64::try_from(early).unwrap_or(0))
+    }
 }
 
 impl Queries {
@@ -133,6 +148,7 @@ impl Queries {
             metrics: Arc::new(Metrics::new(registry)),
             turns: Semaphore::new(config.turns),
             databases: RwLock::default(),
+            started: Instant::now(),
         }))
     }
 }

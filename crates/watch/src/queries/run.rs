@@ -175,8 +175,7 @@ impl RunError {
     pub(super) fn new(error: ReadError, limit: Duration) -> Self {
         Self::Failed(match error {
             ReadError::NotReadOnly { .. } => {
-                let text =
-                    "Invalid property: sql => writes, but this route only reads; send it by POST";
+                let text = "the statement writes, but a live query or a read by GET may only read";
                 Failure::new(FailureKind::BadRequest, text)
             }
             ReadError::Sql(error) if error.blames_the_file() => {

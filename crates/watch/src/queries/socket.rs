@@ -160,7 +160,7 @@ impl Subscription for Socket {
                     Update::Refused { id, .. } => self.unwatch(*id),
                     Update::State(_) | Update::Stale(_) => {
                         self.said_stale = matches!(update, Update::Stale(_));
-                        self.heartbeat = Instant::now() + database.shared.config.heartbeat;
+                        self.heartbeat = database.shared.next_heartbeat();
                     }
                     Update::Forward(_) | Update::Failed(_) => {}
                 }
@@ -191,7 +191,7 @@ impl Socket {
             owes_state: false,
             said_stale: false,
             is_held: false,
-            heartbeat: Instant::now() + database.shared.config.heartbeat,
+            heartbeat: database.shared.next_heartbeat(),
             database,
         }
     }
