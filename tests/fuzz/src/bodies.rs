@@ -16,6 +16,7 @@ const SECRET: &str = "a secret";
 pub fn check(bytes: &[u8]) {
     bounded(bytes.len(), 256, || {
         fuzzing::hrana(bytes);
+        fuzzing::streams(bytes);
         let bounds = QueryBounds::default();
         for form in [ValueForm::D1, ValueForm::Exact] {
             if let Ok(statements) = parse_query(bytes, form, &bounds) {

@@ -24,6 +24,12 @@ const EXPORT_BYTES_MAX: usize = 4 << 20;
 /// The identifier of every database here.
 pub(crate) const ID: DatabaseId = DatabaseId::from_bytes([7; 16]);
 
+const STAMP: Stamp = Stamp {
+    request: None,
+    proposed_at_ms: 1,
+    after: Seq::ZERO,
+};
+
 /// A directory without files.
 pub(crate) fn directory() -> TempDir {
     let memory = Path::new(MEMORY);
@@ -54,19 +60,26 @@ pub(crate) fn execute(
     rules: Rules,
     texts: &[&str],
 ) -> Result<Option<Transaction>, ExecuteError> {
-    let stamp = Stamp {
-        request: None,
-        proposed_at_ms: 1,
-        after: Seq::ZERO,
-    };
     owner.execute_under(
         rules,
         Rights::ALL,
         &statements(texts),
-        &stamp,
+        &STAMP,
         &control(),
         &mut Counted::default(),
     )
+}
+
+/// Runs a target's own SQL, which needs none of the bounds for input.
+pub(crate) fn set_up(owner: &mut Owner, texts: &[&str]) -> Transaction {
+    let control = Control::until(Instant::now() + Duration::from_secs(60));
+    let written = owner.execute(
+        &statements(texts),
+        &STAMP,
+        &control,
+        &mut Counted::default(),
+    );
+    written.expect("valid SQL").expect("it writes")
 }
 
 /// Reads with each text, and says how many could be.

@@ -7,7 +7,7 @@
 //!
 //! | target | bytes |
 //! | --- | --- |
-//! | `text` | bookmarks, request headers, identifiers, names |
+//! | `text` | bookmarks, cursors, request headers, identifiers, names |
 //! | `stream` | messages of the replica stream, transaction records |
 //! | `raft` | voters' requests and answers, log records |
 //! | `files` | `chain`, `requests`, `applied`, images between voters, questions about a move |
@@ -16,6 +16,7 @@
 //! | `config` | TOML of an operator and of a node, token files |
 //! | `script` | SQL as requests and imports: a copy reaches the same state, and an export imports to the same export |
 //! | `database` | `main.db`, `main.db-wal` and `positions`, changed anywhere, also with all checksums right |
+//! | `rows` | the pages from which changes of rows are decoded, changed anywhere |
 //! | `http` | requests to a whole node over a socket: no panic, no status 500 |
 //!
 //! `tests/fuzz/run` drives them with libFuzzer, through the programs in `targets/`. It instruments only this workspace's
@@ -31,6 +32,7 @@ pub mod graphql;
 pub mod http;
 pub mod memory;
 pub mod raft;
+pub mod rows;
 pub mod script;
 pub mod sealed;
 mod seeds;
@@ -43,7 +45,7 @@ pub use seeds::seeds;
 pub type Check = fn(&[u8]);
 
 /// Every target by its name.
-pub const TARGETS: [(&str, Check); 10] = [
+pub const TARGETS: [(&str, Check); 11] = [
     ("text", text::check),
     ("stream", stream::check),
     ("raft", raft::check),
@@ -53,5 +55,6 @@ pub const TARGETS: [(&str, Check); 10] = [
     ("config", config::check),
     ("script", script::check),
     ("database", database::check),
+    ("rows", rows::check),
     ("http", http::check),
 ];

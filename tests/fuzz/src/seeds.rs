@@ -4,7 +4,7 @@ use tidemark_consensus::fuzzing as consensus;
 use tidemark_primary::fuzzing;
 use tidemark_replication::stream::ENVELOPE_BYTES;
 
-use crate::{files, raft};
+use crate::{files, raft, rows};
 
 /// Messages and records of the formats' first version, as other tests have them.
 const STREAM: [(&str, &[u8]); 20] = [
@@ -92,7 +92,11 @@ const STREAM: [(&str, &[u8]); 20] = [
 
 const BOOKMARK: &str = include_str!("../../../protocol/testdata/v1/bookmark.txt");
 
-const TEXTS: [(&str, &str); 6] = [
+const TEXTS: [(&str, &str); 7] = [
+    (
+        "cursor",
+        "00000001-00000000-00000000-000000074fecde8dc979e16144482c0d.t1.fe83b325e4c01e54",
+    ),
     (
         "session",
         "first-unconstrained\nlinearizable\n2500ms\nexact\n018f6b2c-0000-7000-8000-000000000001\nstale",
@@ -300,6 +304,10 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     }
     add("files", "messages", messages());
     add("bodies", "cells", tidemark_cells::fuzzing::MESSAGES.into());
+    let watch = r#"{"type":"watch","id":1,"sql":"SELECT ?","params":[7],"every":"5s"}"#;
+    add("bodies", "watch", watch.into());
+    let query = "since=snapshot&tables=a,b&format=debezium&sql=x&params=[1]&values=exact";
+    add("bodies", "streams", query.into());
     for (name, text) in BODIES {
         add("bodies", name, text.into());
     }
@@ -325,6 +333,9 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     }
     for (name, bytes) in CHANGES {
         add("database", name, bytes.to_vec());
+    }
+    for (name, bytes) in rows::SEEDS {
+        add("rows", name, bytes.to_vec());
     }
     seeds
 }

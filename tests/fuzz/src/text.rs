@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use tidemark_gateway::fuzzing;
+use tidemark_protocol::changes::{Cursor, Since, Tables};
 use tidemark_protocol::contract::{Delivered, OnMiss, ReadContract, ReadWish};
 use tidemark_protocol::d1::check_name;
 use tidemark_protocol::{
@@ -34,6 +35,9 @@ fn texts(text: &str) {
         assert!(on_miss.patience(Duration::MAX / 2) < Duration::MAX);
     }
     again::<Delivered>(text);
+    again::<Cursor>(text);
+    again::<Tables>(text);
+    let _ = text.parse::<Since>();
     again::<Region>(text);
     again::<DatabaseId>(text);
     again::<RequestId>(text);
