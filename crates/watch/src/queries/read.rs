@@ -134,6 +134,16 @@ impl Reader<'_> {
         if let Some(failure) = &answer.error {
             return Err(Failure::clone(failure));
         }
+        // A long poll's equal answer says that nothing has changed, which a stale copy cannot know.
+        let is_equal = self.at.is_none() && request.unless == Some(answer.body.etag);
+        if let Some(reason) = copy.stale.filter(|_| is_equal) {
+            match request.on_miss {
+                OnMiss::Stale => {}
+                OnMiss::Forward if !copy.leads => return Ok(ReadOutcome::Forward(Why::Behind)),
+                OnMiss::Forward => return Err(Failure::new(FailureKind::Unavailable, reason)),
+                OnMiss::Error => return Err(Failure::new(FailureKind::Stale, reason)),
+            }
+        }
         if has_run {
             self.tally = answer.tally;
         } else {
@@ -192,6 +202,7 @@ impl Reader<'_> {
                 Update::State(state) if state.etags.iter().any(|(_, it)| *it != last.body.etag) => {
                     return Ok(());
                 }
+                Update::Stale(_) if self.request.on_miss != OnMiss::Stale => break,
                 Update::State(_) | Update::Stale(_) => {}
                 // The next read finds the reason, if it concerns reads at all.
                 Update::Refused { .. } | Update::Forward(_) | Update::Failed(_) => break,

@@ -174,6 +174,31 @@ async fn a_long_poll_pays_for_its_first_run() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stale_copy_does_not_tell_a_long_poll_that_nothing_has_changed() {
+    let fixture = Fixture::new();
+    let body = fixture.get(FIRST).await.body;
+    let poll = |on_miss| Read {
+        unless: Some(body.etag),
+        on_miss,
+        ..fixture.request(FIRST)
+    };
+    let waiting = timeout(
+        Duration::from_secs(5),
+        fixture.queries.read(poll(OnMiss::Forward)),
+    );
+    let (outcome, ()) = tokio::join!(waiting, async {
+        settle().await;
+        let mut info = fixture.node.info.lock();
+        let copy = info.as_mut().unwrap();
+        (copy.leads, copy.stale) = (false, Some("cut off"));
+    });
+    assert_eq!(outcome.unwrap(), Ok(ReadOutcome::Forward(Why::Behind)));
+    let failure = fixture.read(poll(OnMiss::Error)).await.unwrap_err();
+    assert_eq!(failure.kind, FailureKind::Stale);
+    assert_eq!(fixture.read(poll(OnMiss::Stale)).await.unwrap().body, body);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_lasting_failures_are_kept() {
     let fixture = Fixture::with(|config| config.answer_bytes_max = 1000);
     let long = "SELECT count(*) FROM t a, t b WHERE a.n = b.n";
