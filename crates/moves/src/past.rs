@@ -109,6 +109,8 @@ pub struct Search<'h> {
     history: &'h dyn CellHistory,
     own: CellId,
     deadline: Deadline,
+    /// The time for one question that takes little work.
+    lookup_wait: std::time::Duration,
     records: Records,
 }
 
@@ -127,6 +129,7 @@ impl<'h> Search<'h> {
             history,
             own: cells.map_or(CellId::HOME, |cells| cells.own),
             deadline,
+            lookup_wait: remote::LOOKUP_WAIT,
             records: Records::default(),
         }
     }

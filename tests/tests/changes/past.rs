@@ -244,7 +244,7 @@ async fn a_voter_with_a_gap_asks_the_others_and_waits_for_one_that_is_away() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cursor_from_before_moves_there_and_back_gets_each_transaction() {
-    let cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 3)]).await;
+    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 3)]).await;
     cluster.create("shop", 0).await;
     let home = &cluster.voters[0][0];
     let mut counter = Counter::begin(home).await;
@@ -263,6 +263,13 @@ async fn a_cursor_from_before_moves_there_and_back_gets_each_transaction() {
     let follower = &cluster.voters[1][(cluster.leader(1).await + 1) % 3];
     counter.check(follower, &counter.bookmarks[1], 2).await;
     counter.check(home, &time, 1).await;
+
+    cluster.kill_cell(0);
+    let owner = &cluster.voters[1][cluster.leader(1).await];
+    tokio::join!(
+        counter.check_refused(owner, EMPTY, 503, "cell 0"),
+        counter.check_refused(owner, &counter.bookmarks[1], 503, "cell 0"),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

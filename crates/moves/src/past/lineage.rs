@@ -3,6 +3,8 @@
 //! A history also has states that the present does not build on: those that a recovery abandoned, the steps of a move's copy,
 //! and those of a former UUID. None of them is ever returned here.
 
+use std::time::Duration;
+
 use tidemark_archive::BlockReader;
 use tidemark_engine::{Database, genesis_position};
 use tidemark_history::PastPages;
@@ -17,6 +19,9 @@ use tidemark_protocol::{
 use super::remote::StateElsewhere;
 use super::stays::Before;
 use super::{CellHistory, FoundState, Search};
+
+/// A cell that is away must fail a stream before its first heartbeat, which would look like no change.
+const LOOKUP_WAIT: Duration = Duration::from_secs(4);
 
 /// The states that led to the present one of a database. Pass each failure through [`Lineage::explain`].
 #[derive(Debug)]
@@ -49,7 +54,10 @@ impl<'h> Lineage<'h> {
         present: Position,
     ) -> Self {
         Self {
-            search: Search::new(history, Deadline::after(DEADLINE_MAX)),
+            search: Search {
+                lookup_wait: LOOKUP_WAIT,
+                ..Search::new(history, Deadline::after(DEADLINE_MAX))
+            },
             catalogue,
             entry,
             present,

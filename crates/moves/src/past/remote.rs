@@ -31,7 +31,7 @@ use super::{CellHistory, FoundState, Search, Stay};
 
 pub(super) const PAST_PATH: &str = "/tidemark/v1/cell/past";
 /// The time for a question that takes little work. It outlasts an election.
-const LOOKUP_WAIT: Duration = Duration::from_secs(8);
+pub(super) const LOOKUP_WAIT: Duration = Duration::from_secs(8);
 /// The time for a piece of blocks. It ends before a consumer of changes takes the silence for a cut.
 const PIECE_WAIT: Duration = Duration::from_secs(20);
 /// A rebuild gets a second more for this many pages.
@@ -113,7 +113,11 @@ impl Search<'_> {
             question,
             Question::Transactions { .. } | Question::Deleted(_)
         );
-        let limit = if is_list { DEADLINE_MAX } else { LOOKUP_WAIT };
+        let limit = if is_list {
+            DEADLINE_MAX
+        } else {
+            self.lookup_wait
+        };
         Deadline::after(limit.min(self.deadline.remaining() / 4 * 3))
     }
 }
@@ -173,6 +177,10 @@ impl StateElsewhere {
     /// Returns a piece of the blocks that follow the state.
     pub(super) async fn blocks(&self, offset: u64) -> Result<Bytes, Failure> {
         let question = Question::Blocks(self.state.clone(), offset);
+        if let (Asked::AnyVoter, 0, Some(probe)) = (&self.asked, offset, question.probe()) {
+            // This fails soon if the cell is away, so the consumer gets no heartbeat instead.
+            self.download(probe, 0, self.first_wait).await?;
+        }
         self.download(question, ANSWER_BYTES_MAX, PIECE_WAIT).await
     }
 
