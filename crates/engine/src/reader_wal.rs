@@ -5,7 +5,7 @@
 //!
 //! In place of the empty state it shows the database's [`crate::branch_view`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq};
@@ -19,6 +19,9 @@ use crate::shared::{Located, Shared};
 /// A read gives up after this many snapshots. A try fails only if the reader is suspended between two lines of code, while
 /// dirty pages are written or for dozens of applies.
 const TRIES_MAX: u32 = 1000;
+
+/// The most pages that a view keeps for its tracked reads.
+const KEPT_PAGES_MAX: usize = (8 << 20) / PAGE_SIZE;
 
 #[derive(Debug)]
 pub(crate) struct ReaderWal {
@@ -43,6 +46,8 @@ pub(crate) struct ReaderWal {
     is_cache_outdated: bool,
     /// The pages that SQLite has asked for during a tracked read.
     tracked: Option<BTreeSet<PageNo>>,
+    /// Verified pages, in place of the cache that SQLite drops. It is `None` until a view has had one tracked read.
+    kept: Option<BTreeMap<PageNo, Box<[u8]>>>,
 }
 
 impl ReaderWal {
@@ -60,6 +65,7 @@ impl ReaderWal {
             is_pinned: false,
             is_cache_outdated: false,
             tracked: None,
+            kept: None,
         }
     }
 
@@ -87,6 +93,7 @@ impl ReaderWal {
 
     pub(crate) fn unpin(&mut self) {
         self.is_pinned = false;
+        self.kept = None;
         self.end_read();
     }
 
@@ -97,6 +104,7 @@ impl ReaderWal {
     }
 
     pub(crate) fn take_tracked(&mut self) -> BTreeSet<PageNo> {
+        self.kept.get_or_insert_default();
         self.tracked.take().unwrap_or_default()
     }
 
@@ -108,9 +116,18 @@ impl ReaderWal {
         if self.dirty.read(page, into) {
             return Ok(());
         }
+        let kept = self.kept.as_ref().and_then(|kept| kept.get(&page));
+        if let Some(image) = kept.filter(|image| image.len() == into.len()) {
+            into.copy_from_slice(image);
+            return Ok(());
+        }
         self.shared
             .known
-            .read_page(inner, reading.version, page, into)
+            .read_page(inner, reading.version, page, into)?;
+        if let Some(kept) = self.kept.as_mut().filter(|it| it.len() < KEPT_PAGES_MAX) {
+            kept.insert(page, Box::from(&*into));
+        }
+        Ok(())
     }
 }
 

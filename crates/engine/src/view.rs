@@ -194,3 +194,6 @@ impl Drop for View {
 fn lock(wal: &std::sync::Mutex<ReaderWal>) -> MutexGuard<'_, ReaderWal> {
     wal.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+#[cfg(test)]
+mod tests;
