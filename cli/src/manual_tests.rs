@@ -41,8 +41,8 @@ fn commands(program: &str) -> Vec<Vec<String>> {
         let lines = examples.flat_map(|rest| rest.split_once("\n```").unwrap().0.lines());
         for arguments in lines.filter_map(|line| line.strip_prefix(program)) {
             // `shlex` drops comments, but knows no redirection.
-            let arguments = arguments.split(" > ").next().unwrap();
             let words = shlex::split(arguments).unwrap().into_iter();
+            let words = words.take_while(|word| word != ">");
             commands.push(words.filter(|word| word != "…").collect());
         }
     }

@@ -1,4 +1,5 @@
 //! A node with one real database and no cluster, for this crate's tests.
+#![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -81,8 +81,8 @@ pub trait Subscription: Debug + Send {
     /// Ends a watch, if there is one with this id.
     fn unwatch(&mut self, id: u64);
 
-    /// Asks for a state at this bookmark or later, and for no earlier one from now on. After a change of source, call it with the
-    /// socket's last bookmark.
+    /// Asks for a state at this bookmark or later. Earlier states may still come first, unless none has come yet. After a change
+    /// of source, call it with the socket's last bookmark.
     fn reach(&mut self, bookmark: Bookmark) -> Result<(), Failure>;
 
     /// Waits for the next message. It is cancel-safe. Nothing queues: a late call gets the newest answers.
