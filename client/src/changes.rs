@@ -233,6 +233,9 @@ impl Reader {
                 let was_inside = matches!(before, Since::Cursor(it) if it.inside.is_some());
                 let is_last_part = event.last && (event.snapshot || was_inside);
                 Some(match event.changes.is_empty() && !is_last_part {
+                    true if !event.last && before == self.request.since => {
+                        ChangeEvent::Stale("the node is still reading them".to_owned())
+                    }
                     true => ChangeEvent::Heartbeat(event.cursor),
                     false => ChangeEvent::Changes(event),
                 })

@@ -73,7 +73,8 @@ async function* events(settings: ChangesSettings, options: ChangesOptions, repor
       signal?.throwIfAborted();
       if (message.type === "end") return;
       if (message.type === "changes") {
-        reporter.set("live");
+        if (message.last || message.changes.length > 0) reporter.set("live");
+        else reporter.set("stale", "the node is still reading the changes");
         if (message.cursor === cursor && message.changes.length === 0) continue;
         const { type: _, ...event } = message;
         cursor = event.cursor;

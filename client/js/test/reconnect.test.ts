@@ -137,7 +137,7 @@ test("a node that is stale or silent does not count as live", async (context) =>
 
 const line = (message: object) => `${JSON.stringify(message)}\n`;
 const event = (cursor: string, ...tables: string[]) =>
-  line({ type: "changes", cursor, changes: tables.map((table) => ({ op: "drop", table })) });
+  line({ type: "changes", cursor, last: true, changes: tables.map((table) => ({ op: "drop", table })) });
 
 /** A database that gives these answers in turn. A text arrives byte by byte. */
 function answering(...answers: (string | Response)[]) {
@@ -165,6 +165,13 @@ test("a stream resumes after its last whole event", async () => {
   }
   assert.deepEqual(told, ["live", "0", "1🌊", "offline", "live", "2b", "stale", "offline", "3c"]);
   assert.deepEqual(asked, ["a now", "b 1", "a 1", "b 2", "a 2"]);
+});
+
+test("a node that is still reading changes is reported, and not left", async () => {
+  const { db } = answering(event("0") + event("0").replace("true", "false") + event("1", "a") + line({ type: "end" }));
+  const told: string[] = [];
+  for await (const { cursor } of db.changes({ onStatus: (status) => told.push(status) })) told.push(cursor);
+  assert.deepEqual(told, ["live", "0", "stale", "1"]);
 });
 
 test("a stream throws if it is refused, or never begins", async () => {

@@ -109,6 +109,15 @@ async fn stream_resumes_after_the_last_whole_line() {
 }
 
 #[tokio::test]
+async fn node_that_is_still_reading_is_reported_and_not_left() {
+    let first = line(&bookmark(1), &[]);
+    let late = first.replace("true", "false");
+    let server = MockServer::start([left_open(&[&first, &late, &line(&bookmark(2), &[1])])]).await;
+    let mut stream = open(&server.client()).await.unwrap();
+    check(&mut stream, &["heartbeat", "stale", "[1]"]).await;
+}
+
+#[tokio::test]
 async fn options_reach_the_node() {
     let server = MockServer::start([closed(&[&line(&bookmark(2), &[7]), &end(2)])]).await;
     let changes = server.client().database("shop").changes(Since::Snapshot);

@@ -8,6 +8,7 @@
 //! A database has one *decoder* for each format that is in use. It turns each transaction into an *entry* of encoded changes,
 //! and puts that into a *buffer* which all consumers share. A consumer is only a cursor. If the buffer lacks the entry that
 //! follows it, a *catch-up* makes that from the history, with the same code. So do snapshots and net changes.
+//! A replay of all tables also fills the buffer, because after a restart or a jump all consumers lack the same entries.
 //!
 //! - **No gap, no double.** A consumer takes only an entry whose base is its own position, checksum included. An entry
 //!   depends on its two states alone, so a count within it means the same at every node.

@@ -127,16 +127,18 @@ impl Mirror {
 
     fn check_cursor(&self, event: &Event) -> Result<(), Mismatch> {
         let (old, new) = (self.cursor, event.cursor);
+        // A heartbeat between two transactions may say that the next is not ready.
+        let last = event.last || (event.changes.is_empty() && new.inside.is_none());
         ensure!(
-            event.last == new.inside.is_none(),
+            last == new.inside.is_none(),
             "last is {} at {new}",
             event.last
         );
         ensure!(
-            !event.last || new.bookmark == event.bookmark,
+            !last || new.bookmark == event.bookmark,
             "{new} is not its event's bookmark"
         );
-        if event.changes.is_empty() && !event.last {
+        if event.changes.is_empty() && !last {
             ensure!(
                 old.is_none_or(|old| old == new),
                 "a heartbeat moves the cursor to {new}"
@@ -146,7 +148,7 @@ impl Mirror {
         let count = |cursor: Cursor| cursor.inside.map_or(0, |inside| inside.count);
         let received = old.map_or(0, count) + event.changes.len() as u64;
         ensure!(
-            event.last || count(new) == received,
+            last || count(new) == received,
             "{new} follows {received} changes"
         );
         let Some(old) = old else {

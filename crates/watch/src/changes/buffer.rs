@@ -13,6 +13,8 @@ use super::metrics::Share;
 pub(super) struct Buffer {
     /// The state that the decoder has reached. It is `None` until the decoder has read the tables.
     pub(super) head: Option<Position>,
+    /// A state that the copy had a moment ago. If `head` is older, the decoder is late.
+    pub(super) applied: Option<Position>,
     /// Why the copy may be missing transactions.
     pub(super) stale: Option<&'static str>,
     /// Why the decoder has ended.
@@ -39,6 +41,7 @@ impl Buffer {
     pub(super) fn new(context: &Context) -> Self {
         Self {
             head: None,
+            applied: None,
             stale: None,
             ended: None,
             spooled_count: 0,
@@ -57,10 +60,7 @@ impl Buffer {
             Some(Ordering::Equal) => return Found::Lost,
             Some(Ordering::Less) => {}
         }
-        let index = self
-            .entries
-            .partition_point(|it| at.reached(&it.header.next));
-        match self.entries.get(index) {
+        match self.entries.get(self.index_after(at)) {
             Some(entry) if entry.header.base == at => Found::Entry(entry),
             Some(entry) if at.reached(&entry.header.base) => Found::Lost,
             Some(_) | None => Found::Gap,
@@ -73,11 +73,40 @@ impl Buffer {
             Some(entry.header.base),
             "an entry is out of order"
         );
+        self.head = Some(entry.header.next);
+        self.append(Arc::new(entry));
+        self.trim(context, 1);
+    }
+
+    /// Adds entries from the history where there is a gap. They have all tables.
+    pub(super) fn fill(&mut self, entries: &[Arc<Entry>], context: &Context) {
+        // The replay's next files must still fit.
+        let spooled = usize::try_from(context.metrics.spool_bytes.get());
+        let takes_files = spooled.is_ok_and(|bytes| bytes <= context.config.spool_bytes / 4);
+        let Some(first) = entries.first() else {
+            return;
+        };
+        let mut later = self.entries.split_off(self.index_after(first.header.base));
+        let gap_end = later.front().map(|it| it.header.base).or(self.head);
+        for entry in entries {
+            let is_in_gap = gap_end.is_some_and(|end| end.reached(&entry.header.next));
+            if is_in_gap && (takes_files || !entry.is_spooled()) {
+                self.append(Arc::clone(entry));
+            }
+        }
+        self.entries.append(&mut later);
+        self.trim(context, 1);
+    }
+
+    fn append(&mut self, entry: Arc<Entry>) {
         self.spooled_count += u64::from(entry.is_spooled());
         self.bytes.add(entry.bytes);
-        self.head = Some(entry.header.next);
-        self.entries.push_back(Arc::new(entry));
-        self.trim(context, 1);
+        self.entries.push_back(entry);
+    }
+
+    fn index_after(&self, at: Position) -> usize {
+        self.entries
+            .partition_point(|it| at.reached(&it.header.next))
     }
 
     /// Moves the head without entries.

@@ -3,15 +3,17 @@
 //! This runs as a task of its own. So it gives back its view and its turn also if the consumer never asks again.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidemark_protocol::changes::ChangesRequest;
 use tidemark_protocol::{Failure, FailureKind, Position};
 use tidemark_rows::Pages;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::buffer::{Buffer, Found};
 use super::context::{Context, Job, Present, interrupted, unavailable};
+use super::decoder::Decoders;
 use super::encoder::{self, Encoder};
 use super::entry::{Entry, Header};
 use super::pages;
@@ -20,9 +22,11 @@ use super::selection::Selection;
 
 /// A replay ends after so many idle periods in a row, even if no other stream waits.
 const IDLE_PERIODS_MAX: usize = 30;
+/// A busy replay keeps its turn so many times as long as it took to begin, because it must then begin anew.
+const TURN_PER_BEGINNING: u32 = 4;
 
 /// Consecutive entries, or why there are no more.
-type Made = Result<Vec<Entry>, Failure>;
+type Made = Result<Vec<Arc<Entry>>, Failure>;
 
 /// The consumer's end of the task. Dropping it ends the task.
 pub(super) struct CatchUp {
@@ -95,7 +99,8 @@ impl Producer {
     }
 
     pub(super) async fn past_snapshot(self, at: Position) -> Result<(), Failure> {
-        let (past, _turn) = self.past(at).await?;
+        let (past, _turn) = self.past(at, self.context.config.wait_max).await?;
+        self.context.metrics.replays.inc();
         let state = past.state(self.selection.database, at).await?;
         let selection = Arc::clone(&self.selection);
         self.make_one(move |job| snapshot(job, &selection, at, &pages::of_past(job, &*state)))
@@ -103,7 +108,8 @@ impl Producer {
     }
 
     pub(super) async fn net(self, header: Header) -> Result<(), Failure> {
-        let (past, _turn) = self.past(header.base).await?;
+        let (past, _turn) = self.past(header.base, self.context.config.wait_max).await?;
+        self.context.metrics.replays.inc();
         let old = past.state(self.selection.database, header.base).await?;
         let new = past.state(self.selection.database, header.next).await?;
         let selection = Arc::clone(&self.selection);
@@ -115,16 +121,25 @@ impl Producer {
         .await
     }
 
-    /// Replays the history from a position until the buffer can take over, or the consumer is too slow.
+    /// Replays the history from a position until the buffer can take over, the consumer is too slow, or others have
+    /// waited long. It waits up to `wait_max` for its turn.
     pub(super) async fn replay(
         self,
         from: Position,
         buffer: watch::Receiver<Buffer>,
+        wait_max: Duration,
     ) -> Result<(), Failure> {
         let Self {
             context, selection, ..
         } = &self;
-        let (past, _turn) = self.past(from).await?;
+        let (past, _turn) = self.past(from, wait_max).await?;
+        if matches!(buffer.borrow().after(from), Found::Entry(it) if selection.can_share(it)) {
+            // Another replay has filled the gap meanwhile.
+            self.deliver(Vec::new());
+            return Ok(());
+        }
+        context.metrics.replays.inc();
+        let (began, mut turn_ends) = (Instant::now(), None);
         let replay = Replay::begin(past, selection.database, from, &context.config.folder).await?;
         let mut replaying = Replaying {
             replay,
@@ -134,7 +149,9 @@ impl Producer {
         while let Some(room) = self.room().await {
             let at = replaying.replay.position();
             let is_buffered = !matches!(buffer.borrow().after(at), Found::Gap);
-            if replaying.is_at_end() || (at != from && is_buffered) {
+            let gives_way =
+                turn_ends.is_some_and(|end| Instant::now() >= end) && context.replays.is_awaited();
+            if replaying.is_at_end() || (at != from && (is_buffered || gives_way)) {
                 break;
             }
             if !replaying.replay.load().await? {
@@ -149,6 +166,14 @@ impl Producer {
                 Ok((entries, outcome.map(|()| replaying)))
             };
             let (entries, outcome) = context.run(turn).await?;
+            let length = context
+                .config
+                .replay_turn
+                .max(began.elapsed() * TURN_PER_BEGINNING);
+            turn_ends.get_or_insert(began + length);
+            if selection.request.tables.is_none() {
+                Decoders::fill(context, selection, &buffer, &entries);
+            }
             // The consumer gets all that precedes a failure.
             room.send(Ok(entries));
             replaying = outcome?;
@@ -156,16 +181,18 @@ impl Producer {
         Ok(())
     }
 
-    async fn past(&self, at: Position) -> Result<(Arc<dyn Past>, OwnedSemaphorePermit), Failure> {
+    async fn past(
+        &self,
+        at: Position,
+        wait_max: Duration,
+    ) -> Result<(Arc<dyn Past>, OwnedSemaphorePermit), Failure> {
         let Some(past) = self.context.past.clone() else {
             let text = format!(
                 "this node has no history of position {at}: begin again with since=snapshot"
             );
             return Err(Failure::new(FailureKind::Gone, text));
         };
-        let turn = self.context.replays.take().await?;
-        self.context.metrics.replays.inc();
-        Ok((past, turn))
+        Ok((past, self.context.replays.take(wait_max).await?))
     }
 
     async fn make_one(
@@ -173,9 +200,14 @@ impl Producer {
         make: impl FnOnce(&Job) -> Result<Entry, Failure> + Send + 'static,
     ) -> Result<(), Failure> {
         let entry = self.context.run(make).await?;
-        // The channel is empty, so this fails only if the consumer has gone.
-        let _ = self.made.try_send(Ok(vec![entry]));
+        self.deliver(vec![Arc::new(entry)]);
         Ok(())
+    }
+
+    /// Sends all that this task makes.
+    fn deliver(&self, entries: Vec<Arc<Entry>>) {
+        // The channel is empty, so this fails only if the consumer has gone.
+        let _ = self.made.try_send(Ok(entries));
     }
 
     /// Waits until the consumer has taken the last entries. Returns `None` if the replay must give up its turn.
@@ -200,7 +232,8 @@ struct Replaying {
 
 impl Replaying {
     /// Makes about one part's worth of entries, and releases the replay.
-    fn turn(&mut self, job: &Job, entries: &mut Vec<Entry>) -> Result<(), Failure> {
+    fn turn(&mut self, job: &Job, entries: &mut Vec<Arc<Entry>>) -> Result<(), Failure> {
+        job.context.check_disk(1)?;
         let mut encoder = match self.encoder.take() {
             Some(encoder) => encoder,
             None => open(&self.selection, &pages::of_past(job, &self.replay.state()))?,
@@ -222,7 +255,7 @@ impl Replaying {
             let written = step.written.iter().copied();
             let entry = encoder.advance(&job.context, header, (&old, &new), written)?;
             bytes += entry.bytes;
-            entries.push(entry);
+            entries.push(Arc::new(entry));
         }
         self.replay.release();
         self.encoder = Some(encoder);

@@ -20,6 +20,11 @@ pub struct ChangesConfig {
     pub inboxes_bytes: usize,
     /// The size of all files of snapshots and large transactions. Snapshots may take three quarters.
     pub spool_bytes: usize,
+    /// Files leave this much of the disk free, which the history needs to record. Snapshots leave twice as much, because
+    /// below that old history is removed.
+    pub free_bytes_min: u64,
+    /// On a small disk they leave one of so many parts instead.
+    pub free_part_min: u64,
     /// The streams that may read the history at once.
     pub replays_max: usize,
     /// The snapshots of the present that may be written at once.
@@ -28,6 +33,8 @@ pub struct ChangesConfig {
     pub wait_max: Duration,
     /// How often a replay whose consumer takes nothing looks whether another stream needs its turn.
     pub replay_idle: Duration,
+    /// The shortest time after which a busy replay gives its turn to a stream that waits.
+    pub replay_turn: Duration,
     /// The longest time between two messages.
     pub heartbeat: Duration,
     /// How often a decoder looks whether its copy is stale or gone.
@@ -47,10 +54,13 @@ impl ChangesConfig {
             inbox_bytes: 64 << 20,
             inboxes_bytes: 128 << 20,
             spool_bytes: 16 << 30,
+            free_bytes_min: 1 << 30,
+            free_part_min: 20,
             replays_max: 2,
             snapshots_max: 4,
             wait_max: Duration::from_secs(4),
             replay_idle: Duration::from_secs(1),
+            replay_turn: Duration::from_secs(2),
             heartbeat: Duration::from_secs(15),
             poll: Duration::from_millis(500),
             linger: Duration::from_secs(300),

@@ -5,6 +5,7 @@ mod open;
 use std::collections::VecDeque;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidemark_protocol::changes::{Cursor, Forward, Item};
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Position};
@@ -16,7 +17,10 @@ use super::catch_up::CatchUp;
 use super::context::{Context, Stop, interrupted};
 use super::entry::{Entry, Header};
 use super::metrics::Share;
-use super::selection::{Reading, Selection, heartbeat, lost};
+use super::selection::{Reading, Selection, heartbeat, late_heartbeat, lost};
+
+/// How long a stream that has begun waits for its turn to replay. A new one is refused much sooner.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(600);
 
 pub(super) struct Consumer {
     context: Arc<Context>,
@@ -27,13 +31,15 @@ pub(super) struct Consumer {
     /// The entry that follows the cursor's bookmark.
     reading: Option<Reading>,
     /// The next entries, from `catch_up`.
-    made: VecDeque<Entry>,
+    made: VecDeque<Arc<Entry>>,
     catch_up: Option<CatchUp>,
     /// Whether the client is still waiting to hear where the stream begins.
     owes_beginning: bool,
     /// Whether the last item said that the copy is stale.
     told_stale: bool,
     heartbeat_at: Instant,
+    /// How long the next replay may wait for its turn.
+    turn_wait: Duration,
     _counted: Share,
 }
 
@@ -51,6 +57,7 @@ impl Consumer {
             forward_or_fail(&self.context, self.selection.database, failure, until)
         })?;
         self.owes_beginning = false;
+        self.turn_wait = TURN_WAIT_MAX;
         self.told_stale = matches!(item, Item::Stale(_));
         self.heartbeat_at = Instant::now() + self.context.config.heartbeat;
         Ok(item)
@@ -59,12 +66,12 @@ impl Consumer {
     async fn next_item(&mut self) -> Result<Item, Failure> {
         loop {
             // Whatever changes in the buffer from here on ends the wait below.
-            let stale = match &*self.buffer.borrow_and_update() {
+            let (stale, applied) = match &*self.buffer.borrow_and_update() {
                 Buffer {
                     ended: Some(failure),
                     ..
                 } => return Err(failure.clone()),
-                buffer => buffer.stale,
+                buffer => (buffer.stale, buffer.applied),
             };
             let is_at_end = self.selection.request.until.map(Cursor::from) == Some(self.cursor);
             if !is_at_end && self.reading.is_none() {
@@ -73,7 +80,7 @@ impl Consumer {
             let is_due = || Instant::now() >= self.heartbeat_at;
             let is_waiting = self.reading.is_none() && self.catch_up.is_some();
             if self.owes_beginning && (!is_waiting || is_due()) {
-                return Ok(heartbeat(self.cursor));
+                return Ok(self.heartbeat(is_waiting));
             }
             if is_at_end {
                 return Ok(Item::End(self.cursor));
@@ -90,13 +97,21 @@ impl Consumer {
             let is_idle = !has_skipped && !is_waiting;
             if is_due() || (is_idle && stale.is_some() != self.told_stale) {
                 let stale = stale.map(|why| Item::Stale(why.to_owned()));
-                return Ok(stale.unwrap_or_else(|| heartbeat(self.cursor)));
+                let is_late = is_waiting || applied.is_some_and(|it| !self.position().reached(&it));
+                return Ok(stale.unwrap_or_else(|| self.heartbeat(is_late)));
             }
             if has_skipped {
                 tokio::task::consume_budget().await;
             } else {
                 self.wait().await?;
             }
+        }
+    }
+
+    fn heartbeat(&self, is_late: bool) -> Item {
+        match is_late {
+            true => late_heartbeat(self.cursor),
+            false => heartbeat(self.cursor),
         }
     }
 
@@ -107,7 +122,7 @@ impl Consumer {
     /// Returns the entry that follows the cursor if it is ready. Otherwise it starts a catch-up, if one is needed.
     fn find(&mut self) -> Result<Option<Reading>, Failure> {
         let entry = match self.made.pop_front() {
-            Some(entry) => Some(Arc::new(entry)),
+            Some(entry) => Some(entry),
             None if self.catch_up.is_some() => None,
             None => self.look_up()?,
         };
@@ -148,7 +163,9 @@ impl Consumer {
                 Found::Lost => return Err(lost(self.cursor)),
                 Found::Entry(_) | Found::Gap => {}
             }
-            CatchUp::spawn(context, selection, |task| task.replay(at, buffer.clone()))
+            CatchUp::spawn(context, selection, |task| {
+                task.replay(at, buffer.clone(), self.turn_wait)
+            })
         });
         Ok(None)
     }

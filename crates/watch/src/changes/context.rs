@@ -1,8 +1,8 @@
 //! What all streams of a node share.
 
-use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use std::{fmt, io};
 
 use prometheus_client::metrics::gauge::Gauge;
 use tidemark_engine::View;
@@ -45,8 +45,8 @@ impl Context {
             past,
             metrics: Metrics::default(),
             decoders: Decoders::default(),
-            replays: Turns::new("read the history", config.replays_max, config.wait_max),
-            snapshots: Turns::new("take a snapshot", config.snapshots_max, config.wait_max),
+            replays: Turns::new("read the history", config.replays_max),
+            snapshots: Turns::new("take a snapshot", config.snapshots_max),
             config,
             threads,
         }
@@ -75,6 +75,22 @@ impl Context {
     pub(super) async fn open(&self, database: DatabaseId) -> Result<OpenCopy, Failure> {
         let opened = timeout(self.config.wait_max, self.copies.open(database)).await;
         opened.ok().flatten().ok_or_else(|| unreadable(database))
+    }
+
+    /// Makes the folder of temporary files, and fails unless its disk has so many times the reserve free. It blocks.
+    pub(super) fn check_disk(&self, reserves: u64) -> Result<(), Failure> {
+        let config = &self.config;
+        let disk = std::fs::create_dir_all(&config.folder)
+            .and_then(|()| Ok(rustix::fs::statvfs(&config.folder)?))
+            .map_err(|error| unwritable(&error))?;
+        let [free, all] = [disk.f_bavail, disk.f_blocks].map(|it| it.saturating_mul(disk.f_frsize));
+        let reserved = reserves * config.free_bytes_min.min(all / config.free_part_min);
+        if free > reserved {
+            return Ok(());
+        }
+        Err(unwritable(&io::Error::other(format!(
+            "the disk has {free} bytes free, and {reserved} are kept for the log and the history"
+        ))))
     }
 }
 
@@ -116,25 +132,23 @@ impl Present {
 pub(super) struct Turns {
     what: &'static str,
     count: usize,
-    wait_max: Duration,
     free: Arc<Semaphore>,
     waiting: Gauge,
 }
 
 impl Turns {
-    fn new(what: &'static str, count: usize, wait_max: Duration) -> Self {
+    fn new(what: &'static str, count: usize) -> Self {
         Self {
             what,
             count,
-            wait_max,
             free: Arc::new(Semaphore::new(count)),
             waiting: Gauge::default(),
         }
     }
 
-    pub(super) async fn take(&self) -> Result<OwnedSemaphorePermit, Failure> {
+    pub(super) async fn take(&self, wait_max: Duration) -> Result<OwnedSemaphorePermit, Failure> {
         let _waiting = Share::new(&self.waiting, 1);
-        let turn = timeout(self.wait_max, Arc::clone(&self.free).acquire_owned()).await;
+        let turn = timeout(wait_max, Arc::clone(&self.free).acquire_owned()).await;
         turn.ok().and_then(Result::ok).ok_or_else(|| {
             let Self { what, count, .. } = self;
             overloaded(format!(
@@ -167,6 +181,12 @@ pub(super) fn overloaded(text: String) -> Failure {
 
 pub(super) fn unavailable(text: String) -> Failure {
     Failure::new(FailureKind::Unavailable, text).retry_after(RETRY_AFTER)
+}
+
+pub(super) fn unwritable(error: &io::Error) -> Failure {
+    overloaded(format!(
+        "cannot write changes to a temporary file: {error}; try another node"
+    ))
 }
 
 pub(super) fn unreadable(database: DatabaseId) -> Failure {

@@ -25,6 +25,7 @@ use super::inbox::Inbox;
 use super::metrics::Share;
 use super::pages::{self, Rewound};
 use super::past::differing_pages;
+use super::selection::Selection;
 use crate::{CopyInfo, OpenCopy};
 
 /// A decoder is busy if it finds work this soon after a round, twice in a row. It then waits for the timer's next tick, because
@@ -75,6 +76,25 @@ impl Decoders {
         running.used = Instant::now();
         set_stale(&running.buffer, copy);
         running.buffer.subscribe()
+    }
+
+    /// Offers entries from the history to all consumers of a buffer, if its decoder still runs.
+    pub(super) fn fill(
+        context: &Context,
+        selection: &Selection,
+        buffer: &watch::Receiver<Buffer>,
+        entries: &[Arc<Entry>],
+    ) {
+        let copy = context.copies.find(selection.database);
+        let all = context.decoders.0.lock();
+        if let Some(running) = copy.and_then(|it| all.get(&(it.id, selection.request.format)))
+            && running.buffer.subscribe().same_channel(buffer)
+        {
+            running.buffer.send_if_modified(|buffer| {
+                buffer.fill(entries, context);
+                false
+            });
+        }
     }
 
     pub(super) fn stop(&self) {
@@ -133,21 +153,27 @@ impl Decoder {
     async fn poll(&self) -> Failure {
         let Context { config, copies, .. } = &*self.context;
         let (mut head, mut spooled_count, mut spooled_at) = (None, 0, None);
+        let mut applied = None;
         loop {
             sleep(config.poll).await;
+            let applied_before = applied.take();
             if self.retires() {
                 return interrupted();
             }
             // Without consumers, a copy on demand may be evicted.
             if !self.buffer.is_closed() {
                 match copies.find(self.database) {
-                    Some(copy) if copy.id == self.local_id => self.observe(&copy),
+                    Some(copy) if copy.id == self.local_id => {
+                        applied = copy.position;
+                        self.observe(&copy);
+                    }
                     Some(_) | None => {
                         return Failure::new(FailureKind::NoDatabase, "the copy is gone");
                     }
                 }
             }
             self.buffer.send_if_modified(|buffer| {
+                buffer.applied = applied_before;
                 // Consumers have had time to take the newest entry unless it is new.
                 let is_new = std::mem::replace(&mut head, buffer.head) != buffer.head;
                 buffer.trim(&self.context, is_new.into());
@@ -192,14 +218,17 @@ impl Decoder {
         let mut failing: Option<Deadline> = None;
         let mut was_soon = false;
         loop {
-            let is_first = encoder.is_none();
+            let (is_first, head) = (encoder.is_none(), self.buffer.borrow().head);
             let outcome = self.round(encoder.take()).await;
             match outcome {
                 Ok(next) => (encoder, failing) = (Some(next), None),
                 Err(failure) => {
                     let wait_max = self.context.config.wait_max;
                     let deadline = failing.get_or_insert_with(|| Deadline::after(wait_max));
-                    if is_first && (deadline.has_passed() || !failure.kind.retryable()) {
+                    // If the head has moved, one transaction has failed. That concerns only the consumers that want it.
+                    let is_unreadable = is_first && self.buffer.borrow().head == head;
+                    if is_unreadable && (deadline.has_passed() || !failure.kind.retryable()) {
+                        tracing::info!(db = %self.database, %failure, "a decoder of changes ends");
                         return failure;
                     }
                     self.inbox.clear();

@@ -8,7 +8,7 @@ use tidemark_engine::Spill;
 use tidemark_protocol::transaction::Backing as _;
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId};
 
-use super::context::{Context, overloaded};
+use super::context::{Context, overloaded, unwritable};
 use super::metrics::Share;
 
 /// A message consists of whole runs, so it is nearly full with this many.
@@ -166,16 +166,15 @@ impl<'c> EntryBuilder<'c> {
         let share = spooled.get_or_insert_with(|| Share::new(&metrics.spool_bytes, 0));
         share.add(self.lines.len());
         // Snapshots that are read slowly must leave room for other consumers' transactions.
-        let quarters = if self.entry.header.is_snapshot() {
-            3
-        } else {
-            4
+        let (quarters, reserves) = match self.entry.header.is_snapshot() {
+            true => (3, 2),
+            false => (4, 1),
         };
         let max = config.spool_bytes / 4 * quarters;
         if share.own() > max {
             let at = self.entry.header.next;
             let text = format!(
-                "the changes at position {at} exceed the limit of {max} bytes: ask for fewer tables"
+                "the changes at position {at} exceed the limit of {max} bytes: ask for fewer tables, or raise --spool-size"
             );
             return Err(Failure::new(FailureKind::TooLarge, text));
         }
@@ -184,21 +183,15 @@ impl<'c> EntryBuilder<'c> {
                 "snapshots and large transactions would take more than {max} bytes on this node: try again"
             )));
         }
-        self.write().map_err(|error| {
-            overloaded(format!(
-                "cannot write changes to a temporary file: {error}; try another node"
-            ))
-        })
+        self.context.check_disk(reserves)?;
+        self.write().map_err(|error| unwritable(&error))
     }
 
     fn write(&mut self) -> io::Result<()> {
         let config = &self.context.config;
         let mut file = match self.file.take() {
             Some(file) => file,
-            None => {
-                std::fs::create_dir_all(&config.folder)?;
-                Box::new(Spill::new(&config.folder)?)
-            }
+            None => Box::new(Spill::new(&config.folder)?),
         };
         let offset = file.bytes().len();
         file.extend(&self.lines)?;

@@ -89,7 +89,13 @@ impl Selection {
         };
         let cursor = cursor_after(sent + count);
         let mut out = Vec::with_capacity(bytes);
-        begin_message(&mut out, cursor, bookmark, Some(header));
+        begin_message(
+            &mut out,
+            cursor,
+            bookmark,
+            Some(header),
+            cursor.inside.is_none(),
+        );
         let envelope = self.envelope(header);
         let mut order = *sent;
         for (run, skipped) in runs {
@@ -158,8 +164,17 @@ impl Selection {
 }
 
 pub(super) fn heartbeat(cursor: Cursor) -> Item {
+    empty_message(cursor, cursor.inside.is_none())
+}
+
+/// Says that more follows the cursor, and is not ready. After `stale`, clients would go elsewhere and begin that work again.
+pub(super) fn late_heartbeat(cursor: Cursor) -> Item {
+    empty_message(cursor, false)
+}
+
+fn empty_message(cursor: Cursor, last: bool) -> Item {
     let mut out = Vec::with_capacity(FRAME_BYTES);
-    begin_message(&mut out, cursor, cursor.bookmark, None);
+    begin_message(&mut out, cursor, cursor.bookmark, None, last);
     out.extend_from_slice(b"]}");
     Item::Changes {
         cursor,
@@ -176,7 +191,13 @@ pub(super) fn lost(cursor: Cursor) -> Failure {
     Failure::new(FailureKind::LostCursor, text)
 }
 
-fn begin_message(out: &mut Vec<u8>, cursor: Cursor, bookmark: Bookmark, header: Option<&Header>) {
+fn begin_message(
+    out: &mut Vec<u8>,
+    cursor: Cursor,
+    bookmark: Bookmark,
+    header: Option<&Header>,
+    last: bool,
+) {
     put(
         out,
         format_args!(r#"{{"type":"changes","cursor":"{cursor}","bookmark":"{bookmark}""#),
@@ -190,7 +211,6 @@ fn begin_message(out: &mut Vec<u8>, cursor: Cursor, bookmark: Bookmark, header: 
     if header.map_or(cursor.is_in_snapshot(), Header::is_snapshot) {
         out.extend_from_slice(br#","snapshot":true"#);
     }
-    let last = cursor.inside.is_none();
     put(out, format_args!(r#","last":{last},"changes":["#));
 }
 

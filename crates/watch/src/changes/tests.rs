@@ -4,6 +4,7 @@
 
 mod bounds;
 mod cursors;
+mod delays;
 mod golden;
 mod random;
 

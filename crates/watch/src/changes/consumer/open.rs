@@ -82,6 +82,7 @@ impl Consumer {
             owes_beginning: cursor.inside.is_none() && since != Since::Snapshot,
             told_stale: false,
             heartbeat_at,
+            turn_wait: config.wait_max,
             _counted: Share::new(&context.metrics.consumers, 1),
         };
         let may_be_present = match named {
@@ -102,7 +103,7 @@ impl Consumer {
             cursor,
             ..
         } = self;
-        let turn = context.snapshots.take().await?;
+        let turn = context.snapshots.take(context.config.wait_max).await?;
         let copy = context.open(selection.database).await?;
         let present = context.run(|_| Present::of(copy)).await?;
         if !cursor.is_in_snapshot() {

@@ -64,7 +64,7 @@ async fn third_replay_is_refused_while_two_run() {
     let fixture = Fixture::with_table();
     let server = fixture.voter(|config| config.replay_idle *= 100);
     let [since, ..] = [30; 5].map(|count| fixture.insert(count));
-    let request = || json!({"since": since});
+    let request = || json!({"since": since, "tables": "t"});
     let (first, _second) = (server.open(request()).await, server.open(request()).await);
     assert_eq!(server.refusal(request()).await, FailureKind::Overloaded);
     drop(first);
@@ -134,6 +134,20 @@ async fn decoders_share_the_limits_of_the_node() {
     );
     settle().await;
     assert!(fixture.node.listeners().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_leave_the_reserve_of_the_disk() {
+    let fixture = Fixture::with_table();
+    let server = fixture.voter(|it| (it.free_bytes_min, it.free_part_min) = (u64::MAX, 1));
+    let [old, _] = [100, 1].map(|count| fixture.insert(count));
+    for since in [json!("snapshot"), json!(old)] {
+        let failure = server.try_open(json!({"since": since})).await.unwrap_err();
+        assert_eq!(failure.kind, FailureKind::Overloaded);
+        assert!(failure.message.contains("kept for the log"), "{failure}");
+    }
+    let mut client = server.open(json!({})).await;
+    assert_eq!(client.read_to(fixture.insert(1)).await.len(), 1);
 }
 
 /// The owner pins a snapshot instead of copying so many old pages.
