@@ -70,7 +70,7 @@ pub enum ChangeEvent<C = Change> {
     Changes(Event<C>),
     /// Nothing else has changed up to this cursor. Store it too, or the stored one may grow too old.
     Heartbeat(Cursor),
-    /// Changes are delayed for this reason, until the next item. The client keeps trying.
+    /// Changes are delayed for this reason, until the next item without `stale`. The client keeps trying.
     Stale(String),
 }
 
@@ -229,7 +229,13 @@ impl Reader {
         Ok(match message {
             Message::Changes(event) => {
                 let before = std::mem::replace(&mut self.request.since, event.cursor.into());
-                self.reconnect.record_message(before != self.request.since);
+                let has_moved = before != self.request.since;
+                // A stale node only confirms where the stream resumes.
+                if event.stale.is_some() && self.has_begun && !has_moved && event.changes.is_empty()
+                {
+                    return Ok(None);
+                }
+                self.reconnect.record_message(has_moved);
                 let was_inside = matches!(before, Since::Cursor(it) if it.inside.is_some());
                 let is_last_part = event.last && (event.snapshot || was_inside);
                 Some(match event.changes.is_empty() && !is_last_part {

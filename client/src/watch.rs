@@ -66,6 +66,7 @@ pub enum WatchEvent {
     /// The first answer, or one that differs from the last.
     Answer(LiveAnswer),
     /// The last answer may be old, for this reason. The client keeps trying, and then gives an answer even if it is equal.
+    /// A new answer from a node that is still stale is followed by this again.
     Stale(String),
 }
 
@@ -249,7 +250,8 @@ impl Source {
 enum Given {
     Nothing,
     Answer(ETag),
-    Stale,
+    /// It has the ETag of the answer before.
+    Stale(Option<ETag>),
     End,
 }
 
@@ -289,14 +291,13 @@ impl Reader {
         wanted: &mut Option<Bookmark>,
     ) -> Result<Option<(Given, Item)>, Error> {
         latest.end.clone().map_or(Ok(()), Err)?;
-        let is_new = match self.given {
-            Given::Answer(given) => latest
-                .answer
-                .as_ref()
-                .is_some_and(|(etag, _)| *etag != given),
-            Given::Stale => latest.stale.is_none(),
-            Given::Nothing | Given::End => latest.answer.is_some(),
+        let (given, was_stale) = match self.given {
+            Given::Answer(etag) => (Some(etag), false),
+            Given::Stale(etag) => (etag, true),
+            Given::Nothing | Given::End => (None, false),
         };
+        let has_recovered = was_stale && latest.stale.is_none();
+        let is_new = has_recovered || latest.answer.as_ref().map(|(etag, _)| *etag) != given;
         let follows = is_new && self.source.every.is_none();
         *wanted = wanted
             .or_else(|| self.source.session.state().bookmark())
@@ -304,8 +305,8 @@ impl Reader {
         if is_new && let Some((etag, answer)) = latest.answer_at(*wanted)? {
             return Ok(Some((Given::Answer(etag), answer.map(WatchEvent::Answer))));
         }
-        let reason = latest.stale.clone().filter(|_| self.given != Given::Stale);
-        Ok(reason.map(|reason| (Given::Stale, Ok(WatchEvent::Stale(reason)))))
+        let reason = latest.stale.clone().filter(|_| !was_stale);
+        Ok(reason.map(|reason| (Given::Stale(given), Ok(WatchEvent::Stale(reason)))))
     }
 }
 

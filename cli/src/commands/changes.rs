@@ -126,6 +126,8 @@ impl Consumer {
                 event = stream.next() => event,
                 () = sleep_until(self.save_at), if self.unsaved.is_some() => continue,
             };
+            let stays_stale =
+                matches!(&event, Some(Ok(ChangeEvent::Changes(it))) if it.stale.is_some());
             let cursor = match event.transpose().map_err(|error| explain(error, args))? {
                 None => return Ok(()),
                 Some(ChangeEvent::Stale(reason)) => {
@@ -148,7 +150,7 @@ impl Consumer {
                 }
             };
             self.unsaved = Some(cursor);
-            if std::mem::take(&mut is_stale) {
+            if !stays_stale && std::mem::take(&mut is_stale) {
                 note!("the stream continues");
             }
         }

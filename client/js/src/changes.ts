@@ -46,18 +46,13 @@ export interface ChangesSettings {
 }
 
 type Message =
-  ({ type: "changes" } & ChangeEvent) | { type: "end" } | StaleMessage | (ErrorMessage & { wait?: number });
+  | ({ type: "changes"; stale?: string } & ChangeEvent)
+  | { type: "end" }
+  | StaleMessage
+  | (ErrorMessage & { wait?: number });
 
 export async function* changes(settings: ChangesSettings, options: ChangesOptions): AsyncGenerator<ChangeEvent, void> {
   const reporter = new StatusReporter(options.onStatus);
-  try {
-    yield* events(settings, options, reporter);
-  } finally {
-    reporter.set("closed");
-  }
-}
-
-async function* events(settings: ChangesSettings, options: ChangesOptions, reporter: StatusReporter) {
   const { nodes, database, deadline } = settings;
   const { signal } = options;
   const query = queryOf(options);
@@ -73,10 +68,11 @@ async function* events(settings: ChangesSettings, options: ChangesOptions, repor
       signal?.throwIfAborted();
       if (message.type === "end") return;
       if (message.type === "changes") {
-        if (message.last || message.changes.length > 0) reporter.set("live");
+        const { type: _, stale, ...event } = message;
+        if (stale) reporter.set("stale", stale);
+        else if (message.last || message.changes.length > 0) reporter.set("live");
         else reporter.set("stale", "the node is still reading the changes");
         if (message.cursor === cursor && message.changes.length === 0) continue;
-        const { type: _, ...event } = message;
         cursor = event.cursor;
         yield event;
       } else if (message.type === "stale") {

@@ -34,7 +34,8 @@ export interface LiveSettings {
   deadline: number;
 }
 
-type Message = { type: "state"; bookmark: string; answers: Answer[] } | StaleMessage | ErrorMessage;
+type State = { type: "state"; bookmark: string; answers: Answer[]; stale?: string };
+type Message = State | StaleMessage | ErrorMessage;
 type Timer = ReturnType<typeof setTimeout>;
 
 interface Entry {
@@ -52,6 +53,8 @@ export class LiveSocket {
   readonly #backoff = new Backoff();
   #lastId = 0;
   #node = "";
+  /** How many stale nodes it has left in a row. */
+  #staleNodes = 0;
   #connection: AbortController | undefined;
   /** Set while the connection is open. */
   #socket: Socket | undefined;
@@ -153,11 +156,10 @@ export class LiveSocket {
   #receive(message: Message): void {
     switch (message.type) {
       case "state":
-        this.#onState(message.bookmark, message.answers);
+        this.#onState(message);
         break;
       case "stale":
-        if (this.#settings.nodes.count > 1) this.#reconnect("stale", message.message);
-        else this.#setStatus("stale", message.message);
+        this.#onStale(message.message);
         break;
       case "error":
         if (message.id === undefined) this.#onSocketError(message);
@@ -166,12 +168,21 @@ export class LiveSocket {
     }
   }
 
-  #onState(bookmark: string, answers: Answer[]): void {
+  #onState({ bookmark, answers, stale }: State): void {
+    if (!stale) this.#staleNodes = 0;
     const byId = new Map(answers.map((answer) => [answer.id, answer]));
     if (bookmark > this.#reaching) this.#reaching = bookmark;
     for (const [id, { live }] of this.#entries) live.apply(bookmark, byId.get(id));
     for (const { live, session } of this.#entries.values()) if (live.bookmark) session?.observe(live.bookmark);
-    for (const { live } of this.#entries.values()) live.deliver();
+    for (const { live } of this.#entries.values()) live.deliver(stale);
+  }
+
+  /** If all nodes are stale, it stays with one for a heartbeat. Otherwise a new watch would get no answer. */
+  #onStale(reason: string): void {
+    const { count } = this.#settings.nodes;
+    this.#staleNodes = (this.#staleNodes + 1) % (count + 1);
+    if (count > 1 && this.#staleNodes > 0) this.#reconnect("stale", reason);
+    else this.#setStatus("stale", reason);
   }
 
   #onSocketError({ status, kind, message }: ErrorMessage): void {

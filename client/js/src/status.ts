@@ -1,8 +1,5 @@
 /** Tells the user whether a stream or a watch is current. */
 
-/** A stale node sends what it has, and then says again that it is stale. It has recovered if that stays away this long. */
-const RECOVERY_MS = 500;
-
 /**
  * - `live`: changes arrive as they happen.
  * - `stale`: the node has lost its source, so it may miss newer writes.
@@ -21,26 +18,13 @@ const logStatus: StatusListener = (status, reason) => {
 export class StatusReporter {
   current: Status | "connecting" | "closed" = "connecting";
   readonly #listener: StatusListener;
-  #wasStale = false;
-  #recovery: ReturnType<typeof setTimeout> | undefined;
 
   constructor(listener = logStatus) {
     this.#listener = listener;
   }
 
   set(status: Status | "closed", reason = ""): void {
-    if (this.current === "closed") return;
-    if (status === "live" && this.#wasStale) {
-      this.#recovery ??= setTimeout(() => {
-        this.#wasStale = false;
-        this.set("live");
-      }, RECOVERY_MS);
-      return;
-    }
-    clearTimeout(this.#recovery);
-    this.#recovery = undefined;
-    this.#wasStale ||= status === "stale";
-    if (status === this.current) return;
+    if (this.current === "closed" || status === this.current) return;
     this.current = status;
     if (status !== "closed") call(this.#listener, status, reason);
   }

@@ -5,6 +5,9 @@ import { named } from "./result.js";
 import { call, type Status, type StatusListener, StatusReporter } from "./status.js";
 import { failed } from "./stream.js";
 
+/** The code of an answer that exceeds the limit. */
+const TOO_LARGE = 7907;
+
 /** The whole answer of a live query. Its arrays and objects are the caller's to change. */
 export interface LiveResult<T = Record<string, unknown>> {
   /** The rows, as objects by column name. */
@@ -46,7 +49,7 @@ export interface Answer {
   columns?: string[];
   rows?: unknown[][];
   patch?: { at: number; delete: number; insert: unknown[][] }[];
-  error?: { message: string };
+  error?: { code: number; message: string };
 }
 
 export interface Query extends WatchOptions {
@@ -100,7 +103,7 @@ export class LiveQuery {
     if (answer && answer.etag !== this.#etag) {
       this.#rows = answer.rows ?? patched(this.#rows, answer.patch);
       this.#columns = answer.columns ?? this.#columns;
-      this.#error = answer.error && failed("sql", answer.error.message);
+      this.#error = answer.error && failed(answer.error.code === TOO_LARGE ? "too_large" : "sql", answer.error.message);
       this.#etag = answer.etag;
       this.#hasNews = true;
     }
@@ -111,9 +114,9 @@ export class LiveQuery {
   }
 
   /** Tells the user what `apply` has changed. */
-  deliver(): void {
+  deliver(stale: string | undefined): void {
     if (!this.isAnswered || this.bookmark === null) return;
-    this.reporter.set("live");
+    this.reporter.set(stale ? "stale" : "live", stale);
     if (this.#hasNews && this.status !== "closed") {
       this.#hasNews = false;
       if (this.#error) call(this.query.onError ?? console.error, this.#error);

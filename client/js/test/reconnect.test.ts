@@ -117,7 +117,7 @@ test("a stale node and a patch that does not fit each end the connection", async
   const socket = await accept();
   assert.equal(socket.sent[1]?.etag, "a");
   socket.say(state(2, whole(1, "b")));
-  assert.deepEqual(one.told, ["live", "a", "stale", "offline", "b"]);
+  assert.deepEqual(one.told, ["live", "a", "stale", "offline", "live", "b"]);
 });
 
 test("a node that is stale or silent does not count as live", async (context) => {
@@ -125,14 +125,28 @@ test("a node that is stale or silent does not count as live", async (context) =>
   context.mock.timers.enable({ apis: ["setTimeout"] });
   const one = watch(db.prepare("1"));
   const socket = await accept();
-  const stale = { type: "stale", message: "lost" };
-  for (const messages of [[stale, state(1, whole(1, "a")), stale], [state(2, whole(1, "b"))]]) {
-    socket.say(...messages);
-    context.mock.timers.tick(1000);
-  }
-  assert.deepEqual(one.told, ["stale", "a", "b", "live"]);
+  socket.say({ type: "stale", message: "lost" }, { ...state(1, whole(1, "a")), stale: "lost" });
+  socket.say(state(2, whole(1, "b")));
+  assert.deepEqual(one.told, ["stale", "a", "live", "b"]);
   context.mock.timers.tick(40_000);
   assert.equal(one.status, "offline");
+});
+
+test("a watch gets an old answer if all nodes are stale", async (context) => {
+  const { db, accept, watch } = scripted(context);
+  const one = watch(db.prepare("1"));
+  for (const text of "abc") {
+    (await accept()).say({ type: "stale", message: "lost" }, { ...state(1, whole(1, text)), stale: "lost" });
+  }
+  assert.deepEqual(one.told, ["stale", "c"]);
+});
+
+test("an answer that is too large has its own kind, and the watch continues", async (context) => {
+  const { db, accept, watch } = scripted(context);
+  const one = watch(db.prepare("1"));
+  const failing = (code: number) => state(1, { id: 1, etag: code, error: { code, message: "no" } });
+  (await accept()).say(failing(7907), failing(7500), state(2, whole(1, "a")));
+  assert.deepEqual(one.told, ["live", "too_large", "sql", "a"]);
 });
 
 const line = (message: object) => `${JSON.stringify(message)}\n`;
@@ -156,14 +170,14 @@ test("a stream resumes after its last whole event", async () => {
     event("0") + event("1", "🌊") + event("2", "b").slice(0, -5),
     new Response("Bad Gateway", { status: 502 }),
     event("1") + line({ type: "later" }) + event("2", "b") + line({ type: "stale", message: "lost" }),
-    line(error(429)),
+    line({ ...JSON.parse(event("2")), stale: "lost" }) + line(error(429)),
     event("3", "c") + line({ type: "end" }),
   );
   const told: string[] = [];
   for await (const { cursor, changes } of db.changes({ onStatus: (status) => told.push(status) })) {
     told.push(cursor + changes.map(({ table }) => table));
   }
-  assert.deepEqual(told, ["live", "0", "1🌊", "offline", "live", "2b", "stale", "offline", "3c"]);
+  assert.deepEqual(told, ["live", "0", "1🌊", "offline", "live", "2b", "stale", "offline", "live", "3c"]);
   assert.deepEqual(asked, ["a now", "b 1", "a 1", "b 2", "a 2"]);
 });
 
@@ -171,7 +185,7 @@ test("a node that is still reading changes is reported, and not left", async () 
   const { db } = answering(event("0") + event("0").replace("true", "false") + event("1", "a") + line({ type: "end" }));
   const told: string[] = [];
   for await (const { cursor } of db.changes({ onStatus: (status) => told.push(status) })) told.push(cursor);
-  assert.deepEqual(told, ["live", "0", "stale", "1"]);
+  assert.deepEqual(told, ["live", "0", "stale", "live", "1"]);
 });
 
 test("a stream throws if it is refused, or never begins", async () => {

@@ -89,6 +89,7 @@ impl SharedSocket {
             commands: receiver,
             watches: Watches::default(),
             retry_at: None,
+            stale_nodes: 0,
         };
         task.obey(add);
         tokio::spawn(task.run());
@@ -103,6 +104,8 @@ struct Task {
     watches: Watches,
     /// When postponed watches are sent again.
     retry_at: Option<Instant>,
+    /// How many stale nodes it has left in a row.
+    stale_nodes: usize,
 }
 
 impl Task {
@@ -200,19 +203,29 @@ impl Task {
 
     fn take(&mut self, message: ServerMessage) -> Result<(), Break> {
         match message {
-            ServerMessage::State { bookmark, answers } => {
+            ServerMessage::State {
+                bookmark,
+                answers,
+                stale,
+            } => {
                 // The session comes first: a request that follows an answer must not read an older state.
                 let own = answers.iter().filter_map(|answer| answer.bookmark);
                 for bookmark in own.chain([bookmark]) {
                     self.session.state().observe(&bookmark.to_string());
                 }
-                let is_newer = self.watches.apply(bookmark, answers);
-                self.reconnect.record_message(is_newer);
+                let is_newer = self.watches.apply(bookmark, answers, stale.as_deref());
+                if stale.is_none() {
+                    self.reconnect.record_message(is_newer);
+                    self.stale_nodes = 0;
+                }
             }
             ServerMessage::Stale { message } => {
                 self.reconnect.record_stale();
                 self.watches.set_stale(&message);
-                if self.reconnect.has_other_node() {
+                // If all nodes are stale, it stays with one for a heartbeat. Otherwise a new watch would get no answer.
+                let nodes = self.session.target().client().nodes().count();
+                self.stale_nodes = (self.stale_nodes + 1) % (nodes + 1);
+                if nodes > 1 && self.stale_nodes > 0 {
                     return Err(Break::stale(&message));
                 }
             }

@@ -76,6 +76,10 @@ impl Watches {
         if matches!(step, Some(Step::Sent | Step::Answered)) {
             self.dropped.push(id);
         }
+        // Its first answer may have stood for a `reach`.
+        if step == Some(Step::Sent) {
+            self.asked = None;
+        }
     }
 
     /// Begins a connection, whose node knows no watch.
@@ -92,7 +96,8 @@ impl Watches {
         let mut messages: Vec<_> = dropped.map(|id| ClientMessage::Unwatch { id }).collect();
         for (&id, entry) in &mut self.entries {
             if entry.step == Step::Unsent {
-                (entry.step, self.asked) = (Step::Sent, newest);
+                // The first answer stands for a `reach`, unless the query may be slow.
+                (entry.step, self.asked) = (Step::Sent, newest.filter(|_| entry.every.is_none()));
                 let params = entry.statement.params.iter();
                 messages.push(ClientMessage::Watch(WatchMessage {
                     id,
@@ -115,7 +120,12 @@ impl Watches {
     }
 
     /// Takes a message `state`. Returns whether it is newer than the last.
-    pub(super) fn apply(&mut self, bookmark: Bookmark, answers: Vec<Answer>) -> bool {
+    pub(super) fn apply(
+        &mut self,
+        bookmark: Bookmark,
+        answers: Vec<Answer>,
+        stale: Option<&str>,
+    ) -> bool {
         let mut answers: BTreeMap<_, _> = answers.into_iter().map(|it| (it.id, it)).collect();
         for (id, entry) in &mut self.entries {
             let answer = answers.remove(id);
@@ -124,7 +134,7 @@ impl Watches {
             }
             entry.step = Step::Answered;
             entry.latest.send_modify(|latest| {
-                latest.stale = None;
+                latest.stale = stale.map(str::to_owned);
                 if let Some(answer) = answer {
                     let bookmark = answer.bookmark.unwrap_or(bookmark);
                     latest.bookmark = Some(bookmark);
@@ -136,7 +146,7 @@ impl Watches {
                 }
             });
         }
-        self.stale = None;
+        self.stale = stale.map(str::to_owned);
         !has_reached(self.reached.replace(bookmark), Some(bookmark))
     }
 

@@ -159,7 +159,8 @@ async fn lasting_error_ends_the_stream_and_nothing_is_skipped() {
 #[tokio::test]
 async fn stale_node_is_reported_and_left_only_for_another() {
     let (first, second) = (line(&bookmark(1), &[1]), line(&bookmark(2), &[2]));
-    let only = MockServer::start([left_open(&[&first, STALE, STALE, &second])]).await;
+    let resumed = line(&bookmark(1), &[]).replace('}', r#","stale":"no source"}"#);
+    let only = MockServer::start([left_open(&[&first, STALE, &resumed, STALE, &second])]).await;
     let stale = MockServer::start([left_open(&[&first, STALE])]).await;
     let other = MockServer::start([left_open(&[&second])]).await;
     let both = quick(Client::builder(stale.url()).url(other.url())).build();

@@ -227,6 +227,7 @@ async fn start_interval_and_values_reach_the_node_and_an_outage_is_reported() {
         let expected = json!({"type": "watch", "id": 1, "sql": "SELECT ?, ?", "params": [i64::MAX, {"base64": "AA=="}],
             "after": bookmark(4), "patch": true, "every": "5000ms"});
         assert_eq!(peer.read().await, expected);
+        assert_eq!(peer.read().await["type"], "reach");
         let mut answer = rows(1, 1);
         answer["bookmark"] = bookmark(5).into();
         peer.state(6, &[answer]).await;
@@ -239,4 +240,41 @@ async fn start_interval_and_values_reach_the_node_and_an_outage_is_reported() {
     server.until_requests(3).await;
     tokio::time::pause();
     assert_eq!(next(&mut watch).await, "stale");
+}
+
+#[tokio::test]
+async fn watch_gets_an_old_answer_if_all_nodes_are_stale() {
+    let [(a, first), (b, second), (c, third)] = [socket(), socket(), socket()];
+    let server = MockServer::start([a, b, c]).await;
+    let client =
+        quick(Client::builder(server.url()).url(format!("{}/other", server.url()))).build();
+    let mut watch = begin(&session(&client.unwrap()));
+    let mut peers = Vec::new();
+    for peer in [first, second, third] {
+        let mut peer = peer.await;
+        peer.send(json!({"type": "stale", "message": "lost"})).await;
+        peers.push(peer);
+    }
+    assert_eq!(next(&mut watch).await, "stale");
+    let old =
+        json!({"type": "state", "bookmark": bookmark(1), "answers": [rows(1, 7)], "stale": "lost"});
+    peers[2].send(old).await;
+    assert_eq!(next(&mut watch).await, "[7] at 1");
+    assert_eq!(next(&mut watch).await, "stale");
+    peers[2].state(2, &[]).await;
+    assert_eq!(next(&mut watch).await, "[7] at 2");
+}
+
+#[tokio::test]
+async fn reach_does_not_wait_for_a_watch_that_ended_unanswered() {
+    let (reply, peer) = socket();
+    let server = MockServer::start([Reply::rows(&bookmark(5), &[], &[]), reply]).await;
+    let session = session(&server.client());
+    session.exec("INSERT").await.unwrap();
+    let (_kept, dropped) = (begin(&session), begin(&session));
+    let mut peer = peer.await;
+    while peer.read().await["id"] != 2 {}
+    drop(dropped);
+    assert_eq!(peer.read().await["type"], "unwatch");
+    assert_eq!(peer.read().await["type"], "reach");
 }

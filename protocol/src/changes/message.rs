@@ -52,6 +52,9 @@ pub struct Event<C = Change> {
     pub last: bool,
     /// The changes, in the order in which they apply.
     pub changes: Vec<C>,
+    /// Why the node may lack later changes. It is not written, because it is no part of the transaction.
+    #[serde(default, skip_serializing)]
+    pub stale: Option<String>,
 }
 
 /// A change of a row or a table.

@@ -108,8 +108,11 @@ pub enum ServerMessage {
         bookmark: Bookmark,
         /// A heartbeat has none.
         answers: Vec<Answer>,
+        /// Why the node may lack newer states.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        stale: Option<String>,
     },
-    /// The node has lost its source, so the answers may be old. The next `state` ends that.
+    /// The node has lost its source, so the answers may be old. The next `state` without `stale` ends that.
     Stale {
         /// The reason, for people.
         message: String,

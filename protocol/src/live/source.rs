@@ -115,6 +115,8 @@ pub enum Update {
     State(State),
     /// The node has lost its source, for this reason. It comes at once, and then in place of heartbeats.
     Stale(String),
+    /// The ids of watches, each with its share of the rows that runs have read. This is for the limits of their tokens.
+    RowsRead(Vec<(u64, u64)>),
     /// One watch has ended. The others continue.
     Refused {
         /// The client's number for the watch.

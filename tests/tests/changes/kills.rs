@@ -217,6 +217,7 @@ impl Consumer {
         match event.unwrap_or_else(|error| panic!("{}: {error}", self.place())) {
             ChangeEvent::Stale(reason) => eprintln!("stale: {reason}"),
             ChangeEvent::Heartbeat(cursor) => self.apply(&ChangeSet {
+                stale: None,
                 cursor,
                 bookmark: cursor.bookmark,
                 ts_ms: None,

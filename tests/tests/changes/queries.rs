@@ -105,7 +105,9 @@ async fn follow(mut socket: Socket) -> Vec<(Bookmark, Vec<Vec<Row>>)> {
             .expect("a message in time");
         let data = frame.expect("it is open").expect("a frame").into_data();
         let (bookmark, answers) = match serde_json::from_slice(&data).expect("a message") {
-            ServerMessage::State { bookmark, answers } => (bookmark, answers),
+            ServerMessage::State {
+                bookmark, answers, ..
+            } => (bookmark, answers),
             ServerMessage::Stale { .. } => continue,
             other @ (ServerMessage::Error { .. } | ServerMessage::Other) => panic!("{other:?}"),
         };

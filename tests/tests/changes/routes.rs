@@ -333,6 +333,29 @@ async fn replica_that_has_lost_its_source_says_so_and_continues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rows_that_a_live_query_reads_count_for_its_token() {
+    let locked = QueryTokens::start(PROGRAM, &["--token-rows", "100"]).await;
+    let node = &locked.cluster.primary;
+    let token = locked.key.sign(&claims("greedy", Some("chat")));
+    let rows = json!(vec![0; 100]);
+    write(
+        node,
+        "chat",
+        &format!("CREATE TABLE s AS SELECT value FROM json_each('{rows}')"),
+    )
+    .await;
+    let mut socket = Connection::socket(node, "chat", Some(&token)).await;
+    socket
+        .send(json!({ "type": "watch", "id": 1, "sql": "SELECT count(*) FROM s a, s b" }))
+        .await;
+    let mut message = socket.next().await;
+    if message["type"] == "state" {
+        message = socket.next().await;
+    }
+    assert_eq!(message["status"], 429, "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn relays_follow_an_election() {
     let mut cells = Cells::start(PROGRAM, &[("ENAM", 3)]).await;
     cells.add_replica("APAC", 0, &[]).await;

@@ -54,8 +54,10 @@ impl Interpreter {
                     // A query that never worked is a mistake. A later error may pass, as during a migration.
                     if has_answered && error.kind() == Some(FailureKind::Sql) {
                         note!("error: {error}");
-                    } else if every.is_none() && error.to_string().contains("\"every\"") {
-                        anyhow::bail!("{error}\nin the shell, write .watch 5s SQL");
+                    } else if every.is_none() && error.kind() == Some(FailureKind::BadRequest) {
+                        anyhow::bail!(
+                            "{error}\nusage: .watch SELECT …, or with an interval .watch 5s SELECT …"
+                        );
                     } else {
                         return Err(error.into());
                     }

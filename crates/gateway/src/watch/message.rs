@@ -56,6 +56,8 @@ pub(super) fn without_confirmations(json: &[u8], ids: &[u64]) -> serde_json::Res
         r#type: &'a str,
         bookmark: Bookmark,
         answers: Vec<&'a RawValue>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        stale: Option<String>,
     }
 
     let confirms = |it: Answer| {

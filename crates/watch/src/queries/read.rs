@@ -50,7 +50,7 @@ struct Reader<'a> {
     at: Option<Position>,
     deadline: Deadline,
     needs_interval: bool,
-    /// The cost of its last own run. A long poll reads several times.
+    /// The cost of its last own run, but the rows read by all. A long poll reads several times.
     tally: Tally,
 }
 
@@ -145,7 +145,11 @@ impl Reader<'_> {
             }
         }
         if has_run {
-            self.tally = answer.tally;
+            let rows_read = self.tally.rows_read + answer.tally.rows_read;
+            self.tally = Tally {
+                rows_read,
+                ..answer.tally
+            };
         } else {
             self.shared.metrics.hits.inc();
             self.tally.rows_returned = answer.tally.rows_returned;
@@ -179,7 +183,7 @@ impl Reader<'_> {
     }
 
     /// Subscribes to the query, and returns when a read may give something else than `last`.
-    async fn changed(&self, last: &ReadAnswer) -> Result<(), Failure> {
+    async fn changed(&mut self, last: &ReadAnswer) -> Result<(), Failure> {
         let uuid = self.request.database;
         let Some(copy) = self.shared.copies.find(uuid) else {
             return Ok(());
@@ -204,6 +208,9 @@ impl Reader<'_> {
                 }
                 Update::Stale(_) if self.request.on_miss != OnMiss::Stale => break,
                 Update::State(_) | Update::Stale(_) => {}
+                Update::RowsRead(shares) => {
+                    self.tally.rows_read += shares.iter().map(|(_, rows)| rows).sum::<u64>();
+                }
                 // The next read finds the reason, if it concerns reads at all.
                 Update::Refused { .. } | Update::Forward(_) | Update::Failed(_) => break,
             }

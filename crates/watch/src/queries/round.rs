@@ -77,7 +77,7 @@ impl Round {
             let Some(due) = database.table.lock().due(id) else {
                 continue;
             };
-            match self.show(due) {
+            match self.show(id, due) {
                 Ok(shown) => self.answers.push((id, shown)),
                 Err(RunError::Failed(failure)) => {
                     database
@@ -102,18 +102,20 @@ impl Round {
         Some(Turn::Ended)
     }
 
-    fn show(&self, due: Due) -> Result<Shown, RunError> {
+    fn show(&self, id: EntryId, due: Due) -> Result<Shown, RunError> {
         let shared = &self.runner.database.shared;
         let answer = match self.runner.kept(&due.query) {
-            Some(answer) if !answer.is_slow => answer,
-            _ => self.run(&due)?,
+            Some(answer) if !answer.is_slow => Some(answer),
+            // One slow run may only have filled the caches.
+            _ => match self.run(id, &due)? {
+                None => self.run(id, &due)?,
+                quick => quick,
+            },
         };
+        let answer = answer.ok_or_else(|| self.too_slow())?;
         if answer.is_volatile {
             let reason = "depends on more than the database's rows, such as the time or chance";
             return Err(RunError::Failed(needs_interval(reason)));
-        }
-        if answer.is_slow {
-            return Err(self.too_slow());
         }
         // The answer is counted already. Those that do not grow may stay on a full node.
         if due
@@ -136,7 +138,8 @@ impl Round {
         Ok(Shown { answer, patch })
     }
 
-    fn run(&self, due: &Due) -> Result<Arc<Answer>, RunError> {
+    /// Returns `None` if the run was too slow.
+    fn run(&self, id: EntryId, due: &Due) -> Result<Option<Arc<Answer>>, RunError> {
         let work_max = self.runner.database.shared.config.live_run_max;
         let time_max = due.run_max.map_or(TIME_MAX, |max| max.min(TIME_MAX));
         let mut limit = work_max;
@@ -149,9 +152,14 @@ impl Round {
                 })
             });
             match ran {
-                Err(ReadError::Deadline) if worked > work_max => return Err(self.too_slow()),
+                Err(ReadError::Deadline) if worked > work_max => return Ok(None),
                 Err(ReadError::Deadline) if limit < time_max => {}
-                ran => return ran.map_err(|error| RunError::new(error, limit)),
+                Err(error) => return Err(RunError::new(error, limit)),
+                Ok(answer) => {
+                    let table = &self.runner.database.table;
+                    table.lock().charge(id, answer.tally.rows_read);
+                    return Ok((!answer.is_slow).then_some(answer));
+                }
             }
         }
     }

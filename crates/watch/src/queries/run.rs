@@ -105,6 +105,8 @@ impl Runner {
         let mut sink = Renderer::new(RowShape::Arrays, query.form, bounds, &served_by);
         shared.metrics.runs.inc();
         let (tracked, worked) = timed(|| read(&self.view, &mut sink));
+        #[cfg(test)]
+        let worked = worked + super::tests::cold_time();
         let rendered = sink.finish();
         let body = match tracked.result {
             Ok(()) => match Body::from_results(&rendered.results) {

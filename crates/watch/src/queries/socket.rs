@@ -15,6 +15,7 @@ mod job;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use tidemark_protocol::live::{ETag, State, Subscription, Update, Watch};
@@ -43,8 +44,10 @@ pub(super) struct Socket {
     has_sent: bool,
     /// A `reach` is met, and no state has said so.
     owes_state: bool,
-    /// The last message was `stale`.
+    /// It has sent `stale`, and no state has ended that.
     said_stale: bool,
+    /// The last update was [`Update::RowsRead`]. The gateway may pause after each, so a message goes before the next.
+    has_charged: bool,
     /// Whether a newer state could lead to a message, even if no answer changes.
     is_held: bool,
     heartbeat: Instant,
@@ -155,14 +158,20 @@ impl Subscription for Socket {
         let database = Arc::clone(&self.database);
         loop {
             let advanced = database.advanced.notified();
-            if let Some(update) = self.update() {
+            let charge = if self.has_charged {
+                None
+            } else {
+                self.charge()
+            };
+            if let Some(update) = charge.or_else(|| self.update()).or_else(|| self.charge()) {
+                self.has_charged = matches!(update, Update::RowsRead(_));
                 match &update {
                     Update::Refused { id, .. } => self.unwatch(*id),
                     Update::State(_) | Update::Stale(_) => {
-                        self.said_stale = matches!(update, Update::Stale(_));
+                        self.said_stale |= matches!(update, Update::Stale(_));
                         self.heartbeat = database.shared.next_heartbeat();
                     }
-                    Update::Forward(_) | Update::Failed(_) => {}
+                    Update::RowsRead(_) | Update::Forward(_) | Update::Failed(_) => {}
                 }
                 return update;
             }
@@ -190,6 +199,7 @@ impl Socket {
             has_sent: false,
             owes_state: false,
             said_stale: false,
+            has_charged: false,
             is_held: false,
             heartbeat: database.shared.next_heartbeat(),
             database,
@@ -204,6 +214,19 @@ impl Socket {
                 format!("bookmark {bookmark}: {error}"),
             )
         })
+    }
+
+    /// Takes the rows that were read for its watches, if there are any.
+    fn charge(&mut self) -> Option<Update> {
+        let shares = self
+            .watches
+            .iter_mut()
+            .map(|(id, watched)| match &mut watched.source {
+                Source::Rounds(watcher) => (*id, watcher.rows_read.swap(0, Ordering::Relaxed)),
+                Source::Interval(interval) => (*id, std::mem::take(&mut interval.rows_read)),
+            });
+        let shares: Vec<_> = shares.filter(|(_, rows)| *rows > 0).collect();
+        (!shares.is_empty()).then_some(Update::RowsRead(shares))
     }
 
     /// Returns the message that is due now.
@@ -232,7 +255,7 @@ impl Socket {
             }
             let shows_health = stale.is_none() && (is_heartbeat || self.said_stale);
             if !news.is_empty() || self.owes_state || shows_health {
-                return Some(Update::State(self.state(position, news)));
+                return Some(Update::State(self.state(position, news, stale)));
             }
         }
         (is_heartbeat || (stale.is_some() && !self.said_stale))
@@ -299,7 +322,8 @@ impl Socket {
     }
 
     /// Writes a state, and notes it as sent.
-    fn state(&mut self, position: Position, news: Vec<News>) -> State {
+    fn state(&mut self, position: Position, news: Vec<News>, stale: Option<&str>) -> State {
+        self.said_stale &= stale.is_some();
         (self.floor, self.has_sent, self.owes_state) = (Some(position), true, false);
         let bookmark = self.database.bookmark(position);
         let mut json = format!(r#"{{"type":"state","bookmark":"{bookmark}","answers":["#);
@@ -337,7 +361,11 @@ impl Socket {
             (watched.etag, watched.is_answered) = (Some(body.etag), true);
             watched.bytes = body.json.len();
         }
-        json.push_str("]}");
+        json.push(']');
+        if let Some(reason) = stale {
+            let _ = write!(json, r#","stale":{}"#, serde_json::json!(reason));
+        }
+        json.push('}');
         State {
             json,
             bookmark,

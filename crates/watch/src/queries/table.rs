@@ -62,6 +62,8 @@ struct Entry {
     shown: Option<Shown>,
     watchers: BTreeMap<u64, Arc<Watcher>>,
     wants_patch: bool,
+    /// The rows that rounds have read, until they are divided among the watchers.
+    rows_read: u64,
     used: Instant,
     counted: Option<Counted>,
 }
@@ -241,6 +243,7 @@ impl Table {
                 shown: None,
                 watchers: BTreeMap::new(),
                 wants_patch: false,
+                rows_read: 0,
                 used: now,
                 counted: None,
             };

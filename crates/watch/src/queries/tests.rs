@@ -4,6 +4,8 @@
 
 mod random;
 mod reads;
+mod recovery;
+mod rounds;
 mod sockets;
 
 use std::cell::Cell;
@@ -46,6 +48,13 @@ impl Sabotage {
 
 thread_local! {
     static SABOTAGE: Cell<Option<Sabotage>> = const { Cell::new(None) };
+    /// So many of the next runs count as slow.
+    static COLD_RUNS: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Returns the processor time to add to a run.
+pub(super) fn cold_time() -> Duration {
+    Duration::from_secs(60) * COLD_RUNS.replace(COLD_RUNS.get().saturating_sub(1))
 }
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -186,6 +195,8 @@ impl Fixture {
             answers: BTreeMap::new(),
             bookmark: None,
             patches: 0,
+            stale: None,
+            rows_read: 0,
         }
     }
 }
@@ -229,12 +240,24 @@ struct Client {
     answers: BTreeMap<u64, Answer>,
     bookmark: Option<Bookmark>,
     patches: usize,
+    stale: Option<String>,
+    rows_read: u64,
 }
 
 impl Client {
+    async fn message(&mut self) -> Update {
+        loop {
+            let update = self.socket.next().await;
+            let Update::RowsRead(shares) = update else {
+                return update;
+            };
+            self.rows_read += shares.iter().map(|(_, rows)| rows).sum::<u64>();
+        }
+    }
+
     /// Waits for the next message, which must come before a heartbeat would.
     async fn next(&mut self) -> Update {
-        timeout(Duration::from_secs(10), self.socket.next())
+        timeout(Duration::from_secs(10), self.message())
             .await
             .expect("a message")
     }
@@ -253,9 +276,7 @@ impl Client {
     }
 
     async fn poll(&mut self) -> Option<Update> {
-        timeout(Duration::from_millis(1), self.socket.next())
-            .await
-            .ok()
+        timeout(Duration::from_millis(1), self.message()).await.ok()
     }
 
     /// Returns the answers as they were sent.
@@ -263,11 +284,16 @@ impl Client {
         let Update::State(state) = update else {
             panic!("{update:?}");
         };
-        let ServerMessage::State { bookmark, answers } = serde_json::from_str(&state.json).unwrap()
+        let ServerMessage::State {
+            bookmark,
+            answers,
+            stale,
+        } = serde_json::from_str(&state.json).unwrap()
         else {
             panic!("{state:?}");
         };
         assert_eq!(bookmark, state.bookmark);
+        self.stale = stale;
         let last = self.bookmark.replace(bookmark).unwrap_or(bookmark);
         assert!(
             bookmark.claimed().reached(&last.claimed()),

@@ -119,11 +119,12 @@ export class Follower {
       onStatus: (status, reason) => {
         this.#troubles[`${part}Status`] = status === "live" ? "" : `${reason}. Trying again.`;
       },
-      onError: ({ cause }) => {
-        if (seconds === 0 && messageOf(cause).includes('"every"')) {
+      onError: ({ kind, cause }) => {
+        // The grid's query is well formed, so it can only lack an interval.
+        if (seconds === 0 && kind === "bad_request") {
           this.#seconds = Math.max(restSeconds(this.#rows.blockCost.ms), REFUSED_SECONDS);
           this.#watchSpan(this.#span);
-        } else if (messageOf(cause).includes("answer exceeds")) {
+        } else if (kind === "too_large") {
           this.#troubles[part] = "they are too large to follow. Refresh to see changes.";
         } else this.#fail(part, cause);
       },

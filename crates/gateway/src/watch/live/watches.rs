@@ -266,7 +266,7 @@ impl Watches {
             (None, _) => return Box::pin(self.find_source()).await,
             (Some(Found::Here(subscription)), _) => {
                 let update = subscription.next().await;
-                self.message_of(update).map(Some)
+                self.message_of(update)
             }
             (Some(Found::There(relay)), None) => relay.next().await,
             (Some(Found::There(relay)), Some(candidate)) => tokio::select! {
@@ -287,8 +287,17 @@ impl Watches {
         received.or_else(|failure| self.lose(failure).map(|()| None))
     }
 
-    fn message_of(&mut self, update: Update) -> Result<Message, Failure> {
-        match update {
+    fn message_of(&mut self, update: Update) -> Result<Option<Message>, Failure> {
+        let message = match update {
+            Update::RowsRead(shares) => {
+                for (id, rows) in shares {
+                    if let Some(watched) = self.watches.get(&id) {
+                        self.throttle
+                            .count(&self.search.gateway, &watched.registration, rows);
+                    }
+                }
+                return Ok(None);
+            }
             Update::State(state) => {
                 // The answers may be for several tokens, which share the rows evenly.
                 for watched in state
@@ -310,7 +319,8 @@ impl Watches {
             Update::Refused { id, failure } => Ok(Message::Error(Some(id), failure)),
             Update::Forward(_) => Err(handed_back()),
             Update::Failed(failure) => Err(failure),
-        }
+        };
+        message.map(Some)
     }
 
     /// Now and then, asks this node whether it has what the relay has delivered.

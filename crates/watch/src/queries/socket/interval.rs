@@ -27,6 +27,8 @@ pub(super) struct Interval {
     ready: Option<Sample>,
     /// The state of the last answer, and when the next one is due.
     last: Option<(Position, Instant)>,
+    /// The rows that its own runs have read, until the socket takes them.
+    pub(super) rows_read: u64,
     _counted: Counted,
 }
 
@@ -56,6 +58,7 @@ impl Interval {
             job: None,
             ready: None,
             last: None,
+            rows_read: 0,
             _counted,
         })
     }
@@ -68,7 +71,10 @@ impl Interval {
         oldest: Position,
     ) -> Result<Option<&Found>, Failure> {
         if let Some(outcome) = Job::finish(&mut self.job)? {
-            self.ready = Some(outcome?);
+            let found = &self.ready.insert(outcome?).found;
+            if found.has_run {
+                self.rows_read += found.answer.tally.rows_read;
+            }
         }
         if self.job.is_none() && self.ready.is_none() {
             let (oldest, due) = self.last.unwrap_or_else(|| (oldest, Instant::now()));

@@ -1,5 +1,6 @@
 //! The part of the table that serves subscribers.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,6 +12,9 @@ use super::{EntryId, Table, includes};
 use crate::queries::patch::Patch;
 use crate::queries::query::{Answer, Query};
 
+/// No socket is woken to pay for fewer rows than this.
+const SHARE_ROWS_MIN: u64 = 1000;
+
 /// One watch of one socket, as the table knows it.
 pub(crate) struct Watcher {
     id: u64,
@@ -19,6 +23,8 @@ pub(crate) struct Watcher {
     socket: Arc<Notify>,
     /// Why the table has ended the watch.
     pub(crate) refusal: OnceLock<Failure>,
+    /// Its share of the rows that rounds have read, until the socket takes it.
+    pub(crate) rows_read: AtomicU64,
 }
 
 #[derive(Clone)]
@@ -59,6 +65,7 @@ impl Table {
             run_max,
             socket: Arc::clone(socket),
             refusal: OnceLock::new(),
+            rows_read: AtomicU64::new(0),
         });
         let entry = self.entries.get_mut(&id).expect("it was found or added");
         entry.watchers.insert(watcher.id, Arc::clone(&watcher));
@@ -86,6 +93,22 @@ impl Table {
             && entry.watchers.is_empty()
         {
             self.release(watcher.entry, Instant::now());
+        }
+    }
+
+    /// Divides the rows that a run has read among the entry's watchers.
+    pub(crate) fn charge(&mut self, id: EntryId, rows: u64) {
+        let Some(entry) = self.entries.get_mut(&id) else {
+            return;
+        };
+        entry.rows_read += rows;
+        let share = entry.rows_read / entry.watchers.len().max(1) as u64;
+        if share >= SHARE_ROWS_MIN {
+            entry.rows_read = 0;
+            for watcher in entry.watchers.values() {
+                watcher.rows_read.fetch_add(share, Ordering::Relaxed);
+                watcher.socket.notify_one();
+            }
         }
     }
 

@@ -129,7 +129,7 @@ async fn a_resumed_socket_gets_one_state_without_the_answers_that_it_has() {
         })
         .unwrap();
     // The first answer is ready, but the client's second one is not true beside it.
-    assert!(matches!(client.socket.next().await, Update::Stale(_)));
+    assert!(matches!(client.message().await, Update::Stale(_)));
     fixture.threads.release();
     assert_eq!(client.state().await.len(), 2);
     assert_eq!(
@@ -183,7 +183,7 @@ async fn silence_never_hides_a_stale_or_lost_copy() {
     let mut client = fixture.client(&[FIRST]);
     client.state().await;
     let written = fixture.node.write(SET_LAST);
-    let heartbeat = client.socket.next().await;
+    let heartbeat = client.message().await;
     assert_eq!(
         (client.apply(&heartbeat), client.bookmark),
         (vec![], Some(written))
@@ -191,12 +191,14 @@ async fn silence_never_hides_a_stale_or_lost_copy() {
     set_stale(Some("cut off"));
     assert_eq!(client.next().await, stale);
     assert_eq!(client.poll().await, None);
-    assert_eq!(client.socket.next().await, stale);
+    assert_eq!(client.message().await, stale);
     client.socket.watch(watch(1, LAST)).unwrap();
     assert_eq!(client.state().await.len(), 1);
-    assert_eq!(client.next().await, stale);
+    assert_eq!(client.stale.as_deref(), Some("cut off"));
+    assert_eq!(client.poll().await, None);
     set_stale(None);
     assert_eq!(client.state().await, []);
+    assert_eq!(client.stale, None);
     *fixture.node.info.lock() = None;
     assert_eq!(client.next().await, Update::Forward(Why::UnknownDatabase));
     assert!(
@@ -288,7 +290,7 @@ async fn sockets_share_the_runs_of_an_interval() {
         })
         .unwrap();
     client.state().await;
-    let heartbeat = client.socket.next().await;
+    let heartbeat = client.message().await;
     assert_eq!((client.apply(&heartbeat), fixture.runs()), (vec![], 5));
     fixture.node.write(SET_FIRST);
     client.state().await;
