@@ -17,7 +17,7 @@ use super::catch_up::CatchUp;
 use super::context::{Context, Stop, interrupted};
 use super::entry::{Entry, Header};
 use super::metrics::Share;
-use super::selection::{Reading, Selection, heartbeat, late_heartbeat, lost};
+use super::selection::{Reading, Selection, heartbeat, late_heartbeat, lost, with_stale};
 
 /// How long a stream that has begun waits for its turn to replay. A new one is refused much sooner.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(600);
@@ -35,7 +35,7 @@ pub(super) struct Consumer {
     catch_up: Option<CatchUp>,
     /// Whether the client is still waiting to hear where the stream begins.
     owes_beginning: bool,
-    /// Whether the last item said that the copy is stale.
+    /// Whether the client was sent [`Item::Stale`], and nothing from a current copy since.
     told_stale: bool,
     heartbeat_at: Instant,
     /// How long the next replay may wait for its turn.
@@ -46,7 +46,7 @@ pub(super) struct Consumer {
 impl Consumer {
     /// It is not safe to cancel.
     pub(super) async fn next(&mut self) -> Result<Item, Stop> {
-        let item = self.next_item().await.map_err(|failure| {
+        let mut item = self.next_item().await.map_err(|failure| {
             // At the head the buffer has most time left. A net change never comes from it.
             let buffer = self.buffer.borrow();
             let takes_over = buffer.ended.is_none() && !self.selection.request.net;
@@ -58,7 +58,12 @@ impl Consumer {
         })?;
         self.owes_beginning = false;
         self.turn_wait = TURN_WAIT_MAX;
-        self.told_stale = matches!(item, Item::Stale(_));
+        let stale = self.buffer.borrow().stale;
+        if let (Item::Changes { json, .. }, Some(reason)) = (&mut item, stale) {
+            *json = with_stale(json, reason).into();
+        } else {
+            self.told_stale = matches!(item, Item::Stale(_));
+        }
         self.heartbeat_at = Instant::now() + self.context.config.heartbeat;
         Ok(item)
     }

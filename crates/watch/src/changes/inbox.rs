@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use super::context::Context;
 use super::metrics::Share;
 
-/// A batch that pins a snapshot counts with this much more, so that only a few can wait.
+/// A batch that pins a snapshot, or the file of a large record, counts with this much more, so that only a few can wait.
 const PINNED_BYTES: usize = 16 << 20;
 
 pub(super) struct Inbox {
@@ -103,5 +103,6 @@ impl Listener for Inbox {
 }
 
 fn bytes(batch: &Batch) -> usize {
-    batch.bytes() + usize::from(batch.pins_snapshot()) * PINNED_BYTES
+    let pins_file = batch.transactions().iter().any(|it| it.memory_bytes() == 0);
+    batch.bytes() + usize::from(pins_file || batch.pins_snapshot()) * PINNED_BYTES
 }

@@ -183,6 +183,12 @@ fn empty_message(cursor: Cursor, last: bool) -> Item {
     }
 }
 
+/// Adds to a message why its copy may lack later transactions.
+pub(super) fn with_stale(message: &[u8], reason: &str) -> Vec<u8> {
+    let field = format!(r#","stale":{}}}"#, serde_json::json!(reason));
+    [&message[..message.len() - 1], field.as_bytes()].concat()
+}
+
 pub(super) fn lost(cursor: Cursor) -> Failure {
     let text = format!(
         "the history of this database does not contain {cursor}, as after the recovery of a cluster: \

@@ -51,6 +51,21 @@ async fn late_decoder_or_replay_does_not_look_like_no_change() {
     assert_eq!(heartbeats(&mut client).await, [false, false]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn changes_of_a_stale_copy_say_so() {
+    let fixture = Fixture::with_table();
+    let server = fixture.replica();
+    fixture.edit(|copy| copy.stale = Some("cut off"));
+    let mut client = server.open(json!({})).await;
+    let reason = |json: String| json.parse::<Json>().unwrap()["stale"].take();
+    assert_eq!(reason(client.event().await.2), "cut off");
+    assert_eq!(client.item().await, Item::Stale("cut off".to_owned()));
+    let end = fixture.insert(1);
+    assert_eq!(reason(client.event().await.2), "cut off");
+    fixture.edit(|copy| copy.stale = None);
+    assert_eq!(client.item().await, heartbeat(end.into()));
+}
+
 /// At stake: after a restart, each consumer would read all tables, two at a time.
 #[tokio::test(start_paused = true)]
 async fn consumers_that_lack_the_same_transactions_share_a_replay() {
