@@ -114,6 +114,15 @@ struct Consumer {
 impl Consumer {
     async fn follow(&mut self, args: &Args) -> anyhow::Result<()> {
         let saved = self.file.as_ref().and_then(CursorFile::cursor);
+        if let (None, Some(path)) = (saved, &args.cursor_file)
+            && path.exists()
+        {
+            note!(
+                "warning: '{}' is empty, so the stream begins at --since {}",
+                path.display(),
+                args.since
+            );
+        }
         let mut stream = open(args, saved.map_or(args.since, Since::from)).await?;
         let mut is_stale = false;
         loop {

@@ -99,6 +99,7 @@ impl Webhook {
 /// Reads one secret a line. Empty lines and comments are skipped.
 fn keys(bytes: &[u8]) -> anyhow::Result<Vec<hmac::Key>> {
     let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut keys = Vec::new();
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.is_empty() || line.starts_with('#') {
@@ -140,7 +141,7 @@ mod tests {
         // printf 'id.1700000000.{}' | openssl dgst -sha256 -hmac 'twenty-four bytes of key' -binary | base64
         let expected = "v1,dVO1kQsjP3U6fo1+VbeBdBsLzO3qk/wXCe5y0/JILI8=";
         let secret = STANDARD.encode("twenty-four bytes of key");
-        let file = format!("\u{feff}# new\r\nwhsec_{secret}\r\n\r\n{secret}");
+        let file = format!("\u{feff}# new\rwhsec_{secret}\r\n\r\n{secret}");
         let signatures = sign(&keys(file.as_bytes()).unwrap(), "id", 1_700_000_000, b"{}");
         assert_eq!(signatures, format!("{expected} {expected}"));
     }
