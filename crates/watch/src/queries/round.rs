@@ -114,7 +114,7 @@ impl Round {
         };
         let answer = answer.ok_or_else(|| self.too_slow())?;
         if answer.is_volatile {
-            let reason = "depends on more than the database's rows, such as the time or chance";
+            let reason = "depends on more than the database's rows, such as the time or chance (vector_top_k begins at a random row)";
             return Err(RunError::Failed(needs_interval(reason)));
         }
         // The answer is counted already. Those that do not grow may stay on a full node.
