@@ -269,8 +269,9 @@ impl Socket {
             return Ok(None);
         };
         self.owes_state |= self.bookmarks.pass(at, &mut self.floor);
+        // A client that resumes must not go back, not even by a heartbeat.
         if self.floor.is_some_and(|floor| !includes(at, floor))
-            || (!self.has_sent && self.bookmarks.waits(None))
+            || (!self.has_sent && !self.bookmarks.is_empty())
         {
             return Ok(None);
         }
@@ -278,7 +279,7 @@ impl Socket {
         let mut bytes: usize = self.watches.values().map(|it| it.bytes).sum();
         let (mut news, mut is_held) = (Vec::new(), false);
         for (&id, watched) in &mut self.watches {
-            let waits = !watched.is_answered && self.bookmarks.waits(Some(id));
+            let waits = !watched.is_answered && self.bookmarks.waits(id);
             let (answer, patch, position) = match &mut watched.source {
                 Source::Rounds(watcher) => {
                     if let Some(failure) = watcher.refusal.get() {

@@ -44,7 +44,6 @@ struct Seen {
     /// The bookmark of the writer's last write.
     end: Option<String>,
     resumed_inside: usize,
-    gone: usize,
 }
 
 /// A copy made of events alone.
@@ -89,12 +88,11 @@ impl Watchers {
             }
         }
         self.table.monitor.note(&format!(
-            "watchers: {} states, {} events, {} ETags, {} resumed inside, {} cursors gone",
+            "watchers: {} states, {} events, {} ETags, {} resumed inside",
             seen.states.len(),
             seen.events.len(),
             seen.etags.len(),
             seen.resumed_inside,
-            seen.gone,
         ));
         Ok(())
     }
@@ -223,9 +221,8 @@ impl Watchers {
                 self.apply(&mut consumer, &host, event);
                 !self.is_end(consumer.bookmark())
             };
-            match self.follow(&host, &path, &mut random, take).await {
-                Ok(()) => {}
-                Err(refusal) => self.excuse(&format!("{host}, {path}"), &refusal),
+            if let Err(refusal) = self.follow(&host, &path, &mut random, take).await {
+                self.excuse(&format!("{host}, {path}"), &refusal);
             }
         }
     }

@@ -57,8 +57,8 @@ impl Bookmarks {
         self.wanted.is_empty()
     }
 
-    pub(super) fn waits(&self, watch: Option<u64>) -> bool {
-        self.wanted.iter().any(|it| it.watch == watch)
+    pub(super) fn waits(&self, watch: u64) -> bool {
+        self.wanted.iter().any(|it| it.watch == Some(watch))
     }
 
     /// Drops the bookmarks that `shown` includes, and raises `floor` to them. Returns whether a `reach` was among them.

@@ -176,6 +176,26 @@ async fn a_first_answer_waits_for_its_bookmark() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_heartbeat_names_a_state_before_the_first_watchs_bookmark() {
+    let fixture = Fixture::new();
+    let mut other = fixture.client(&[FIRST]);
+    other.state().await;
+    fixture.threads.hold();
+    let after = Some(fixture.node.write(SET_FIRST));
+    let mut client = fixture.client(&[]);
+    client
+        .socket
+        .watch(Watch {
+            after,
+            ..watch(0, FIRST)
+        })
+        .unwrap();
+    assert!(matches!(client.message().await, Update::Stale(_)));
+    fixture.threads.release();
+    assert_eq!((client.state().await.len(), client.bookmark), (1, after));
+}
+
+#[tokio::test(start_paused = true)]
 async fn silence_never_hides_a_stale_or_lost_copy() {
     let fixture = Fixture::new();
     let set_stale = |stale| fixture.node.info.lock().as_mut().unwrap().stale = stale;
