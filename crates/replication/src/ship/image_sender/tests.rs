@@ -3,11 +3,13 @@
 #![allow(clippy::unwrap_used)]
 
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tidemark_engine::{
-    AssemblyError, CheckpointMode, Control, Image, ImageReceiver, OldPages, Opened, Options, Stamp,
+    AssemblyError, Batch, CheckpointMode, Control, Image, ImageReceiver, Listener, Listeners,
+    OldPages, Opened, Options, Stamp,
 };
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{Position, Seq, Statement, ValueRef};
@@ -150,6 +152,33 @@ fn overwrite(path: &std::path::Path, page: u64, bytes: &[u8]) {
     let file = std::fs::File::options().write(true).open(path).unwrap();
     file.write_all_at(bytes, (page - 1) * PAGE_SIZE as u64)
         .unwrap();
+}
+
+/// At stake: a stream of changes would show two transactions as one, at this node alone.
+#[test]
+fn a_delta_is_a_jump_for_listeners() {
+    #[derive(Default)]
+    struct Published(parking_lot::Mutex<Option<Position>>);
+
+    impl Listener for Published {
+        fn applying(&self, _: &Arc<Batch>) {
+            panic!("a delta is no transaction");
+        }
+
+        fn published(&self, position: Option<Position>) {
+            *self.0.lock() = position;
+        }
+    }
+
+    let [mut source, copy] = [50; 2].map(Node::with_rows);
+    source.write("UPDATE t SET n = 1 WHERE id = 3");
+    source.write("UPDATE t SET n = 2 WHERE id = 3");
+    let (listeners, published) = (Arc::<Listeners>::default(), Arc::<Published>::default());
+    copy.files.database.set_listeners(&listeners);
+    let _listening = listeners.listen(ID, published.clone());
+    let (image, _) = copy.fetch(true).run(&source);
+    assert!(matches!(image, Image::Delta(_)));
+    assert_eq!(Some(copy.take(image)), *published.0.lock());
 }
 
 #[test]
