@@ -41,6 +41,7 @@ use crate::route::forwarder::{Forwarder, check_cluster};
 use crate::statistics::Statistics;
 use crate::trace;
 use crate::transfer::Transfers;
+use crate::watch::backlog::Backlog;
 use crate::watch::tokens::Tokens;
 
 const SERVED_BY: HeaderName = HeaderName::from_static(headers::SERVED_BY);
@@ -68,6 +69,7 @@ pub(crate) struct Gateway {
     pub(crate) admission: Admission,
     pub(crate) sockets: Sockets,
     pub(crate) subscribed: Tokens,
+    pub(crate) backlog: Backlog,
     pub(crate) changes: Option<Arc<dyn ChangeSource>>,
     pub(crate) queries: Option<Arc<dyn QuerySource>>,
     pub(crate) compressor: Compressor,
@@ -125,6 +127,7 @@ impl Gateway {
             node: AuthorizedNode::new(node, &limits, audit),
             admission: Admission::new(limits, Arc::clone(&environment.threads)),
             subscribed: Tokens::default(),
+            backlog: Backlog::new(limits.backlog_bytes_max),
             sockets: Sockets::new(limits.sockets_max, file_handles, &mut registry),
             changes,
             queries,

@@ -18,6 +18,8 @@ pub struct Limits {
     pub token_requests_max: Option<usize>,
     /// WebSockets and streams of clients, and the connections that relay them. Over it: 429. 100,000.
     pub sockets_max: usize,
+    /// Bytes of the large messages that subscribers have not taken yet. Over it, the slowest are cut off. 256 MiB.
+    pub backlog_bytes_max: usize,
     /// Sockets with live queries, watches and streams of changes that one token has, all together. Over it: 429. 50,000.
     pub token_subscriptions_max: usize,
     /// Rows a second that are read for one token. Over it: 429. By default there is no limit.
@@ -40,6 +42,7 @@ impl Default for Limits {
             requests_max: 4096,
             token_requests_max: None,
             sockets_max: 100_000,
+            backlog_bytes_max: 256 << 20,
             token_subscriptions_max: 50_000,
             token_rows_max: None,
             database_rows_max: None,

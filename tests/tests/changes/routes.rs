@@ -8,7 +8,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_gateway::{Claims, QueryClaim};
 use tidemark_protocol::Right;
-use tidemark_tests::{Api, Cells, Cluster, Node, Place, QueryTokens, wait};
+use tidemark_tests::{
+    Api, Authority, Cell, Cells, Cluster, Layout, Node, Place, QueryTokens, wait,
+};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
@@ -353,6 +355,33 @@ async fn rows_that_a_live_query_reads_count_for_its_token() {
         message = socket.next().await;
     }
     assert_eq!(message["status"], 429, "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relays_work_over_tls() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let layout = Layout {
+        voters: 1,
+        ..Layout::default()
+    };
+    let cell = Cell::encrypted(PROGRAM, layout, &Authority::found(folder.path())).await;
+    create(&cell.voters[0], "bound").await;
+    let at = insert(&cell.voters[0], "bound").await;
+    for (route, row) in [
+        (
+            format!("changes?since=snapshot&until={at}"),
+            r#""after":{"n":1}"#,
+        ),
+        ("live?sql=SELECT+n+FROM+t".to_owned(), r#""rows":[[1]]"#),
+    ] {
+        let path = format!("/tidemark/v1/databases/bound/{route}");
+        let reply = cell.replicas[0]
+            .api()
+            .send(Method::GET, &path, &[], "")
+            .await;
+        let text = reply.expect("the node answers").text;
+        assert!(text.contains(row), "{text}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,7 +19,7 @@ use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Right, Righ
 const GENERATION_MAX: usize = 32_768;
 
 /// The identity of a token's holder.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Owner([u8; SHA256_OUTPUT_LEN]);
 
 impl Owner {

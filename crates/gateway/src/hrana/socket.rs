@@ -41,7 +41,7 @@ pub(crate) const HELLO_WAIT: Duration = Duration::from_secs(75);
 /// Bytes read at a time. The library clears as many before each read.
 const READ_BYTES: usize = 4096;
 /// Longest reason that a frame can close a socket with.
-const REASON_BYTES_MAX: usize = 123;
+pub(crate) const REASON_BYTES_MAX: usize = 123;
 
 /// Takes the connection over. `name` is that of the database, `head` the head of its request.
 pub(super) fn upgrade(
@@ -167,7 +167,7 @@ fn explain(error: axum::Error) -> Option<Message> {
     }
 }
 
-pub(crate) fn close(code: u16, reason: &str) -> Message {
+fn close(code: u16, reason: &str) -> Message {
     let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].into();
     Message::Close(Some(CloseFrame { code, reason }))
 }

@@ -18,12 +18,11 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::message::{Message, Messages};
-use super::response::{Framing, last_event_id, stay_open, streaming};
+use super::response::{Framing, last_event_id, refusal, stay_open, streaming};
 use super::search::{Found, Open, Search, handed_back};
 use super::tokens::{Registration, Throttle};
 use crate::access::Credential;
 use crate::gateway::{Gateway, Shared};
-use crate::http::envelope;
 use crate::http::paths::{NamePath, check_database, malformed, variables};
 use crate::metrics::Route;
 
@@ -54,11 +53,16 @@ pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -
             true => Framing::Sealed,
             false => Framing::accepted(&head.headers).unwrap_or(Framing::Lines),
         };
-        let response = streaming(consumer.into_messages(), framing, unwraps && !is_for_node);
+        let response = streaming(
+            gateway.backlog.clone(),
+            consumer.into_messages(),
+            framing,
+            unwraps && !is_for_node,
+        );
         Ok(stay_open(response, permit, uuid))
     };
     gateway
-        .answer_with(&credential, envelope::failure, Route::Changes, &head, work)
+        .answer_with(&credential, refusal, Route::Changes, &head, work)
         .await
 }
 

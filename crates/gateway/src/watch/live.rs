@@ -2,12 +2,11 @@
 
 mod socket;
 mod watches;
+mod wire;
 
 use std::sync::Arc;
 
 use axum::extract::Request;
-use axum::extract::ws::WebSocketUpgrade;
-use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -18,47 +17,42 @@ use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
 
 use self::watches::Watches;
+use self::wire::Upgrade;
 use super::message::Message;
-use super::response::{Framing, last_event_id, stay_open, streaming};
+use super::response::{Framing, last_event_id, refusal, stay_open, streaming};
 use super::search::as_reader;
 use crate::access::Credential;
 use crate::gateway::{Gateway, Shared};
+use crate::http::cors;
 use crate::http::header::FORWARDED_BY;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{NamePath, check_database, invalid_property, malformed, variables};
-use crate::http::{cors, envelope};
 use crate::metrics::Route;
 
 /// The id in the answers of a stream for one query.
 const ONLY_ID: u64 = 1;
 
-pub(crate) async fn live(
-    gateway: Shared,
-    path: NamePath,
-    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
-    request: Request,
-) -> Response {
-    let (head, _) = request.into_parts();
+pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (mut head, _) = request.into_parts();
+    let upgrade = Upgrade::of(&mut head).await;
     let mut credential = gateway.credential(&head);
     // A browser sends its token in a message, and could not see why its upgrade was refused.
-    let awaits_token = upgrade.is_ok()
+    let awaits_token = upgrade.is_some()
         && !head.headers.contains_key(AUTHORIZATION)
         && !head.headers.contains_key(FORWARDED_BY)
         && gateway
             .recheck(&mut credential)
             .is_err_and(|it| it.kind == FailureKind::Unauthenticated);
-    let work = begin(&gateway, path, upgrade.ok(), &head, &credential);
+    let work = begin(&gateway, path, upgrade, &head, &credential);
     if awaits_token {
         let counted = gateway.metrics.begin(Route::Live);
-        let response = Box::pin(work)
-            .await
-            .unwrap_or_else(|it| envelope::failure(&it));
+        let response = Box::pin(work).await.unwrap_or_else(|it| refusal(&it));
         counted.answered(response.status().as_u16());
         return gateway.signed(response);
     }
     let finder = credential.clone().for_its_database();
     let mut response = gateway
-        .answer_with(&finder, envelope::failure, Route::Live, &head, work)
+        .answer_with(&finder, refusal, Route::Live, &head, work)
         .await;
     if credential.query().is_some() {
         cors::allow_any(&mut response);
@@ -69,7 +63,7 @@ pub(crate) async fn live(
 async fn begin(
     gateway: &Arc<Gateway>,
     path: NamePath,
-    upgrade: Option<WebSocketUpgrade>,
+    upgrade: Option<Upgrade>,
     head: &Parts,
     credential: &Credential,
 ) -> Result<Response, Failure> {
@@ -123,6 +117,7 @@ async fn one_query(
     head: &Parts,
     options: &RequestOptions,
 ) -> Result<Response, Failure> {
+    let backlog = watches.search.gateway.backlog.clone();
     let step = |mut watches: Box<Watches>| async {
         let message = match watches.next().await {
             Ok(Message::Error(_, failure)) | Err(failure) => failure.into(),
@@ -141,6 +136,7 @@ async fn one_query(
     }
     let framing = Framing::accepted(&head.headers).unwrap_or(Framing::Events);
     Ok(streaming(
+        backlog,
         stream::iter(first).chain(messages).boxed(),
         framing,
         false,

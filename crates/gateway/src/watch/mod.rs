@@ -8,6 +8,7 @@
 //! 4. When the source ends, it searches again. If that takes long, the client gets `stale`.
 //! 5. While it is relayed, it tries this node now and then.
 
+pub(crate) mod backlog;
 pub(crate) mod changes;
 pub(crate) mod get;
 pub(crate) mod live;

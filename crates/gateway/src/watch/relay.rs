@@ -39,7 +39,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The longest message from the leader. It holds all answers of a socket, or the largest row.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// The longest message to the leader, and the most that may wait to be sent. It holds all watches of a socket.
-pub(super) const REQUEST_BYTES_MAX: usize = 8 << 20;
+pub(super) const REQUEST_BYTES_MAX: usize = 2 << 20;
 const REFUSAL_BYTES_MAX: usize = 64 << 10;
 const READ_BYTES: usize = 4096;
 const CRC_DIGITS: usize = 8;

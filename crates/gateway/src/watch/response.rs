@@ -2,7 +2,6 @@
 //!
 //! The server asks for more only when the client has taken the last, and cuts off a client that takes nothing.
 
-use std::convert::Infallible;
 use std::task::Poll;
 
 use axum::body::Body;
@@ -16,10 +15,11 @@ use tidemark_protocol::changes::{Cursor, Event};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, headers};
 use tokio::time::{Instant, interval_at};
 
+use super::backlog::{Backlog, PIECE_BYTES, Pieces};
 use super::message::{Message, Messages};
 use super::relay::{KEEPALIVE_INTERVAL, seal};
-use crate::http::header;
 use crate::http::sockets::SocketPermit;
+use crate::http::{envelope, header};
 
 const EVENTS: &str = "text/event-stream";
 const LINES: &str = "application/x-ndjson";
@@ -115,7 +115,12 @@ impl Framing {
 }
 
 /// Makes the response that carries `messages`. It `unwraps` Debezium's rows if asked to.
-pub(super) fn streaming(messages: Messages, framing: Framing, unwraps: bool) -> Response {
+pub(super) fn streaming(
+    backlog: Backlog,
+    messages: Messages,
+    framing: Framing,
+    unwraps: bool,
+) -> Response {
     let mut messages = Some(messages);
     let mut keepalive = (framing == Framing::Sealed)
         .then(|| interval_at(Instant::now() + KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL));
@@ -124,7 +129,12 @@ pub(super) fn streaming(messages: Messages, framing: Framing, unwraps: bool) -> 
     } else {
         Framing::write_message
     };
+    let mut rest: Option<Pieces> = None;
     let body = stream::poll_fn(move |cx| {
+        rest.take_if(|pieces| pieces.is_empty());
+        if let Some(pieces) = &mut rest {
+            return Poll::Ready(Some(pieces.take()));
+        }
         let mut out = Vec::new();
         while out.len() < WRITE_BYTES
             && let Some(open) = &mut messages
@@ -141,7 +151,8 @@ pub(super) fn streaming(messages: Messages, framing: Framing, unwraps: bool) -> 
             framing.write(&mut out, None, b"");
         }
         match (out.is_empty(), &messages) {
-            (false, _) => Poll::Ready(Some(Ok::<_, Infallible>(out))),
+            (false, _) if out.len() <= PIECE_BYTES => Poll::Ready(Some(Ok(out.into()))),
+            (false, _) => Poll::Ready(Some(rest.insert(backlog.keep(out.into())).take())),
             (true, Some(_)) => Poll::Pending,
             (true, None) => Poll::Ready(None),
         }
@@ -162,6 +173,11 @@ pub(super) fn streaming(messages: Messages, framing: Framing, unwraps: bool) -> 
         (CONNECTION, "close"),
     ];
     (headers, Body::from_stream(body)).into_response()
+}
+
+/// Answers a request whose stream cannot begin. Caches may keep a plain 404 or 410, though `last-event-id` has caused it.
+pub(super) fn refusal(failure: &Failure) -> Response {
+    ([(CACHE_CONTROL, "no-store")], envelope::failure(failure)).into_response()
 }
 
 /// Marks a response as one that stays open, and names its database.

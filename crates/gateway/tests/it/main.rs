@@ -13,6 +13,7 @@ mod forwarding;
 mod hrana;
 mod http2;
 mod limits;
+mod live;
 mod openapi;
 mod operations;
 mod origins;

@@ -76,7 +76,7 @@ impl Script {
     }
 }
 
-fn cursor(seq: u32) -> Cursor {
+pub(crate) fn cursor(seq: u32) -> Cursor {
     format!("00000001-00000000-{seq:08x}-{:032x}", 0)
         .parse()
         .unwrap()
@@ -216,7 +216,7 @@ async fn replica_relays_until_its_own_buffer_begins_and_again_when_it_falls_out(
 }
 
 /// Passes bytes on to `server`. It damages an answer that has a `#`, and goes silent at a `~`.
-async fn faulty_link(server: &Server) -> String {
+pub(crate) async fn faulty_link(server: &Server) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let address = server.base.replace("http://", "");
@@ -239,6 +239,19 @@ async fn faulty_link(server: &Server) -> String {
     url
 }
 
+/// Bytes may still be on their way, so the time passes in steps.
+pub(crate) async fn pass_time_until(mut is_done: impl FnMut() -> bool) {
+    for _ in 0..1000 {
+        if is_done() {
+            return;
+        }
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_millis(100)).await;
+        tokio::time::resume();
+    }
+    panic!("it has not happened in 100 s");
+}
+
 #[tokio::test]
 async fn relay_resumes_after_damage_and_after_silence() {
     let (server, script) = leader(ServeConfig::default(), |_| {}).await;
@@ -253,16 +266,7 @@ async fn relay_resumes_after_damage_and_after_silence() {
     second.send(item(2, &[])).unwrap();
     assert_eq!(next(&mut response).await, event(2, &[]));
     second.send(item(3, &[json!("~")])).unwrap();
-    // Bytes of that message may still be on their way, so the time passes in steps.
-    for _ in 0..1000 {
-        if second.is_closed() {
-            break;
-        }
-        tokio::time::pause();
-        tokio::time::advance(Duration::from_millis(100)).await;
-        tokio::time::resume();
-    }
-    assert!(second.is_closed());
+    pass_time_until(|| second.is_closed()).await;
     let third = script.stream(cursor(2)).await;
     third.send(Item::End(cursor(2))).unwrap();
     let mut rest = rest(response).await;
@@ -321,6 +325,64 @@ async fn token_has_a_bound_and_a_rate_and_its_removal_ends_its_streams() {
     keyring.set_tokens(vec!["other".to_owned()]);
     assert_eq!(rest(response).await[0]["status"], 401);
     assert!(source.is_closed());
+}
+
+#[tokio::test]
+async fn consumer_a_little_over_its_rate_pauses_and_misses_nothing() {
+    let change = |config: &mut GatewayConfig| {
+        config.keyring.set_tokens(vec!["secret".to_owned()]);
+        config.limits.token_rows_max = Some(1);
+    };
+    let (server, script) = leader(ServeConfig::default(), change).await;
+    let mut response = open(&server, "", &[TOKEN]).await;
+    let (source, rows) = (script.stream(Since::Now).await, vec![json!(0); 10]);
+    source.send(item(1, &rows)).unwrap();
+    source.send(Item::End(cursor(1))).unwrap();
+    assert_eq!(next(&mut response).await, event(1, &rows));
+    assert!(!source.is_closed());
+    pass_time_until(|| source.is_closed()).await;
+    assert_eq!(rest(response).await[0]["type"], "end");
+}
+
+#[tokio::test]
+async fn slow_consumer_gives_way_when_the_backlog_is_full() {
+    let (server, script) = leader(ServeConfig::default(), |it| {
+        it.limits.backlog_bytes_max = 1 << 20
+    })
+    .await;
+    let mut slow = open(&server, "", &[]).await;
+    let stuck = script.stream(Since::Now).await;
+    let json = vec![b' '; 64 << 20].into();
+    stuck
+        .send(Item::Changes {
+            cursor: cursor(1),
+            rows: 0,
+            json,
+        })
+        .unwrap();
+    in_time(slow.chunk()).await.unwrap();
+
+    let fast = open(&server, "", &[]).await;
+    let (source, rows) = (
+        script.stream(Since::Now).await,
+        [json!("x".repeat(100_000))],
+    );
+    source.send(item(1, &rows)).unwrap();
+    source.send(Item::End(cursor(1))).unwrap();
+    assert_eq!(rest(fast).await[0], event(1, &rows));
+    assert!(in_time(slow.bytes()).await.is_err());
+}
+
+#[tokio::test]
+async fn no_cache_may_keep_a_refusal() {
+    let server = Server::leading().await;
+    for route in ["changes", "live?sql=SELECT+1"] {
+        let got = server
+            .get(&format!("/tidemark/v1/databases/none/{route}"))
+            .await;
+        assert_eq!(got.status, 404);
+        assert_eq!(got.header("cache-control"), Some("no-store"));
+    }
 }
 
 #[tokio::test]

@@ -10,7 +10,6 @@ use std::future::{pending, poll_fn};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::extract::ws::{Message as Frame, WebSocket, WebSocketUpgrade, close_code};
 use axum::http::Request;
 use axum::response::Response;
 use bytes::Bytes;
@@ -19,12 +18,14 @@ use serde_json::{Map, Value};
 use tidemark_protocol::live::ClientMessage;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::time::{Instant, sleep_until};
-use tokio_tungstenite::tungstenite::Error as SocketError;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data};
+use tokio_tungstenite::tungstenite::{Error as SocketError, Message as Frame};
 
 use super::value_form;
-use super::watches::Watches;
+use super::watches::{WATCHES_MAX, Watches};
+use super::wire::{Socket, Upgrade, close, send};
 use crate::access::Credential;
-use crate::hrana::socket::{HELLO_WAIT, close};
+use crate::hrana::socket::HELLO_WAIT;
 use crate::http::paths::malformed;
 use crate::watch::changes::Consumer;
 use crate::watch::message::{Message, Messages};
@@ -32,8 +33,6 @@ use crate::watch::relay::{KEEPALIVE_INTERVAL, REQUEST_BYTES_MAX, seal, unseal};
 
 /// The longest message of a client.
 const MESSAGE_BYTES_MAX: usize = 128 << 10;
-/// Bytes read at a time. Each socket keeps a buffer of this size.
-const READ_BYTES: usize = 1024;
 /// The streams of changes in one socket.
 const STREAMS_MAX: usize = 16;
 
@@ -48,11 +47,7 @@ struct Connection {
 }
 
 /// Takes the connection over. `credential` is that of its request.
-pub(super) fn upgrade(
-    upgrade: WebSocketUpgrade,
-    watches: Box<Watches>,
-    credential: Credential,
-) -> Response {
+pub(super) fn upgrade(upgrade: Upgrade, watches: Box<Watches>, credential: Credential) -> Response {
     let is_for_node = watches.search.is_for_node;
     let bytes_max = if is_for_node {
         REQUEST_BYTES_MAX
@@ -65,33 +60,20 @@ pub(super) fn upgrade(
         credential,
         has_begun: false,
     });
-    upgrade
-        .max_message_size(bytes_max)
-        .max_frame_size(bytes_max)
-        .read_buffer_size(READ_BYTES)
-        .on_upgrade(move |socket| {
-            let mut socket = Box::new(socket);
-            async move {
-                if let Err(failure) = connection.serve(&mut socket).await {
-                    let code = if failure.kind.retryable() {
-                        close_code::AGAIN
-                    } else {
-                        close_code::POLICY
-                    };
-                    let close = close(code, &failure.message);
-                    let error = connection.frame(Message::from(failure).into_json());
-                    drop(connection);
-                    // A client that is gone needs no reason.
-                    let _ = socket.feed(error).await;
-                    let _ = socket.send(close).await;
-                }
-            }
-        })
+    let (response, socket) = upgrade.accept(bytes_max);
+    tokio::spawn(async move {
+        if let Some(mut socket) = socket.await
+            && let Err(failure) = connection.serve(&mut socket).await
+        {
+            Box::pin(connection.end(&mut socket, failure)).await;
+        }
+    });
+    response
 }
 
 impl Connection {
     /// Runs until the client goes, or until a failure that it must be told.
-    async fn serve(&mut self, socket: &mut WebSocket) -> Result<(), Failure> {
+    async fn serve(&mut self, socket: &mut Socket) -> Result<(), Failure> {
         let is_for_node = self.watches.search.is_for_node;
         let closing = self.watches.search.gateway.sockets.closing.clone();
         let mut due = None;
@@ -122,11 +104,11 @@ impl Connection {
                     }
                     Some(()) => {
                         let reason = format!("the socket had no hello or no token for {HELLO_WAIT:?}");
-                        let _ = socket.send(close(close_code::POLICY, &reason)).await;
+                        let _ = socket.send(close(CloseCode::Policy, &reason)).await;
                         return Ok(());
                     }
                 },
-                frame = socket.recv() => match frame {
+                frame = socket.next() => match frame {
                     Some(Ok(Frame::Close(_))) | None => {
                         // The library has queued the answer to it.
                         let _ = socket.flush().await;
@@ -135,16 +117,34 @@ impl Connection {
                     Some(Ok(frame)) => self.receive(frame)?,
                     // Between nodes that is damage, and the other node will connect again.
                     Some(Err(_)) if is_for_node => return Ok(()),
-                    Some(Err(error)) => return Err(unreadable(error)),
+                    Some(Err(error)) => return Err(unreadable(&error)),
                 },
                 json = outgoing, if self.has_begun => vec![json?],
             };
             for json in replies {
-                let frame = self.frame(json);
-                if socket.send(frame).await.is_err() {
+                let (kind, message) = self.encode(json);
+                let backlog = &self.watches.search.gateway.backlog;
+                if send(socket, backlog, kind, message).await.is_err() {
                     return Ok(());
                 }
             }
+        }
+    }
+
+    /// Releases all sources, and tells the client why the socket ends.
+    async fn end(self: Box<Self>, socket: &mut Socket, failure: Failure) {
+        let code = if failure.kind.retryable() {
+            CloseCode::Again
+        } else {
+            CloseCode::Policy
+        };
+        let close = close(code, &failure.message);
+        let (kind, error) = self.encode(Message::from(failure).into_json());
+        let backlog = self.watches.search.gateway.backlog.clone();
+        drop(self);
+        if send(socket, &backlog, kind, error).await.is_ok() {
+            // A client that is gone needs no reason.
+            let _ = socket.send(close).await;
         }
     }
 
@@ -156,13 +156,13 @@ impl Connection {
         }
     }
 
-    fn frame(&self, json: Bytes) -> Frame {
+    fn encode(&self, json: Bytes) -> (Data, Bytes) {
         if self.watches.search.is_for_node {
             let mut bytes = Vec::from(json);
             seal(&mut bytes, 0);
-            return Frame::binary(bytes);
+            return (Data::Binary, bytes.into());
         }
-        Frame::Text(json.try_into().expect("nodes write JSON"))
+        (Data::Text, json)
     }
 
     /// Does what a frame asks for. Returns the errors of the watches and streams that it has refused.
@@ -174,10 +174,17 @@ impl Connection {
             }
             Frame::Text(text) => serde_json::from_str(&text).map(|message| vec![message]),
             Frame::Binary(_) => return Err(malformed(&"this socket takes only text")),
-            Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) => Ok(Vec::new()),
+            Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) | Frame::Frame(_) => Ok(Vec::new()),
         };
+        let messages = messages.map_err(|error| malformed(&error))?;
+        // Any client can ask as a node does, and each message may cost the check of a signature.
+        if messages.len() > WATCHES_MAX + 1 {
+            return Err(malformed(
+                &"a node hands over the watches of one socket at most",
+            ));
+        }
         let mut refusals = Vec::new();
-        for message in messages.map_err(|error| malformed(&error))? {
+        for message in messages {
             refusals.extend(self.apply(message)?.map(Message::into_json));
         }
         Ok(refusals)
@@ -284,11 +291,10 @@ fn poll_streams(streams: &mut VecDeque<(u64, Messages)>, cx: &mut Context<'_>) -
     Poll::Pending
 }
 
-fn unreadable(error: axum::Error) -> Failure {
-    let error = error.into_inner();
-    if let Some(SocketError::Capacity(_)) = error.downcast_ref() {
+fn unreadable(error: &SocketError) -> Failure {
+    if let SocketError::Capacity(_) = error {
         let text = format!("the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes");
         return Failure::new(FailureKind::TooLarge, text);
     }
-    malformed(&error)
+    malformed(error)
 }

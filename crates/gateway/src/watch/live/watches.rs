@@ -26,7 +26,7 @@ use crate::watch::search::{Found, Open, Search, as_reader, handed_back};
 use crate::watch::tokens::{Registration, Throttle};
 
 /// The watches of one connection. The source has this limit too, but there may be none.
-const WATCHES_MAX: usize = 256;
+pub(super) const WATCHES_MAX: usize = 256;
 /// The size of their messages together, each with its token.
 const WATCHES_BYTES_MAX: usize = 1 << 20;
 
