@@ -1,6 +1,6 @@
 //! Counts what differs between two states, for the preview of a restore.
 //!
-//! Unlike a stream, it matches tables and columns by name alone, and compares the columns that both states have. A row is identified
+//! Unlike a stream, it matches tables by name alone, and compares the columns that both states have. A row is identified
 //! by its rowid, or by its primary key in a table without rowids. In a virtual table, or where the kind of key has changed, all its
 //! values identify it.
 //!
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hasher};
 
 use tidemark_protocol::dump::quoted;
-use tidemark_protocol::layout::{Column, Layout};
+use tidemark_protocol::layout::Layout;
 use tidemark_protocol::node::{Difference, SchemaChange};
 use tidemark_protocol::{PageNo, ValueRef};
 
@@ -184,16 +184,7 @@ impl SharedColumns {
             };
         };
         let (one, other) = (&now.table.layout, &then.table.layout);
-        let in_both = |(at, column): (usize, &Column)| {
-            let is_it = |it: &Column| {
-                !it.is_generated
-                    && !column.is_generated
-                    && it.name.eq_ignore_ascii_case(&column.name)
-            };
-            Some((at, other.columns.iter().position(is_it)?))
-        };
-        let (ones, others): (Vec<_>, Vec<_>) =
-            one.columns.iter().enumerate().filter_map(in_both).unzip();
+        let (ones, others) = match_columns(one, other);
         let (mut now, mut then) = (project(&now.table, &ones), project(&then.table, &others));
         let mut has_key = one.is_without_rowid == other.is_without_rowid
             && one.shadows.is_none()
@@ -210,6 +201,29 @@ impl SharedColumns {
         pair.keeps_rows = now.has_rows() == then.has_rows() && extends(&now.layout, &then.layout);
         Self { now, then, has_key }
     }
+}
+
+/// Returns where each layout has the columns that both have, generated ones aside. A new name in the place of one that is gone
+/// counts as a renamed column.
+fn match_columns(one: &Layout, other: &Layout) -> (Vec<usize>, Vec<usize>) {
+    let [ones, others] = [one, other].map(|layout| {
+        let plain = layout
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| !it.is_generated);
+        Vec::from_iter(plain.map(|(at, it)| (at, it.name.to_ascii_lowercase())))
+    });
+    let pairs = ones.iter().enumerate().filter_map(|(place, (at, name))| {
+        let renamed = || {
+            others
+                .get(place)
+                .filter(|new| ones.iter().all(|old| old.1 != new.1))
+        };
+        let partner = others.iter().find(|it| it.1 == *name).or_else(renamed)?;
+        Some((*at, partner.0))
+    });
+    pairs.unzip()
 }
 
 /// Returns a table that has only these columns, and no declared key.

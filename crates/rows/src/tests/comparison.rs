@@ -25,7 +25,18 @@ fn by_pages(now: &Database, then: &Database) -> Counts {
 }
 
 fn by_sql(now: &Database, then: &Database) -> Counts {
-    let (now, then) = (now.content("0"), then.content("0"));
+    let (now, mut then) = (now.content("0"), then.content("0"));
+    for (name, past) in &mut then {
+        let Some(present) = now.get(name) else {
+            continue;
+        };
+        let names = past.columns.clone();
+        for (old, new) in past.columns.iter_mut().zip(&present.columns) {
+            if !names.contains(new) && !present.columns.contains(old) {
+                old.clone_from(new);
+            }
+        }
+    }
     let length = |table: Option<&Content>| table.map_or(0, |it| it.rows.len() as u64);
     let names: BTreeSet<_> = now.keys().chain(then.keys()).collect();
     let counts = names
@@ -111,6 +122,17 @@ fn random_states_give_the_same_counts_as_sql() {
             );
         }
     }
+}
+
+#[test]
+fn writes_to_a_renamed_column_count() {
+    let both =
+        "CREATE TABLE t(k INTEGER PRIMARY KEY, a, b); INSERT INTO t VALUES (1, 2, 3), (4, 5, 6)";
+    let (mut now, then) = (Database::new(both), Database::new(both));
+    now.write("ALTER TABLE t RENAME a TO c").unwrap();
+    assert_eq!(by_pages(&now, &then), Counts::new());
+    now.write("UPDATE t SET c = 0 WHERE k = 1").unwrap();
+    assert_eq!(by_pages(&now, &then)["t"], [0, 0, 1]);
 }
 
 #[test]
