@@ -177,7 +177,14 @@ pub(super) fn streaming(
 
 /// Answers a request whose stream cannot begin. Caches may keep a plain 404 or 410, though `last-event-id` has caused it.
 pub(super) fn refusal(failure: &Failure) -> Response {
-    ([(CACHE_CONTROL, "no-store")], envelope::failure(failure)).into_response()
+    // The node may be short of file handles, and an idle connection would keep one.
+    let close = (failure.kind == FailureKind::Overloaded).then_some([(CONNECTION, "close")]);
+    (
+        [(CACHE_CONTROL, "no-store")],
+        close,
+        envelope::failure(failure),
+    )
+        .into_response()
 }
 
 /// Marks a response as one that stays open, and names its database.

@@ -412,7 +412,9 @@ async fn streams_leave_the_places_of_queries_and_do_not_delay_a_stop() {
     let _unread = open(&server, "", &[]).await;
     flood(&script.stream(Since::Now).await);
     let idle = open(&server, "", &[]).await;
-    let message = server.get(CHANGES).await.failure(429, 7500, "overloaded");
+    let refused = server.get(CHANGES).await;
+    assert_eq!(refused.header("connection"), Some("close"));
+    let message = refused.failure(429, 7500, "overloaded");
     assert!(message.contains("2 WebSockets and streams"), "{message}");
 
     server.stop.cancel();
