@@ -16,6 +16,7 @@ use serde_json::value::RawValue;
 use tidemark_client::{
     ChangeEvent, ChangeStream, Cursor, Database, Error, FailureKind, Moment, SessionStart, Since,
 };
+use tidemark_protocol::Bookmark;
 use tidemark_protocol::changes::{Format, Message, Tables};
 use tokio::time::{Instant, sleep_until};
 
@@ -79,6 +80,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         webhook: args.post.clone().map(webhook).transpose()?,
         file: (args.cursor_file.as_deref().map(CursorFile::open)).transpose()?,
         unsaved: None,
+        net_end: None,
         save_at: Instant::now(),
     };
     let stop = tidemark_server::stop_token().context("listen for signals")?;
@@ -89,7 +91,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             None => Ok(()),
         },
         error = lines::closed(), if args.post.is_none() => Err(error.into()),
-        outcome = consumer.follow(&args) => outcome,
+        outcome = consumer.run(&args) => outcome,
     };
     let cause = outcome.as_ref().err().and_then(|it| it.downcast_ref());
     if cause.map(std::io::Error::kind) == Some(ErrorKind::BrokenPipe) {
@@ -108,10 +110,25 @@ struct Consumer {
     file: Option<CursorFile>,
     /// The cursor of the last output, if the file lacks it.
     unsaved: Option<Cursor>,
+    /// The end of the net change whose last part is still to come.
+    net_end: Option<Bookmark>,
     save_at: Instant,
 }
 
 impl Consumer {
+    async fn run(&mut self, args: &Args) -> anyhow::Result<()> {
+        if self.file.is_some() && self.webhook.is_none() {
+            lines::end_cut_line().context("write to standard output")?;
+        }
+        // An interrupted net change must reach its own end first. `--until now` is a later one by now.
+        self.net_end = self.file.as_ref().and_then(CursorFile::net_end);
+        if self.net_end.is_some() {
+            self.follow(args).await?;
+            self.save()?;
+        }
+        self.follow(args).await
+    }
+
     async fn follow(&mut self, args: &Args) -> anyhow::Result<()> {
         let saved = self.file.as_ref().and_then(CursorFile::cursor);
         if let (None, Some(path)) = (saved, &args.cursor_file)
@@ -123,7 +140,8 @@ impl Consumer {
                 args.since
             );
         }
-        let mut stream = open(args, saved.map_or(args.since, Since::from)).await?;
+        let mut stream = open(args, saved.map_or(args.since, Since::from), self.net_end).await?;
+        let is_net = args.net || self.net_end.is_some();
         let mut is_stale = false;
         loop {
             if self.webhook.is_some() || self.save_at <= Instant::now() {
@@ -147,6 +165,8 @@ impl Consumer {
                 Some(ChangeEvent::Heartbeat(cursor)) => cursor,
                 Some(ChangeEvent::Changes(event)) => {
                     let cursor = event.cursor;
+                    let net_end =
+                        (is_net && !event.last && !event.snapshot).then_some(event.bookmark);
                     match (&self.webhook, args.format) {
                         (Some(webhook), _) => {
                             let body = serde_json::to_vec(&Message::Changes(event))?;
@@ -155,6 +175,7 @@ impl Consumer {
                         (None, Format::Tidemark) => lines::print(&[Message::Changes(event)])?,
                         (None, Format::Debezium) => lines::print(&event.changes)?,
                     }
+                    self.net_end = net_end;
                     cursor
                 }
             };
@@ -172,14 +193,18 @@ impl Consumer {
             if self.webhook.is_none() {
                 lines::sync().context("sync standard output")?;
             }
-            file.save(cursor)?;
+            file.save(cursor, self.net_end)?;
             self.save_at = Instant::now() + SAVE_EVERY;
         }
         Ok(())
     }
 }
 
-async fn open(args: &Args, since: Since) -> anyhow::Result<ChangeStream<RawChange>> {
+async fn open(
+    args: &Args,
+    since: Since,
+    net_end: Option<Bookmark>,
+) -> anyhow::Result<ChangeStream<RawChange>> {
     let client = args.target.client(CONNECT_WAIT)?;
     let name = match args.target.database() {
         Some(name) => name.to_owned(),
@@ -190,7 +215,9 @@ async fn open(args: &Args, since: Since) -> anyhow::Result<ChangeStream<RawChang
         },
     };
     let mut changes = client.database(&name).changes(since).format(args.format);
-    if let Some(until) = args.until {
+    if let Some(end) = net_end {
+        changes = changes.until(end).net();
+    } else if let Some(until) = args.until {
         let bookmark = match until == Moment::Ago(Duration::ZERO) {
             true => client.current_bookmark(&name).await,
             false => client.find_bookmark(&name, until).await,
@@ -210,7 +237,7 @@ async fn open(args: &Args, since: Since) -> anyhow::Result<ChangeStream<RawChang
     }
     let is_inside = matches!(since, Since::Cursor(cursor) if cursor.inside.is_some());
     let stream = changes.await.map_err(|error| match error.kind() {
-        Some(FailureKind::LostCursor) if args.net && is_inside => {
+        Some(FailureKind::LostCursor) if args.net && is_inside && net_end.is_none() => {
             anyhow!("{error}\nto finish a net change, give --until the bookmark of its first part")
         }
         _ => explain(error, args),

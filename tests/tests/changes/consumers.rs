@@ -195,6 +195,49 @@ async fn command_continues_across_restarts_of_the_node_and_of_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn interrupted_net_change_is_finished_first_and_on_a_new_line() {
+    let (cluster, database, folder) = shop().await;
+    let since = write(&database, "INSERT INTO other VALUES (1)").await;
+    let large = "INSERT INTO t SELECT value, zeroblob(800000) FROM json_each('[1,2,3,4,5,6,7,8]')";
+    let end = write(&database, large).await;
+    let words = format!("changes --since {since} --until now --net --cursor-file cursor");
+    let mut running = Running::start(&cluster.primary, folder.path(), words.split(' '));
+    running.line().await;
+    // The second part does not fit the pipe, so the command cannot get further.
+    running.interrupt();
+    let mut parts = 1;
+    while soon(running.lines.next_line())
+        .await
+        .expect("read the pipe")
+        .is_some()
+    {
+        parts += 1;
+    }
+    assert_eq!(running.end().await, Some(1));
+    assert!(saved(folder.path()).ends_with(&format!(" until {end}")));
+
+    let last = write(&database, "INSERT INTO other VALUES (2)").await;
+    let path = folder.path().join("out");
+    std::fs::write(&path, "{\"cut").expect("write the file");
+    for _ in 0..2 {
+        let out = std::fs::File::options().append(true).open(&path);
+        let mut command = Command::new(PROGRAM);
+        command
+            .args(words.split(' '))
+            .args(["--url", &cluster.primary.url()]);
+        command
+            .current_dir(folder.path())
+            .stdout(out.expect("open the file"));
+        assert!(soon(command.status()).await.expect("its end").success());
+    }
+    let text = std::fs::read_to_string(&path).expect("read the file");
+    let bookmark = |line| serde_json::from_str::<Json>(line).expect("JSON")["bookmark"].take();
+    let expected = [vec![end; 8 - parts], vec![last.clone()]].concat();
+    assert_eq!(Vec::from_iter(text.lines().skip(1).map(bookmark)), expected);
+    assert_eq!(saved(folder.path()), last);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn closed_pipe_ends_the_command_and_the_cursor_stays_behind() {
     let (cluster, database, folder) = shop().await;
     let start = |words: &str| Running::start(&cluster.primary, folder.path(), words.split(' '));

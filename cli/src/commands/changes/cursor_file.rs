@@ -1,4 +1,4 @@
-//! The file that keeps a consumer's cursor.
+//! The file that keeps a consumer's cursor. Inside a net change, ` until BOOKMARK` follows it.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -6,14 +6,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_client::Cursor;
+use tidemark_protocol::Bookmark;
 
 /// A longer file was named by mistake.
 const BYTES_MAX: u64 = 4096;
 
+/// A cursor, and the end of the net change that it is in.
+type Saved = (Cursor, Option<Bookmark>);
+
 #[derive(Debug)]
 pub(super) struct CursorFile {
     path: PathBuf,
-    cursor: Option<Cursor>,
+    saved: Option<Saved>,
     /// The lock is on `<name>.lock`, because each save replaces the file itself.
     _lock: File,
 }
@@ -39,26 +43,33 @@ impl CursorFile {
         }
         Ok(Self {
             // The last holder of the lock may have saved meanwhile.
-            cursor: read(&path)?,
+            saved: read(&path)?,
             path,
             _lock: lock,
         })
     }
 
     pub(super) fn cursor(&self) -> Option<Cursor> {
-        self.cursor
+        self.saved.map(|(cursor, _)| cursor)
     }
 
-    pub(super) fn save(&mut self, cursor: Cursor) -> anyhow::Result<()> {
-        tidemark_host::replace_file(&self.path, format!("{cursor}\n").as_bytes())
+    pub(super) fn net_end(&self) -> Option<Bookmark> {
+        self.saved?.1
+    }
+
+    pub(super) fn save(&mut self, cursor: Cursor, net_end: Option<Bookmark>) -> anyhow::Result<()> {
+        let end = net_end
+            .map(|end| format!(" until {end}"))
+            .unwrap_or_default();
+        tidemark_host::replace_file(&self.path, format!("{cursor}{end}\n").as_bytes())
             .with_context(|| format!("save the cursor {cursor} in '{}'", self.path.display()))?;
-        self.cursor = Some(cursor);
+        self.saved = Some((cursor, net_end));
         Ok(())
     }
 }
 
 /// Accepts what editors, PowerShell and `jq` add: a byte order mark, UTF-16, white space and quotes.
-fn read(path: &Path) -> anyhow::Result<Option<Cursor>> {
+fn read(path: &Path) -> anyhow::Result<Option<Saved>> {
     const NO_CURSOR: &str =
         "it holds something other than one cursor: correct it, or name another file";
     let metadata = match fs::metadata(path) {
@@ -70,11 +81,17 @@ fn read(path: &Path) -> anyhow::Result<Option<Cursor>> {
     let bytes = fs::read(path)?;
     match encoding_rs::UTF_8.decode(&bytes).0.trim() {
         "" => Ok(None),
-        text => {
-            let cursor = text.trim_matches(['"', '\'']).parse().ok();
-            cursor.context(NO_CURSOR).map(Some)
-        }
+        text => parse(text.trim_matches(['"', '\'']))
+            .context(NO_CURSOR)
+            .map(Some),
     }
+}
+
+fn parse(text: &str) -> Option<Saved> {
+    Some(match text.split_once(" until ") {
+        Some((cursor, end)) => (cursor.parse().ok()?, Some(end.parse().ok()?)),
+        None => (text.parse().ok()?, None),
+    })
 }
 
 #[cfg(test)]
@@ -97,7 +114,7 @@ mod tests {
         let wide = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let quoted = format!("\n \"{CURSOR}\"\n\n").into_bytes();
         for bytes in [CURSOR.into(), marked.into(), wide, quoted] {
-            assert_eq!(check(&bytes), Some(Some(CURSOR.parse().unwrap())));
+            assert_eq!(check(&bytes), Some(Some((CURSOR.parse().unwrap(), None))));
         }
         assert_eq!(check(b"\n"), Some(None));
         for wrong in [&CURSOR[..50], "now", "\0\0", &format!("{CURSOR}\n{CURSOR}")] {
@@ -113,7 +130,7 @@ mod tests {
         fs::write(&path, "").unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
         let mut file = CursorFile::open(&link).unwrap();
-        file.save(CURSOR.parse().unwrap()).unwrap();
+        file.save(CURSOR.parse().unwrap(), None).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), format!("{CURSOR}\n"));
         let error = CursorFile::open(&path).unwrap_err();
         assert!(format!("{error:#}").ends_with("another process uses it"));

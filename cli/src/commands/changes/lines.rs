@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};
 use std::os::fd::AsFd as _;
+use std::os::unix::fs::FileExt as _;
 
 use anyhow::Context as _;
 use serde::Serialize;
@@ -21,6 +22,22 @@ pub(super) fn print(values: &[impl Serialize]) -> anyhow::Result<()> {
     let mut out = terminal::stdout();
     let written = out.write_all(&text).and_then(|()| out.flush());
     written.context("write to standard output")
+}
+
+/// Ends the last line of an output file, which a crash may have cut. Otherwise the next message would become part of it.
+pub(super) fn end_cut_line() -> io::Result<()> {
+    let mut out = standard_output()?;
+    let metadata = out.metadata()?;
+    if metadata.is_file() && metadata.len() > 0 {
+        // A shell opens it only for writing.
+        let mut last = [0];
+        let read = File::open("/dev/stdout")
+            .and_then(|file| file.read_exact_at(&mut last, metadata.len() - 1));
+        if read.is_err() || last != *b"\n" {
+            out.write_all(b"\n")?;
+        }
+    }
+    Ok(())
 }
 
 /// Makes the lines durable, if they go to a file.
