@@ -40,10 +40,15 @@ async function staysWithItsRows(page) {
   await rowIs(page, 1501, 15_000, "item", 0);
   await sql("UPDATE items SET stock = 7 WHERE id = 15000");
   await rowIs(page, 1501, 15_000, "item", 7);
+  // A trigger inserts a row above while this edit is saved.
+  await page.keyboard.type("8\n");
+  await page.click("#unsaved-save");
+  await shows(page, "#page", "Rows 1,502 to");
+  await rowIs(page, 1502, 15_000, "item", 8);
   await sql("DELETE FROM items WHERE id < 3330 OR id = 14990");
   await shows(page, "#page", "Rows 1,167 to");
   await shows(page, "#page", "of 2,667");
-  await reads(page, `${cells(1167, 3)}.active`, "7");
+  await reads(page, `${cells(1167, 3)}.active`, "8");
   await sql("DELETE FROM items WHERE id > 3330");
   await reads(page, "#page", "Rows 1 to 1 of 1");
 }
@@ -69,6 +74,19 @@ async function pacesScansAndVolatileViews(page) {
   await shows(page, "#live", "Live, every");
 }
 
+async function savesAfterAnotherColumnWasDropped(page) {
+  await page.goto(`${url}/#/db/live/tables/keyless`);
+  await rowIs(page, 1, "a", 1);
+  await page.dblclick(cells(1, 1));
+  await page.keyboard.type("b\n");
+  await sql("ALTER TABLE keyless DROP extra");
+  await page.click("#rows-refresh");
+  await page.waitForSelector(cells(1, 2), { state: "detached" });
+  await page.click("#unsaved-save");
+  await page.waitForSelector("#unsaved", { state: "hidden" });
+  assert.deepEqual(await sql("SELECT * FROM keyless"), [["b"]]);
+}
+
 const prepare = (page) =>
   page.routeWebSocket(/live$/, (socket) => {
     line.sockets.push(socket);
@@ -79,6 +97,8 @@ await visit(url, { program, prepare }, async (page) => {
   await createDatabase(page, "live");
   await sql(`CREATE TABLE items (id INTEGER PRIMARY KEY, name TEXT, stock INT);
     ${numbers(3000)} INSERT INTO items SELECT 10 * i, 'item', 0 FROM n;
+    CREATE TRIGGER above AFTER UPDATE ON items WHEN new.stock = 8 BEGIN INSERT INTO items VALUES (1, '', 0); END;
+    CREATE TABLE keyless AS SELECT 'a' AS name, 1 AS extra;
     CREATE TABLE many AS ${numbers(30_000)} SELECT i FROM n;
     CREATE VIEW luck AS SELECT typeof(random())`);
   await page.goto(`${url}/#/db/live/tables/items`);
@@ -87,4 +107,5 @@ await visit(url, { program, prepare }, async (page) => {
   await staysWithItsRows(page);
   await showsAnOutage(page);
   await pacesScansAndVolatileViews(page);
+  await savesAfterAnotherColumnWasDropped(page);
 });

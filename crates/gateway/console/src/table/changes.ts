@@ -155,7 +155,8 @@ export class Changes {
   /** Without a primary key all columns count, because another row may have the rowid by now. */
   #watched({ row, values, deletes }: Change): string[] {
     const key = primaryKey(this.reader.table);
-    return [...new Set([...key, ...values.keys(), ...(deletes || key.length === 0 ? row.cells.keys() : [])])];
+    const all = [...row.cells.keys()].filter((name) => named(this.reader.table.columns, name));
+    return [...new Set([...key, ...values.keys(), ...(deletes || key.length === 0 ? all : [])])];
   }
 
   /** SQL has no RAISE outside of triggers. A bad JSON path fails the transaction too, and the error quotes it. */

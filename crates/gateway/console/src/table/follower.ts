@@ -11,6 +11,7 @@ import { dialer } from "../../../../../client/js/src/websocket.js";
 import { type Statement, token, typedJson, type Value } from "../api.js";
 import { $, messageOf, say } from "../dom.js";
 import { inSession, saw } from "../query.js";
+import type { Changes } from "./changes.js";
 import type { Grid } from "./grid.js";
 import type { Rows, Span } from "./rows.js";
 
@@ -67,6 +68,29 @@ export class Follower {
     clearInterval(this.#timer);
     this.#pause();
     for (const id of ["live", "live-notice"]) say($(id), "");
+  }
+
+  /** Whether the live query will show all of these edits, once they are saved. */
+  covers(changes: Changes): boolean {
+    if (!this.#span || this.#seconds > 0 || this.#spanWatch?.status !== "live" || changes.deletes) return false;
+    const { start, limit } = this.#span;
+    const rows = Array.from({ length: limit }, (_, index) => this.#rows.at(start + index));
+    return rows.filter((row) => row && changes.of(row)).length === changes.size;
+  }
+
+  /** Waits until the grid shows the session's writes. Returns false if the live query fails. */
+  async catchUp(): Promise<boolean> {
+    for (let watch = this.#spanWatch; watch; watch = this.#spanWatch) {
+      try {
+        await watch.reach(inSession(this.#rows.reader.database));
+        this.#step();
+        return true;
+      } catch {
+        // A span that has moved meanwhile has a new watch.
+        if (watch === this.#spanWatch) return false;
+      }
+    }
+    return false;
   }
 
   #pause(): void {
@@ -146,8 +170,9 @@ export class Follower {
       const moved = count === rows.length ? undefined : await rows.relocate(span);
       if (span !== this.#span) return;
       if (!moved) rows.setCount(count, span);
-      else if (this.#grid.replace(moved, moved.rows, count)) this.#watchSpan(undefined);
-      else return;
+      else if (this.#grid.replace(moved, moved.rows, count)) {
+        this.#watchSpan(rows.spanOf(this.#grid.first, this.#grid.last));
+      } else return;
       this.#compared = `${count} ${rows.length}`;
       this.#troubles.place = "";
     } catch (error) {

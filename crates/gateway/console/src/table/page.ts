@@ -257,8 +257,10 @@ async function saveChanges(): Promise<void> {
     // An edit during the request would be neither saved nor kept.
     $("rows-panel").inert = true;
     try {
+      // Reading again goes by row numbers, which others' insertions shift.
+      const live = follower?.covers(saving.changes) ? follower : undefined;
       await saving.changes.save();
-      await load();
+      if (!(await live?.catchUp())) await load();
     } finally {
       $("rows-panel").inert = false;
       saving.redraw();
