@@ -201,9 +201,9 @@ struct Latest {
     answer: Option<TaggedAnswer>,
     /// The newest state in which the answer is known to be true.
     bookmark: Option<Bookmark>,
-    /// Why the answer may be old.
+    /// Holds the reason while the answer may be old.
     stale: Option<String>,
-    /// Why the watch has ended.
+    /// Holds the error that ended the watch.
     end: Option<Error>,
 }
 

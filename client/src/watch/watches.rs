@@ -22,7 +22,7 @@ pub(super) struct Watches {
     reached: Option<Bookmark>,
     /// The newest bookmark that the node was asked for.
     asked: Option<Bookmark>,
-    /// Why all answers may be old.
+    /// Holds the reason while all answers may be old.
     stale: Option<String>,
 }
 

@@ -16,7 +16,7 @@ const ORDER_VERSION: u8 = 1;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ChangesRequest {
-    /// Where the stream begins.
+    /// The stream begins at this point.
     pub since: Since,
     /// The stream ends at this state. A snapshot is then taken of this state.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,7 +60,7 @@ impl ChangesRequest {
     }
 }
 
-/// Where a stream begins.
+/// A stream begins now, with a snapshot, at a cursor or at a past moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Since {

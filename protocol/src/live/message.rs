@@ -104,7 +104,7 @@ impl WatchMessage {
 pub enum ServerMessage {
     /// The answers that changed. These and all earlier ones are true at the bookmark, except those with `every`.
     State {
-        /// It never goes back.
+        /// The bookmarks of one socket never go back.
         bookmark: Bookmark,
         /// A heartbeat has none.
         answers: Vec<Answer>,

@@ -17,7 +17,7 @@ pub(super) struct Buffer {
     pub(super) applied: Option<Position>,
     /// Why the copy may be missing transactions.
     pub(super) stale: Option<&'static str>,
-    /// Why the decoder has ended.
+    /// Consumers get this failure once the decoder has ended.
     pub(super) ended: Option<Failure>,
     /// The number of spooled entries that were ever added.
     pub(super) spooled_count: u64,

@@ -44,7 +44,7 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
-    /// It is not safe to cancel.
+    /// Waits for the next item of the stream. The call is not safe to cancel.
     pub(super) async fn next(&mut self) -> Result<Item, Stop> {
         let mut item = self.next_item().await.map_err(|failure| {
             // At the head the buffer has most time left. A net change never comes from it.

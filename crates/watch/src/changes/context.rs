@@ -119,7 +119,7 @@ pub(super) struct Present {
 }
 
 impl Present {
-    /// It blocks.
+    /// Takes a view of the copy. This blocks, so it belongs on a SQL thread.
     pub(super) fn of(copy: OpenCopy) -> Result<Self, Failure> {
         let view = copy
             .view()

@@ -42,7 +42,7 @@ pub(super) struct Decoders(Mutex<BTreeMap<(DatabaseId, Format), Running>>);
 
 struct Running {
     buffer: watch::Sender<Buffer>,
-    /// When it last had a consumer.
+    /// The decoder last had a consumer at this time.
     used: Instant,
     task: AbortHandle,
 }

@@ -16,7 +16,7 @@ const RUNS_PER_PART: usize = 16;
 /// A file takes about this many parts, which keeps it below the limit of a [`Spill`].
 const PARTS_PER_FILE: usize = 1024;
 
-/// Which changes an entry has.
+/// Names the two states between which the changes of an entry lie.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Header {
     pub(super) base: Position,

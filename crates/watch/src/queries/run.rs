@@ -41,7 +41,7 @@ pub(super) struct Runner {
     pub(super) begun: Instant,
 }
 
-/// Why a run has no answer.
+/// A run fails either because of the copy or because of its query.
 #[derive(Clone, Debug)]
 pub(super) enum RunError {
     /// No query can run on the copy now.
