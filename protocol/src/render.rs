@@ -25,7 +25,7 @@ use bytes::Bytes;
 use self::memory_limit::Reservation;
 pub use self::memory_limit::bound_answer_memory;
 use self::meta::Meta;
-pub use self::rows::RowCollector;
+pub use self::rows::{Discard, RowCollector};
 pub use self::script::ScriptRenderer;
 use crate::value::ValueRef;
 use crate::{ConnectionState, Failure, FailureKind};

@@ -15,10 +15,8 @@ use tidemark_archive::Appender;
 use tidemark_engine::{Control, Database, Opened, Options, Owner, Stamp};
 use tidemark_host::{Environment, Pool, TcpConnector};
 use tidemark_protocol::env::{Clock, Random};
-use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
-use tidemark_protocol::{
-    DatabaseId, Failure, Incarnation, Position, Seq, Statement, Transaction, ValueRef,
-};
+use tidemark_protocol::render::Discard;
+use tidemark_protocol::{DatabaseId, Failure, Incarnation, Position, Seq, Statement, Transaction};
 
 use crate::{Archive, ArchiveConfig, Databases, OpenDatabase, PastPages};
 
@@ -124,7 +122,7 @@ impl Voter {
         let executed = to
             .owner
             .lock()
-            .execute(&statements, &stamp, &control, &mut NoAnswer);
+            .execute(&statements, &stamp, &control, &mut Discard);
         Some(self.commit(to, executed.unwrap()?).await)
     }
 
@@ -222,26 +220,5 @@ impl OpenDatabase for TestDatabase {
 
     fn is_leaving(&self) -> bool {
         false
-    }
-}
-
-struct NoAnswer;
-
-impl ResultSink for NoAnswer {
-    fn begin_statement(&mut self) {}
-    fn columns(&mut self, _: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-    fn begin_row(&mut self) {}
-    fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-    fn end_statement(&mut self, _: &StatementStatistics) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-    fn reset(&mut self) {}
-    fn recorded(&self) -> &[u8] {
-        &[]
     }
 }

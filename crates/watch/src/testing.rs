@@ -11,10 +11,10 @@ use tidemark_engine::{
     CheckpointMode, Control, Database, ExecuteError, Listeners, Opened, Options, Stamp, page_hash,
 };
 use tidemark_protocol::node::Answer;
-use tidemark_protocol::render::{AnswerLimit, ResultSink};
+use tidemark_protocol::render::{Discard, RowCollector};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, Execute, Executed, Failure, FailureKind, PAGE_SIZE, PageNo,
-    Position, ReadContract, Seq, Statement, Transaction, Value, ValueRef, Why,
+    Position, ReadContract, Seq, Statement, Transaction, Value, Why,
 };
 
 use crate::{Copies, CopyInfo, OpenCopy};
@@ -101,11 +101,11 @@ impl TestNode {
     }
 
     pub(crate) fn rows(&self, sql: &str) -> Vec<Vec<Value>> {
-        let mut rows = Rows::default();
+        let mut rows = RowCollector::default();
         self.database()
             .read(&[statement(sql)], &control(), &mut rows)
             .unwrap();
-        rows.0
+        rows.rows
     }
 
     /// Returns all pages of the present state.
@@ -182,7 +182,7 @@ impl Copies for TestNode {
 
 fn write(opened: &mut Opened, sql: &str) -> Result<Option<Transaction>, ExecuteError> {
     let owner = &mut opened.owner;
-    let written = owner.execute(&[statement(sql)], &STAMP, &control(), &mut Rows::default())?;
+    let written = owner.execute(&[statement(sql)], &STAMP, &control(), &mut Discard)?;
     if let Some(transaction) = &written {
         owner.apply_pending(transaction.header().next.seq).unwrap();
     }
@@ -198,25 +198,4 @@ pub(crate) fn statement(sql: &str) -> Statement {
 
 pub(crate) fn control() -> Control {
     Control::until(Instant::now() + Duration::from_secs(120))
-}
-
-#[derive(Default)]
-struct Rows(Vec<Vec<Value>>);
-
-impl ResultSink for Rows {
-    fn begin_row(&mut self) {
-        self.0.push(Vec::new());
-    }
-
-    fn cell(&mut self, _index: usize, value: ValueRef<'_>) {
-        self.0.last_mut().unwrap().push(value.to_owned());
-    }
-
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
-    fn reset(&mut self) {
-        self.0.clear();
-    }
 }

@@ -1,4 +1,4 @@
-//! Keeps the rows of internal queries as values.
+//! Sinks for internal queries, whose rows no client gets.
 
 use super::{AnswerLimit, ResultSink};
 use crate::value::{Value, ValueRef};
@@ -24,4 +24,18 @@ impl ResultSink for RowCollector {
     fn reset(&mut self) {
         *self = Self::default();
     }
+}
+
+/// Drops all rows.
+#[derive(Debug)]
+pub struct Discard;
+
+impl ResultSink for Discard {
+    fn cell(&mut self, _index: usize, _value: ValueRef<'_>) {}
+
+    fn end_row(&mut self) -> Result<(), AnswerLimit> {
+        Ok(())
+    }
+
+    fn reset(&mut self) {}
 }

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use tidemark_protocol::convert::SQLITE_MAGIC;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::render::{AnswerLimit, ResultSink};
-use tidemark_protocol::{Rules, Statement, ValueRef};
+use tidemark_protocol::render::{Discard, ResultSink};
+use tidemark_protocol::{Rules, Statement};
 
 use super::{dump, modules, read};
 use crate::error::{EngineError, ExportError, ReadError};
@@ -123,7 +123,7 @@ impl SqliteFile {
         // Of some tables they may lead to others that are left out.
         self.sql.trust_references()?;
         self.sql.begin_write()?;
-        let ran = self.sql.run(Texts::of_file(sql), options, &mut Nothing);
+        let ran = self.sql.run(Texts::of_file(sql), options, &mut Discard);
         ran.and_then(|ran| self.sql.commit(ran.count - 1))
             .map_err(describe)?;
         self.sql.reset_settings()?;
@@ -191,17 +191,6 @@ fn describe(error: RunError) -> EngineError {
     }
 }
 
-/// Takes no answer.
-struct Nothing;
-
-impl ResultSink for Nothing {
-    fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-    fn reset(&mut self) {}
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -250,9 +239,9 @@ mod tests {
         let mut file = SqliteFile::open(&path).unwrap();
         let again = exported(&mut file);
         assert!(again.starts_with(text), "{again}");
-        file.read("SELECT rowid FROM t('quay')", &mut Nothing)
+        file.read("SELECT rowid FROM t('quay')", &mut Discard)
             .unwrap();
-        let error = file.read("DELETE FROM child", &mut Nothing).unwrap_err();
+        let error = file.read("DELETE FROM child", &mut Discard).unwrap_err();
         assert!(error.to_string().ends_with("it would write"), "{error}");
 
         let path = directory.path().join("part.db");

@@ -3,24 +3,12 @@
 
 use std::time::Instant;
 
-use tidemark_protocol::render::AnswerLimit;
-use tidemark_protocol::{DatabaseId, Seq, ValueRef};
+use tidemark_protocol::render::Discard;
+use tidemark_protocol::{DatabaseId, Seq};
 
 use super::*;
 use crate::database::run_on;
 use crate::{Opened, Options, Stamp};
-
-struct Discard;
-
-impl ResultSink for Discard {
-    fn cell(&mut self, _index: usize, _value: ValueRef<'_>) {}
-
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
-    fn reset(&mut self) {}
-}
 
 fn statement(sql: &str) -> Statement {
     Statement {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tidemark_engine::{Control, ExecuteError, Opened, Owner, Stamp, page_hash, table_layout};
 use tidemark_protocol::layout::Layout;
-use tidemark_protocol::render::{AnswerLimit, ResultSink};
+use tidemark_protocol::render::{Discard, RowCollector};
 use tidemark_protocol::{
     DatabaseId, PAGE_SIZE, PageNo, Seq, Statement, Transaction, Value, ValueRef,
 };
@@ -60,7 +60,7 @@ impl Database {
     /// Returns the pages that were written.
     pub(super) fn write(&mut self, sql: &str) -> Result<Vec<PageNo>, ExecuteError> {
         let owner = &mut self.opened.owner;
-        let written = owner.execute(&statement(sql), &STAMP, &control(), &mut Rows::default())?;
+        let written = owner.execute(&statement(sql), &STAMP, &control(), &mut Discard)?;
         Ok(self.apply(written))
     }
 
@@ -91,13 +91,13 @@ impl Database {
     }
 
     pub(super) fn rows(&self, sql: &str) -> Vec<Vec<Value>> {
-        let mut rows = Rows::default();
+        let mut rows = RowCollector::default();
         let read = self
             .opened
             .database
             .read(&statement(sql), &control(), &mut rows);
         read.unwrap_or_else(|error| panic!("{sql}: {error}"));
-        rows.0
+        rows.rows
     }
 
     /// Reads all tables. `hidden` lists the kinds of columns to take, as `table_xinfo` numbers them.
@@ -223,25 +223,4 @@ fn statement(sql: &str) -> [Statement; 1] {
 
 fn control() -> Control {
     Control::until(Instant::now() + Duration::from_secs(120))
-}
-
-#[derive(Default)]
-struct Rows(Vec<Vec<Value>>);
-
-impl ResultSink for Rows {
-    fn begin_row(&mut self) {
-        self.0.push(Vec::new());
-    }
-
-    fn cell(&mut self, _: usize, value: ValueRef<'_>) {
-        self.0.last_mut().unwrap().push(value.to_owned());
-    }
-
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
-    fn reset(&mut self) {
-        self.0.clear();
-    }
 }

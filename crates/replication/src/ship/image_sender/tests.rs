@@ -11,22 +11,12 @@ use tidemark_engine::{
     AssemblyError, Batch, CheckpointMode, Control, Image, ImageReceiver, Listener, Listeners,
     OldPages, Opened, Options, Stamp,
 };
-use tidemark_protocol::render::{AnswerLimit, ResultSink};
-use tidemark_protocol::{Position, Seq, Statement, ValueRef};
+use tidemark_protocol::render::Discard;
+use tidemark_protocol::{Position, Seq, Statement};
 
 use super::*;
 
 const ID: DatabaseId = DatabaseId::from_bytes([7; 16]);
-
-struct NoRows;
-
-impl ResultSink for NoRows {
-    fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-    fn reset(&mut self) {}
-}
 
 fn request(sql: &str) -> ([Statement; 1], Control) {
     let (sql, params) = (sql.to_owned(), Vec::new());
@@ -61,7 +51,7 @@ impl Node {
             after: Seq::ZERO,
         };
         let owner = &mut self.files.owner;
-        let written = owner.execute(&statements, &stamp, &control, &mut NoRows);
+        let written = owner.execute(&statements, &stamp, &control, &mut Discard);
         owner
             .apply_pending(written.unwrap().unwrap().header().next.seq)
             .unwrap();
@@ -71,7 +61,7 @@ impl Node {
         let (statements, control) = request(sql);
         self.files
             .database
-            .read(&statements, &control, &mut NoRows)
+            .read(&statements, &control, &mut Discard)
             .is_ok()
     }
 
