@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, Timeout, timeout_at};
+use tokio::time::{Instant, Timeout, sleep, timeout_at};
+
+/// The pause between two checks of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The moment by which something must be done, and the time limit that it came from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +36,16 @@ impl Deadline {
     pub fn timeout<F: IntoFuture>(self, future: F) -> Timeout<F::IntoFuture> {
         timeout_at(self.expires, future)
     }
+}
+
+/// Polls a condition that nothing signals, such as files being closed. Returns false if it does not hold within `limit`.
+pub async fn poll_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
+    let polled = async {
+        while !holds() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    Deadline::after(limit).timeout(polled).await.is_ok()
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ mod threads;
 pub use address::{Address, AddressError};
 pub use backoff::{Backoff, jitter};
 pub use connector::{Connecting, Connector, Io, TcpConnector};
-pub use deadline::Deadline;
+pub use deadline::{Deadline, poll_until};
 pub use environment::{Environment, timestamp};
 pub use files::{is_disk_broken, rename_durably, replace_file, sync_directory};
 pub use pool::Pool;

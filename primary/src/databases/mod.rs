@@ -27,7 +27,7 @@ use tidemark_engine::{
     mark_damaged, opens_quickly,
 };
 use tidemark_history::Archive;
-use tidemark_host::on_thread;
+use tidemark_host::{on_thread, poll_until};
 use tidemark_protocol::{DatabaseId, Failure, Position, Seq, with_causes};
 use tidemark_replication::read::{EXPORTS_MAX, export_permit};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
@@ -404,13 +404,9 @@ impl Databases {
         let open: Vec<_> = open.map(|(id, _)| self.directory(*id)).collect();
         drop(slots);
         let removed = poll_until(limit, || self.removing.lock().is_empty());
-        let (closed, removed) = tokio::join!(self.are_closed(&open, limit), removed);
+        let closed = poll_until(limit, || !open.iter().any(|it| is_open(it)));
+        let (closed, removed) = tokio::join!(closed, removed);
         closed && removed
-    }
-
-    /// Waits until these files are closed. Returns false if that takes longer than `limit`.
-    async fn are_closed(&self, directories: &[PathBuf], limit: Duration) -> bool {
-        poll_until(limit, || !directories.iter().any(|it| is_open(it))).await
     }
 
     /// Runs file work on a SQL thread.
@@ -480,14 +476,4 @@ fn set_aside(
     let error = with_causes(&error);
     tracing::error!(error, "the damaged files of a database are set aside");
     Ok(mark_damaged(directory, &error)?)
-}
-
-/// Polls a condition until it holds. Returns false if that takes longer than `limit`.
-async fn poll_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
-    let polled = async {
-        while !holds() {
-            tokio::time::sleep(CLOSE_CHECK).await;
-        }
-    };
-    tokio::time::timeout(limit, polled).await.is_ok()
 }

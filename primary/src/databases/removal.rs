@@ -19,12 +19,13 @@ use std::sync::Arc;
 
 use tidemark_consensus::Manifest;
 use tidemark_engine::{genesis_position, is_open};
+use tidemark_host::poll_until;
 use tidemark_protocol::DatabaseId;
 use tidemark_protocol::catalogue::{Catalogue, Hidden};
 use tokio::task::JoinHandle;
 
 use super::error::{DatabasesError, io_error};
-use super::{Databases, READERS_WAIT, Slot, poll_until};
+use super::{Databases, READERS_WAIT, Slot};
 
 /// The extension of the directory that marks a deletion.
 const DELETED: &str = "deleted";

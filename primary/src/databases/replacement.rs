@@ -1,12 +1,12 @@
 //! Puts a new copy of a database in place of its files. [`super::install`] says what a crash leaves at each point.
 
 use std::path::Path;
-use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_consensus::adopt_fetched;
-use tidemark_engine::{ImageReceiver, Prepared};
+use tidemark_engine::{ImageReceiver, Prepared, is_open};
+use tidemark_host::poll_until;
 use tidemark_protocol::DatabaseId;
 
 use super::error::{DatabasesError, io_error};
@@ -142,7 +142,7 @@ impl Databases {
             None => (None, None, HighestProposed::default()),
         };
         let waited = READERS_WAIT;
-        if !self.are_closed(slice::from_ref(&directory), waited).await {
+        if !poll_until(waited, || !is_open(&directory)).await {
             // Later commits could not be applied anywhere.
             let error = DatabasesError::StillRead { database, waited };
             self.context.fail(error.to_string());

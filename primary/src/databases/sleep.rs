@@ -14,7 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tidemark_engine::{IdleRule, open_files};
+use tidemark_engine::{IdleRule, is_open, open_files};
+use tidemark_host::poll_until;
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -121,8 +122,7 @@ impl Databases {
         };
         let directory = self.directory(database);
         self.release(handle);
-        let directories = std::slice::from_ref(&directory);
-        if !self.are_closed(directories, READERS_WAIT).await {
+        if !poll_until(READERS_WAIT, || !is_open(&directory)).await {
             tracing::error!(%database, "an idle database does not close");
         }
         tracing::debug!(%database, %durable, "database closed");

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use tidemark_engine::{CheckpointMode, Database, EngineError, OpenError, Opened, claimed_position};
+use tidemark_engine::{
+    CheckpointMode, Database, EngineError, OpenError, Opened, claimed_position, is_open,
+};
+use tidemark_host::poll_until;
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, with_causes};
 use tokio::sync::oneshot;
 
@@ -15,7 +18,6 @@ use crate::copy_status::Condition;
 
 /// After this time, files that are still open count as a failure of storage, which is retried.
 const LISTENERS_WAIT: Duration = Duration::from_secs(30);
-const CLOSE_CHECK: Duration = Duration::from_millis(20);
 
 /// The reason for not reading a copy whose files differ from what was written.
 const CHANGED: &str = "pages changed on disk";
@@ -142,12 +144,7 @@ impl Applier {
             if let Some(mut released) = released {
                 while released.recv().await.is_some() {}
                 // A listener may still read the old pages of a large transaction.
-                let late = tokio::time::Instant::now() + LISTENERS_WAIT;
-                while tidemark_engine::is_open(&copy.directory())
-                    && tokio::time::Instant::now() < late
-                {
-                    tokio::time::sleep(CLOSE_CHECK).await;
-                }
+                poll_until(LISTENERS_WAIT, || !is_open(&copy.directory())).await;
             }
             tokio::time::sleep(pause).await;
             copy.send(Command::Released);
