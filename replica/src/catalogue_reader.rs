@@ -76,8 +76,13 @@ pub(crate) async fn keep_catalogue(
 
 /// Reads the catalogue at the start, if there is one.
 pub(crate) async fn read_catalogue_once(state: &Arc<ReplicaState>) {
-    if let Err(error) = refresh(state, None).await {
-        tracing::info!(%error, "starting without a catalogue");
+    match refresh(state, None).await {
+        Ok(_) => {}
+        // A new copy has no tables.
+        Err(RefreshError::Read(ReadError::Sql(error))) if !error.blames_the_file() => {
+            tracing::info!("starting without a catalogue");
+        }
+        Err(error) => tracing::info!(%error, "starting without a catalogue"),
     }
 }
 
