@@ -50,7 +50,8 @@ pub struct TransactionHeader {
     pub next: Position,
     /// The client's request, if it named one.
     pub request: Option<RequestId>,
-    /// The leader's clock at execution, in milliseconds since 1970. It only bounds how long requests are remembered.
+    /// The leader's clock at execution, in milliseconds since 1970. It is 0 in a delta, which takes a copy past many
+    /// transactions and which no leader has proposed.
     pub proposed_at_ms: u64,
     /// Pages of the database afterwards.
     pub pages_after: u32,
