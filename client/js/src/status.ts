@@ -2,7 +2,7 @@
 
 /**
  * - `live`: changes arrive as they happen.
- * - `stale`: the node has lost its source, so it may miss newer writes.
+ * - `stale`: the node has lost its source or is too busy, so newer writes may be missing.
  * - `offline`: no node serves the client, which keeps trying.
  */
 export type Status = "live" | "stale" | "offline";

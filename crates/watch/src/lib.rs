@@ -3,6 +3,7 @@
 pub mod changes;
 mod comparison;
 mod copies;
+mod heartbeats;
 mod queries;
 #[cfg(test)]
 mod testing;

@@ -37,15 +37,12 @@ use tidemark_protocol::live::{QuerySource, Read, ReadOutcome, Subscription};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{DatabaseId, Failure, Seq, Why};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
 use self::database::WatchedDatabase;
 use self::metrics::Metrics;
 use self::socket::Socket;
 use crate::Copies;
-
-/// Heartbeats leave at so many moments within their interval.
-const HEARTBEAT_STEPS: u32 = 15;
+use crate::heartbeats::Heartbeats;
 
 /// The limits of a node's watched queries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,6 +77,8 @@ pub struct QueriesConfig {
     pub long_poll: Duration,
     /// The longest silence on a socket.
     pub heartbeat: Duration,
+    /// Subscribers are told when rounds have not shown a write for this long.
+    pub lag_max: Duration,
     /// How often a database with subscribers checks that its copy is still here and fed.
     pub check_every: Duration,
 }
@@ -103,6 +102,7 @@ impl Default for QueriesConfig {
             turn: Duration::from_millis(10),
             long_poll: Duration::from_secs(20),
             heartbeat: Duration::from_secs(15),
+            lag_max: Duration::from_secs(5),
             check_every: Duration::from_millis(500),
         }
     }
@@ -121,17 +121,7 @@ struct Shared {
     turns: Semaphore,
     /// The key is the local id.
     databases: RwLock<BTreeMap<DatabaseId, Arc<WatchedDatabase>>>,
-    started: Instant,
-}
-
-impl Shared {
-    /// Returns when a socket that sends now owes a heartbeat. It is rounded down, so that idle sockets wake together.
-    fn next_heartbeat(&self) -> Instant {
-        let latest = Instant::now() + self.config.heartbeat;
-        let step = (self.config.heartbeat / HEARTBEAT_STEPS).as_nanos().max(1);
-        let early = (latest - self.started).as_nanos() % step;
-        latest - Duration::from_nanos(u64::try_from(early).unwrap_or(0))
-    }
+    heartbeats: Heartbeats,
 }
 
 impl Queries {
@@ -148,7 +138,7 @@ impl Queries {
             metrics: Arc::new(Metrics::new(registry)),
             turns: Semaphore::new(config.turns),
             databases: RwLock::default(),
-            started: Instant::now(),
+            heartbeats: Heartbeats::every(config.heartbeat),
         }))
     }
 }

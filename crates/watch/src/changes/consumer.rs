@@ -64,7 +64,7 @@ impl Consumer {
         } else {
             self.told_stale = matches!(item, Item::Stale(_));
         }
-        self.heartbeat_at = Instant::now() + self.context.config.heartbeat;
+        self.heartbeat_at = self.context.heartbeats.next();
         Ok(item)
     }
 

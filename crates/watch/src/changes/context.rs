@@ -16,6 +16,7 @@ use super::ChangesConfig;
 use super::decoder::Decoders;
 use super::metrics::{Metrics, Share};
 use super::past::Past;
+use crate::heartbeats::Heartbeats;
 use crate::{Copies, OpenCopy};
 
 /// The longest that one job may hold a view.
@@ -30,6 +31,7 @@ pub(super) struct Context {
     pub(super) decoders: Decoders,
     pub(super) replays: Turns,
     pub(super) snapshots: Turns,
+    pub(super) heartbeats: Heartbeats,
     threads: Arc<dyn Threads>,
 }
 
@@ -47,6 +49,7 @@ impl Context {
             decoders: Decoders::default(),
             replays: Turns::new("read the history", config.replays_max),
             snapshots: Turns::new("take a snapshot", config.snapshots_max),
+            heartbeats: Heartbeats::every(config.heartbeat),
             config,
             threads,
         }

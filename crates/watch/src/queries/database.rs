@@ -40,11 +40,15 @@ pub(super) struct WatchedDatabase {
     first_subscriber: Notify,
     needs_view: AtomicBool,
     is_unreadable: AtomicBool,
+    /// The shown answers may lack the writes since then. It is `None` while no round is needed.
+    lags_since: Mutex<Option<Instant>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Health {
     Fresh,
+    /// The copy is fresh, but rounds do not keep up with it.
+    Lagging,
     Stale(&'static str),
     Ended(Why),
 }
@@ -73,6 +77,7 @@ impl WatchedDatabase {
             first_subscriber: Notify::new(),
             needs_view: AtomicBool::new(false),
             is_unreadable: AtomicBool::new(false),
+            lags_since: Mutex::default(),
         });
         let listener = Arc::new(TableListener(Arc::downgrade(&database)));
         let task = Task {
@@ -119,7 +124,7 @@ impl WatchedDatabase {
         self.work.notify_one();
     }
 
-    /// Asks the node about the copy, and tells the sockets if it is stale or gone.
+    /// Asks the node about the copy, and tells the sockets if it is stale or gone, or if rounds lag.
     fn check(&self) {
         let copy = self.shared.copies.find(self.uuid);
         let Some(copy) = copy.filter(|copy| copy.id == self.id && copy.key == self.key) else {
@@ -133,7 +138,12 @@ impl WatchedDatabase {
         }
         self.work.notify_one();
         if !self.is_unreadable.load(Ordering::SeqCst) {
-            self.set_health(copy.stale.map_or(Health::Fresh, Health::Stale));
+            let lag = self.lags_since.lock().map(|since| since.elapsed());
+            self.set_health(match copy.stale {
+                Some(reason) => Health::Stale(reason),
+                None if lag > Some(self.shared.config.lag_max) => Health::Lagging,
+                None => Health::Fresh,
+            });
         } else if copy.leads {
             self.set_health(Health::Stale(UNREADABLE));
         } else {
@@ -242,11 +252,15 @@ impl Task {
     async fn run_rounds(&self) {
         let database = &self.database;
         let pause_max = database.shared.config.check_every;
-        let mut pause = None;
+        let (mut pause, mut last_begun) = (None, None);
         loop {
             let needs_view = database.needs_view.swap(false, Ordering::SeqCst) || pause.is_some();
             let is_needed = needs_view || database.table.lock().needs_round();
             let is_idle = !is_needed || !database.has_subscribers();
+            // The writes that came during the last round have waited since it began.
+            let begun = (!is_idle).then(Instant::now);
+            *database.lags_since.lock() = begun.map(|now| last_begun.unwrap_or(now));
+            last_begun = begun;
             let has_failed = !is_idle && !round::run(database).await;
             pause = has_failed.then(|| pause.map_or(RETRY_MIN, |last| 2 * last).min(pause_max));
             // A short failure is usual while the files are replaced.

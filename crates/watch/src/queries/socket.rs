@@ -7,6 +7,9 @@
 //! * while the client has an answer from elsewhere that is neither confirmed nor replaced.
 //!
 //! If that lasts until a heartbeat is due, it says that it is stale.
+//!
+//! While rounds lag, its states say so in their field `stale`. The message `stale` would send all clients, and so the same load,
+//! to the next node.
 
 mod bookmarks;
 mod interval;
@@ -31,6 +34,7 @@ use super::query::{Query, needs_interval};
 use super::table::{Shown, Watcher, includes};
 
 const BEHIND: &str = "this node has not yet reached the state that the client has seen";
+const LAGGING: &str = "this node is too busy to keep its live queries up to date";
 
 pub(super) struct Socket {
     database: Arc<WatchedDatabase>,
@@ -46,6 +50,8 @@ pub(super) struct Socket {
     owes_state: bool,
     /// It has sent `stale`, and no state has ended that.
     said_stale: bool,
+    /// Its last state said that rounds lag.
+    said_lagging: bool,
     /// The last update was [`Update::RowsRead`]. The gateway may pause after each, so a message goes before the next.
     has_charged: bool,
     /// Whether a newer state could lead to a message, even if no answer changes.
@@ -169,7 +175,7 @@ impl Subscription for Socket {
                     Update::Refused { id, .. } => self.unwatch(*id),
                     Update::State(_) | Update::Stale(_) => {
                         self.said_stale |= matches!(update, Update::Stale(_));
-                        self.heartbeat = database.shared.next_heartbeat();
+                        self.heartbeat = database.shared.heartbeats.next();
                     }
                     Update::RowsRead(_) | Update::Forward(_) | Update::Failed(_) => {}
                 }
@@ -199,9 +205,10 @@ impl Socket {
             has_sent: false,
             owes_state: false,
             said_stale: false,
+            said_lagging: false,
             has_charged: false,
             is_held: false,
-            heartbeat: database.shared.next_heartbeat(),
+            heartbeat: database.shared.heartbeats.next(),
             database,
         }
     }
@@ -231,8 +238,10 @@ impl Socket {
 
     /// Returns the message that is due now.
     fn update(&mut self) -> Option<Update> {
-        let stale = match *self.health.borrow_and_update() {
-            Health::Fresh => None,
+        let health = *self.health.borrow_and_update();
+        let is_lagging = health == Health::Lagging;
+        let stale = match health {
+            Health::Fresh | Health::Lagging => None,
             Health::Stale(reason) => Some(reason),
             Health::Ended(why) => return Some(Update::Forward(why)),
         };
@@ -244,6 +253,7 @@ impl Socket {
             return Some(update);
         }
         self.is_held = compared.is_none();
+        let reason = stale.or(is_lagging.then_some(LAGGING));
         let is_heartbeat = Instant::now() >= self.heartbeat;
         if let Some((position, news)) = compared {
             for watched in self.watches.values_mut() {
@@ -253,13 +263,16 @@ impl Socket {
                     self.wake.notify_one();
                 }
             }
-            let shows_health = stale.is_none() && (is_heartbeat || self.said_stale);
+            let shows_health = stale.is_none()
+                && (is_heartbeat || self.said_stale || is_lagging != self.said_lagging);
             if !news.is_empty() || self.owes_state || shows_health {
-                return Some(Update::State(self.state(position, news, stale)));
+                self.said_stale &= stale.is_some();
+                self.said_lagging = is_lagging;
+                return Some(Update::State(self.state(position, news, reason)));
             }
         }
         (is_heartbeat || (stale.is_some() && !self.said_stale))
-            .then(|| Update::Stale(stale.unwrap_or(BEHIND).to_owned()))
+            .then(|| Update::Stale(reason.unwrap_or(BEHIND).to_owned()))
     }
 
     /// Returns the shown state and what is new in it, unless no state may be sent now. Fails if a watch must end.
@@ -324,7 +337,6 @@ impl Socket {
 
     /// Writes a state, and notes it as sent.
     fn state(&mut self, position: Position, news: Vec<News>, stale: Option<&str>) -> State {
-        self.said_stale &= stale.is_some();
         (self.floor, self.has_sent, self.owes_state) = (Some(position), true, false);
         let bookmark = self.database.bookmark(position);
         let mut json = format!(r#"{{"type":"state","bookmark":"{bookmark}","answers":["#);

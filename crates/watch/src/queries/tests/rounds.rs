@@ -117,3 +117,31 @@ async fn a_batch_that_pins_a_snapshot_hits_every_answer() {
     client.state().await;
     assert_eq!(client.rows(0), json!([[0]]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn every_state_says_so_while_a_round_waits_long() {
+    let fixture = Fixture::with(|config| config.turns = 1);
+    let mut clients = [fixture.client(&[FIRST]), fixture.client(&[LAST])];
+    for client in &mut clients {
+        client.state().await;
+    }
+    let turn = fixture.queries.0.turns.acquire().await;
+    let written = fixture.node.write(SET_FIRST);
+    sleep(fixture.queries.0.config.lag_max / 2).await;
+    assert_eq!(clients[0].poll().await, None);
+    for client in &mut clients {
+        assert_eq!(client.state().await, []);
+        assert!(client.stale.is_some());
+        assert_eq!(client.poll().await, None);
+        let heartbeat = client.message().await;
+        client.apply(&heartbeat);
+        assert!(client.stale.as_ref().unwrap().contains("too busy"));
+    }
+    drop(turn);
+    sleep(Duration::from_secs(1)).await;
+    // The second client's answer is the same, so only the end of the lag causes its state.
+    for (client, answers) in clients.iter_mut().zip([1, 0]) {
+        assert_eq!(client.state().await.len(), answers);
+        assert_eq!((&client.stale, client.bookmark), (&None, Some(written)));
+    }
+}
