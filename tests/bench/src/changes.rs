@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use clap::ValueEnum;
 use tidemark_tests::{Cluster, Node, QueryTokens};
 
+use self::live::Index;
 use crate::cell::fill;
 use crate::http::figures_of;
 use crate::load::{self, Request};
@@ -22,6 +23,8 @@ use crate::table::Table;
 const WRITE_PATH: &str = "/client/v4/accounts/bench/d1/database/bench/query";
 /// Connections of a closed-loop load.
 const CONNECTIONS: u64 = 64;
+/// Connections that write at a fixed rate.
+const WRITERS: u32 = 8;
 /// The longest wait for a message that must come.
 const MESSAGE_WAIT: Duration = Duration::from_secs(30);
 
@@ -62,6 +65,7 @@ enum Part {
     Snapshot,
     Latency,
     Resume,
+    Stalled,
     IdleStreams,
     IdleSockets,
     FanOut,
@@ -108,6 +112,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                 let name = format!("resuming at a node without a decoder, {mib} MiB | 2 s");
                 table.line(&name, stream::resume(&args)).await
             }
+            Part::Stalled => {
+                let name = "100 consumers that read nothing, 1,000 writes/s | p99, memory and WAL stay bounded";
+                table.line(name, stream::stalled(&args)).await
+            }
             Part::IdleStreams => {
                 let name =
                     format!("{subscribers} idle streams of changes | 16 KiB each, 1 % of a core");
@@ -130,7 +138,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             }
             Part::Joins => {
                 let name = format!("{joins} joins, 100 writes/s | p99 100 ms");
-                table.line(&name, live::joins(&args)).await
+                table.line(&name, live::joins(&args, Index::Grown)).await;
+                let name = "the same just after CREATE INDEX | p99 100 ms";
+                table.line(name, live::joins(&args, Index::New)).await
             }
             Part::NotModified => {
                 let name = "304 for a scan | 1.3 times an empty handler";

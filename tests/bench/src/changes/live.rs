@@ -15,7 +15,7 @@ use tokio_tungstenite::connect_async_with_config;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
-use super::{Args, MESSAGE_WAIT, WRITE_PATH, filled, percentiles};
+use super::{Args, MESSAGE_WAIT, WRITE_PATH, WRITERS, filled, percentiles};
 use crate::large::patient_client;
 use crate::load::{Request, post};
 use crate::median::median;
@@ -24,8 +24,6 @@ use crate::server::{cpu_seconds, node_program};
 
 /// Different queries share a socket in groups of this size.
 const QUERIES_PER_SOCKET: usize = 10;
-/// Connections that write at a fixed rate.
-const WRITERS: u32 = 8;
 
 /// Sockets with live queries. Their messages queue here with the time of their arrival, and are parsed later.
 pub(super) struct Subscribers(mpsc::UnboundedReceiver<(Instant, Utf8Bytes)>);
@@ -130,8 +128,17 @@ pub(super) async fn fan_out(args: &Args) -> anyhow::Result<String> {
     ))
 }
 
+/// How the index of channels came to be.
+#[derive(Clone, Copy)]
+pub(super) enum Index {
+    /// It was created after the rows, so its pages are full and most inserts split one.
+    New,
+    /// It grew with the rows.
+    Grown,
+}
+
 /// Starts a node with messages in as many channels as there are joins, by a tenth as many users.
-async fn chat(args: &Args) -> anyhow::Result<Cluster> {
+async fn chat(args: &Args, index: Index) -> anyhow::Result<Cluster> {
     let cluster = Cluster::start(&node_program()?, &[]).await;
     let client = patient_client(&cluster.primary)?;
     client.create_database("bench").await?;
@@ -139,13 +146,19 @@ async fn chat(args: &Args) -> anyhow::Result<Cluster> {
     let numbers = format!(
         "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i + 1 < {rows})"
     );
+    let create = "CREATE INDEX by_channel ON messages (channel);";
+    let (before_rows, after_rows) = match index {
+        Index::New => ("", create),
+        Index::Grown => (create, ""),
+    };
     let sql = format!(
         "CREATE TABLE users (id INTEGER PRIMARY KEY, name TEXT);
          CREATE TABLE messages (id INTEGER PRIMARY KEY, channel INTEGER, user INTEGER, sent_us INTEGER, text TEXT);
+         {before_rows}
          {numbers} INSERT INTO users SELECT i, hex(randomblob(20)) FROM n LIMIT {users};
          {numbers} INSERT INTO messages
              SELECT i, abs(random() % {channels}), abs(random() % {users}), 0, hex(randomblob(40)) FROM n;
-         CREATE INDEX by_channel ON messages (channel)"
+         {after_rows}"
     );
     client.database("bench").exec(sql).await?;
     Ok(cluster)
@@ -182,7 +195,7 @@ fn chatter(args: &Args, begun: Instant) -> Request {
 
 /// The cost is the CPU beyond that of a node with the same writes and no subscribers.
 pub(super) async fn points(args: &Args) -> anyhow::Result<String> {
-    let clusters = [chat(args).await?, chat(args).await?];
+    let clusters = [chat(args, Index::New).await?, chat(args, Index::New).await?];
     let node = &clusters[0].primary;
     let keys =
         Vec::from_iter((0..args.subscribers).map(|at| at * (args.rows / args.subscribers).max(1)));
@@ -218,8 +231,8 @@ pub(super) async fn points(args: &Args) -> anyhow::Result<String> {
 }
 
 /// Times each new message from its request until it is in the answer of its channel.
-pub(super) async fn joins(args: &Args) -> anyhow::Result<String> {
-    let cluster = chat(args).await?;
+pub(super) async fn joins(args: &Args, index: Index) -> anyhow::Result<String> {
+    let cluster = chat(args, index).await?;
     let node = &cluster.primary;
     let sql = "SELECT sent_us, m.id, name, text FROM messages m JOIN users u ON u.id = user \
                WHERE channel = ? ORDER BY m.id DESC LIMIT 20";

@@ -9,14 +9,19 @@ use tidemark_tests::{Cluster, Node};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{Args, CONNECTIONS, MESSAGE_WAIT, WRITE_PATH, filled, percentiles};
+use super::{Args, CONNECTIONS, MESSAGE_WAIT, WRITE_PATH, WRITERS, filled, percentiles};
 use crate::large::{self, Large, patient_client};
 use crate::load::{self, Request, post};
 use crate::median::median;
-use crate::server::node_program;
+use crate::rate;
+use crate::server::{node_program, resident_mib};
 
 /// Transactions that a consumer has missed when it resumes.
 const MISSED: u64 = 100;
+/// Consumers that read nothing.
+const STALLED: u32 = 100;
+/// They are measured for this long, because a node cuts them off after 30 s.
+const STALL_TIME: Duration = Duration::from_secs(20);
 /// The pause between two writes whose events are timed.
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -30,16 +35,7 @@ impl Consumer {
         database: &str,
         since: &str,
     ) -> anyhow::Result<Self> {
-        let url = format!(
-            "{}/tidemark/v1/databases/{database}/changes?since={since}",
-            node.url()
-        );
-        let mut response = http
-            .get(url)
-            .header("accept", "application/x-ndjson")
-            .send()
-            .await?;
-        anyhow::ensure!(response.status().is_success(), "{}", response.text().await?);
+        let mut response = request(http, node, database, since).await?;
         let (counted, count) = watch::channel((0, Instant::now()));
         tokio::spawn(async move {
             let mut unread = String::new();
@@ -75,10 +71,39 @@ impl Consumer {
     }
 }
 
+async fn request(
+    http: &reqwest::Client,
+    node: &Node,
+    database: &str,
+    since: &str,
+) -> anyhow::Result<reqwest::Response> {
+    let url = format!(
+        "{}/tidemark/v1/databases/{database}/changes?since={since}",
+        node.url()
+    );
+    let response = http
+        .get(url)
+        .header("accept", "application/x-ndjson")
+        .send()
+        .await?;
+    anyhow::ensure!(response.status().is_success(), "{}", response.text().await?);
+    Ok(response)
+}
+
 pub(super) async fn consumers(node: &Node, count: u64) -> anyhow::Result<Vec<Consumer>> {
     let http = reqwest::Client::new();
     let opened = stream::iter(0..count).map(|_| Consumer::open(&http, node, "bench", "now"));
     opened.buffer_unordered(64).try_collect().await
+}
+
+fn random_updates(rows: u64) -> Request {
+    Arc::new(move |_| {
+        let row = fastrand::u64(1..=rows);
+        let body = format!(
+            r#"{{"sql":"UPDATE item SET value = value + 1 WHERE id = ?","params":[{row}]}}"#
+        );
+        post(WRITE_PATH, "", &body)
+    })
 }
 
 /// A round with a consumer ends when that has the last change.
@@ -89,13 +114,7 @@ pub(super) async fn writes(args: &Args) -> anyhow::Result<String> {
         clusters.push(filled(program, rows).await?);
     }
     let mut consumer = consumers(&clusters[1].primary, 1).await?.remove(0);
-    let update: Request = Arc::new(move |_| {
-        let row = fastrand::u64(1..=rows);
-        let body = format!(
-            r#"{{"sql":"UPDATE item SET value = value + 1 WHERE id = ?","params":[{row}]}}"#
-        );
-        post(WRITE_PATH, "", &body)
-    });
+    let update = random_updates(rows);
     let (mut rounds, mut written) = (Vec::new(), 0);
     let mut order = Vec::from_iter(0..clusters.len());
     for _ in 0..args.rounds {
@@ -211,4 +230,37 @@ pub(super) async fn resume(args: &Args) -> anyhow::Result<String> {
     Ok(format!(
         "{replayed:.2} s for {MISSED} missed writes, {live:.2} s until a new one"
     ))
+}
+
+/// Compares a node whose consumers read nothing with one that has none. An update of all rows fills their connections first.
+pub(super) async fn stalled(args: &Args) -> anyhow::Result<String> {
+    let mut figures = Vec::new();
+    for count in [STALLED, 0] {
+        let cluster = filled(&node_program()?, args.rows).await?;
+        let (node, http) = (&cluster.primary, reqwest::Client::new());
+        let opened = stream::iter(0..count).then(|_| request(&http, node, "bench", "now"));
+        let _unread: Vec<_> = opened.try_collect().await?;
+        let client = patient_client(node)?;
+        client
+            .database("bench")
+            .exec("UPDATE item SET value = value + 1")
+            .await?;
+        let time = STALL_TIME.min(args.round() * args.rounds);
+        let round = rate::run(
+            node.address(),
+            WRITERS,
+            1000,
+            time,
+            random_updates(args.rows),
+        )
+        .await?;
+        let p99 = round.micros.value_at_quantile(0.99) as f64 / 1e3;
+        let uuid = client.describe_database("bench").await?.uuid;
+        let wal = node
+            .database_file(&uuid.to_string())
+            .with_extension("db-wal");
+        let (memory, wal) = (resident_mib(node.pid())?, wal.metadata()?.len() >> 20);
+        figures.push(format!("p99 {p99:.1} ms, {memory:.0} MiB, WAL {wal} MiB"));
+    }
+    Ok(figures.join("; without them "))
 }
