@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use reqwest::Method;
@@ -13,7 +14,7 @@ use crate::api::{Api, Reply};
 use crate::cell::says_it_leads;
 use crate::cluster::CLUSTER_SECRET;
 use crate::node::Node;
-use crate::{agreement, wait};
+use crate::{agreement, program, wait};
 
 /// Cells that joined one after another, so the index of each is its number.
 #[derive(Debug)]
@@ -138,6 +139,34 @@ impl Cells {
         replica.ready().await;
         self.replicas.push(replica);
         at
+    }
+
+    /// Kills a cell of one voter. A new voter is recovered from its disk, and rejoins the cluster.
+    pub async fn recover(&mut self, cell: usize, region: &str) {
+        let run = async |command: &mut Command| {
+            let ran = program::run(command, wait::SOON).await;
+            assert!(ran.as_ref().is_ok_and(program::Ran::success), "{ran:?}");
+        };
+        self.kill_cell(cell);
+        let mut voter = self.node("recovered", &["primary", "--region", region]);
+        let disks = [voter.data(), self.voters[cell][0].data()];
+        run(Command::new(&self.program)
+            .args(["recover", "--data"])
+            .args(disks))
+        .await;
+        voter.start();
+        wait::soon("the voter waits to rejoin", async || {
+            let ready = voter.api().get("/ready").await.ok()?;
+            ready.text.contains("cells rejoin").then_some(())
+        })
+        .await;
+        let target = ["--url", &voter.url(), "--cluster-secret", Self::SECRET];
+        run(Command::new(&self.program)
+            .args(["cells", "rejoin"])
+            .args(target))
+        .await;
+        voter.ready().await;
+        self.voters[cell][0] = voter;
     }
 
     /// Makes a node with these words and the cluster's flags. It is neither started nor listed.

@@ -406,33 +406,6 @@ async fn verify_and_restore_know_moved_databases() {
     }
 }
 
-/// Recovers the only voter of cell 1 from its own disk.
-async fn recover(cluster: &mut Cells) {
-    cluster.kill_cell(1);
-    let mut voter = cluster.node("recovered", &["primary", "--region", TWO[1].0]);
-    let (from, to) = (cluster.voters[1][0].data(), voter.data());
-    output(tidemark(&["recover", "--data", text(&to), text(&from)]).await);
-    voter.start();
-    wait::soon("the voter waits to rejoin", async || {
-        let ready = voter.api().get("/ready").await.ok()?;
-        ready.text.contains("cells rejoin").then_some(())
-    })
-    .await;
-    output(
-        tidemark(&[
-            "cells",
-            "rejoin",
-            "--url",
-            &voter.url(),
-            "--cluster-secret",
-            Cells::SECRET,
-        ])
-        .await,
-    );
-    voter.ready().await;
-    cluster.voters[1][0] = voter;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn past_outlives_a_recovery_between_two_moves_and_an_abandoned_state_stays_lost() {
     let mut cluster = Cells::start(PROGRAM, TWO).await;
@@ -459,7 +432,7 @@ async fn past_outlives_a_recovery_between_two_moves_and_an_abandoned_state_stays
     std::fs::rename(&copy, &disk).expect("put the copy back");
     cluster.start_cell(1).await;
     travel(&cluster, &[], &mut marks).await;
-    recover(&mut cluster).await;
+    cluster.recover(1, TWO[1].0).await;
     travel(&cluster, &[0], &mut marks).await;
 
     let after = |mark: &Mark| {

@@ -422,3 +422,49 @@ async fn connections_outlast_moves_and_pass_to_a_copy_that_arrives() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_outlast_a_lost_cell_unless_they_saw_a_lost_write() {
+    let mut cells = Cells::start(PROGRAM, &[("WEUR", 1), ("ENAM", 1)]).await;
+    let mut bookmarks = Vec::new();
+    for name in ["whole", "cut"] {
+        cells.create(name, 1).await;
+        bookmarks.push(write(&cells.voters[1][0], name, TABLE).await);
+    }
+    cells.voters[1][0].stop().await;
+    cells.voters[1][0].keep_disk();
+    cells.start_cell(1).await;
+    cells
+        .add_replica("APAC", 0, &["--pin=whole", "--pin=cut"])
+        .await;
+    let (mut whole, mut cut) = (Vec::new(), Vec::new());
+    for node in [&cells.voters[0][0], &cells.replicas[0]] {
+        whole.push(Subscribers::open(node, "whole", &bookmarks[0], "any").await);
+        cut.push(Subscribers::open(node, "cut", &bookmarks[1], "any").await);
+    }
+    insert(&cells.voters[1][0], "cut").await;
+    for subscribers in &mut cut {
+        subscribers.get_row(1).await;
+    }
+    // The voter of the other cell relays, and the replica reads its own copies.
+    relays(&cells.replicas[0], 0.0).await;
+
+    cells.kill_cell(1);
+    for connection in whole.iter_mut().flat_map(Subscribers::all) {
+        assert_eq!(connection.next_with("/message").await["type"], "stale");
+    }
+    cells.voters[1][0].lose_since_kept();
+    cells.recover(1, "ENAM").await;
+    insert(&cells.voters[1][0], "whole").await;
+    for subscribers in &mut whole {
+        subscribers.get_row(1).await;
+    }
+    for subscribers in &mut cut {
+        for stream in &mut subscribers.streams {
+            stream.expect("/status", json!(409)).await;
+        }
+        for query in &mut subscribers.queries {
+            query.expect("/kind", json!("lost_bookmark")).await;
+        }
+    }
+}

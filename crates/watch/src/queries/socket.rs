@@ -4,6 +4,7 @@
 //! So all its answers are true at one bookmark, and a slow client skips states. It sends no state
 //!
 //! * before the last one that it sent, or before a `reach` that came ahead of its first state;
+//! * of a new epoch, until it knows that the recovery kept the last one;
 //! * while the client has an answer from elsewhere that is neither confirmed nor replaced.
 //!
 //! If that lasts until a heartbeat is due, it says that it is stale.
@@ -45,6 +46,7 @@ pub(super) struct Socket {
     bookmarks: Bookmarks,
     /// No state before this one may be sent.
     floor: Option<Position>,
+    /// It has sent a state of the present epoch.
     has_sent: bool,
     /// A `reach` is met, and no state has said so.
     owes_state: bool,
@@ -281,6 +283,11 @@ impl Socket {
         let Some(at) = table.shown_at() else {
             return Ok(None);
         };
+        // A recovery may have lost what the client has seen. So it is checked like one that resumes.
+        if let Some(seen) = self.floor.take_if(|floor| floor.epoch < at.epoch) {
+            self.bookmarks.add(None, self.database.bookmark(seen));
+            self.has_sent = false;
+        }
         self.owes_state |= self.bookmarks.pass(at, &mut self.floor);
         // A client that resumes must not go back, not even by a heartbeat.
         if self.floor.is_some_and(|floor| !includes(at, floor))
