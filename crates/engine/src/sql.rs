@@ -13,6 +13,7 @@
 
 mod cache;
 mod client_state;
+mod collations;
 mod compile;
 mod errors;
 mod foreign_keys;

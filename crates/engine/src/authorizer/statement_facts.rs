@@ -3,7 +3,7 @@
 use libsql_ffi as c;
 
 use super::pragmas::{self, Pragma};
-use super::{Action, StepCost, Verdict, volatility};
+use super::{Action, StepCost, Verdict, functions, volatility};
 use crate::sql::Touched;
 
 /// What was noticed about a statement besides whether it is allowed.
@@ -13,6 +13,8 @@ pub(crate) struct StatementFacts {
     pub(crate) schema: bool,
     /// The statement makes a view, so the chain of views must be checked.
     pub(crate) view: bool,
+    /// It is an `ALTER COLUMN`, which may change the collation of indexes.
+    pub(crate) alters_column: bool,
     /// It inserts, updates or deletes rows.
     pub(crate) rows: bool,
     /// One of its triggers calls `changes()`.
@@ -44,6 +46,7 @@ impl StatementFacts {
         match action.code {
             c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => self.rows = true,
             c::SQLITE_FUNCTION => {
+                self.alters_column |= action.second == Some(functions::ALTER_COLUMN);
                 self.trigger_asks_changes |=
                     self.rows && action.is_indirect && action.second == Some("changes");
             }

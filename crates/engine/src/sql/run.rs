@@ -6,6 +6,7 @@ use tidemark_protocol::connection_state::QUERY_ONLY;
 use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStatistics};
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
 
+use super::collations::Collations;
 use super::errors::{coded, failure, own_error};
 use super::{Access, RunError, RunOptions, Sql, Uncommitted, view_depth};
 use crate::authorizer::{StatementFacts, StepCost};
@@ -127,6 +128,7 @@ impl Sql {
         }
         let StatementFacts {
             schema,
+            alters_column,
             rows,
             trigger_asks_changes,
             vacuum,
@@ -148,6 +150,9 @@ impl Sql {
             true => None,
             false => Some(self.schema_version().map_err(RunError::Storage)?),
         };
+        let collations = alters_column
+            .then(|| Collations::read(&self.connection, statement))
+            .transpose()?;
         let changes_before = self.connection.total_changes();
         let rowid_before = self.connection.last_insert_rowid();
         let steps_before = self.connection.steps();
@@ -172,6 +177,9 @@ impl Sql {
             .map_err(|code| failure(connection, code, None, statement, "mend a vector index"))?;
         if let Some(stopped) = self.connection.check_bounds(steps_before, steps) {
             return Err(stopped.into());
+        }
+        if let Some(before) = collations {
+            before.reindex_changed(connection, statement)?;
         }
         if !is_read_only {
             self.check_made(prepared.facts(), statement)?;

@@ -258,6 +258,50 @@ fn a_column_is_altered_and_the_header_keeps_the_version() {
 }
 
 #[test]
+fn indexes_follow_a_new_collation_of_their_column() {
+    for (schema, definition) in [
+        ("(e TEXT, n); CREATE INDEX \"a\"\"b\" ON t(n, e)", "TEXT"),
+        ("(e TEXT, n); CREATE INDEX i ON t(n) WHERE e > 'Z'", "TEXT"),
+        ("(e TEXT, n); CREATE INDEX i ON t(e = 'b')", "TEXT"),
+        ("(e TEXT UNIQUE, n)", "TEXT UNIQUE"),
+        (
+            "(e TEXT, n, PRIMARY KEY(e)) WITHOUT ROWID; CREATE INDEX i ON t(n)",
+            "TEXT",
+        ),
+    ] {
+        let mut node = Node::new();
+        node.commit(&format!(
+            "CREATE TABLE t{schema}; INSERT INTO t(e) VALUES ('a'), ('B'), ('C'), ('d')"
+        ));
+        for (collation, found) in [("COLLATE NOCASE", 2), ("", 1)] {
+            node.commit(&format!(
+                "ALTER TABLE t ALTER COLUMN e TO e {definition} {collation}"
+            ));
+            assert_eq!(
+                node.read("PRAGMA integrity_check").1.text(),
+                "ok",
+                "{schema}"
+            );
+            let count = node.read("SELECT count(*) FROM t WHERE n IS NULL AND e IN ('a', 'b')");
+            assert_eq!(count.1.integer(), found, "{schema}");
+        }
+    }
+}
+
+#[test]
+fn a_collation_that_makes_unique_values_equal_is_refused() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t(e TEXT, UNIQUE(e)); INSERT INTO t VALUES ('a'), ('A')");
+    let message = node.refused("ALTER TABLE t ALTER COLUMN e TO e TEXT COLLATE NOCASE");
+    assert!(
+        message.contains("UNIQUE constraint failed: t.e"),
+        "{message}"
+    );
+    node.commit("INSERT INTO t VALUES ('b'), ('B')");
+    assert_eq!(node.read("PRAGMA integrity_check").1.text(), "ok");
+}
+
+#[test]
 fn a_vacuum_shrinks_the_file() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a); INSERT INTO t VALUES(zeroblob(1000000)), (7)");
