@@ -34,6 +34,15 @@ pub struct Column {
     pub default: Value,
 }
 
+impl Column {
+    /// Whether it is declared `BOOLEAN` or `BOOL`. SQLite stores 0 and 1 there.
+    pub fn is_boolean(&self) -> bool {
+        ["BOOLEAN", "BOOL"]
+            .iter()
+            .any(|name| self.declared_type.eq_ignore_ascii_case(name))
+    }
+}
+
 /// The ordinary tables in which a virtual table keeps its content.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Shadows {

@@ -26,7 +26,8 @@ pub struct Options {
     /// The tables to report, in any case, or `None` for all. Others count as absent, and their pages are not read. So a table that
     /// is renamed to one of these is new, and comes with all its rows.
     pub tables: Option<Vec<String>>,
-    /// Report no changes of tables. A table that is dropped, truncated or renamed gives a delete for each row instead.
+    /// Report no changes of tables. A table that is dropped, truncated or renamed gives a delete for each row instead. So does
+    /// one whose old rows read differently by name, as after `RENAME COLUMN`.
     pub rows_only: bool,
     /// The memory for pairing rows whose key is not the rowid. Less makes huge changes slower, with the same result.
     pub key_bytes_max: usize,
@@ -155,7 +156,11 @@ impl Decoder {
                 schema,
                 &**layouts,
             )?);
-            TablePair::all(schema, next, !options.rows_only)
+            let mut pairs = TablePair::all(schema, next, !options.rows_only);
+            for pair in &mut pairs {
+                pair.keeps_rows &= !options.rows_only || pair.reads_alike_by_name();
+            }
+            pairs
         } else {
             written_tables(schema, &roots)
         };

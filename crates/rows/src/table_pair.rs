@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use tidemark_protocol::Value;
+
 use crate::change::Table;
 use crate::cursor::Rows;
 use crate::error::Result;
@@ -79,6 +81,19 @@ impl<'a> TablePair<'a> {
         }));
         pairs.sort_by_key(|pair| &pair.table.name);
         pairs
+    }
+
+    /// Whether a consumer that gets no schema can keep its rows. It takes a column that a row lacks as NULL.
+    pub(crate) fn reads_alike_by_name(&self) -> bool {
+        let mut olds = self.old.iter().flat_map(|it| &it.table.layout.columns);
+        self.table
+            .layout
+            .columns
+            .iter()
+            .all(|new| match olds.next() {
+                Some(old) => old.name == new.name && old.is_boolean() == new.is_boolean(),
+                None => new.default == Value::Null,
+            })
     }
 
     /// Finds the cells in which the tables may differ.

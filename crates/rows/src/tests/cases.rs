@@ -95,6 +95,13 @@ fn rows_only_turns_changes_of_tables_into_deletes() {
                 "",
             ),
             ("DROP TABLE r", ""),
+            ("ALTER TABLE b ADD n DEFAULT 7", "d b rowid=1, c b rowid=1"),
+            ("ALTER TABLE b RENAME n TO m", "d b rowid=1, c b rowid=1"),
+            ("ALTER TABLE b ALTER COLUMN x TO x INT", ""),
+            (
+                "ALTER TABLE b ALTER COLUMN x TO x BOOL",
+                "d b rowid=1, c b rowid=1",
+            ),
         ],
     );
 }

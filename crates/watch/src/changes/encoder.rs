@@ -175,7 +175,7 @@ fn tidemark(out: &mut Vec<u8>, op: &str, row: Row<'_>, images: [Option<Row<'_>>;
     for (key, image) in IMAGE_KEYS.into_iter().zip(images) {
         if let Some(image) = image {
             out.extend_from_slice(key);
-            object(out, columns(image), Format::Tidemark);
+            whole_row(out, image, Format::Tidemark);
         }
     }
     out.push(b'}');
@@ -188,7 +188,7 @@ fn debezium(out: &mut Vec<u8>, op: &str, row: Row<'_>, images: [Option<Row<'_>>;
     for (key, image) in IMAGE_KEYS.into_iter().zip(images) {
         out.extend_from_slice(key);
         match image {
-            Some(image) => object(out, columns(image), Format::Debezium),
+            Some(image) => whole_row(out, image, Format::Debezium),
             None => out.extend_from_slice(b"null"),
         }
     }
@@ -200,18 +200,21 @@ fn table_and_key(out: &mut Vec<u8>, row: Row<'_>, format: Format) {
     out.extend_from_slice(br#""table":"#);
     json::string(out, &row.table.name);
     out.extend_from_slice(br#","key":"#);
-    object(out, row.key(), format);
+    object(out, row.key(), format, |_| false);
 }
 
-fn columns(row: Row<'_>) -> impl Iterator<Item = (&str, ValueRef<'_>)> {
-    let names = row.table.layout.columns.iter().map(|it| it.name.as_str());
-    names.zip(row.values.iter().copied())
+fn whole_row(out: &mut Vec<u8>, row: Row<'_>, format: Format) {
+    let columns = &row.table.layout.columns;
+    let names = columns.iter().map(|it| it.name.as_str());
+    let fields = names.zip(row.values.iter().copied());
+    object(out, fields, format, |at| columns[at].is_boolean());
 }
 
 fn object<'r>(
     out: &mut Vec<u8>,
     fields: impl Iterator<Item = (&'r str, ValueRef<'r>)>,
     format: Format,
+    is_boolean: impl Fn(usize) -> bool,
 ) {
     out.push(b'{');
     for (index, (name, value)) in fields.enumerate() {
@@ -221,6 +224,10 @@ fn object<'r>(
         json::string(out, name);
         out.push(b':');
         match (format, value) {
+            // Flink reads the number 1 as false.
+            (Format::Debezium, ValueRef::Integer(bit @ 0..=1)) if is_boolean(index) => {
+                out.extend_from_slice(if bit == 1 { b"true" } else { b"false" });
+            }
             (Format::Debezium, ValueRef::Blob(bytes)) => json::base64_string(out, bytes),
             (Format::Debezium, ValueRef::Real(f64::INFINITY)) => json::string(out, "Infinity"),
             (Format::Debezium, ValueRef::Real(f64::NEG_INFINITY)) => json::string(out, "-Infinity"),

@@ -37,3 +37,22 @@ async fn order_and_cursors_are_those_of_version_1() {
     }
     assert_eq!(text.len(), golden.len());
 }
+
+#[tokio::test(start_paused = true)]
+async fn debezium_has_booleans_where_a_column_is_declared_so() {
+    let fixture = Fixture::new();
+    let server = fixture.voter(|_| ());
+    let written = fixture.write(
+        "CREATE TABLE t(a BOOLEAN, b bool, c BOOL, d INT); INSERT INTO t VALUES (1, 0, 2, 1)",
+    );
+    for (format, row) in [
+        ("debezium", r#"{"a":true,"b":false,"c":2,"d":1}"#),
+        ("tidemark", r#"{"a":1,"b":0,"c":2,"d":1}"#),
+    ] {
+        let mut client = server
+            .open(json!({"since": "snapshot", "format": format}))
+            .await;
+        let text = client.read_to(written).await.concat();
+        assert!(text.contains(row), "{text}");
+    }
+}
