@@ -39,5 +39,8 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         Ok(_) | Err(_) => {}
     }
     let bytes = bytes::Bytes::copy_from_slice(bytes);
-    let _ = (relay::unseal(bytes.clone()), relay::parse(bytes));
+    let _ = (
+        relay::unseal(bytes.clone()),
+        relay::parse(bytes, &mut false),
+    );
 }

@@ -3,6 +3,9 @@
 //! It uses the routes of clients: JSON lines for changes, and a WebSocket for live queries. Between nodes, each line and
 //! each message ends with its CRC in eight hex digits, and the leader sends an empty one every [`KEEPALIVE_INTERVAL`].
 //! Damage and silence count as a lost source, so the subscriber continues after its last good message.
+//!
+//! So does `stale`, because another node may lead by now. But a source that is stale from the start is the best that a search has
+//! just found. It is kept for one heartbeat, or all subscribers would keep reconnecting to a cell without a majority.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -48,6 +51,8 @@ const CRC_DIGITS: usize = 8;
 pub(super) struct Relay {
     link: Link,
     heard_at: Instant,
+    /// The source has been fresh, or has said `stale` before.
+    ends_if_stale: bool,
     _counted: (SocketPermit, Counted),
 }
 
@@ -98,6 +103,7 @@ impl Relay {
             Self {
                 link,
                 heard_at,
+                ends_if_stale: false,
                 _counted,
             },
         ))
@@ -122,7 +128,7 @@ impl Relay {
             let sealed = read.await.map_err(silent)??;
             self.heard_at = Instant::now();
             if let Some(sealed) = sealed {
-                return parse(unseal(sealed)?);
+                return parse(unseal(sealed)?, &mut self.ends_if_stale);
             }
         }
     }
@@ -163,13 +169,14 @@ impl Link {
 }
 
 /// Reads as much of a message as the subscriber needs to resume after it.
-pub(super) fn parse(json: Bytes) -> Result<Option<Message>, Failure> {
+pub(super) fn parse(json: Bytes, ends_if_stale: &mut bool) -> Result<Option<Message>, Failure> {
     #[derive(Deserialize)]
     struct Outline {
         r#type: String,
         id: Option<u64>,
         cursor: Option<Cursor>,
         bookmark: Option<Cursor>,
+        stale: Option<IgnoredAny>,
         #[serde(default)]
         message: String,
         #[serde(default)]
@@ -187,6 +194,8 @@ pub(super) fn parse(json: Bytes) -> Result<Option<Message>, Failure> {
     let unreadable = |error| lost(format!("a message of the leader cannot be read: {error}"));
     let outline: Outline = serde_json::from_slice(&json).map_err(unreadable)?;
     let cursor = || outline.cursor.or(outline.bookmark).ok_or_else(broken);
+    let is_lost = *ends_if_stale;
+    *ends_if_stale |= outline.stale.is_none();
     Ok(Some(match outline.r#type.as_str() {
         "changes" | "state" => Message::Data {
             cursor: cursor()?,
@@ -194,8 +203,8 @@ pub(super) fn parse(json: Bytes) -> Result<Option<Message>, Failure> {
             json,
         },
         "end" => Message::End(cursor()?),
-        // Another node may lead by now.
-        "stale" => return Err(lost(outline.message)),
+        "stale" if is_lost => return Err(lost(outline.message)),
+        "stale" => Message::Stale(outline.message),
         "error" => {
             let error: StreamError = serde_json::from_slice(&json).map_err(unreadable)?;
             let Some(id) = outline.id else {

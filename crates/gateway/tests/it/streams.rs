@@ -275,6 +275,25 @@ async fn relay_resumes_after_damage_and_after_silence() {
 }
 
 #[tokio::test]
+async fn relay_leaves_a_source_that_turns_stale_and_keeps_the_next_for_a_heartbeat() {
+    let (server, script) = leader(ServeConfig::default(), |_| {}).await;
+    let replica = Server::replica_of(&server.base).await;
+    let stale = |reason: &str| Item::Stale(reason.to_owned());
+    let mut response = open(&replica, "", &[]).await;
+    let first = script.stream(Since::Now).await;
+    first.send(item(1, &[])).unwrap();
+    assert_eq!(next(&mut response).await, event(1, &[]));
+    first.send(stale("first")).unwrap();
+
+    let second = script.stream(cursor(1)).await;
+    second.send(stale("second")).unwrap();
+    while next(&mut response).await["message"] != "second" {}
+    assert!(script.opened.lock().is_empty());
+    second.send(stale("second")).unwrap();
+    script.stream(cursor(1)).await;
+}
+
+#[tokio::test]
 async fn leader_without_the_route_is_named_as_an_older_release() {
     use tidemark_protocol::crc::MessageCrc;
 
