@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{self, AtomicBool};
 
 use tidemark_protocol::{Failure, Position};
 
@@ -24,6 +25,7 @@ pub(super) struct Buffer {
     /// Oldest first, and all on the way to `head`. There may be gaps.
     entries: VecDeque<Arc<Entry>>,
     bytes: Share,
+    is_fill_claimed: AtomicBool,
 }
 
 /// What follows a position.
@@ -47,6 +49,7 @@ impl Buffer {
             spooled_count: 0,
             entries: VecDeque::new(),
             bytes: Share::new(&context.metrics.buffer_bytes, 0),
+            is_fill_claimed: AtomicBool::new(false),
         }
     }
 
@@ -76,6 +79,12 @@ impl Buffer {
         self.head = Some(entry.header.next);
         self.append(Arc::new(entry));
         self.trim(context, 1);
+    }
+
+    /// Lets one consumer of some tables fill the gap after a position for all. Only one per jump, because the gap may not fit.
+    pub(super) fn claim_fill(&self, at: Position) -> bool {
+        matches!(self.after(at), Found::Gap)
+            && !self.is_fill_claimed.swap(true, atomic::Ordering::Relaxed)
     }
 
     /// Adds entries from the history where there is a gap. They have all tables.
@@ -117,6 +126,7 @@ impl Buffer {
             self.remove(|_| true);
         }
         self.head = Some(to);
+        *self.is_fill_claimed.get_mut() = false;
     }
 
     /// Drops the oldest entries until the limits are met, but for `kept` of them.

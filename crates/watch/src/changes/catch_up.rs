@@ -116,7 +116,9 @@ impl Producer {
         self.make_one(move |job| {
             let differing = differing_pages(old.hashes(), new.hashes());
             let (old, new) = (pages::of_past(job, &*old), pages::of_past(job, &*new));
-            open(&selection, &old)?.advance(&job.context, header, (&old, &new), differing)
+            let ChangesRequest { format, tables, .. } = &selection.request;
+            let mut encoder = Encoder::open(&old, *format, tables.as_ref())?;
+            encoder.advance(&job.context, header, (&old, &new), differing)
         })
         .await
     }
@@ -139,11 +141,16 @@ impl Producer {
             return Ok(());
         }
         context.metrics.replays.inc();
+        // Only entries of all tables can be shared, which pays if other streams wait.
+        let has_all = selection.request.tables.is_none();
+        let is_for_others =
+            !has_all && context.replays.is_awaited() && buffer.borrow().claim_fill(from);
         let (began, mut turn_ends) = (Instant::now(), None);
         let replay = Replay::begin(past, selection.database, from, &context.config.folder).await?;
         let mut replaying = Replaying {
             replay,
             encoder: None,
+            is_for_others,
             selection: Arc::clone(selection),
         };
         while let Some(room) = self.room().await {
@@ -165,17 +172,28 @@ impl Producer {
                 let outcome = replaying.turn(job, &mut entries);
                 Ok((entries, outcome.map(|()| replaying)))
             };
-            let (entries, outcome) = context.run(turn).await?;
+            let (mut entries, outcome) = context
+                .run(turn)
+                .await
+                .unwrap_or_else(|failure| (Vec::new(), Err(failure)));
             let length = context
                 .config
                 .replay_turn
                 .max(began.elapsed() * TURN_PER_BEGINNING);
             turn_ends.get_or_insert(began + length);
-            if selection.request.tables.is_none() {
+            if has_all || is_for_others {
                 Decoders::fill(context, selection, &buffer, &entries);
             }
+            let unfit = entries
+                .iter()
+                .position(|it| is_for_others && !selection.can_share(it));
+            entries.truncate(unfit.unwrap_or(usize::MAX));
             // The consumer gets all that precedes a failure.
             room.send(Ok(entries));
+            if unfit.is_some() || (is_for_others && outcome.is_err()) {
+                // Its next replay has only its own tables.
+                break;
+            }
             replaying = outcome?;
         }
         Ok(())
@@ -227,6 +245,8 @@ struct Replaying {
     replay: Replay,
     /// The first turn makes it.
     encoder: Option<Encoder>,
+    /// It has all tables, although its consumer wants only some.
+    is_for_others: bool,
     selection: Arc<Selection>,
 }
 
@@ -236,7 +256,11 @@ impl Replaying {
         job.context.check_disk(1)?;
         let mut encoder = match self.encoder.take() {
             Some(encoder) => encoder,
-            None => open(&self.selection, &pages::of_past(job, &self.replay.state()))?,
+            None => {
+                let ChangesRequest { format, tables, .. } = &self.selection.request;
+                let tables = tables.as_ref().filter(|_| !self.is_for_others);
+                Encoder::open(&pages::of_past(job, &self.replay.state()), *format, tables)?
+            }
         };
         let mut bytes = 0;
         while bytes < self.selection.part_bytes
@@ -266,11 +290,6 @@ impl Replaying {
         let until = self.selection.request.until;
         until.is_some_and(|until| self.replay.position().reached(&until.claimed()))
     }
-}
-
-fn open(selection: &Selection, state: &dyn Pages) -> Result<Encoder, Failure> {
-    let ChangesRequest { format, tables, .. } = &selection.request;
-    Encoder::open(state, *format, tables.as_ref())
 }
 
 fn snapshot(

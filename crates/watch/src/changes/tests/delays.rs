@@ -86,6 +86,26 @@ async fn consumers_that_lack_the_same_transactions_share_a_replay() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn waiting_consumers_of_some_tables_share_a_replay_but_for_a_rename() {
+    // Two replays begin before any stream waits. The third has all tables.
+    for (sql, consumers, replays) in [
+        ("CREATE TABLE u AS SELECT * FROM t", 100, 4),
+        ("ALTER TABLE t RENAME TO u", 6, 7),
+    ] {
+        let fixture = Fixture::with_table();
+        let [since, _] = [1, 2].map(|count| fixture.insert(count));
+        let end = fixture.write(sql);
+        let (server, _) = slow_voter(&fixture);
+        let request = || json!({"since": since, "tables": "u"});
+        let read = |_| async { server.open(request()).await.read_to(end).await };
+        let all = join_all((0..consumers).map(read)).await;
+        assert_eq!(changes(&all[0]).len(), 4);
+        assert!(all.iter().all(|it| changes(it) == changes(&all[0])));
+        assert_eq!(server.metrics().replays.get(), replays, "{sql}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn replay_of_some_tables_is_not_shared() {
     let fixture = Fixture::with_table();
     let [since, end] = [1, 1].map(|count| fixture.insert(count));
