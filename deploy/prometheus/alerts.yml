@@ -253,3 +253,17 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the waits for a bookmark are in vain in {{ $labels.region }}"
+
+      - alert: TidemarkLiveQueriesLag
+        expr: tidemark_queries_lagging > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The live queries of {{ $value }} databases lag at {{ $labels.instance }}"
+
+      - alert: TidemarkStreamsWait
+        expr: tidemark_changes_waiting_replays > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} streams of changes wait to read the history at {{ $labels.instance }}"

@@ -42,13 +42,22 @@ impl Context {
         config: ChangesConfig,
         threads: Arc<dyn Threads>,
     ) -> Self {
+        let metrics = Metrics::default();
         Self {
             copies,
             past,
-            metrics: Metrics::default(),
             decoders: Decoders::default(),
-            replays: Turns::new("read the history", config.replays_max),
-            snapshots: Turns::new("take a snapshot", config.snapshots_max),
+            replays: Turns::new(
+                "read the history",
+                config.replays_max,
+                &metrics.waiting_replays,
+            ),
+            snapshots: Turns::new(
+                "take a snapshot",
+                config.snapshots_max,
+                &metrics.waiting_snapshots,
+            ),
+            metrics,
             heartbeats: Heartbeats::every(config.heartbeat),
             config,
             threads,
@@ -140,12 +149,12 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    fn new(what: &'static str, count: usize) -> Self {
+    fn new(what: &'static str, count: usize, waiting: &Gauge) -> Self {
         Self {
             what,
             count,
             free: Arc::new(Semaphore::new(count)),
-            waiting: Gauge::default(),
+            waiting: waiting.clone(),
         }
     }
 

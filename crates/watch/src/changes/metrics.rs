@@ -11,6 +11,8 @@ pub(super) struct Metrics {
     pub(super) inbox_bytes: Gauge,
     pub(super) buffer_bytes: Gauge,
     pub(super) spool_bytes: Gauge,
+    pub(super) waiting_replays: Gauge,
+    pub(super) waiting_snapshots: Gauge,
     pub(super) decoded: Counter,
     pub(super) jumps: Counter,
     pub(super) replays: Counter,
@@ -44,6 +46,16 @@ impl Metrics {
             "spool_bytes",
             "Snapshots and large transactions in temporary files",
             &self.spool_bytes,
+        );
+        gauge(
+            "waiting_replays",
+            "Streams that wait for their turn to read the history",
+            &self.waiting_replays,
+        );
+        gauge(
+            "waiting_snapshots",
+            "Streams that wait for their turn to take a snapshot",
+            &self.waiting_snapshots,
         );
         let mut counter = |name, help, it: &Counter| registry.register(name, help, it.clone());
         counter(

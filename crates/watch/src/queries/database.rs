@@ -141,7 +141,10 @@ impl WatchedDatabase {
             let lag = self.lags_since.lock().map(|since| since.elapsed());
             self.set_health(match copy.stale {
                 Some(reason) => Health::Stale(reason),
-                None if lag > Some(self.shared.config.lag_max) => Health::Lagging,
+                // The checks end with the last subscriber, so the last one must not leave this set.
+                None if lag > Some(self.shared.config.lag_max) && self.has_subscribers() => {
+                    Health::Lagging
+                }
                 None => Health::Fresh,
             });
         } else if copy.leads {
@@ -166,7 +169,13 @@ impl WatchedDatabase {
 
     fn set_health(&self, new: Health) {
         self.health.send_if_modified(|health| {
-            !matches!(health, Health::Ended(_)) && std::mem::replace(health, new) != new
+            if matches!(health, Health::Ended(_)) {
+                return false;
+            }
+            let old = std::mem::replace(health, new);
+            let [was, is] = [old, new].map(|it| i64::from(it == Health::Lagging));
+            self.shared.metrics.lagging.inc_by(is - was);
+            old != new
         });
     }
 }

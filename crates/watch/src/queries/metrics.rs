@@ -13,6 +13,7 @@ pub(super) struct Metrics {
     pub(super) rounds: Counter,
     pub(super) hits: Counter,
     pub(super) databases: Gauge,
+    pub(super) lagging: Gauge,
     pub(super) subscribers: Gauge,
     pub(super) live: Usage,
     pub(super) cached: Usage,
@@ -34,6 +35,7 @@ impl Metrics {
         #[rustfmt::skip]
         let gauges = [
             ("databases", &metrics.databases, "Databases with live queries or cached answers"),
+            ("lagging", &metrics.lagging, "Databases whose live queries are more than 5 s behind their copy"),
             ("subscribers", &metrics.subscribers, "Sockets, streams and long polls that wait for answers"),
             ("live", &metrics.live.queries, "Different live queries"),
             ("live_bytes", &metrics.live.bytes, "Memory of live queries"),

@@ -137,8 +137,11 @@ async fn every_state_says_so_while_a_round_waits_long() {
         client.apply(&heartbeat);
         assert!(client.stale.as_ref().unwrap().contains("too busy"));
     }
+    let lagging = &fixture.queries.0.metrics.lagging;
+    assert_eq!(lagging.get(), 1);
     drop(turn);
     sleep(Duration::from_secs(1)).await;
+    assert_eq!(lagging.get(), 0);
     // The second client's answer is the same, so only the end of the lag causes its state.
     for (client, answers) in clients.iter_mut().zip([1, 0]) {
         assert_eq!(client.state().await.len(), answers);
