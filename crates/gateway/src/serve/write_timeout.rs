@@ -1,7 +1,7 @@
 //! A stream whose writes time out if the peer reads nothing.
 //!
-//! The node gives up an answer when the client has not taken a byte for a while. A slow client that takes some bytes is
-//! served to the end.
+//! The node gives up an answer when the client has not taken a byte for a while. A slow client is served to the end,
+//! if the node sees it read: Linux reports room only when a third of the send buffer is free.
 
 use std::io;
 use std::pin::Pin;
