@@ -12,7 +12,8 @@ mod source;
 
 pub use self::body::{Body, ETag, ETagError};
 pub use self::message::{
-    Answer, ClientMessage, PatchError, Row, ServerMessage, Splice, WatchMessage, apply_patch,
+    Answer, ClientMessage, MESSAGE_BYTES_MAX, PatchError, Row, ServerMessage, Splice, WatchMessage,
+    apply_patch,
 };
 pub use self::source::{
     QuerySource, Read, ReadAnswer, ReadOutcome, State, Subscription, Update, Watch,

@@ -5,6 +5,7 @@
  * - A new connection resumes each watch with its last bookmark and ETag. So no answer goes back, or comes twice.
  * - An id is never used for another query, so a late answer to a closed watch is ignored.
  * - A cut, silence, 429 and 5xx lead to the next node. So does a stale node, if there is another. Other errors are final.
+ * - A mistake in one watch ends no other.
  */
 
 import { type Bookmark, isBookmark } from "./bookmark.js";
@@ -23,6 +24,9 @@ import {
 import { decode, type Form } from "./values.js";
 import { type Answer, LiveQuery, type Query, type Watch } from "./watch.js";
 import type { Dial, Socket } from "./websocket.js";
+
+/** A message above 128 KiB would end the socket. This leaves room for a bookmark and an ETag. */
+const WATCH_BYTES_MAX = (128 << 10) - 256;
 
 export interface LiveSettings {
   nodes: Nodes;
@@ -85,7 +89,11 @@ export class LiveSocket {
       if (this.#timer === undefined) this.#connect();
       else this.#send(live.message(id));
     };
-    if (ready) ready.then(begin, end);
+    if (new TextEncoder().encode(live.message(id)).length > WATCH_BYTES_MAX) {
+      const text = `the SQL, parameters and token of a live query exceed the limit of ${WATCH_BYTES_MAX} bytes`;
+      // `onError` may use the watch, so it must not run before that is returned.
+      Promise.resolve(ready).then(() => end(failed("too_large", text)), end);
+    } else if (ready) ready.then(begin, end);
     else begin();
     return {
       get status() {
@@ -94,7 +102,8 @@ export class LiveSocket {
       get bookmark() {
         return live.bookmark;
       },
-      reach: async (bookmark = session?.newest ?? "") => {
+      reach: async (wanted) => {
+        const bookmark = wanted ?? session?.newest ?? "";
         if (query.every !== undefined) throw refused("D1_ERROR", "a watch with 'every' cannot wait for a bookmark");
         if (bookmark !== "" && !isBookmark(bookmark)) throw refused("D1_ERROR", `'${bookmark}' is not a bookmark`);
         this.#reach(live, bookmark);
@@ -186,7 +195,8 @@ export class LiveSocket {
   }
 
   #onSocketError({ status, kind, message }: ErrorMessage): void {
-    if (isTemporary(status)) return void this.#reconnect("offline", message);
+    // On a new connection each watch brings its own bookmark, so only those with a wrong one are refused.
+    if (isTemporary(status) || kind.endsWith("_bookmark")) return void this.#reconnect("offline", message);
     // A callback may begin a new watch, which must get a new connection.
     const entries = [...this.#entries.values()];
     this.#disconnect();

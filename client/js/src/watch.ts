@@ -36,7 +36,7 @@ export interface Watch {
   /** The newest state in which the last answer is known to be true. `null` before the first answer. */
   readonly bookmark: string | null;
   /** Waits until the callback has seen the answer at this bookmark or later. The default is the session's bookmark. */
-  reach(bookmark?: string): Promise<void>;
+  reach(bookmark?: string | null): Promise<void>;
   /** Ends the watch. No callback follows. */
   close(): void;
 }
@@ -126,7 +126,7 @@ export class LiveQuery {
   }
 
   #result(bookmark: string): LiveResult {
-    const [columns, rows] = [[...this.#columns], this.#rows.map((row) => [...row])];
+    const [columns, rows] = [[...this.#columns], this.#rows.map((row) => row.map(copied))];
     return { results: named(columns, rows), columns, rows, bookmark };
   }
 
@@ -156,6 +156,10 @@ export class LiveQuery {
     if (error) call(this.query.onError ?? console.error, error);
     for (const check of this.#waiting) check();
   }
+}
+
+function copied(value: unknown): unknown {
+  return Array.isArray(value) || value instanceof Uint8Array ? value.slice() : value;
 }
 
 function patched(old: unknown[][], patch: Answer["patch"] = []): unknown[][] {

@@ -109,6 +109,31 @@ test("only temporary errors are tried again", async (context) => {
   assert.deepEqual([two.told, one.status, two.status], [["offline", "kind 403"], "closed", "closed"]);
 });
 
+test("a wrong bookmark or too long a query ends only its own watch", async (context) => {
+  const { db, accept, watch } = scripted(context);
+  const [one, two] = [watch(db.prepare("1")), watch(db.prepare("2"))];
+  const long = watch(db.prepare("?").bind("é".repeat(64 << 10)));
+  const first = await accept();
+  assert.deepEqual([long.told, first.sent.length], [["too_large"], 3]);
+  first.say(state(1, whole(1, "a"), whole(2, "b")));
+  await one.reach(null);
+  const waiting = two.reach(at(9));
+  first.say({ ...error(400), kind: "bad_bookmark" });
+  const second = await accept();
+  assert.deepEqual([second.sent[1]?.after, second.sent[2]?.after], [at(1), at(9)]);
+  second.say(error(400, 2), state(2, whole(1, "c")));
+  await assert.rejects(waiting, { kind: "kind 400" });
+  assert.deepEqual(one.told, ["live", "a", "offline", "live", "c"]);
+});
+
+test("a callback may change the blobs of its answer", async (context) => {
+  const { db, accept } = scripted(context);
+  const taken: unknown[] = [];
+  context.after(db.prepare("1").watch<{ c: number[] }>(({ results }) => taken.push(results[0]?.c.pop())).close);
+  (await accept()).say(state(1, { ...whole(1, "a"), rows: [[[7]]] }), state(2, { id: 1, etag: "b", patch: [] }));
+  assert.deepEqual(taken, [7, 7]);
+});
+
 test("a stale node and a patch that does not fit each end the connection", async (context) => {
   const { db, accept, watch } = scripted(context);
   const one = watch(db.prepare("1"));

@@ -6,12 +6,17 @@ use std::time::Duration;
 use serde::Deserialize as _;
 use serde_json::json;
 use tidemark_protocol::exact_json::{Exact, ExactJson};
-use tidemark_protocol::live::{Answer, ClientMessage, Row, Splice, WatchMessage, apply_patch};
+use tidemark_protocol::live::{
+    Answer, ClientMessage, MESSAGE_BYTES_MAX, Row, Splice, WatchMessage, apply_patch,
+};
 use tidemark_protocol::{Bookmark, FailureKind, Statement, Value};
 use tokio::sync::watch;
 
 use super::{Latest, LiveAnswer, has_reached};
 use crate::error::Error;
+
+/// The size of SQL and parameters as JSON. It leaves room for the other fields of a message.
+const QUERY_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 256;
 
 #[derive(Default)]
 pub(super) struct Watches {
@@ -67,6 +72,15 @@ impl Entry {
 
 impl Watches {
     pub(super) fn add(&mut self, id: u64, entry: Entry) {
+        let Statement { sql, params } = &entry.statement;
+        let query = json!([sql, Vec::from_iter(params.iter().map(ExactJson))]);
+        if query.to_string().len() > QUERY_BYTES_MAX {
+            let text = format!(
+                "the SQL and parameters of a live query exceed the limit of {QUERY_BYTES_MAX} bytes"
+            );
+            let error = Error::failed(FailureKind::TooLarge, text);
+            return entry.latest.send_modify(|latest| latest.end = Some(error));
+        }
         entry.set_stale(self.stale.as_deref());
         self.entries.insert(id, entry);
     }

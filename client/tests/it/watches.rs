@@ -278,3 +278,20 @@ async fn reach_does_not_wait_for_a_watch_that_ended_unanswered() {
     assert_eq!(peer.read().await["type"], "unwatch");
     assert_eq!(peer.read().await["type"], "reach");
 }
+
+#[tokio::test]
+async fn watch_that_is_too_long_for_the_socket_is_not_sent() {
+    let (reply, peer) = socket();
+    let server = MockServer::start([reply]).await;
+    let session = session(&server.client());
+    let mut kept = begin(&session);
+    let mut long = session.watch(session.prepare("SELECT ?").bind("é".repeat(64 << 10)));
+    assert_eq!(next(&mut long).await, "too_large");
+    let _later = begin(&session);
+    let mut peer = peer.await;
+    for id in [1, 3] {
+        assert_eq!(peer.read().await["id"], id);
+    }
+    peer.state(1, &[rows(1, 1)]).await;
+    assert_eq!(next(&mut kept).await, "[1] at 1");
+}

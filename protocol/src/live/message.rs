@@ -8,6 +8,9 @@ use crate::d1::{ErrorItem, QueryBounds, parse_params};
 use crate::render::ValueForm;
 use crate::{Bookmark, Failure, FailureKind, Statement};
 
+/// The longest message of a client. A longer one ends the socket, so clients refuse such a watch themselves.
+pub const MESSAGE_BYTES_MAX: usize = 128 << 10;
+
 /// The values of one row, in the socket's form.
 pub type Row = Vec<Json>;
 

@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
+use serde::{Deserialize, Deserializer};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, d1};
 
 /// Load balancers ask here whether to send requests to this node.
@@ -46,6 +47,19 @@ pub(crate) fn variables<T>(path: Result<Path<T>, PathRejection>) -> Result<T, Fa
 pub(crate) fn malformed(reason: &dyn Display) -> Failure {
     let text = format!("The request is malformed: {reason}");
     Failure::new(FailureKind::BadRequest, text)
+}
+
+/// Reads a value. A failure names the field that has caused it.
+pub(crate) fn parse_fields<'a, T: Deserialize<'a>>(
+    from: impl Deserializer<'a>,
+) -> Result<T, Failure> {
+    serde_path_to_error::deserialize(from).map_err(|error| malformed(&error))
+}
+
+/// Reads a query string, as [`parse_fields`] does.
+pub(crate) fn parse_query<'a, T: Deserialize<'a>>(query: &'a str) -> Result<T, Failure> {
+    let pairs = form_urlencoded::parse(query.as_bytes());
+    parse_fields(serde_urlencoded::Deserializer::new(pairs))
 }
 
 /// Returns the failure for a property of a body or a query string, in D1's words.

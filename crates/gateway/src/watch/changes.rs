@@ -23,7 +23,7 @@ use super::search::{Found, Open, Search, handed_back};
 use super::tokens::{Registration, Throttle};
 use crate::access::Credential;
 use crate::gateway::{Gateway, Shared};
-use crate::http::paths::{NamePath, check_database, malformed, variables};
+use crate::http::paths::{NamePath, check_database, parse_query, variables};
 use crate::metrics::Route;
 
 /// A relayed stream pauses this long at most, to see whether this node can take it over.
@@ -74,9 +74,8 @@ pub(super) fn parameters(head: &Parts) -> Result<(ChangesRequest, bool), Failure
     }
 
     let query = head.uri.query().unwrap_or_default();
-    let mut request: ChangesRequest =
-        serde_urlencoded::from_str(query).map_err(|it| malformed(&it))?;
-    let layout: Layout = serde_urlencoded::from_str(query).map_err(|it| malformed(&it))?;
+    let mut request: ChangesRequest = parse_query(query)?;
+    let layout: Layout = parse_query(query)?;
     if let Some(cursor) = last_event_id(&head.headers)? {
         request.since = cursor.into();
     }

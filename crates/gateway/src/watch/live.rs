@@ -26,7 +26,7 @@ use crate::gateway::{Gateway, Shared};
 use crate::http::cors;
 use crate::http::header::FORWARDED_BY;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{NamePath, check_database, invalid_property, malformed, variables};
+use crate::http::paths::{NamePath, check_database, invalid_property, parse_query, variables};
 use crate::metrics::Route;
 
 /// The id in the answers of a stream for one query.
@@ -160,7 +160,7 @@ pub(super) fn parameters(
     }
 
     let query = head.uri.query().unwrap_or_default();
-    let url: Parameters = serde_urlencoded::from_str(query).map_err(|it| malformed(&it))?;
+    let url: Parameters = parse_query(query)?;
     let params = serde_json::from_str(url.params.as_deref().unwrap_or("[]"));
     let params = params.map_err(|error| invalid_property("params", error))?;
     let resumed = last_event_id(&head.headers)?;

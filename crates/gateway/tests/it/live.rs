@@ -162,6 +162,28 @@ async fn socket_refuses_the_first_message_over_each_limit() {
 }
 
 #[tokio::test]
+async fn malformed_message_ends_only_its_own_watch_and_names_the_field() {
+    let (server, source) = leader(&Keyring::default()).await;
+    let mut socket = open(&server, [watch(1, 0)]).await;
+    for (fields, words) in [
+        (r#""watch","sql":"","every":5000"#, "every: "),
+        (r#""watch","sql":"","params":[1,"\ud83d"]"#, "params[1]: "),
+        (r#""watch","sql":"","after":"now""#, "after: "),
+        (r#""watch""#, "`sql`"),
+        (r#""changes","until":"now""#, "until: "),
+        (r#""listen""#, "`listen`"),
+    ] {
+        let text = format!(r#"{{"type":{fields},"id":2}}"#);
+        socket.send(text.into()).await.unwrap();
+        let error = next(&mut socket).await;
+        assert_eq!((&error["id"], &error["status"]), (&json!(2), &json!(400)));
+        assert!(error["message"].to_string().contains(words), "{error}");
+    }
+    source.tell("kept").await;
+    assert_eq!(next(&mut socket).await["text"], "kept");
+}
+
+#[tokio::test]
 async fn socket_without_a_hello_or_without_a_token_is_closed() {
     let server = Server::locked().await;
     for hello in [None, Some(json!({ "type": "hello" }))] {

@@ -14,8 +14,9 @@ use axum::http::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
+use serde::Deserialize;
 use serde_json::{Map, Value};
-use tidemark_protocol::live::ClientMessage;
+use tidemark_protocol::live::{ClientMessage, MESSAGE_BYTES_MAX, WatchMessage};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data};
@@ -26,13 +27,11 @@ use super::watches::{WATCHES_MAX, Watches};
 use super::wire::{Socket, Upgrade, close, send};
 use crate::access::Credential;
 use crate::hrana::socket::HELLO_WAIT;
-use crate::http::paths::malformed;
+use crate::http::paths::{malformed, parse_fields};
 use crate::watch::changes::Consumer;
 use crate::watch::message::{Message, Messages};
 use crate::watch::relay::{KEEPALIVE_INTERVAL, REQUEST_BYTES_MAX, seal, unseal};
 
-/// The longest message of a client.
-const MESSAGE_BYTES_MAX: usize = 128 << 10;
 /// The streams of changes in one socket.
 const STREAMS_MAX: usize = 16;
 
@@ -172,7 +171,10 @@ impl Connection {
                 self.has_begun = true;
                 serde_json::from_slice(&unseal(frame.into_data())?)
             }
-            Frame::Text(text) => serde_json::from_str(&text).map(|message| vec![message]),
+            Frame::Text(text) => match serde_json::from_str(&text) {
+                Ok(message) => Ok(vec![message]),
+                Err(error) => return Ok(vec![self.refuse(&text, &error)?.into_json()]),
+            },
             Frame::Binary(_) => return Err(malformed(&"this socket takes only text")),
             Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) | Frame::Frame(_) => Ok(Vec::new()),
         };
@@ -188,6 +190,25 @@ impl Connection {
             refusals.extend(self.apply(message)?.map(Message::into_json));
         }
         Ok(refusals)
+    }
+
+    /// Answers a message that cannot be parsed. If it has an id, the other watches continue.
+    fn refuse(&mut self, text: &str, error: &serde_json::Error) -> Result<Message, Failure> {
+        #[derive(Deserialize)]
+        struct Head {
+            id: u64,
+            r#type: String,
+        }
+
+        let head: Head = serde_json::from_str(text).map_err(|_| malformed(error))?;
+        self.unwatch(head.id);
+        // The error of a tagged enum does not name the field.
+        let watch = parse_fields::<WatchMessage>(&mut serde_json::Deserializer::from_str(text));
+        let named = watch.err().filter(|_| head.r#type == "watch");
+        Ok(Message::Error(
+            Some(head.id),
+            named.unwrap_or_else(|| malformed(error)),
+        ))
     }
 
     fn apply(&mut self, message: ClientMessage) -> Result<Option<Message>, Failure> {
@@ -257,7 +278,7 @@ impl Connection {
             let text = format!("a socket may have {STREAMS_MAX} streams of changes: open another");
             return Err(Failure::new(FailureKind::TooLarge, text));
         }
-        let request = serde_json::from_value(parameters.into()).map_err(|it| malformed(&it))?;
+        let request = parse_fields(parameters)?;
         let search = &self.watches.search;
         let consumer = Consumer::new(
             &search.gateway,
