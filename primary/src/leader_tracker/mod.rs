@@ -71,7 +71,8 @@ impl LeaderTracker {
     pub(crate) fn upstream(&self) -> Option<String> {
         let leader = self.other_leader()?;
         let via = self.config.via.get(&leader.node);
-        Some(via.cloned().unwrap_or(leader.address))
+        // A voter that joins hears from the leader before it has the membership with its address.
+        Some(via.cloned().unwrap_or(leader.address)).filter(|url| !url.is_empty())
     }
 
     /// Returns the reason to forward a request that needs the leader, or fails if there is no leader to forward to.
