@@ -11,7 +11,7 @@ mod decision;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidemark_engine::ReadError;
+use tidemark_engine::{ReadError, ReservedFiles};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
     Bookmark, BookmarkError, Catalogue, DatabaseId, Delivered, Epoch, Execute, Executed, Failure,
@@ -293,6 +293,7 @@ impl ReplicaCopy<'_> {
         let probes = &stream.probes;
         let mut answers = probes.answers();
         let mut status = self.copy.watch_status();
+        let mut files = None;
         loop {
             let is_asleep = status.borrow_and_update().asleep();
             answers.borrow_and_update();
@@ -306,7 +307,14 @@ impl ReplicaCopy<'_> {
             let decision = self.decide(request, true);
             match decision {
                 Decision::Wait => {}
-                Decision::Wake => self.copy.send(Command::Wake),
+                Decision::Wake => {
+                    files =
+                        files.or_else(|| ReservedFiles::take(self.state.config.engine.files_max));
+                    // While file handles are short, a read that the leader may answer opens no further copy.
+                    if files.is_some() || on_miss != OnMiss::Forward {
+                        self.copy.send(Command::Wake);
+                    }
+                }
                 Decision::Forward(_) => return decision,
                 Decision::Read | Decision::Miss(_) => {
                     let met = decision == Decision::Read;

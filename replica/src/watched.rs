@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tidemark_engine::Listeners;
+use tidemark_engine::{Listeners, ReservedFiles};
 use tidemark_protocol::{CatalogueEntry, DatabaseId, Execute, Executed, Failure, Node};
 use tidemark_watch::{Copies, CopyInfo, OpenCopy};
 use tokio::time::Instant;
 
 use crate::Replica;
 use crate::config::WAKE_WAIT;
-use crate::copy_status::Condition;
+use crate::copy_status::{Condition, Status};
 
 /// A copy counts as stale when its last proof of freshness is this old. An election takes less.
 const STALE_AFTER: Duration = Duration::from_secs(4);
@@ -65,12 +65,17 @@ impl Copies for Replica {
     async fn open(&self, database: DatabaseId) -> Option<OpenCopy> {
         let serving = self.state.serving(database)?;
         let copy = &serving.copy;
+        let is_open = || !copy.with_status(Status::asleep);
+        let files = ReservedFiles::wait(self.state.config.engine.files_max, is_open).await;
+        if files.is_none() && !is_open() {
+            return None;
+        }
         let open = copy.awake(Instant::now() + WAKE_WAIT).await?;
         // The last user may have found a damaged page.
         copy.report_damage(&open.database);
         let is_whole = open.database.damage().is_none()
             && copy.lacks_first_state(&serving.catalogue).is_none();
-        is_whole.then(|| OpenCopy::new(Arc::clone(&open.database), open))
+        is_whole.then(|| OpenCopy::new(Arc::clone(&open.database), Arc::new((open, files))))
     }
 
     async fn read(&self, request: Execute) -> Result<Executed, Failure> {

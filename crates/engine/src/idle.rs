@@ -1,38 +1,6 @@
 //! Decides which idle databases are closed.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-use crate::ffi;
-
-/// Files that a database keeps open beside those of its connections: the journal.
-const FILES_OF_DATABASE: usize = 1;
-/// Files of a connection: the database and its WAL.
-const FILES_OF_CONNECTION: usize = 2;
-
-/// Databases that this process has open.
-static OPEN: AtomicUsize = AtomicUsize::new(0);
-
-/// Counts as an open database until it is dropped.
-#[derive(Debug)]
-pub(crate) struct Counted(());
-
-impl Counted {
-    pub(crate) fn new() -> Self {
-        OPEN.fetch_add(1, Ordering::Relaxed);
-        Self(())
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        OPEN.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// File handles that the databases of this process take.
-pub fn open_files() -> usize {
-    OPEN.load(Ordering::Relaxed) * FILES_OF_DATABASE + ffi::open_connections() * FILES_OF_CONNECTION
-}
+use crate::file_handles::share;
 
 /// The rule for closing idle databases. Time is counted in *looks*, which are the calls of [`IdleRule::pick`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,7 +9,7 @@ pub struct IdleRule {
     pub looks_max: u64,
     /// At most this many databases stay open: the most recently used ones.
     pub open_max: usize,
-    /// The open databases take at most this many file handles.
+    /// See [`crate::Options::files_max`].
     pub files_max: usize,
 }
 
@@ -57,7 +25,9 @@ impl IdleRule {
         open.sort_unstable_by_key(|(used_at, _)| *used_at);
         let many = open.len().saturating_sub(self.open_max);
         let files_each = (files / open.len().max(1)).max(1);
-        let wide = files.saturating_sub(self.files_max).div_ceil(files_each);
+        let wide = files
+            .saturating_sub(share(self.files_max))
+            .div_ceil(files_each);
         let (excess, looks_max) = (many.max(wide), self.looks_max);
         let due = open
             .into_iter()

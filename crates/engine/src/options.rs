@@ -18,7 +18,7 @@ pub struct Options {
     /// The most reader connections. They open on demand, and further reads wait. With three or more, endless reads always leave
     /// one for short reads.
     pub readers_max: usize,
-    /// Above this many file handles in the process, short reads use the readers that are already open.
+    /// Half of the file handles of the process. That is the share of all its databases, while it has no sockets.
     pub files_max: usize,
     /// Prepared statements each connection keeps, least recently used first out (about 2.3 KB each).
     pub statements_cached: usize,

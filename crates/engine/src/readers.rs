@@ -9,7 +9,7 @@ use tidemark_protocol::Position;
 
 use crate::error::EngineError;
 use crate::ffi::VirtualWal;
-use crate::idle::open_files;
+use crate::file_handles::{open_files, share};
 use crate::options::Options;
 use crate::reader_wal::ReaderWal;
 use crate::run_control::Control;
@@ -66,7 +66,7 @@ impl Reader {
 /// Returns how many readers a database may have now. When file handles are short, a short read opens only the first. A long
 /// read is limited by its permit (see `read_queue`), and must leave a reader for short ones.
 fn readers_max(options: &Options, control: &Control) -> usize {
-    if control.steps_max.is_some() && open_files() > options.files_max {
+    if control.steps_max.is_some() && open_files() > share(options.files_max) {
         return 1;
     }
     options.readers_max.max(1)

@@ -344,6 +344,7 @@ impl Setup<'_> {
                     // The last quarter of the process's handles stays for the log, other nodes and queries.
                     max: resources.file_handles / 2 * 3,
                     of_databases: tidemark_engine::open_files,
+                    of_sockets: &tidemark_engine::OPEN_SOCKETS,
                 }),
             ..GatewayConfig::new(identity)
         };

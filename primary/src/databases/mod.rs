@@ -274,10 +274,14 @@ impl Databases {
         self: &Arc<Self>,
         database: DatabaseId,
     ) -> Result<Arc<DatabaseHandle>, Failure> {
-        if self.is_short_of_files() {
-            Box::pin(self.wait_for_files(database)).await;
-        }
-        let handle = self.open(database).await?;
+        let handle = match self.get(database) {
+            Some(handle) => handle,
+            None => {
+                // After the wait it opens the database all the same.
+                let _files = self.reserve_files(database).await;
+                self.open(database).await?
+            }
+        };
         handle.check_intact()?;
         Ok(handle)
     }

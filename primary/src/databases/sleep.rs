@@ -14,10 +14,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tidemark_engine::{IdleRule, is_open, open_files};
+use tidemark_engine::{IdleRule, ReservedFiles, is_open, is_out_of_files, open_files};
 use tidemark_host::poll_until;
 use tidemark_protocol::{DatabaseId, Position};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::error::DatabasesError;
@@ -30,9 +30,6 @@ const SCAN_EVERY: Duration = Duration::from_secs(1);
 const REST_CHECKS: u32 = 5;
 /// How many databases close at once. Each may sync two files.
 const AT_ONCE: usize = 8;
-/// How long a request waits for other databases to close. Then it opens its own all the same.
-const FILES_WAIT: Duration = Duration::from_secs(5);
-const FILES_CHECK: Duration = Duration::from_millis(20);
 
 impl Databases {
     /// Until `stop`, closes the databases that were not used for `idle_wait`. It also closes the least recently used ones
@@ -70,17 +67,20 @@ impl Databases {
         }
     }
 
-    /// Whether the open databases exceed their share of file handles by half.
-    pub(super) fn is_short_of_files(&self) -> bool {
-        open_files() / 3 > self.options.files_max / 2
+    /// Holds back a request that would open one more database. Requests can open them faster than the scan closes them.
+    pub(crate) async fn reserve_files(&self, database: DatabaseId) -> Option<ReservedFiles> {
+        let is_open = || self.peek(database).is_some();
+        if is_open() {
+            return None;
+        }
+        Box::pin(ReservedFiles::wait(self.options.files_max, is_open)).await
     }
 
-    /// Holds back a request that would open one more database. Requests can open them faster than the scan closes them.
-    pub(super) async fn wait_for_files(&self, database: DatabaseId) {
-        let late = Instant::now() + FILES_WAIT;
-        while self.is_short_of_files() && self.peek(database).is_none() && Instant::now() < late {
-            tokio::time::sleep(FILES_CHECK).await;
-        }
+    /// Whether the log may open a database without a wait. Until the first scan, none would close.
+    pub(super) fn has_files_for_log(&self, database: DatabaseId) -> bool {
+        !is_out_of_files(self.options.files_max)
+            || self.peek(database).is_some()
+            || self.scans.load(Ordering::Relaxed) == 0
     }
 
     /// Begins the next scan, and returns the databases to close.

@@ -44,8 +44,16 @@ impl Copies for Primary {
 
     async fn open(&self, database: DatabaseId) -> Option<OpenCopy> {
         let copy = self.find(database).filter(|copy| copy.position.is_some())?;
-        let handle = self.databases.handle(copy.id).await.ok()?;
-        Some(OpenCopy::new(Arc::clone(handle.database()), handle))
+        let files = self.databases.reserve_files(copy.id).await;
+        let handle = match files {
+            Some(_) => self.databases.wake(copy.id).await?,
+            None => self.databases.get(copy.id)?,
+        };
+        handle.check_intact().ok()?;
+        Some(OpenCopy::new(
+            Arc::clone(handle.database()),
+            Arc::new((handle, files)),
+        ))
     }
 
     async fn read(&self, request: Execute) -> Result<Executed, Failure> {

@@ -49,6 +49,7 @@ impl Primary {
         if read::needs_leader(request).is_some() || catalogue.owned(request.database).is_none() {
             return Ok(None);
         }
+        let _files = self.databases.reserve_files(request.database).await;
         let Some(handle) = self.databases.wake(request.database).await else {
             return Ok(None);
         };
