@@ -38,10 +38,12 @@ pub(crate) async fn pipe(
 ) -> std::io::Result<()> {
     let room = Arc::new(Semaphore::new(HELD_BYTES_MAX));
     let (chunks, held) = mpsc::channel(HELD_CHUNKS_MAX);
-    let take = take(source, lane, established, chunks, &room);
+    let take = async {
+        take(source, lane, established, chunks, &room).await;
+        Ok(())
+    };
     let give = give(sink, lane, held, &room, delivered);
-    let ((), given) = tokio::join!(take, give);
-    given
+    tokio::try_join!(take, give).map(drop)
 }
 
 async fn take(
@@ -54,11 +56,8 @@ async fn take(
     let mut last = established;
     loop {
         let mut buffer = BytesMut::with_capacity(CHUNK_BYTES);
-        let ended = tokio::select! {
-            () = chunks.closed() => return,
-            // A source that breaks ends like one that closes: what it sent before still arrives.
-            read = source.read_buf(&mut buffer) => !matches!(read, Ok(1..)),
-        };
+        // A source that breaks ends like one that closes: what it sent before still arrives.
+        let ended = !matches!(source.read_buf(&mut buffer).await, Ok(1..));
         lane.damage().strike(&mut buffer);
         let sent = Instant::now().max(established);
         last = lane.arrival(sent, buffer.len()).max(last);

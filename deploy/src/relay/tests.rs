@@ -279,3 +279,15 @@ async fn damage_changes_bytes_in_its_direction_alone_until_it_is_mended() {
     way.near.write_all(&sent).await.unwrap();
     assert!(read(&mut way.far, sent.len()).await == sent);
 }
+
+#[tokio::test]
+async fn sender_learns_that_the_receiver_left_while_the_way_was_full() {
+    let mut way = way(Link::default()).await;
+    let bytes = vec![0; 1 << 20];
+    while let Ok(written) = timeout(A_WHILE, way.far.write_all(&bytes)).await {
+        written.unwrap();
+    }
+    drop(way.near);
+    let refused = async { while way.far.write_all(&bytes).await.is_ok() {} };
+    timeout(SOON, refused).await.expect("the relay closes");
+}
