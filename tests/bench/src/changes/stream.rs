@@ -20,7 +20,9 @@ use crate::server::{node_program, resident_mib};
 const MISSED: u64 = 100;
 /// Consumers that read nothing.
 const STALLED: u32 = 100;
-/// They are measured for this long, because a node cuts them off after 30 s.
+/// Their connections fill within this time.
+const FILL_TIME: Duration = Duration::from_secs(2);
+/// Then they are measured for this long, because a node cuts them off after 30 s.
 const STALL_TIME: Duration = Duration::from_secs(20);
 /// The pause between two writes whose events are timed.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -245,22 +247,27 @@ pub(super) async fn stalled(args: &Args) -> anyhow::Result<String> {
             .database("bench")
             .exec("UPDATE item SET value = value + 1")
             .await?;
-        let time = STALL_TIME.min(args.round() * args.rounds);
-        let round = rate::run(
-            node.address(),
-            WRITERS,
-            1000,
-            time,
-            random_updates(args.rows),
-        )
-        .await?;
-        let p99 = round.micros.value_at_quantile(0.99) as f64 / 1e3;
+        let p99_ms = async |time| {
+            let round = rate::run(
+                node.address(),
+                WRITERS,
+                1000,
+                time,
+                random_updates(args.rows),
+            );
+            anyhow::Ok(round.await?.micros.value_at_quantile(0.99) as f64 / 1e3)
+        };
+        let time = args.round() * args.rounds;
+        let filling = p99_ms(time.min(FILL_TIME)).await?;
+        let full = p99_ms(time.min(STALL_TIME)).await?;
         let uuid = client.describe_database("bench").await?.uuid;
         let wal = node
             .database_file(&uuid.to_string())
             .with_extension("db-wal");
         let (memory, wal) = (resident_mib(node.pid())?, wal.metadata()?.len() >> 20);
-        figures.push(format!("p99 {p99:.1} ms, {memory:.0} MiB, WAL {wal} MiB"));
+        figures.push(format!(
+            "p99 {full:.1} ms (at first {filling:.1} ms), {memory:.0} MiB, WAL {wal} MiB"
+        ));
     }
     Ok(figures.join("; without them "))
 }
