@@ -10,11 +10,13 @@ use super::RunError;
 use super::errors::failure;
 use crate::ffi::{Code, Connection, Step};
 
-/// An expression or a `WHERE` may use the collation of any column, so there the table's whole definition counts.
+/// An expression, a virtual column or a `WHERE` may use the collation of any column, so there the table's whole definition counts.
 /// Primary keys come first, because SQLite builds the other indexes of a table without rowids from that order.
 const OF_INDEXES: &CStr = c"
-    SELECT i.name, group_concat(upper(c.coll)) || iif((i.partial OR min(c.cid) = -2) AND instr(upper(t.sql), 'COLLATE'), t.sql, '')
+    SELECT i.name, group_concat(upper(c.coll))
+        || iif((i.partial OR min(c.cid) = -2 OR max(x.hidden) = 2) AND instr(upper(t.sql), 'COLLATE'), t.sql, '')
     FROM sqlite_schema t, pragma_index_list(t.name) i, pragma_index_xinfo(i.name) c
+        LEFT JOIN pragma_table_xinfo(t.name) x ON x.cid = c.cid
     WHERE t.type = 'table'
       AND i.name NOT IN (SELECT name FROM sqlite_schema WHERE type = 'index' AND instr(lower(sql), 'libsql_vector_idx'))
     GROUP BY i.name ORDER BY i.origin <> 'pk'";

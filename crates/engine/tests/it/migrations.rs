@@ -263,6 +263,10 @@ fn indexes_follow_a_new_collation_of_their_column() {
         ("(e TEXT, n); CREATE INDEX \"a\"\"b\" ON t(n, e)", "TEXT"),
         ("(e TEXT, n); CREATE INDEX i ON t(n) WHERE e > 'Z'", "TEXT"),
         ("(e TEXT, n); CREATE INDEX i ON t(e = 'b')", "TEXT"),
+        (
+            "(e TEXT, n, g AS (e > 'a')); CREATE INDEX i ON t(g)",
+            "TEXT",
+        ),
         ("(e TEXT UNIQUE, n)", "TEXT UNIQUE"),
         (
             "(e TEXT, n, PRIMARY KEY(e)) WITHOUT ROWID; CREATE INDEX i ON t(n)",
