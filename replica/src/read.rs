@@ -11,7 +11,8 @@ mod decision;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidemark_engine::{ReadError, ReservedFiles};
+use tidemark_engine::ReadError;
+use tidemark_host::file_handles::Handles;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
     Bookmark, BookmarkError, Catalogue, DatabaseId, Delivered, Epoch, Execute, Executed, Failure,
@@ -308,8 +309,7 @@ impl ReplicaCopy<'_> {
             match decision {
                 Decision::Wait => {}
                 Decision::Wake => {
-                    files =
-                        files.or_else(|| ReservedFiles::take(self.state.config.engine.files_max));
+                    files = files.or_else(Handles::try_reserve);
                     // While file handles are short, a read that the leader may answer opens no further copy.
                     if files.is_some() || on_miss != OnMiss::Forward {
                         self.copy.send(Command::Wake);

@@ -10,7 +10,8 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_directory::Directory;
-use tidemark_engine::{IdleRule, open_files};
+use tidemark_engine::IdleRule;
+use tidemark_host::file_handles;
 use tidemark_host::{Environment, TaskFailure, Tasks, on_thread};
 use tidemark_protocol::DatabaseId;
 use tidemark_replication::read::EXPORTS_MAX;
@@ -227,7 +228,6 @@ async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
     let ReplicaConfig {
         idle_wait,
         open_max,
-        engine,
         ..
     } = &state.config;
     let tick = IDLE_TICK.min(*idle_wait);
@@ -235,7 +235,6 @@ async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
         looks_max: u64::try_from(idle_wait.as_millis() / tick.as_millis().max(1))
             .unwrap_or(u64::MAX),
         open_max: *open_max,
-        files_max: engine.files_max,
     };
     loop {
         tokio::select! {
@@ -249,7 +248,11 @@ async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
             copy.id() != DatabaseId::CATALOGUE && copy.with_status(Status::readable)
         });
         let awake: Vec<_> = awake.map(|copy| (copy.used_at(), copy)).collect();
-        for copy in rule.pick(now, awake, open_files()) {
+        let files = (
+            file_handles::of_databases(),
+            file_handles::share_of_databases(),
+        );
+        for copy in rule.pick(now, awake, files) {
             copy.send(Command::Sleep);
         }
     }

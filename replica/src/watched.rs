@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tidemark_engine::{Listeners, ReservedFiles};
+use tidemark_engine::Listeners;
+use tidemark_host::file_handles::Handles;
 use tidemark_protocol::{CatalogueEntry, DatabaseId, Execute, Executed, Failure, Node};
 use tidemark_watch::{Copies, CopyInfo, OpenCopy};
 use tokio::time::Instant;
@@ -66,7 +67,7 @@ impl Copies for Replica {
         let serving = self.state.serving(database)?;
         let copy = &serving.copy;
         let is_open = || !copy.with_status(Status::asleep);
-        let files = ReservedFiles::wait(self.state.config.engine.files_max, is_open).await;
+        let files = Handles::reserve(is_open).await;
         if files.is_none() && !is_open() {
             return None;
         }

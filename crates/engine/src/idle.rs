@@ -1,7 +1,5 @@
 //! Decides which idle databases are closed.
 
-use crate::file_handles::share;
-
 /// The rule for closing idle databases. Time is counted in *looks*, which are the calls of [`IdleRule::pick`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdleRule {
@@ -9,25 +7,23 @@ pub struct IdleRule {
     pub looks_max: u64,
     /// At most this many databases stay open: the most recently used ones.
     pub open_max: usize,
-    /// See [`crate::Options::files_max`].
-    pub files_max: usize,
 }
 
 impl IdleRule {
     /// Picks the databases to close. `open` has the look before which each was last used, and `files` counts their file
-    /// handles. A database that was used since the last look stays open, because it would be reopened at once.
+    /// handles, of which they may keep `files_max`.
+    ///
+    /// A database that was used since the last look stays open, because it would be reopened at once.
     pub fn pick<T>(
         &self,
         now: u64,
         mut open: Vec<(u64, T)>,
-        files: usize,
+        (files, files_max): (usize, usize),
     ) -> impl Iterator<Item = T> {
         open.sort_unstable_by_key(|(used_at, _)| *used_at);
         let many = open.len().saturating_sub(self.open_max);
         let files_each = (files / open.len().max(1)).max(1);
-        let wide = files
-            .saturating_sub(share(self.files_max))
-            .div_ceil(files_each);
+        let wide = files.saturating_sub(files_max).div_ceil(files_each);
         let (excess, looks_max) = (many.max(wide), self.looks_max);
         let due = open
             .into_iter()
@@ -47,13 +43,12 @@ mod tests {
     const RULE: IdleRule = IdleRule {
         looks_max: 30,
         open_max: 4,
-        files_max: 40,
     };
 
     #[track_caller]
     fn check(used_at: &[u64], files: usize, expected: &[usize]) {
         let open = used_at.iter().enumerate().map(|(n, used_at)| (*used_at, n));
-        let mut picked: Vec<_> = RULE.pick(100, open.collect(), files).collect();
+        let mut picked: Vec<_> = RULE.pick(100, open.collect(), (files, 40)).collect();
         picked.sort_unstable();
         assert_eq!(picked, expected);
     }

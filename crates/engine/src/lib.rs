@@ -25,7 +25,6 @@ mod export;
 mod ffi;
 mod file_assembly;
 mod file_copy;
-mod file_handles;
 mod files;
 mod finding;
 mod genesis;
@@ -74,7 +73,6 @@ pub use ffi::{bound_statement_memory, caches_share_a_lock, write_back};
 pub use file_assembly::{
     AssemblyError, Image, ImageReceiver, OldPages, PageError, PageSource, Received, SavedPages,
 };
-pub use file_handles::{FILES_WAIT, OPEN_SOCKETS, ReservedFiles, is_out_of_files, open_files};
 pub use files::{is_marked, mark_damaged};
 pub use finding::{Finding, Severity};
 pub use genesis::position as genesis_position;

@@ -18,8 +18,6 @@ pub struct Options {
     /// The most reader connections. They open on demand, and further reads wait. With three or more, endless reads always leave
     /// one for short reads.
     pub readers_max: usize,
-    /// Half of the file handles of the process. That is the share of all its databases, while it has no sockets.
-    pub files_max: usize,
     /// Prepared statements each connection keeps, least recently used first out (about 2.3 KB each).
     pub statements_cached: usize,
     pub limits: Limits,
@@ -35,7 +33,6 @@ impl Default for Options {
             exclusive: true,
             cache_kib: 4096,
             readers_max: 8,
-            files_max: usize::MAX,
             statements_cached: 64,
             limits: Limits::default(),
             // A transaction of the largest size leaves room for another.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
+use tidemark_host::file_handles;
 use tidemark_protocol::Position;
 
 use crate::error::EngineError;
 use crate::ffi::VirtualWal;
-use crate::file_handles::{open_files, share};
 use crate::options::Options;
 use crate::reader_wal::ReaderWal;
 use crate::run_control::Control;
@@ -66,7 +66,9 @@ impl Reader {
 /// Returns how many readers a database may have now. When file handles are short, a short read opens only the first. A long
 /// read is limited by its permit (see `read_queue`), and must leave a reader for short ones.
 fn readers_max(options: &Options, control: &Control) -> usize {
-    if control.steps_max.is_some() && open_files() > share(options.files_max) {
+    if control.steps_max.is_some()
+        && file_handles::of_databases() > file_handles::share_of_databases()
+    {
         return 1;
     }
     options.readers_max.max(1)

@@ -23,12 +23,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
+use tidemark_host::file_handles::Handles;
 use tidemark_protocol::{DatabaseId, Position, Seq};
 
 use crate::branch_view::BranchView;
 use crate::dirty_pages::DirtyPages;
 use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
-use crate::file_handles::Counted;
 use crate::files;
 use crate::known_hashes::{KnownHashes, Version};
 use crate::listeners::Listeners;
@@ -51,7 +51,7 @@ pub(crate) struct Shared {
     pub(crate) listeners: OnceLock<Arc<Listeners>>,
     /// The owner holds this while it applies, from before it looks for listeners.
     pub(crate) applying: Mutex<()>,
-    _counted: Counted,
+    _journal: Handles,
     /// Keeps the directory marked as open until the last user of the files is gone.
     _directory: OpenDirectory,
 }
@@ -104,7 +104,7 @@ impl Shared {
             main_file: Mutex::default(),
             listeners: OnceLock::new(),
             applying: Mutex::default(),
-            _counted: Counted::new(),
+            _journal: Handles::of_database(1),
             _directory: directory,
         }
     }

@@ -39,6 +39,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tidemark_host::Io;
 use tidemark_host::eager::eager;
+use tidemark_host::file_handles::{self, Handles};
 use tidemark_net::{Listen, Transport, Way};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -167,12 +168,13 @@ pub async fn serve<L: Listen>(
             closing: closing.child_token(),
             cut: cut.clone(),
         };
+        let handle = Handles::of_connection();
         connections.spawn(async move {
             let handshake = L::handshake(&mut stream);
             if let Some(Ok(())) = signals.closing.run_until_cancelled(handshake).await {
                 connection(Box::new(stream), service, signals, config).await;
             }
-            drop(place);
+            drop((place, handle));
         });
     }
     drop(listener);
@@ -196,6 +198,7 @@ async fn accept<L: Listen>(listener: &L, permits: &Arc<Semaphore>) -> io::Result
         .acquire_owned()
         .await
         .map_err(io::Error::other)?;
+    file_handles::room_to_accept().await;
     Ok((listener.accept().await?, permit))
 }
 

@@ -9,6 +9,7 @@
 //! | the time that a request has left | [`Deadline`] |
 //! | pauses between tries | [`Backoff`] |
 //! | a file that must survive a crash | [`replace_file`], [`rename_durably`] |
+//! | a connection or a file that stays open | [`file_handles`] |
 //! | what only Linux has | [`os`] |
 
 mod address;
@@ -17,6 +18,7 @@ mod connector;
 mod deadline;
 pub mod eager;
 mod environment;
+pub mod file_handles;
 mod files;
 pub mod os;
 mod pool;

@@ -16,6 +16,7 @@ use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{Client, Error as ClientError};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tidemark_host::file_handles::{self, Handles};
 use tidemark_host::{Address, Connector, Io};
 use tokio::time::timeout;
 use tower::Service;
@@ -176,14 +177,24 @@ impl Service<Uri> for Dial {
         Box::pin(async move {
             let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
             let address = Address::of(&url).map_err(invalid)?;
+            if file_handles::left() == 0 {
+                return Err(io::Error::other("this process has no file handle to spare"));
+            }
+            let _handle = Handles::of_connection();
             let io = timeout(connect_wait, connector.connect(&address)).await??;
-            Ok(Dialled(TokioIo::new(io)))
+            Ok(Dialled {
+                io: TokioIo::new(io),
+                _handle,
+            })
         })
     }
 }
 
 /// A connection as hyper wants it.
-struct Dialled(TokioIo<Box<dyn Io>>);
+struct Dialled {
+    io: TokioIo<Box<dyn Io>>,
+    _handle: Handles,
+}
 
 impl Connection for Dialled {
     fn connected(&self) -> Connected {
@@ -197,7 +208,7 @@ impl hyper::rt::Read for Dialled {
         context: &mut Context<'_>,
         buffer: hyper::rt::ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
+        Pin::new(&mut self.io).poll_read(context, buffer)
     }
 }
 
@@ -207,19 +218,19 @@ impl hyper::rt::Write for Dialled {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        Pin::new(&mut self.io).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        Pin::new(&mut self.io).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+        Pin::new(&mut self.io).poll_shutdown(context)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
+        self.io.is_write_vectored()
     }
 
     fn poll_write_vectored(
@@ -227,7 +238,7 @@ impl hyper::rt::Write for Dialled {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(context, slices)
+        Pin::new(&mut self.io).poll_write_vectored(context, slices)
     }
 }
 

@@ -1,11 +1,10 @@
-//! Decides how many file handles databases may use.
+//! Finds out how many file handles the process may have.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tidemark_host::os::FILE_HANDLES_MAX;
 
-/// Raises the soft limit, which is often only 1024, to the hard limit. Returns the share for databases, which is half.
-/// Connections and the log use the rest.
-pub(crate) fn for_databases() -> usize {
+/// Raises the soft limit, which is often only 1024, to the hard limit, and returns it.
+pub(crate) fn raise_limit() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum.or(Some(FILE_HANDLES_MAX)),
@@ -23,5 +22,6 @@ pub(crate) fn for_databases() -> usize {
         usize::try_from(handles).unwrap_or(usize::MAX)
     });
     tracing::debug!(handles, "file handles that this process may have");
-    handles / 2
+    tidemark_host::file_handles::set_limit(handles);
+    handles
 }

@@ -66,7 +66,7 @@ pub fn run_in(
                 slow_disk: None,
             },
             resources: Some(Resources {
-                file_handles: file_handles::for_databases(),
+                file_handles: file_handles::raise_limit(),
                 bodies_bytes: memory::for_bodies(),
             }),
         };

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use anyhow::Context;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use tidemark_engine::Options;
 use tidemark_gateway::{AuditTrail, Dispatch, GatewayConfig, ServeConfig, Spool};
 use tidemark_history::backup::BackupStore;
 use tidemark_host::Environment;
@@ -52,7 +51,7 @@ pub struct Setup<'a> {
 /// How much of its machine a node may use.
 #[derive(Clone, Copy, Debug)]
 pub struct Resources {
-    /// The file handles that all databases may have open.
+    /// The file handles that the process may have.
     pub(crate) file_handles: usize,
     /// The bytes of request bodies that may be in memory.
     pub(crate) bodies_bytes: usize,
@@ -230,7 +229,7 @@ impl Setup<'_> {
             regions: config.regions.clone(),
             cluster_secret: self.secrets.cluster.clone(),
             node_certificates: config.node_certificates == NodeCertificates::Required,
-            engine: self.engine(),
+            engine: config.engine(),
             answer: config.answer(),
             persist_every_bytes: config.checkpoint_every_bytes,
             // The log is purged in whole segments, and keeps a few for reuse.
@@ -274,7 +273,7 @@ impl Setup<'_> {
             via: config.routes(),
             regions: config.regions.clone(),
             cluster_secret: self.secrets.cluster.clone(),
-            engine: self.engine(),
+            engine: config.engine(),
             answer: config.answer(),
             idle_wait: config.idle_wait,
             open_max: config.open_databases,
@@ -342,9 +341,8 @@ impl Setup<'_> {
                 .resources
                 .map(|resources| tidemark_gateway::FileHandles {
                     // The last quarter of the process's handles stays for the log, other nodes and queries.
-                    max: resources.file_handles / 2 * 3,
-                    of_databases: tidemark_engine::open_files,
-                    of_sockets: &tidemark_engine::OPEN_SOCKETS,
+                    max: resources.file_handles / 4 * 3,
+                    of_databases: tidemark_host::file_handles::of_databases,
                 }),
             ..GatewayConfig::new(identity)
         };
@@ -383,13 +381,5 @@ impl Setup<'_> {
             .map(|voter| &voter.url)
             .chain(&self.config.advertise)
             .cloned()
-    }
-
-    fn engine(&self) -> Options {
-        let mut options = self.config.engine();
-        if let Some(resources) = self.resources {
-            options.files_max = resources.file_handles;
-        }
-        options
     }
 }

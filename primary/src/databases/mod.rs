@@ -27,8 +27,9 @@ use tidemark_engine::{
     mark_damaged, opens_quickly,
 };
 use tidemark_history::Archive;
+use tidemark_host::file_handles::Handles;
 use tidemark_host::{on_thread, poll_until};
-use tidemark_protocol::{DatabaseId, Failure, Position, Seq, with_causes};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, Seq, with_causes};
 use tidemark_replication::read::{EXPORTS_MAX, export_permit};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
@@ -158,6 +159,7 @@ impl Databases {
                 self.check_reached(&handle, at, false);
             }
             if !opens_quickly(&self.directory(database)) {
+                self.make_room_for(database).await;
                 self.open(database).await?;
             }
         }
@@ -277,8 +279,14 @@ impl Databases {
         let handle = match self.get(database) {
             Some(handle) => handle,
             None => {
-                // After the wait it opens the database all the same.
-                let _files = self.reserve_files(database).await;
+                let files = self
+                    .reserve_files(database)
+                    .await
+                    .or_else(Handles::try_reserve_last);
+                if files.is_none() && self.peek(database).is_none() {
+                    let text = "this node has no file handles to open the database: try again, or raise its limit of open files";
+                    return Err(Failure::new(FailureKind::Overloaded, text));
+                }
                 self.open(database).await?
             }
         };

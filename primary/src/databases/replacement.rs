@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_consensus::adopt_fetched;
-use tidemark_engine::{FILES_WAIT, ImageReceiver, Prepared, is_open};
+use tidemark_engine::{ImageReceiver, Prepared, is_open};
 use tidemark_host::poll_until;
 use tidemark_protocol::DatabaseId;
 
@@ -31,15 +31,12 @@ impl Drop for CopyReservation {
 }
 
 impl Databases {
-    /// Opens a database, and waits if it is being replaced or file handles are out. The state machine cannot continue
-    /// without it.
+    /// Opens a database, and waits if it is being replaced. The state machine cannot continue without it.
     pub(crate) async fn open_current(
         self: &Arc<Self>,
         database: DatabaseId,
     ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
-        if !self.has_files_for_log(database) {
-            Box::pin(poll_until(FILES_WAIT, || self.has_files_for_log(database))).await;
-        }
+        self.make_room_for(database).await;
         let opened = async {
             loop {
                 match self.open(database).await {

@@ -14,7 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tidemark_engine::{IdleRule, ReservedFiles, is_open, is_out_of_files, open_files};
+use tidemark_engine::{IdleRule, is_open};
+use tidemark_host::file_handles::{self, Handles};
 use tidemark_host::poll_until;
 use tidemark_protocol::{DatabaseId, Position};
 use tokio::time::{MissedTickBehavior, interval};
@@ -44,7 +45,6 @@ impl Databases {
         let rule = IdleRule {
             looks_max: u64::try_from(looks_max).unwrap_or(u64::MAX),
             open_max,
-            files_max: self.options.files_max,
         };
         let mut scan = interval(SCAN_EVERY);
         scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -56,31 +56,46 @@ impl Databases {
             for handle in self.all() {
                 handle.write_if_quiet();
             }
-            let idle = self.idle(&rule);
-            stream::iter(idle)
-                .for_each_concurrent(AT_ONCE, async |database| {
-                    if let Err(error) = self.put_to_sleep(database).await {
-                        tracing::warn!(%database, %error, "an idle database stays open");
-                    }
-                })
-                .await;
+            self.put_all_to_sleep(self.idle(&rule)).await;
         }
     }
 
+    async fn put_all_to_sleep(&self, databases: Vec<DatabaseId>) {
+        stream::iter(databases)
+            .for_each_concurrent(AT_ONCE, async |database| {
+                if let Err(error) = self.put_to_sleep(database).await {
+                    tracing::warn!(%database, %error, "an idle database stays open");
+                }
+            })
+            .await;
+    }
+
     /// Holds back a request that would open one more database. Requests can open them faster than the scan closes them.
-    pub(crate) async fn reserve_files(&self, database: DatabaseId) -> Option<ReservedFiles> {
+    pub(crate) async fn reserve_files(&self, database: DatabaseId) -> Option<Handles> {
         let is_open = || self.peek(database).is_some();
         if is_open() {
             return None;
         }
-        Box::pin(ReservedFiles::wait(self.options.files_max, is_open)).await
+        Box::pin(Handles::reserve(is_open)).await
     }
 
-    /// Whether the log may open a database without a wait. Until the first scan, none would close.
-    pub(super) fn has_files_for_log(&self, database: DatabaseId) -> bool {
-        !is_out_of_files(self.options.files_max)
-            || self.peek(database).is_some()
-            || self.scans.load(Ordering::Relaxed) == 0
+    /// Closes the least recently used databases if the log lacks the file handles to open this one. It cannot wait for a scan,
+    /// because none runs while a starting voter replays its log.
+    pub(super) async fn make_room_for(&self, database: DatabaseId) {
+        if !file_handles::are_short_for_log() || self.peek(database).is_some() {
+            return;
+        }
+        let open = self.all().into_iter();
+        let open =
+            open.filter(|it| self.may_sleep(it.id()) && is_unused(it) && it.damage().is_none());
+        let mut unused: Vec<_> = open.map(|it| (it.used_at(), it.id())).collect();
+        unused.sort_unstable();
+        let oldest = unused.into_iter().map(|(_, id)| id).take(2 * AT_ONCE);
+        Box::pin(self.put_all_to_sleep(oldest.collect())).await;
+    }
+
+    fn may_sleep(&self, database: DatabaseId) -> bool {
+        database != DatabaseId::CATALOGUE && !self.context.open.has(database)
     }
 
     /// Begins the next scan, and returns the databases to close.
@@ -90,12 +105,16 @@ impl Databases {
             .all()
             .into_iter()
             .map(|handle| (handle.used_at(), handle.id()))
-            .filter(|(_, id)| *id != DatabaseId::CATALOGUE && !self.context.open.has(*id))
+            .filter(|(_, id)| self.may_sleep(*id))
             .collect();
         let count = i64::try_from(open.len() + 1).unwrap_or(i64::MAX);
         self.context.metrics.open_databases.set(count);
         // An export or an import may outlast `idle_wait`. Each scan would then wait for a checkpoint in vain.
-        let idle = rule.pick(now, open, open_files());
+        let files = (
+            file_handles::of_databases(),
+            file_handles::share_of_databases(),
+        );
+        let idle = rule.pick(now, open, files);
         idle.filter(|id| self.peek(*id).is_some_and(|handle| is_unused(&handle)))
             .collect()
     }

@@ -49,11 +49,13 @@ impl Primary {
         if read::needs_leader(request).is_some() || catalogue.owned(request.database).is_none() {
             return Ok(None);
         }
-        let _files = self.databases.reserve_files(request.database).await;
-        let Some(handle) = self.databases.wake(request.database).await else {
+        if !self.databases.has(request.database) {
+            return Ok(None);
+        }
+        let Ok(handle) = self.databases.handle(request.database).await else {
             return Ok(None);
         };
-        if handle.is_damaged() || handle.known_to_write(&request.statements) {
+        if handle.known_to_write(&request.statements) {
             return Ok(None);
         }
         let mut copy = FollowerCopy {

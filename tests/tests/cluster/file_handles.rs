@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tidemark_client::SessionStart;
 use tidemark_tests::{Cluster, Node, wait};
+use tokio::net::TcpStream;
 
 use crate::PROGRAM;
 
@@ -19,19 +20,60 @@ async fn limited(directory: &Path, role: &[&str]) -> Node {
     node
 }
 
+fn assert_has_had_handles(node: &Node) {
+    for words in ["Too many open files", "unable to open", "ERROR"] {
+        assert!(!node.log().contains(words), "{} logs: {words}", node.name());
+    }
+}
+
 /// Each open database takes five handles, and closes a second after its use at the earliest.
 #[tokio::test]
-async fn writes_to_more_databases_than_can_be_open_wait_and_succeed() {
+async fn writes_to_more_databases_than_can_be_open_succeed_and_outlast_a_crash() {
     let directory = tempfile::tempdir().expect("make a directory");
-    let node = limited(directory.path(), &["primary"]).await;
-    let (api, names) = (node.api(), (0..120).map(|number| format!("db{number}")));
+    let mut node = limited(directory.path(), &["primary"]).await;
+    let (api, names) = (node.api(), (0..160).map(|number| format!("db{number}")));
     for name in names.clone() {
         api.create(&name).await;
     }
     let write = async |name: String| {
         api.query(&name, "CREATE TABLE t AS SELECT 1").ok().await;
     };
-    stream::iter(names).for_each_concurrent(4, write).await;
+    stream::iter(names.clone())
+        .for_each_concurrent(4, write)
+        .await;
+    let insert = async |name: String| {
+        api.query(&name, "INSERT INTO t VALUES (2)").ok().await;
+    };
+    stream::iter(names.clone())
+        .for_each_concurrent(4, insert)
+        .await;
+
+    // The log has both writes of each, and most files are ahead of the first.
+    node.kill();
+    node.start();
+    node.ready().await;
+    let api = node.api();
+    for name in names {
+        assert_eq!(
+            api.query(&name, "SELECT * FROM t").ok().await.rows().len(),
+            2
+        );
+    }
+    assert_has_had_handles(&node);
+}
+
+#[tokio::test]
+async fn connections_leave_handles_for_databases() {
+    let directory = tempfile::tempdir().expect("make a directory");
+    let node = limited(directory.path(), &["primary"]).await;
+    let api = node.api();
+    api.create("first").await;
+    let idle = join_all((0..420).map(|_| TcpStream::connect(node.address()))).await;
+    assert!(idle.iter().all(Result::is_ok));
+    // These use the connection that they had before.
+    api.create("second").await;
+    api.query("second", "CREATE TABLE t (a)").ok().await;
+    assert_has_had_handles(&node);
 }
 
 /// At stake: after a restart all subscribers come at once, and a voter exits if its log cannot open a database.
@@ -72,8 +114,6 @@ async fn burst_of_subscribers_opens_databases_in_turns() {
             .await
         };
         let _watches = join_all(names.iter().map(subscribe)).await;
-        for words in ["Too many open files", "unable to open", "ERROR"] {
-            assert!(!node.log().contains(words), "{} logs: {words}", node.name());
-        }
+        assert_has_had_handles(node);
     }
 }

@@ -10,12 +10,13 @@ use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, ptr};
 
 use libsql_ffi as c;
+use tidemark_host::file_handles::Handles;
 
 use super::inner_wal::InnerWal;
 use super::result_code::Code;
@@ -37,8 +38,6 @@ const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
 const PROGRESS_STEPS: u32 = 400;
 /// The interval that holds while others wait for the run to end. It is more than a point read takes.
 const PROGRESS_STEPS_IN_HASTE: u32 = 50;
-
-static OPEN: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup<'a> {
@@ -118,6 +117,8 @@ impl VirtualWal for ReadOnlyWal {
 pub(crate) struct Connection {
     raw: *mut c::sqlite3,
     context: Arc<Context>,
+    /// The database and its WAL.
+    _files: Handles,
 }
 
 // SAFETY: SQLite is compiled thread-safe and the connection opened in multi-thread mode: it may move
@@ -143,10 +144,10 @@ impl Connection {
         initialize()?;
         // SAFETY: the strings outlive the call; the manager's data passes to SQLite.
         let code = unsafe { c::libsql_open_v3(path.as_ptr(), &mut raw, flags, vfs, manager(wal)) };
-        OPEN.fetch_add(1, Ordering::Relaxed);
         let connection = Self {
             raw,
             context: Arc::default(),
+            _files: Handles::of_database(2),
         };
         if raw.is_null() {
             return Err(Code(if code == c::SQLITE_OK {
@@ -490,13 +491,8 @@ impl Connection {
     }
 }
 
-pub(crate) fn open_connections() -> usize {
-    OPEN.load(Ordering::Relaxed)
-}
-
 impl Drop for Connection {
     fn drop(&mut self) {
-        OPEN.fetch_sub(1, Ordering::Relaxed);
         // SAFETY: the connection is ours. With statements left SQLite keeps it until the last of them
         // is finalised; a null pointer is a no-op.
         unsafe { c::sqlite3_close_v2(self.raw) };

@@ -37,9 +37,7 @@ mod write_hook;
 
 pub(crate) use c_string::tail;
 pub(crate) use clock::take_clock_was_read;
-pub(crate) use connection::{
-    Block, Connection, MemoryAccount, Setup, Stopped, open_connections, refusal,
-};
+pub(crate) use connection::{Block, Connection, MemoryAccount, Setup, Stopped, refusal};
 pub use connection::{bound_statement_memory, caches_share_a_lock};
 pub(crate) use inner_wal::{InnerWal, WalKey};
 pub(crate) use integrity_check::check;

@@ -4,7 +4,6 @@
 //! response. The server then gives back the place of the connection, and keeps this permit instead.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
@@ -22,8 +21,6 @@ pub struct FileHandles {
     pub max: usize,
     /// Returns how many the databases have now.
     pub of_databases: fn() -> usize,
-    /// Tells the databases how many the sockets have.
-    pub of_sockets: &'static AtomicUsize,
 }
 
 /// Counts the sockets and streams of one node.
@@ -38,11 +35,8 @@ pub(crate) struct Sockets {
 /// The permit for one socket or stream. It is released with its last clone.
 #[derive(Clone)]
 pub(crate) struct SocketPermit {
-    _counted: Arc<(Counted, Option<Handle>)>,
+    _counted: Arc<Counted>,
 }
-
-/// Adds one to [`FileHandles::of_sockets`] until it is dropped.
-struct Handle(&'static AtomicUsize);
 
 /// Adds one to a gauge until it is dropped.
 pub(crate) struct Counted(Gauge);
@@ -63,7 +57,7 @@ impl Sockets {
 
     pub(crate) fn take(&self) -> Result<SocketPermit, Failure> {
         let before = usize::try_from(self.open.inc()).unwrap_or(0);
-        let _counted = Arc::new((Counted(self.open.clone()), self.handles.map(Handle::new)));
+        let _counted = Arc::new(Counted(self.open.clone()));
         let is_short = |handles: FileHandles| before + (handles.of_databases)() >= handles.max;
         let reason = if before >= self.max {
             "which is its limit"
@@ -76,19 +70,6 @@ impl Sockets {
             "This node has {before} WebSockets and streams open, {reason}: try again later, or use another node"
         );
         Err(Failure::new(FailureKind::Overloaded, text).retry_after(RETRY_WAIT))
-    }
-}
-
-impl Handle {
-    fn new(handles: FileHandles) -> Self {
-        handles.of_sockets.fetch_add(1, Ordering::Relaxed);
-        Self(handles.of_sockets)
-    }
-}
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

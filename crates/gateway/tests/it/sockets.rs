@@ -1,6 +1,5 @@
 //! WebSockets stay within the bounds on connections and messages, and learn why they are closed.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
@@ -76,17 +75,14 @@ async fn socket_keeps_its_place_until_it_ends() {
 
 #[tokio::test]
 async fn sockets_take_only_the_file_handles_that_databases_leave() {
-    static SOCKETS: AtomicUsize = AtomicUsize::new(0);
     let handles = tidemark_gateway::FileHandles {
         max: 10,
         of_databases: || 9,
-        of_sockets: &SOCKETS,
     };
     let server = Server::leading_with(|config| config.file_handles = Some(handles)).await;
     let _socket = connect(&server).await.unwrap();
     let refused = connect(&server).await;
     assert!(matches!(refused, Err(Error::Http(refusal)) if refusal.status() == 429));
-    assert_eq!(SOCKETS.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
