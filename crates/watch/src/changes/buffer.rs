@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{self, AtomicBool};
 
+use parking_lot::Mutex;
 use tidemark_protocol::{Failure, Position};
 
 use super::context::Context;
@@ -25,7 +25,8 @@ pub(super) struct Buffer {
     /// Oldest first, and all on the way to `head`. There may be gaps.
     entries: VecDeque<Arc<Entry>>,
     bytes: Share,
-    is_fill_claimed: AtomicBool,
+    /// Where the last fill that was claimed begins.
+    claimed: Mutex<Option<Position>>,
 }
 
 /// What follows a position.
@@ -49,7 +50,7 @@ impl Buffer {
             spooled_count: 0,
             entries: VecDeque::new(),
             bytes: Share::new(&context.metrics.buffer_bytes, 0),
-            is_fill_claimed: AtomicBool::new(false),
+            claimed: Mutex::default(),
         }
     }
 
@@ -81,10 +82,21 @@ impl Buffer {
         self.trim(context, 1);
     }
 
-    /// Lets one consumer of some tables fill the gap after a position for all. Only one per jump, because the gap may not fit.
+    /// Lets a consumer of some tables fill the gap after a position for all, unless the last such fill still runs or did not fit.
     pub(super) fn claim_fill(&self, at: Position) -> bool {
-        matches!(self.after(at), Found::Gap)
-            && !self.is_fill_claimed.swap(true, atomic::Ordering::Relaxed)
+        let mut claimed = self.claimed.lock();
+        let is_free = claimed.is_none_or(|last| matches!(self.after(last), Found::Entry(_)));
+        let is_granted = is_free && matches!(self.after(at), Found::Gap);
+        if is_granted {
+            *claimed = Some(at);
+        }
+        is_granted
+    }
+
+    /// Returns where the entries continue, if a gap follows a position.
+    pub(super) fn gap_end(&self, at: Position) -> Option<Position> {
+        let next = self.entries.get(self.index_after(at))?;
+        Some(next.header.base).filter(|base| !at.reached(base))
     }
 
     /// Adds entries from the history where there is a gap. They have all tables.
@@ -126,7 +138,7 @@ impl Buffer {
             self.remove(|_| true);
         }
         self.head = Some(to);
-        *self.is_fill_claimed.get_mut() = false;
+        *self.claimed.get_mut() = None;
     }
 
     /// Drops the oldest entries until the limits are met, but for `kept` of them.

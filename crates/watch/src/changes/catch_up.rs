@@ -167,9 +167,10 @@ impl Producer {
                     "this node's history of database {database} has nothing after position {at} yet: try again"
                 )));
             }
+            let gap_end = buffer.borrow().gap_end(at);
             let turn = move |job: &Job| {
                 let mut entries = Vec::new();
-                let outcome = replaying.turn(job, &mut entries);
+                let outcome = replaying.turn(job, gap_end, &mut entries);
                 Ok((entries, outcome.map(|()| replaying)))
             };
             let (mut entries, outcome) = context
@@ -251,8 +252,13 @@ struct Replaying {
 }
 
 impl Replaying {
-    /// Makes about one part's worth of entries, and releases the replay.
-    fn turn(&mut self, job: &Job, entries: &mut Vec<Arc<Entry>>) -> Result<(), Failure> {
+    /// Makes about one part's worth of entries, none beyond `gap_end`, and releases the replay.
+    fn turn(
+        &mut self,
+        job: &Job,
+        gap_end: Option<Position>,
+        entries: &mut Vec<Arc<Entry>>,
+    ) -> Result<(), Failure> {
         job.context.check_disk(1)?;
         let mut encoder = match self.encoder.take() {
             Some(encoder) => encoder,
@@ -265,6 +271,7 @@ impl Replaying {
         let mut bytes = 0;
         while bytes < self.selection.part_bytes
             && !self.is_at_end()
+            && gap_end != Some(self.replay.position())
             && let Some(step) = self.replay.step()?
         {
             let header = Header {

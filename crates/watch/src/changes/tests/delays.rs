@@ -106,6 +106,19 @@ async fn waiting_consumers_of_some_tables_share_a_replay_but_for_a_rename() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn consumers_with_an_older_cursor_share_a_further_replay() {
+    let fixture = Fixture::with_table();
+    let [older, newer, end] = [1, 1, 1].map(|count| fixture.insert(count));
+    let (server, _) = slow_voter(&fixture);
+    for (since, rows, replays) in [(newer, 1, 4), (older, 2, 8)] {
+        let request = || json!({"since": since, "tables": "t"});
+        let read = |_| async { server.open(request()).await.read_to(end).await.len() };
+        assert_eq!(join_all((0..50).map(read)).await, [rows; 50]);
+        assert_eq!(server.metrics().replays.get(), replays);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn replay_of_some_tables_is_not_shared() {
     let fixture = Fixture::with_table();
     let [since, end] = [1, 1].map(|count| fixture.insert(count));
