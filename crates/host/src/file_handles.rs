@@ -7,7 +7,7 @@
 //! |---|---|
 //! | databases exceed their share | the least recently used ones close, and short reads open no further reader |
 //! | they exceed it by half | a request waits before it opens another |
-//! | they exceed it by three quarters | a voter's log closes others before it opens one |
+//! | they exceed it by three quarters | a voter's log closes others before it opens one; a replica closes a copy right after its transactions |
 //! | a sixteenth of the handles is left | new connections of clients wait |
 //! | none is left | no connection is made, and a request that has waited is refused |
 
@@ -47,8 +47,8 @@ pub fn share_of_databases() -> usize {
     read(&COUNTED_MAX).saturating_sub(read(&CONNECTIONS)) / 2
 }
 
-/// Whether the log must close other databases before it opens one.
-pub fn are_short_for_log() -> bool {
+/// Whether even a committed transaction must not leave one more database open.
+pub fn are_short_for_commits() -> bool {
     of_databases() / 7 > share_of_databases() / 4
 }
 

@@ -82,7 +82,7 @@ impl Databases {
     /// Closes the least recently used databases if the log lacks the file handles to open this one. It cannot wait for a scan,
     /// because none runs while a starting voter replays its log.
     pub(super) async fn make_room_for(&self, database: DatabaseId) {
-        if !file_handles::are_short_for_log() || self.peek(database).is_some() {
+        if !file_handles::are_short_for_commits() || self.peek(database).is_some() {
             return;
         }
         let open = self.all().into_iter();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_engine::{ApplyError, ImageReceiver};
+use tidemark_host::file_handles;
 use tidemark_protocol::trace::TARGET;
 use tidemark_protocol::{DatabaseId, Transaction};
 use tidemark_replication::stream::ReplicaMessage;
@@ -67,7 +68,12 @@ impl Applier {
         copy: &Arc<DatabaseCopy>,
         transactions: &[Transaction],
     ) {
-        copy.touch();
+        if self.asleep.is_some() && file_handles::are_short_for_commits() {
+            // Transactions can open copies faster than idle ones close.
+            copy.send(Command::Sleep);
+        } else {
+            copy.touch();
+        }
         if !self.wake(copy) {
             return;
         }
