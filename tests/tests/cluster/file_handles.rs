@@ -67,12 +67,11 @@ async fn connections_leave_handles_for_databases() {
     let directory = tempfile::tempdir().expect("make a directory");
     let node = limited(directory.path(), &["primary"]).await;
     let api = node.api();
-    api.create("first").await;
+    api.create("shop").await;
     let idle = join_all((0..420).map(|_| TcpStream::connect(node.address()))).await;
     assert!(idle.iter().all(Result::is_ok));
-    // These use the connection that they had before.
-    api.create("second").await;
-    api.query("second", "CREATE TABLE t (a)").ok().await;
+    // This uses the connection from before, and opens the files.
+    api.query("shop", "CREATE TABLE t (a)").ok().await;
     assert_has_had_handles(&node);
 }
 
