@@ -29,7 +29,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 static COUNTED_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 static DATABASES: AtomicUsize = AtomicUsize::new(0);
 static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
-/// Without these, all requests of a burst would see the same room.
+/// Counts the handles of databases that are about to open. Otherwise all requests of a burst would see the same room.
 static RESERVED: AtomicUsize = AtomicUsize::new(0);
 
 /// Sets the number of handles that the process may have. Until then there is no limit.
@@ -84,14 +84,14 @@ impl Handles {
         Self::new(&CONNECTIONS, 1)
     }
 
-    /// Reserves those of a database that a request is about to open. Returns `None` if it must wait.
+    /// Reserves the handles of a database that a request is about to open. Returns `None` if it must wait.
     pub fn try_reserve() -> Option<Self> {
         let has_room =
             |_: &Self| (of_databases() + read(&RESERVED)) / 3 <= share_of_databases() / 2;
         Self::try_reserve_last().filter(has_room)
     }
 
-    /// Tries that for some seconds. Returns `None` after them, or once the database is open.
+    /// Waits some seconds to reserve the handles of a database. Returns `None` after that, or once the database is open.
     pub async fn reserve(is_open: impl Fn() -> bool) -> Option<Self> {
         let deadline = Deadline::after(WAIT_MAX);
         while !is_open() && !deadline.has_passed() {
@@ -103,7 +103,7 @@ impl Handles {
         None
     }
 
-    /// Reserves them for a request that cannot wait any longer. Returns `None` if none are left.
+    /// Reserves even the last handles, for a request that cannot wait any longer. Returns `None` if none are left.
     pub fn try_reserve_last() -> Option<Self> {
         let reserved = Self::new(&RESERVED, FILES_OF_REQUEST);
         (left() > 0).then_some(reserved)

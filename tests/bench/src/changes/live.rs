@@ -131,9 +131,9 @@ pub(super) async fn fan_out(args: &Args) -> anyhow::Result<String> {
 /// How the index of channels came to be.
 #[derive(Clone, Copy)]
 pub(super) enum Index {
-    /// It was created after the rows, so its pages are full and most inserts split one.
+    /// The index was created after the rows, so its pages are full and most inserts split one.
     New,
-    /// It grew with the rows.
+    /// The index existed before the rows, so most of its pages have room.
     Grown,
 }
 
