@@ -38,6 +38,9 @@ pub struct Meta {
     pub rows_read: u64,
     /// Rows written, by libSQL's count, index entries included.
     pub rows_written: u64,
+    /// Double-quoted words that named no column, so that SQLite took them for strings. At most ten are listed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub double_quoted_strings: Vec<String>,
 }
 
 mod milliseconds {

@@ -92,6 +92,12 @@ pub trait ResultSink {
     /// A statement starts.
     fn begin_statement(&mut self) {}
 
+    /// SQLite took this double-quoted word of the statement for a string, because it names no column. Called before
+    /// `end_statement`.
+    fn double_quoted_string(&mut self, word: &str) {
+        let _ = word;
+    }
+
     /// Its result columns, before its first row. Not called for a statement without columns. An error
     /// stops the request: names may be as long as SQL, and come without a single row.
     fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {
@@ -485,8 +491,15 @@ impl ResultSink for Renderer {
         if matches!(self.shape, RowShape::Objects | RowShape::Arrays) {
             self.out.extend_from_slice(br#"{"results":"#);
         }
+        if self.text.sum.is_none() {
+            self.meta.forget_strings();
+        }
         self.rows_of_statement = 0;
         self.has_columns = false;
+    }
+
+    fn double_quoted_string(&mut self, word: &str) {
+        self.meta.add_string(word);
     }
 
     fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {

@@ -12,7 +12,7 @@
 //! | [`refusal`] | Which error does the client get? |
 //!
 //! The authorizer refuses what would reach beyond the database or outlast a request on a shared connection: attached databases,
-//! temporary objects, transaction control, and functions that handle code or addresses.
+//! transaction control, and functions that handle code or addresses.
 
 mod functions;
 mod guards;
@@ -42,6 +42,18 @@ pub(crate) struct Action<'a> {
     pub(crate) database: Option<&'a str>,
     /// Whether it is part of a trigger or a view.
     pub(crate) is_indirect: bool,
+}
+
+impl Action<'_> {
+    /// Whether it puts something into the database `temp`. Every object there is a row of its schema.
+    fn fills_temporary(&self) -> bool {
+        let is_header = |name| matches!(pragmas::find(name), pragmas::Pragma::Header);
+        let fills = match self.code {
+            c::SQLITE_PRAGMA => self.second.is_some() && self.first.is_some_and(is_header),
+            code => code == c::SQLITE_INSERT,
+        };
+        fills && self.database == Some("temp")
+    }
 }
 
 /// The circumstances in which statements are judged.
@@ -80,16 +92,9 @@ pub(crate) fn judge(
         c::SQLITE_SAVEPOINT if is_file || policy.stays_open => Ok(Verdict::Allow),
         c::SQLITE_TRANSACTION | c::SQLITE_SAVEPOINT => Err(Refusal::Transaction),
         c::SQLITE_ATTACH | c::SQLITE_DETACH => Err(Refusal::Attach),
-        c::SQLITE_CREATE_TEMP_INDEX
-        | c::SQLITE_CREATE_TEMP_TABLE
-        | c::SQLITE_CREATE_TEMP_TRIGGER
-        | c::SQLITE_CREATE_TEMP_VIEW
-        | c::SQLITE_DROP_TEMP_INDEX
-        | c::SQLITE_DROP_TEMP_TABLE
-        | c::SQLITE_DROP_TEMP_TRIGGER
-        | c::SQLITE_DROP_TEMP_VIEW => Err(Refusal::Temporary),
-        // `CREATE TABLE temp.t` is no CREATE_TEMP_TABLE, but every object is a row of its schema.
-        c::SQLITE_INSERT if action.database == Some("temp") => Err(Refusal::Temporary),
+        _ if policy.as_d1 && action.fills_temporary() => {
+            Err(Refusal::NotInD1("temporary objects".to_owned()))
+        }
         // The path of the file is the node's own business.
         c::SQLITE_READ if second == "file" && first.eq_ignore_ascii_case(pragmas::DATABASES) => {
             Ok(Verdict::Ignore)
@@ -102,13 +107,6 @@ pub(crate) fn judge(
         }
         c::SQLITE_FUNCTION if policy.as_d1 && functions::is_of_sqld(second) => {
             Err(Refusal::FunctionNotInD1(second.to_owned()))
-        }
-        c::SQLITE_PRAGMA
-            if action.database == Some("temp")
-                && action.second.is_some()
-                && matches!(pragmas::find(first), pragmas::Pragma::Header) =>
-        {
-            Err(Refusal::Temporary)
         }
         c::SQLITE_PRAGMA => pragmas::judge(first, action.second, policy, is_pragma),
         c::SQLITE_CREATE_VTABLE if !is_permitted_module(second) => Err(Refusal::Module {

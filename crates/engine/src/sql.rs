@@ -21,6 +21,7 @@ mod internal;
 mod request_texts;
 mod run;
 mod statement_kind;
+mod temporary;
 mod vectors;
 mod view_depth;
 
@@ -36,7 +37,10 @@ use self::errors::own_error;
 pub(crate) use self::errors::{engine_error, failure, zero_byte};
 pub(crate) use self::request_texts::Texts;
 use self::run::Run;
-pub(crate) use self::vectors::{Touched, Vacuum, before_node_is_deleted, deletes_node};
+use self::temporary::HAD_TEMPORARY;
+pub(crate) use self::vectors::{
+    Touched, VECTOR_INDEX, Vacuum, before_node_is_deleted, deletes_node,
+};
 use crate::authorizer::Policy;
 use crate::cache_metrics::Unreported;
 use crate::error::{EngineError, SqlError};
@@ -131,6 +135,8 @@ pub(crate) struct Sql {
     settings: BTreeMap<String, i64>,
     /// `PRAGMA case_sensitive_like` was on at some time.
     has_other_like: bool,
+    /// This transaction may have written to the database `temp`.
+    has_temporary: bool,
     /// A savepoint was compiled in this transaction.
     has_savepoints: bool,
     /// One was compiled since [`Sql::take_savepoint`].
@@ -188,6 +194,7 @@ impl Sql {
             schema_version: None,
             settings: BTreeMap::new(),
             has_other_like: false,
+            has_temporary: false,
             has_savepoints: false,
             has_new_savepoint: false,
             trusts_references: false,
@@ -262,7 +269,7 @@ impl Sql {
 
     /// Whether it is as [`Sql::roll_back`] and [`Sql::reset_settings`] leave it.
     pub(crate) fn is_at_rest(&self) -> bool {
-        self.connection.is_autocommit() && self.settings.is_empty()
+        self.connection.is_autocommit() && self.settings.is_empty() && !self.has_temporary
     }
 
     /// Runs the statements of one request. Call [`Sql::reset_settings`] once the transaction around it has ended.
@@ -284,6 +291,9 @@ impl Sql {
             is_connected,
             ..self.connection.policy()
         });
+        let had_temporary = brought
+            .as_ref()
+            .is_some_and(|state| state.settings.contains_key(HAD_TEMPORARY));
         if let Some(state) = brought {
             self.adopt(state).map_err(RunError::Storage)?;
         }
@@ -318,8 +328,14 @@ impl Sql {
             is_void: run.is_void,
             unended: run.unended.take(),
         });
+        if let Err(RunError::Sql(error)) = &mut result {
+            self.explain_temporary(error, had_temporary);
+        }
         if let Some(kept) = sink.connection() {
             let mut state = self.state();
+            if had_temporary || run.had_temporary {
+                state.settings.insert(HAD_TEMPORARY.to_owned(), 1);
+            }
             if !options.stays_open && !run.has_only_pragmas {
                 state.settings.remove(DEFER_FOREIGN_KEYS);
             }

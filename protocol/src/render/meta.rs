@@ -2,11 +2,16 @@
 
 use super::{ServedBy, StatementStatistics, json};
 
+/// Double-quoted strings that one `meta` names.
+const STRINGS_MAX: usize = 10;
+
 /// Writes `"success"` and `"meta"`.
 #[derive(Debug)]
 pub(super) struct Meta {
     /// From the end of `results` to the first figure: the same for every statement.
     head: Vec<u8>,
+    /// The double-quoted words that SQLite took for strings.
+    strings: Vec<String>,
 }
 
 impl Meta {
@@ -18,7 +23,18 @@ impl Meta {
         head.extend_from_slice(br#","served_by_primary":"#);
         json::boolean(&mut head, served_by.primary);
         head.extend_from_slice(br#","timings":{"sql_duration_ms":"#);
-        Self { head }
+        let strings = Vec::new();
+        Self { head, strings }
+    }
+
+    pub(super) fn add_string(&mut self, word: &str) {
+        if self.strings.len() < STRINGS_MAX && self.strings.iter().all(|known| known != word) {
+            self.strings.push(word.to_owned());
+        }
+    }
+
+    pub(super) fn forget_strings(&mut self) {
+        self.strings.clear();
     }
 
     /// To stand between the value of `results` and the end of its object.
@@ -52,6 +68,15 @@ impl Meta {
         json::integer(out, rows_read);
         out.extend_from_slice(br#","rows_written":"#);
         json::integer(out, rows_written);
+        if let Some((first, others)) = self.strings.split_first() {
+            out.extend_from_slice(br#","double_quoted_strings":["#);
+            json::string(out, first);
+            for word in others {
+                out.push(b',');
+                json::string(out, word);
+            }
+            out.push(b']');
+        }
         out.extend_from_slice(br#","total_attempts":1}"#);
     }
 }

@@ -53,6 +53,10 @@ impl ResultSink for ScriptRenderer {
         self.connection.as_deref_mut()
     }
 
+    fn double_quoted_string(&mut self, word: &str) {
+        self.meta.add_string(word);
+    }
+
     fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
 
     fn end_row(&mut self) -> Result<(), AnswerLimit> {
@@ -77,6 +81,7 @@ impl ResultSink for ScriptRenderer {
 
     fn reset(&mut self) {
         self.sum = None;
+        self.meta.forget_strings();
         self.tally = Tally::default();
         self.out.clear();
         self.out.extend_from_slice(b"[]");

@@ -152,7 +152,6 @@ fn cases(foreign_bookmark: &str, bookmark: &str) -> Vec<Case> {
         sql("PRAGMA schema_version = 1", "not authorized"),
         sql("PRAGMA temp_store_directory = '.'", "not authorized"),
         sql("VACUUM INTO 'copy'", "VACUUM INTO"),
-        sql("CREATE TEMP TABLE x (a)", "not authorized"),
         sql("SELECT load_extension('x')", "load_extension"),
         sql("DELETE FROM sqlite_schema", "may not be modified"),
         // Headers.

@@ -9,6 +9,7 @@ use libsql_ffi as c;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Action, Refusal, functions};
+use crate::sql::VECTOR_INDEX;
 
 /// Aggregate functions of one query, and its different columns: SQLite numbers both with 15 bits (CVE-2025-6965).
 pub(super) const TERMS_MAX: usize = 32_000;
@@ -42,6 +43,8 @@ pub(crate) struct Guards {
     terms: Terms,
     /// A function of FTS5 was named, and not yet the table that it takes.
     lacks_table: Option<&'static str>,
+    /// The statement makes an index of a temporary table.
+    indexes_temporary: bool,
 }
 
 impl Guards {
@@ -56,7 +59,11 @@ impl Guards {
         {
             return Err(Refusal::Table(function));
         }
+        self.indexes_temporary |= action.code == c::SQLITE_CREATE_TEMP_INDEX;
         match action.code {
+            c::SQLITE_FUNCTION if self.indexes_temporary && action.second == Some(VECTOR_INDEX) => {
+                return Err(Refusal::TemporaryVectors);
+            }
             c::SQLITE_FUNCTION => {
                 let name = action.second.unwrap_or_default();
                 self.lacks_table = functions::that_takes_table(name);

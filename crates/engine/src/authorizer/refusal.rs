@@ -23,8 +23,8 @@ pub(crate) enum Refusal {
     Transaction,
     /// It attaches a database, or detaches one.
     Attach,
-    /// It makes or drops a temporary object.
-    Temporary,
+    /// It makes a vector index of a temporary table.
+    TemporaryVectors,
     /// The statement calls this function, which is not on the list of permitted ones.
     Function(String),
     /// The statement makes a virtual table of a module that is refused or unknown.
@@ -74,8 +74,8 @@ impl Refusal {
             Self::Attach => "not authorized: ATTACH and DETACH are refused, because a statement reaches one database \
                  only; query each database by itself, or import the other's tables"
                 .to_owned(),
-            Self::Temporary => "not authorized: temporary tables, views, indexes and triggers are refused, because \
-                 clients share the node's connections; use a WITH clause, or an ordinary table that you drop afterwards"
+            Self::TemporaryVectors => "not authorized: a vector index of a temporary table is refused, because the node \
+                 cannot check its blocks; use an ordinary table, and drop it afterwards"
                 .to_owned(),
             Self::Function(name) => format!(
                 "not authorized to use function: {name}, because {}",

@@ -15,6 +15,8 @@ pub(crate) struct StatementFacts {
     pub(crate) view: bool,
     /// It is an `ALTER COLUMN`, which may change the collation of indexes.
     pub(crate) alters_column: bool,
+    /// It makes a temporary object, or inserts into one.
+    pub(crate) temporary: bool,
     /// It inserts, updates or deletes rows.
     pub(crate) rows: bool,
     /// One of its triggers calls `changes()`.
@@ -43,6 +45,7 @@ impl StatementFacts {
         self.vectors.note(action, self.schema);
         self.step = self.step.max(StepCost::of(action));
         self.volatile |= volatility::is_volatile(action);
+        self.temporary |= action.fills_temporary();
         match action.code {
             c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => self.rows = true,
             c::SQLITE_FUNCTION => {
@@ -59,13 +62,22 @@ impl StatementFacts {
                     self.unanswered = Some((pragma, action.second.map(str::to_owned)));
                 }
             }
-            c::SQLITE_CREATE_VIEW => (self.schema, self.view) = (true, true),
+            c::SQLITE_CREATE_VIEW | c::SQLITE_CREATE_TEMP_VIEW => {
+                (self.schema, self.view) = (true, true)
+            }
             c::SQLITE_CREATE_INDEX
             | c::SQLITE_CREATE_TABLE
+            | c::SQLITE_CREATE_TEMP_INDEX
+            | c::SQLITE_CREATE_TEMP_TABLE
+            | c::SQLITE_CREATE_TEMP_TRIGGER
             | c::SQLITE_CREATE_TRIGGER
             | c::SQLITE_CREATE_VTABLE
             | c::SQLITE_DROP_INDEX
             | c::SQLITE_DROP_TABLE
+            | c::SQLITE_DROP_TEMP_INDEX
+            | c::SQLITE_DROP_TEMP_TABLE
+            | c::SQLITE_DROP_TEMP_TRIGGER
+            | c::SQLITE_DROP_TEMP_VIEW
             | c::SQLITE_DROP_TRIGGER
             | c::SQLITE_DROP_VIEW
             | c::SQLITE_DROP_VTABLE

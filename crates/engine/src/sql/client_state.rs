@@ -38,9 +38,10 @@ impl Sql {
         }
     }
 
-    /// Resets the connection to its defaults. Call it only after the transaction, because `defer_foreign_keys` must hold until
-    /// the commit.
+    /// Resets the connection to its defaults, and drops its temporary objects. Call it only after the transaction, because
+    /// `defer_foreign_keys` must hold until the commit.
     pub(crate) fn reset_settings(&mut self) -> Result<(), EngineError> {
+        self.close_temporary()?;
         // In D1 all clients share the counters of one connection.
         if !self.connection.policy().as_d1 {
             self.connection.set_counters(Counters::default());

@@ -122,7 +122,7 @@ impl Sql {
         let Some(mut prepared) = prepared else {
             return Ok(next);
         };
-        if !rest.is_empty() && prepared.parameter_count() > 0 {
+        if !rest.is_empty() && prepared.parameter_count() > 0 && !head.is_explained {
             let message = "When executing multiple SQL statements in a single call, only \
                            the last statement can have parameters.";
             return Err(RunError::Sql(own_error(message, run.statement)));

@@ -10,7 +10,7 @@ use crate::error::SqlError;
 use crate::ffi::{Code, Prepared, Step};
 
 const TABLES: &CStr = c"SELECT name FROM sqlite_schema WHERE type = 'table'";
-const VIOLATIONS: &CStr = c"SELECT * FROM pragma_foreign_key_check(?1)";
+const VIOLATIONS: &CStr = c"SELECT * FROM pragma_foreign_key_check(?1, 'main')";
 /// How SQLite's message begins for a key that names no key of its parent.
 const MISMATCH: &str = "foreign key mismatch";
 

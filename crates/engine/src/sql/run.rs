@@ -42,6 +42,8 @@ pub(super) struct Run<'a> {
     pub(super) has_begun: bool,
     /// A PRAGMA has turned foreign keys off.
     pub(super) skipped_foreign_keys: bool,
+    /// A statement has written to the database `temp`.
+    pub(super) had_temporary: bool,
 }
 
 impl<'a> Run<'a> {
@@ -58,6 +60,7 @@ impl<'a> Run<'a> {
             has_only_pragmas: true,
             has_begun: false,
             skipped_foreign_keys: false,
+            had_temporary: false,
         }
     }
 
@@ -120,7 +123,9 @@ impl Sql {
         if !is_read_only && prepared.facts().schema && !run.options.rights.has(right) {
             return Err(RunError::Forbidden { right });
         }
-        if prepared.parameter_count() != params.len() {
+        // A plan needs no values. SQLite takes those that are missing for NULL.
+        let count = prepared.parameter_count();
+        if params.len() > count || (params.len() < count && !prepared.is_explain()) {
             return Err(RunError::Sql(own_error(WRONG_COUNT, statement)));
         }
         if (run.is_try() || self.connection.is_urgent()) && run.may_hang(prepared, params) {
@@ -142,6 +147,9 @@ impl Sql {
             self.refuse(statement, changed, |index| {
                 format!("only libSQL changes the tables of the vector index {index}; change the indexed table, or drop the index")
             })?;
+        }
+        if !is_read_only && prepared.facts().temporary {
+            self.admit_temporary(is_last && statement == 0, statement, run)?;
         }
         let pages_before = run.pages();
         // These two change the file in any case. After a VACUUM it cannot be read until its transaction is recorded.
@@ -183,6 +191,9 @@ impl Sql {
         }
         if !is_read_only {
             self.check_made(prepared.facts(), statement)?;
+        }
+        if !is_read_only && schema && self.has_temporary {
+            self.check_temporary(statement)?;
         }
 
         let changes = self.connection.total_changes() - changes_before;

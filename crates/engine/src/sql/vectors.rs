@@ -24,7 +24,7 @@ const SHADOW: &str = "_shadow";
 const META: &str = "libsql_vector_meta_shadow";
 
 /// The function by which an index is one of vectors.
-const MARKER: &str = "libsql_vector_idx";
+pub(crate) const VECTOR_INDEX: &str = "libsql_vector_idx";
 
 /// What a statement does to tables that may belong to vector indexes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -49,7 +49,7 @@ impl Touched {
                 return;
             }
             c::SQLITE_FUNCTION => {
-                self.is_of_vectors |= self.made.is_some() && action.second == Some(MARKER);
+                self.is_of_vectors |= self.made.is_some() && action.second == Some(VECTOR_INDEX);
                 return;
             }
             _ if is_after_schema => return,
@@ -165,7 +165,7 @@ fn indexes(connection: &Connection) -> Result<Vec<String>, Code> {
 fn calls_marker(sql: &str) -> bool {
     let tokens: Vec<&str> = tokens(sql).map(|token| token.text).collect();
     let is_call = |three: &[&str]| {
-        three[0] == "(" && unquoted(three[1]).eq_ignore_ascii_case(MARKER) && three[2] == "("
+        three[0] == "(" && unquoted(three[1]).eq_ignore_ascii_case(VECTOR_INDEX) && three[2] == "("
     };
     tokens.windows(3).any(is_call)
 }
@@ -176,7 +176,7 @@ fn is_sound(connection: &Connection, index: &str) -> Result<bool, Code> {
         return Ok(false);
     };
     let table = format!("{index}{SHADOW}").replace('"', "\"\"");
-    let sql = format!("SELECT length(data), substr(data, 9, 2) FROM \"{table}\"");
+    let sql = format!("SELECT length(data), substr(data, 9, 2) FROM main.\"{table}\"");
     let Ok(sql) = CString::new(sql) else {
         return Ok(false);
     };
@@ -211,7 +211,7 @@ struct Layout {
 impl Layout {
     /// That of an index. `None`: it has no sound description.
     fn of(connection: &Connection, index: &str) -> Result<Option<Self>, Code> {
-        let sql = c"SELECT metadata FROM libsql_vector_meta_shadow WHERE name = ?1";
+        let sql = c"SELECT metadata FROM main.libsql_vector_meta_shadow WHERE name = ?1";
         let mut parameters = match connection.prepare_internal(sql) {
             // The first indexes of libSQL are described in another table.
             Err(Code(Code::ERROR)) => return Ok(None),

@@ -2,6 +2,7 @@
 //! several thousand exhaust the stack.
 
 use std::collections::{HashMap, HashSet};
+use std::ffi::CStr;
 
 use tidemark_protocol::sql::{tokens, unquoted};
 
@@ -10,22 +11,32 @@ use crate::ffi::{Code, Connection, Step};
 /// Views in one chain. 2 MiB of stack are enough for twice as many.
 pub(super) const CHAIN_MAX: usize = 2000;
 
+const COUNT: &CStr = c"SELECT (SELECT count(*) FROM sqlite_schema WHERE type = 'view')
+    + (SELECT count(*) FROM sqlite_temp_schema WHERE type = 'view')";
+/// A chain of temporary views may continue with ordinary ones, but not the other way round.
+const VIEWS: [&CStr; 2] = [
+    c"SELECT name, sql FROM sqlite_temp_schema WHERE type = 'view'",
+    c"SELECT name, sql FROM sqlite_schema WHERE type = 'view'",
+];
+
 /// Whether the views of the database may form a longer chain than that.
 pub(super) fn chain_is_too_long(connection: &Connection) -> Result<bool, Code> {
-    let mut count =
-        connection.prepare_internal(c"SELECT count(*) FROM sqlite_schema WHERE type = 'view'")?;
+    let mut count = connection.prepare_internal(COUNT)?;
     count.step()?;
     if usize::try_from(count.integer(0)).is_ok_and(|count| count <= CHAIN_MAX) {
         return Ok(false);
     }
-    let mut rows =
-        connection.prepare_internal(c"SELECT name, sql FROM sqlite_schema WHERE type = 'view'")?;
-    let mut views = Vec::new();
-    while rows.step()? == Step::Row {
-        let mut text = |column| rows.text(column).unwrap_or_default().to_ascii_lowercase();
-        views.push((text(0), text(1)));
+    let mut longest = 0;
+    for sql in VIEWS {
+        let mut rows = connection.prepare_internal(sql)?;
+        let mut views = Vec::new();
+        while rows.step()? == Step::Row {
+            let mut text = |column| rows.text(column).unwrap_or_default().to_ascii_lowercase();
+            views.push((text(0), text(1)));
+        }
+        longest += longest_chain(&views);
     }
-    Ok(longest_chain(&views) > CHAIN_MAX)
+    Ok(longest > CHAIN_MAX)
 }
 
 /// A bound on the longest chain among views, given by name and text. A view may read each one whose name it contains.

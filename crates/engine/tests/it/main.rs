@@ -34,6 +34,7 @@ mod rules;
 mod scripts;
 mod sqld_functions;
 mod support;
+mod temporary;
 mod tries;
 mod vectors;
 mod views;

@@ -5,29 +5,26 @@ use tidemark_engine::{Limits, Options, ReadError};
 use crate::support::{Node, statement};
 
 /// Statements that could escape the transaction or the file, each with a word that its refusal must have.
-const ALWAYS: [(&str, &str); 16] = [
+const ALWAYS: [(&str, &str); 8] = [
     ("PRAGMA max_page_count=9", "max_page_count"),
-    ("PRAGMA temp.user_version=5", "temporary"),
     ("ATTACH '/tmp/other.db' AS other", "ATTACH"),
     ("DETACH main", "DETACH"),
-    ("CREATE TEMP TABLE x(a)", "temporary"),
-    ("CREATE TEMP VIEW x AS SELECT 1", "temporary"),
-    (
-        "CREATE TEMP TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END",
-        "temporary",
-    ),
-    ("CREATE TABLE temp.t(a)", "temporary"),
-    ("CREATE VIEW temp.x AS SELECT 1", "temporary"),
-    (
-        "CREATE TRIGGER temp.x AFTER INSERT ON t BEGIN SELECT 1; END",
-        "temporary",
-    ),
-    ("CREATE VIRTUAL TABLE temp.x USING fts5(a)", "temporary"),
     ("CREATE VIRTUAL TABLE x USING fts3(a)", "fts3"),
     ("CREATE VIRTUAL TABLE x USING dbstat(main)", "dbstat"),
     ("PRAGMA writable_schema=1", "writable_schema"),
     ("PRAGMA schema_version=5", "user_version"),
     ("PRAGMA temp_store_directory='/tmp'", "temp_store_directory"),
+];
+
+const TEMPORARY: [&str; 8] = [
+    "PRAGMA temp.user_version=5",
+    "CREATE TEMP TABLE x(a)",
+    "CREATE TEMP VIEW x AS SELECT 1",
+    "CREATE TEMP TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END",
+    "CREATE TABLE temp.t(a)",
+    "CREATE VIEW temp.x AS SELECT 1",
+    "CREATE TRIGGER temp.x AFTER INSERT ON t BEGIN SELECT 1; END",
+    "CREATE VIRTUAL TABLE temp.x USING fts5(a)",
 ];
 
 const IN_D1: [&str; 21] = [
@@ -126,7 +123,12 @@ fn with_d1s_limits_refusals_are_d1s_in_its_words() {
         ..Options::default()
     });
     node.commit("CREATE TABLE t(a)");
-    for sql in ALWAYS.map(|(sql, _)| sql).into_iter().chain(IN_D1) {
+    for sql in ALWAYS
+        .map(|(sql, _)| sql)
+        .into_iter()
+        .chain(IN_D1)
+        .chain(TEMPORARY)
+    {
         let message = refused(&mut node, sql);
         assert_eq!(message, "not authorized: SQLITE_AUTH", "{sql}");
     }

@@ -157,6 +157,22 @@ fn what_d1_permits_works() {
 }
 
 #[test]
+fn an_explain_needs_no_values() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t(a, b); CREATE INDEX i ON t(a)");
+    let plan = "EXPLAIN QUERY PLAN SELECT * FROM t WHERE a = ? AND b = :b";
+    for given in 0..=2 {
+        let explained = [with(plan, vec![Value::Integer(1); given])];
+        let rows = node.try_read(&explained).unwrap().1;
+        let detail = Value::Text("SEARCH t USING INDEX i (a=?)".to_owned());
+        assert_eq!(rows.statements[0].rows[0][3], detail);
+    }
+    node.try_read(&[with(plan, vec![Value::Null; 3])])
+        .unwrap_err();
+    node.execute("EXPLAIN DELETE FROM t WHERE a = ?; EXPLAIN SELECT ?");
+}
+
+#[test]
 fn parameters_go_with_the_last_statement_and_match_in_number() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a, b, c)");

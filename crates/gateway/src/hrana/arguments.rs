@@ -5,8 +5,12 @@ use tidemark_protocol::Value;
 use super::refusal::refusal;
 use super::wire::{Refusal, Stmt};
 
-/// Returns the statement's values in the order of `parameters`.
-pub(super) fn bind(parameters: &[Option<&str>], stmt: &Stmt) -> Result<Vec<Value>, Refusal> {
+/// Returns the statement's values in the order of `parameters`. An EXPLAIN may lack some, which are NULL then.
+pub(super) fn bind(
+    parameters: &[Option<&str>],
+    stmt: &Stmt,
+    is_explain: bool,
+) -> Result<Vec<Value>, Refusal> {
     let args = stmt.args.as_deref().unwrap_or_default();
     let named = stmt.named_args.as_deref().unwrap_or_default();
     let invalid = |text: String| refusal("ARGS_INVALID", text);
@@ -16,7 +20,7 @@ pub(super) fn bind(parameters: &[Option<&str>], stmt: &Stmt) -> Result<Vec<Value
     }
     let count = parameters.len();
     if named.is_empty() {
-        return if args.len() == count {
+        return if args.len() == count || (is_explain && args.len() < count) {
             Ok(args.iter().map(|argument| argument.0.clone()).collect())
         } else {
             let text = format!(
@@ -39,7 +43,7 @@ pub(super) fn bind(parameters: &[Option<&str>], stmt: &Stmt) -> Result<Vec<Value
     let bound = values.into_iter().zip(parameters).enumerate();
     bound
         .map(|(at, (value, name))| {
-            value.ok_or_else(|| {
+            value.or(is_explain.then_some(Value::Null)).ok_or_else(|| {
                 let name = name.map_or_else(|| format!("number {}", at + 1), str::to_owned);
                 invalid(format!("no value came for parameter {name}"))
             })
@@ -56,7 +60,7 @@ mod tests {
     /// Binds what `stmt` has to parameters `?`, `:a` and `@b`.
     fn bound(stmt: &str) -> Result<Vec<Value>, String> {
         let stmt = serde_json::from_str(stmt).unwrap();
-        bind(&[None, Some(":a"), Some("@b")], &stmt).map_err(|refusal| refusal.message)
+        bind(&[None, Some(":a"), Some("@b")], &stmt, false).map_err(|refusal| refusal.message)
     }
 
     #[test]
@@ -72,13 +76,30 @@ mod tests {
     }
 
     #[test]
+    fn an_explain_may_lack_values_but_has_none_to_spare() {
+        let explained = |stmt: &str| {
+            let stmt = serde_json::from_str(stmt).unwrap();
+            bind(&[Some(":a"), Some(":b")], &stmt, true).ok()
+        };
+        let value = r#"{"type":"integer","value":"1"}"#;
+        assert_eq!(explained("{}"), Some(Vec::new()));
+        let named = format!(r#"{{"named_args":[{{"name":"b","value":{value}}}]}}"#);
+        assert_eq!(
+            explained(&named),
+            Some(vec![Value::Null, Value::Integer(1)])
+        );
+        let three = format!(r#"{{"args":[{value},{value},{value}]}}"#);
+        assert_eq!(explained(&three), None);
+    }
+
+    #[test]
     fn names_come_with_their_character_or_without() {
         let named = |names: &[&str]| {
             let value = |name: &&str| format!(r#"{{"name":"{name}","value":{{"type":"null"}}}}"#);
             let values: Vec<String> = names.iter().map(value).collect();
             let stmt = format!(r#"{{"named_args":[{}]}}"#, values.join(","));
             let stmt = serde_json::from_str(&stmt).unwrap();
-            let bound = bind(&[Some(":a"), Some("@b")], &stmt);
+            let bound = bind(&[Some(":a"), Some("@b")], &stmt, false);
             bound.map_err(|refusal| refusal.message)
         };
         assert_eq!(named(&["a", "@b"]), Ok(vec![Value::Null; 2]));

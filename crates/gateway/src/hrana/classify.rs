@@ -38,6 +38,7 @@ pub(super) struct Statement<'t> {
     pub(super) start: usize,
     pub(super) end: usize,
     pub(super) kind: Kind,
+    pub(super) is_explain: bool,
     /// The names of its parameters in SQLite's order, each with the character before it. `None` for `?`. Only the first
     /// statement of a text has them: a text of several takes no values.
     pub(super) parameters: Vec<Option<&'t str>>,
@@ -67,6 +68,7 @@ pub(super) fn statements(sql: &str) -> impl Iterator<Item = Statement<'_>> {
             start,
             end,
             kind: kind(&head),
+            is_explain: first.is("EXPLAIN"),
             parameters,
         })
     })

@@ -150,7 +150,7 @@ impl<'r> Stream<'r> {
             kind: one.kind,
             statement: Statement {
                 sql: sql.to_owned(),
-                params: bind(&one.parameters, stmt)?,
+                params: bind(&one.parameters, stmt, one.is_explain)?,
             },
         })
     }

@@ -83,6 +83,13 @@ impl Maker<'_> {
             return Err(Failure::Told(text));
         };
         let made = make_apart(&sql).map_err(Failure::Told)?;
+        // A temporary table could stand in for one that is checked here, and a temporary trigger could change it.
+        let temporary =
+            "SELECT name FROM sqlite_temp_schema WHERE instr(lower(tbl_name), lower(?1)) = 1";
+        if let Some(other) = self.text(temporary, &table.name)? {
+            let text = format!("drop the temporary object {other} before the file ends");
+            return Err(Failure::Told(text));
+        }
         for (name, made_by) in &made.tables {
             let is = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1";
             let message = match self.text(is, name)? {

@@ -1,0 +1,125 @@
+//! Temporary tables, views, indexes and triggers, which end with their transaction.
+//!
+//! SQLite keeps them in the database `temp` of the connection, which all clients share. Making one is a write, so only the owner
+//! ever has any. When the transaction has ended, the engine closes `temp`, which deletes its file. None of its pages passes
+//! through the WAL, so no record has them.
+
+use std::ffi::{CStr, CString};
+
+use tidemark_protocol::transaction::{RECORD_BYTES_MAX, TRANSACTION_BYTES_MAX};
+use tidemark_protocol::{PAGE_SIZE, Rules};
+
+use super::errors::{coded, failure};
+use super::run::Run;
+use super::{RunError, Sql, engine_error};
+use crate::error::{EngineError, SqlError};
+use crate::ffi::{Code, Step};
+
+/// A client's connection has this among its settings once it has made a temporary object.
+pub(super) const HAD_TEMPORARY: &str = "had_temporary_objects";
+
+/// SQLite closes `temp` when this setting changes. Both values mean a file, and neither statement reads the database.
+const CLOSE: [&CStr; 2] = [c"PRAGMA temp_store=FILE", c"PRAGMA temp_store=DEFAULT"];
+
+const HIDDEN_VIRTUAL_TABLE: &CStr = c"
+    SELECT m.name FROM sqlite_temp_schema t JOIN sqlite_schema m ON m.name = t.name COLLATE NOCASE
+    WHERE t.type IN ('table', 'view') AND m.type = 'table' AND m.rootpage = 0";
+
+/// SQLite's words when `temp` has reached its bound.
+const FULL: &str = "database or disk is full";
+
+/// Temporary objects may take as much as their transaction may write.
+fn bytes_max(rules: Rules) -> usize {
+    match rules {
+        Rules::Request => TRANSACTION_BYTES_MAX,
+        Rules::Script => RECORD_BYTES_MAX,
+    }
+}
+
+impl Sql {
+    /// Admits a client's statement that writes to `temp`.
+    ///
+    /// A client with a connection expects the object to outlive the statement. If nothing can use it, the statement is refused:
+    /// otherwise the client's next statement would miss a trigger, or reach an ordinary table of the same name.
+    pub(super) fn admit_temporary(
+        &mut self,
+        is_alone: bool,
+        statement: usize,
+        run: &mut Run<'_>,
+    ) -> Result<(), RunError> {
+        let policy = self.connection.policy();
+        if is_alone && policy.is_connected && !policy.stays_open && policy.rules == Rules::Request {
+            let message = "not authorized: a temporary object ends with its transaction, and this transaction has no other \
+                           statement; create it and use it between one BEGIN and COMMIT";
+            return Err(coded(message.to_owned(), Code(Code::AUTH), statement));
+        }
+        run.had_temporary = true;
+        self.open_temporary().map_err(RunError::Storage)
+    }
+
+    /// Bounds `temp`, and notes that it must be closed. Call it before anything is written there.
+    pub(super) fn open_temporary(&mut self) -> Result<(), EngineError> {
+        if std::mem::replace(&mut self.has_temporary, true) {
+            return Ok(());
+        }
+        let pages = bytes_max(self.connection.policy().rules) / PAGE_SIZE;
+        let bound = CString::new(format!("PRAGMA temp.max_page_count={pages}"));
+        self.connection
+            .run_internal(&bound.expect("a number has no zero byte"))
+            .map_err(|code| engine_error(&self.connection, code, "bound temporary tables"))
+    }
+
+    /// Drops all temporary objects, and the statements that may name them. No transaction may be open.
+    pub(super) fn close_temporary(&mut self) -> Result<(), EngineError> {
+        if !self.has_temporary {
+            return Ok(());
+        }
+        self.cached.clear();
+        for sql in CLOSE {
+            self.connection
+                .run_internal(sql)
+                .map_err(|code| engine_error(&self.connection, code, "drop temporary objects"))?;
+        }
+        self.has_temporary = false;
+        Ok(())
+    }
+
+    /// To be called when a statement has changed either schema while there may be temporary objects.
+    ///
+    /// SQLite finds the tables behind a search index by the index's name. If a temporary table hid that name, it would let
+    /// clients write to them.
+    pub(super) fn check_temporary(&mut self, statement: usize) -> Result<(), RunError> {
+        // Their facts may describe other tables and triggers.
+        self.cached.clear();
+        let connection = &self.connection;
+        let failed = |code| failure(connection, code, None, statement, "list temporary tables");
+        let mut hidden = connection
+            .prepare_internal(HIDDEN_VIRTUAL_TABLE)
+            .map_err(failed)?;
+        if hidden.step().map_err(failed)? == Step::Done {
+            return Ok(());
+        }
+        let name = hidden.text(0).unwrap_or_default();
+        let message = format!(
+            "a temporary table or view may not hide the virtual table {name}; give one of the two another name"
+        );
+        Err(coded(message, Code(Code::ERROR), statement))
+    }
+
+    /// Adds to an error what temporary objects may have to do with it. `had_earlier`: the client made some in an earlier request.
+    pub(super) fn explain_temporary(&self, error: &mut SqlError, had_earlier: bool) {
+        let message = &mut error.message;
+        if self.has_temporary && message.starts_with(FULL) {
+            let mib = bytes_max(self.connection.policy().rules) >> 20;
+            let why = format!("; temporary tables may take {mib} MiB in one transaction");
+            message.insert_str(FULL.len(), &why);
+        } else if had_earlier
+            && message.starts_with("no such table: ")
+            && let Some(end) = message.rfind(": SQLITE_ERROR")
+        {
+            let why = "; if it was temporary, it has ended with its transaction, so create it and use it between one BEGIN \
+                       and COMMIT";
+            message.insert_str(message.rfind(" at offset ").unwrap_or(end), why);
+        }
+    }
+}
