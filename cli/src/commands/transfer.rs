@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use tidemark_client::Client;
+use tidemark_client::FailureKind::{Forbidden, NoDatabase};
 
 pub(crate) use self::export::{Args as ExportArgs, Destination, dump, export_to, run as export};
 pub(crate) use self::import::{Args as ImportArgs, import_file, import_sql, run as import};
@@ -21,6 +22,8 @@ use crate::output::named;
 
 /// How long a query of the schema may take.
 const QUESTION_WAIT: Duration = Duration::from_secs(30);
+/// How long a node has to say whether a database exists. After that the transfer begins anyway: it can wait out an outage.
+const LOOKUP_WAIT: Duration = Duration::from_secs(2);
 
 /// Which database of which node.
 #[derive(clap::Args, Clone, Debug)]
@@ -59,9 +62,17 @@ impl Target {
         })
     }
 
-    /// Finds the database that is meant, or makes it.
+    /// Finds the database that is meant, or makes it. The list of databases is the last resort, because it needs the home.
     async fn connect(&self, create: bool) -> anyhow::Result<Endpoint> {
         let client = self.client(QUESTION_WAIT)?;
+        if let Some(name) = &self.database {
+            let found = self.client(LOOKUP_WAIT)?.describe_database(name).await;
+            let needs_list = found
+                .is_err_and(|error| create || matches!(error.kind(), Some(NoDatabase | Forbidden)));
+            if !needs_list {
+                return self.endpoint(&client, name);
+            }
+        }
         let databases = client.list_databases().await.context("list databases")?;
         let known = |name: &str| {
             let mut databases = databases.iter();

@@ -101,6 +101,26 @@ async fn import_that_a_move_overtakes_counts_once_and_reports_that() {
     assert_eq!(values(&api).await, "1,2,3,4");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn import_and_export_of_a_named_database_do_not_need_the_home() {
+    let mut cluster = Cells::start(PROGRAM, TWO).await;
+    cluster.create("shop", 1).await;
+    cluster.kill_cell(0);
+    let (node, folder) = (&cluster.voters[1][0], cluster.directory());
+    let script = "CREATE TABLE t(v); INSERT INTO t VALUES ('without the home');";
+    std::fs::write(folder.join("in.sql"), script).expect("write a script");
+    let commands: [&[&str]; 2] = [
+        &["import", "in.sql", "--database", "shop", "--create"],
+        &["export", "--output", "out.sql", "--database", "shop"],
+    ];
+    for words in commands {
+        let ran = node.command(folder, words).await;
+        assert!(ran.status.success(), "{ran:?}");
+    }
+    let exported = std::fs::read_to_string(folder.join("out.sql")).expect("an export");
+    assert!(exported.contains("'without the home'"), "{exported}");
+}
+
 /// Pulls pages as libSQL's clients do.
 struct EmbeddedReplica {
     url: String,
