@@ -13,6 +13,13 @@ use crate::{Consensus, LogIndex, WaitError};
 /// Pause before a persist is requested again. openraft ignores the request while an earlier persist runs.
 const PERSIST_AGAIN: Duration = Duration::from_millis(100);
 
+/// Which durable entries a purge leaves in the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keep {
+    ForOthers,
+    Nothing,
+}
+
 impl Consensus {
     /// Makes everything applied so far durable without the log, then purges the log. Returns the last durable entry.
     /// Disk space is freed by whole segments.
@@ -22,13 +29,23 @@ impl Consensus {
     /// But it never keeps more than [`log_bytes_kept`](crate::ConsensusConfig::log_bytes_kept) for others: a dead voter
     /// must not fill the disks of the living.
     pub async fn snapshot(&self, within: Duration) -> Result<Option<LogIndex>, WaitError> {
+        self.compact(Keep::ForOthers, within).await
+    }
+
+    /// Like [`Consensus::snapshot`], but keeps no entries for other voters. So this node never again sends one that it
+    /// has applied by now.
+    pub async fn purge_applied(&self, within: Duration) -> Result<(), WaitError> {
+        self.compact(Keep::Nothing, within).await.map(drop)
+    }
+
+    async fn compact(&self, keep: Keep, within: Duration) -> Result<Option<LogIndex>, WaitError> {
         let inner = &*self.inner;
         let take = async {
             let _one_at_a_time = inner.snapshot.lock().await;
             // An earlier persist may have ended after its caller's deadline, and this one may too.
-            inner.begin_purge().await?;
+            inner.begin_purge(keep).await?;
             inner.persist().await?;
-            inner.purge().await?;
+            inner.purge(keep).await?;
             Ok(inner
                 .metrics()
                 .snapshot
@@ -71,15 +88,15 @@ impl Inner {
             .await
     }
 
-    async fn purge(&self) -> Result<(), WaitError> {
-        let upto = self.begin_purge().await?;
+    async fn purge(&self, keep: Keep) -> Result<(), WaitError> {
+        let upto = self.begin_purge(keep).await?;
         self.wait_for(|m| m.purged.map(|log_id| log_id.index) >= upto)
             .await
     }
 
     /// Returns the last entry that will be purged.
-    async fn begin_purge(&self) -> Result<Option<u64>, WaitError> {
-        let Some(upto) = self.purgeable(&self.metrics()) else {
+    async fn begin_purge(&self, keep: Keep) -> Result<Option<u64>, WaitError> {
+        let Some(upto) = self.purgeable(keep, &self.metrics()) else {
             return Ok(None);
         };
         self.purge_mark.begin(upto);
@@ -88,9 +105,9 @@ impl Inner {
     }
 
     /// Returns the last entry that this node need not keep, for itself or for others.
-    fn purgeable(&self, metrics: &RaftMetrics<Cell>) -> Option<u64> {
+    fn purgeable(&self, keep: Keep, metrics: &RaftMetrics<Cell>) -> Option<u64> {
         let durable = metrics.snapshot?.index;
-        if metrics.membership_config.nodes().count() <= 1 {
+        if keep == Keep::Nothing || metrics.membership_config.nodes().count() <= 1 {
             return Some(durable);
         }
         let kept = durable.checked_sub(self.log_entries_kept);

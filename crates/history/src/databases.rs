@@ -25,6 +25,14 @@ pub trait Databases: Send + Sync + 'static {
     /// Returns the jurisdiction of a database, even of a deleted one. It decides which store gets the backup.
     async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure>;
 
+    /// Whether this voter may store the history of a database. It may not if it is outside a deleted one's jurisdiction.
+    async fn may_hold(&self, _database: DatabaseId) -> Result<bool, Failure> {
+        Ok(true)
+    }
+
+    /// Resolves when this voter has heard from a leader, and has applied all that was committed by then.
+    async fn caught_up(&self) {}
+
     /// Waits until the voter knows its cell. Returns `None` in a cluster of one cell.
     async fn cell(&self) -> Option<CellId> {
         None

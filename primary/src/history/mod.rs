@@ -5,6 +5,7 @@ mod past_states;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
@@ -18,7 +19,7 @@ use tidemark_history::{Archive, ArchiveConfig, Databases, OpenDatabase, Peer, ba
 use tidemark_host::{Environment, Tasks};
 use tidemark_net::PeerClient;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Failure, Position};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position};
 use tokio_util::sync::CancellationToken;
 
 use self::past_states::{copy_routes, origin_routes};
@@ -27,6 +28,9 @@ use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;
 
 pub(crate) use self::past_states::{PastStates, VoterPast, present_position};
+
+/// The time between two checks whether the voter has caught up with the leader.
+const CATCH_UP_CHECK: Duration = Duration::from_millis(50);
 
 /// Opens the voter's archive, unless it keeps no history. The log replays what came after `index`.
 pub(crate) async fn open_archive(
@@ -133,6 +137,32 @@ impl Databases for PastStates {
 
     async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure> {
         PastStates::jurisdiction(self, database).await
+    }
+
+    async fn may_hold(&self, database: DatabaseId) -> Result<bool, Failure> {
+        if database == DatabaseId::CATALOGUE || self.databases.has(database) {
+            return Ok(true);
+        }
+        let (regions, own) = (&self.config.regions, &self.config.region);
+        match PastStates::jurisdiction(self, database).await {
+            Ok(jurisdiction) => Ok(regions.allow(jurisdiction.as_deref(), own)),
+            // The database is newer than this voter's catalogue, or an earlier release deleted it without a record.
+            Err(failure) if failure.kind == FailureKind::NoDatabase => Ok(true),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn caught_up(&self) {
+        let mut wanted = None;
+        loop {
+            let has_leader = self.consensus.leadership().borrow().leader.is_some();
+            let now = self.consensus.metrics();
+            wanted = wanted.or(now.cell_committed.filter(|_| has_leader));
+            if wanted.is_some() && now.applied >= wanted {
+                return;
+            }
+            tokio::time::sleep(CATCH_UP_CHECK).await;
+        }
     }
 
     async fn cell(&self) -> Option<CellId> {

@@ -84,6 +84,8 @@ impl Membership {
             // A database may have been listed since the first check.
             self.refresh_for_check().await?;
             self.check_joiner(request)?;
+            self.purge_log_for(request.node, request.region.as_ref())
+                .await?;
             let member = Member {
                 address: request.url.trim_end_matches('/').to_owned(),
                 incarnation: request.incarnation,

@@ -6,6 +6,9 @@
 //! 3. The leader takes a node in only if the node lies in the jurisdictions of all databases.
 //! 4. A member whose region differs from its record checks the same before it accepts a message. Its own catalogue may be
 //!    old, so it asks the others. If none answers, it starts, and stops as soon as a leader reports such a database.
+//! 5. Deleted databases keep no node out, but their pages must not reach it. So the leader purges its log before it takes in
+//!    a node from outside a jurisdiction. The others do so when they see that learner, since one of them may lead next. The
+//!    node does not fetch the history of such databases.
 //!
 //! The lock `placement` keeps 2 apart from 3 and from changes of the record.
 //!
@@ -20,7 +23,7 @@ use tidemark_consensus::MemberStatus;
 use tidemark_protocol::cell::{
     CellIntroduction, CellLocation, CellRefusal, CellRefusalCode, JoinRequest,
 };
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, NodeId, Statement, Term};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, NodeId, Region, Statement, Term};
 use tokio::sync::RwLockReadGuard;
 use tokio::time::sleep;
 
@@ -30,11 +33,13 @@ use crate::error::MembershipError;
 
 /// The time between two probes. It is far shorter than a connection is kept.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
+/// The time for a purge of the log, which checkpoints all open databases.
+const PURGE_WAIT: Duration = Duration::from_secs(60);
 
 impl Membership {
     /// Probes the members and keeps their regions on record, until this node must stop because it has moved.
     pub(super) async fn watch_regions(self: Arc<Self>) {
-        let mut warned = BTreeSet::new();
+        let (mut warned, mut purged_for) = (BTreeSet::new(), BTreeSet::new());
         loop {
             let answers = self.probe_members().await;
             if self.check_home().is_err() {
@@ -53,6 +58,8 @@ impl Membership {
                     tracing::warn!(%error, "the members' regions are not on record yet");
                 }
                 self.warn_of_members_outside(&mut warned);
+            } else {
+                self.purge_log_for_learners(&mut purged_for).await;
             }
             sleep(PROBE_EVERY).await;
         }
@@ -128,6 +135,47 @@ impl Membership {
         );
         // A new code would not do: a node of the first release would not understand it, and would ask for ever.
         Err(CellRefusal::new(CellRefusalCode::BadRequest, text))
+    }
+
+    /// Purges the log if it may have pages of a deleted database that must not reach a new node in `region`.
+    pub(super) async fn purge_log_for(
+        &self,
+        node: NodeId,
+        region: Option<&Region>,
+    ) -> Result<(), CellRefusal> {
+        let regions = &self.config.regions;
+        let mut others = self.consensus.members().members;
+        others.retain(|member| member.node != node);
+        let others: Vec<_> = others.iter().filter_map(|it| self.region_of(it)).collect();
+        let is_first_outside = |jurisdiction| {
+            let lies_within = |region: &Region| regions.allow(Some(jurisdiction), region);
+            others.iter().all(lies_within) && !region.is_some_and(lies_within)
+        };
+        if !regions.jurisdictions().into_iter().any(is_first_outside) {
+            return Ok(());
+        }
+        let purged = self.consensus.purge_applied(PURGE_WAIT).await;
+        purged.map_err(|error| {
+            let text = format!("the log must be purged before node {node} joins: {error}");
+            CellRefusal::new(CellRefusalCode::TimedOut, text)
+        })
+    }
+
+    /// Calls [`Self::purge_log_for`] once for each learner whose region is known.
+    async fn purge_log_for_learners(&self, done: &mut BTreeSet<NodeId>) {
+        for member in self.consensus.members().members {
+            let node = member.node;
+            if member.voter || node == self.config.node || done.contains(&node) {
+                continue;
+            }
+            let Some(region) = self.region_of(&member) else {
+                continue;
+            };
+            match self.purge_log_for(node, Some(&region)).await {
+                Ok(()) => drop(done.insert(node)),
+                Err(error) => tracing::warn!(%error, "trying again"),
+            }
+        }
     }
 
     /// Reads the catalogue again, once its writer has applied all that it was given.

@@ -60,3 +60,22 @@ async fn voter_that_missed_history_has_it_when_it_leads() {
         assert_eq!(rows(&counted), json!([[count]]));
     }
 }
+
+/// At stake: an operator replaces the next voter as soon as this metric is 0.
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_reports_that_it_fetches_while_it_is_sent_databases() {
+    let cell = Cell::start_tuned(short_log).await;
+    let db = filled(&cell, "shop", 100).await;
+    let (absent, last) = kill_a_follower(&cell).await;
+    write_past(&cell, db, last, 1000).await;
+
+    cell.images.set(db, |images| images.stall = Some((0, 0)));
+    cell.start_voter(absent).await;
+    cell.images.stalled(db).await;
+    assert_eq!(cell.counted(absent, "tidemark_history_fetching"), 1);
+    cell.images.set(db, |images| images.stall = None);
+    eventually("the history is fetched", async || {
+        (cell.counted(absent, "tidemark_history_fetching") == 0).then_some(())
+    })
+    .await;
+}

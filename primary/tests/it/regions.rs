@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::Request;
 use axum::routing::get;
+use prometheus_client::registry::Registry;
 use tidemark_host::TcpConnector;
 use tidemark_net::{ClusterSecret, HttpClient, HttpOptions};
 use tidemark_primary::{Join, Primary, PrimaryConfig, PrimaryError};
@@ -16,7 +17,7 @@ use tidemark_protocol::{Failure, FailureKind, Incarnation, Leader, Node, NodeId,
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::harness::{request, run, start_with};
+use crate::harness::{create, request, run, start_registered, start_with};
 use crate::voters::{Cell, DEADLINE, SECRET, eventually, free_address};
 
 /// Puts the voters 1, 2 and 3 into these regions.
@@ -43,12 +44,17 @@ fn node(root: &Path, id: u64, region: &str) -> PrimaryConfig {
 }
 
 async fn serve(config: PrimaryConfig) -> Arc<Primary> {
+    serve_registered(config).await.0
+}
+
+async fn serve_registered(config: PrimaryConfig) -> (Arc<Primary>, Registry) {
     let listener = TcpListener::bind(config.advertise.strip_prefix("http://").unwrap());
     let listener = listener.await.unwrap();
-    let random = config.node.0;
-    let primary = start_with(config, random).await.unwrap();
+    let (random, mut registry) = (config.node.0, Registry::default());
+    let primary = start_registered(config, random, &mut registry).await;
+    let primary = primary.unwrap();
     tokio::spawn(axum::serve(listener, primary.routes()).into_future());
-    primary
+    (primary, registry)
 }
 
 async fn create_in(primary: &Primary, jurisdiction: &str) -> Result<DatabaseInfo, Failure> {
@@ -242,6 +248,56 @@ async fn node_outside_joins_only_while_no_database_forbids_it_and_then_forbids_a
     assert_outside(&refused.await, "enam");
     second.stop().await;
     leader.stop().await;
+}
+
+/// Whether any file below this folder has these bytes.
+fn has_bytes(folder: &Path, bytes: &[u8]) -> bool {
+    std::fs::read_dir(folder).unwrap().any(|entry| {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            return has_bytes(&path, bytes);
+        }
+        let content = std::fs::read(path).unwrap();
+        content.windows(bytes.len()).any(|part| part == bytes)
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_database_does_not_reach_a_node_that_joins_from_outside_its_jurisdiction() {
+    let root = tempfile::tempdir().unwrap();
+    let config = node(root.path(), 1, "WEUR");
+    let join = Some(Join {
+        url: config.advertise.clone(),
+        replace: None,
+    });
+    let leader = serve(config).await;
+    leader.wait_until_serving().await;
+    let within = create_in(&leader, "eu").await.unwrap().uuid;
+    let anywhere = create(&leader, "anywhere").await;
+    for database in [within, anywhere] {
+        let sql = format!("CREATE TABLE t AS SELECT 'row of {database}'");
+        run(&leader, request(database, &sql, &[])).await.unwrap();
+        leader.delete(database, None).await.unwrap();
+    }
+    let row = format!("row of {within}");
+    assert!(has_bytes(&root.path().join("1/log"), row.as_bytes()));
+
+    let config = PrimaryConfig {
+        join,
+        ..node(root.path(), 2, "ENAM")
+    };
+    let (outside, registry) = serve_registered(config).await;
+    eventually("the node has fetched the history", async || {
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        text.contains("tidemark_history_fetching 0").then_some(())
+    })
+    .await;
+    outside.stop().await;
+    leader.stop().await;
+    let has_history = |database| root.path().join(format!("2/archive/{database}")).exists();
+    assert!(has_history(anywhere) && !has_history(within));
+    assert!(!has_bytes(&root.path().join("2"), row.as_bytes()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,8 @@
 //! 3. It restores the new states, and compares their checksums.
 //! 4. It syncs the new files and renames them into its history. A crash before that leaves only a scratch folder.
 //!
+//! It skips the deleted databases whose jurisdiction does not include its region.
+//!
 //! The voter keeps asking a member that does not answer or lacks these routes, until that member answers or leaves. When all
 //! have answered, the file `fetched` records that, and the next start asks no member.
 
@@ -18,21 +20,23 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, FileInfo, History, Link, Merge, MissingRange, MissingTail};
 use tidemark_host::Backoff;
-use tidemark_protocol::{DatabaseId, Incarnation, Position, with_causes};
+use tidemark_protocol::{DatabaseId, Failure, Incarnation, Position, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::base_image::markers;
-use super::coverage::Coverage;
 use super::files::failed;
 use super::peer::{Peer, PeerError};
 use super::restore_test::has_failed_test;
 use super::retention::{note_deleted, noted_deleted};
 use super::routes::Listing;
+use super::shared::Shared;
 use super::{Archive, HistoryError, PAGES, ScratchFolder, disk_space};
 use crate::Databases;
 
@@ -51,31 +55,52 @@ type Peers = dyn Fn() -> Option<Vec<Peer>> + Send + Sync;
 pub(super) struct BackfillState {
     /// The number of gaps since the start for which each member was asked once, whether or not it answered.
     tried: AtomicUsize,
-    is_pending: Gauge,
+    /// The number of gaps since the start for which all members have answered. It counts once the voter has caught up.
+    done: AtomicUsize,
+    shared: Arc<Shared>,
 }
 
 impl BackfillState {
     /// `is_new` means that the log has everything from the beginning of the cell, so no member can have more.
     pub(super) fn open(
         root: &Path,
-        coverage: Coverage,
+        shared: &Arc<Shared>,
         is_new: bool,
         registry: &mut Registry,
-    ) -> Self {
+    ) -> Arc<Self> {
+        let since_ms = shared.coverage.lock().since_ms;
         let noted = std::fs::read_to_string(root.join(FETCHED)).ok();
-        let is_done =
-            is_new || noted.is_some_and(|text| text.trim().parse() == Ok(coverage.since_ms));
-        let is_pending = Gauge::default();
-        is_pending.set(i64::from(!is_done));
+        let is_done = is_new || noted.is_some_and(|text| text.trim().parse() == Ok(since_ms));
+        let state = Arc::new(Self {
+            tried: AtomicUsize::new(if is_done { 0 } else { NEVER }),
+            done: AtomicUsize::new(NEVER),
+            shared: Arc::clone(shared),
+        });
         registry.register(
             "fetching",
             "1 while this voter may lack history that another member has",
-            is_pending.clone(),
+            FetchingGauge(Arc::clone(&state)),
         );
-        Self {
-            tried: AtomicUsize::new(if is_done { 0 } else { NEVER }),
-            is_pending,
-        }
+        state
+    }
+
+    fn may_lack_states(&self) -> bool {
+        self.done.load(Ordering::Acquire) != self.shared.gaps.load(Ordering::Acquire)
+            || self.shared.paused.load(Ordering::Acquire)
+    }
+}
+
+/// Computes the metric when it is read, so that it never lags behind a gap or a pause.
+#[derive(Debug)]
+struct FetchingGauge(Arc<BackfillState>);
+
+impl EncodeMetric for FetchingGauge {
+    fn encode(&self, encoder: MetricEncoder) -> std::fmt::Result {
+        ConstGauge::new(i64::from(self.0.may_lack_states())).encode(encoder)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Gauge
     }
 }
 
@@ -86,6 +111,8 @@ enum FetchError {
     Peer(#[from] PeerError),
     #[error(transparent)]
     History(#[from] HistoryError),
+    #[error("its jurisdiction is not known yet: {0}")]
+    Jurisdiction(#[from] Failure),
     /// The member's files are damaged or of another line. Another try would find the same.
     #[error(transparent)]
     Unsound(ArchiveError),
@@ -113,9 +140,7 @@ impl Archive {
 
     /// Whether another member may have states of the retention's time that this voter lacks.
     pub fn may_lack_states(&self) -> bool {
-        self.is_fetching()
-            || self.backfill.is_pending.get() != 0
-            || self.shared.paused.load(Ordering::Acquire)
+        self.backfill.may_lack_states()
     }
 
     /// Fetches what this voter lacks, at its start and after each gap, until `stop`.
@@ -140,13 +165,16 @@ impl Archive {
         let mut since_ms = self.shared.coverage.lock().since_ms;
         loop {
             if done == gaps() {
+                // A new voter has no gap yet while it replays the log, or while it is sent whole databases.
+                databases.caught_up().await;
+            }
+            if done == gaps() {
                 self.note_fetched(since_ms).await;
-                self.backfill.is_pending.set(0);
+                self.backfill.done.store(done, Ordering::Release);
                 while done == gaps() {
                     self.shared.gap_opened.notified().await;
                 }
             }
-            self.backfill.is_pending.set(1);
             let seen = gaps();
             since_ms = self.shared.coverage.lock().since_ms;
             let mut answered = HashSet::new();
@@ -277,6 +305,9 @@ impl Archive {
         let newest = own.stretches().pop().filter(|_| !databases.has(database));
         let lacks_image = newest.is_some_and(|newest| newest.restorable.is_none());
         if missing_ranges.is_empty() && !lacks_image {
+            return Ok(());
+        }
+        if depth == 0 && !databases.may_hold(database).await? {
             return Ok(());
         }
         let listing = peer.listing(database).await?;

@@ -128,7 +128,7 @@ pub struct Archive {
     /// This lock is held while a past state is rebuilt.
     rebuilding: Arc<tokio::sync::Mutex<()>>,
     tests: RestoreTestMetrics,
-    backfill: BackfillState,
+    backfill: Arc<BackfillState>,
     backup: BackupStatus,
     /// Retention spares these states, because branches need them.
     pub pins: RetentionPins,
@@ -186,13 +186,8 @@ impl Archive {
         backup.register(registry);
         let tests = RestoreTestMetrics::default();
         tests.register(registry);
-        let coverage = *shared.coverage.lock();
-        let backfill = BackfillState::open(
-            &root,
-            coverage,
-            index.is_none() && coverage.is_whole,
-            registry,
-        );
+        let is_new = index.is_none() && shared.coverage.lock().is_whole;
+        let backfill = BackfillState::open(&root, &shared, is_new, registry);
         let clock = Arc::clone(&environment.clock);
         let writer = Writer::new(root.clone(), clock, Arc::clone(&shared));
         Ok(Arc::new(Self {
