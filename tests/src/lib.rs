@@ -61,7 +61,7 @@ pub use links::Links;
 pub use node::{Node, Running, flip_bit, signal};
 pub use plain_clients::{Attempt, PlainClients, silence};
 pub use points::{Point, listen};
-pub use port::free_ports;
+pub use port::{STORED_ADDRESSES, free_ports};
 pub use query_tokens::QueryTokens;
 pub use rounds::{ROUNDS, rounds};
 pub use seed::Seed;

@@ -90,6 +90,11 @@ impl Node {
         self.encrypt(roots);
     }
 
+    /// Sets the address on which it listens from its next start on.
+    pub fn set_address(&mut self, address: SocketAddr) {
+        self.address = address;
+    }
+
     /// Sets the program that it runs from its next start on.
     pub fn set_program(&mut self, program: &Path) {
         program.clone_into(&mut self.program);

@@ -1,13 +1,19 @@
 //! Ports for nodes that must keep theirs over a restart.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
 use parking_lot::Mutex;
 
 /// Below the range from which Linux takes ports of outgoing connections (32768 to 60999): one of
 /// those could take the port of a node while it is down.
 const RANGE: std::ops::Range<u16> = 15_000..32_000;
+
+/// The addresses that the kept voters of 0.2.0 have stored. No other test is given their ports.
+pub const STORED_ADDRESSES: [SocketAddr; 2] = [
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_410),
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_411),
+];
 
 /// Ports given out by this process.
 static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
@@ -25,9 +31,10 @@ pub fn free_ports(count: u16) -> u16 {
         let first = fastrand::u16(RANGE);
         let ports = first..first + count;
         let free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+        let is_stored = |port| STORED_ADDRESSES.iter().any(|it| it.port() == port);
         if ports
             .clone()
-            .all(|port| !given.contains(&port) && free(port))
+            .all(|port| !given.contains(&port) && !is_stored(port) && free(port))
         {
             given.extend(ports);
             return first;

@@ -1,22 +1,30 @@
 /**
- * At stake: a program written for the first release of this package (0.1.0, commit c6b0eee) passes the type check and does
- * what it did. It uses every public item of that release; what is added later belongs elsewhere.
+ * At stake: programs written for the first release of this package (0.1.0, commit c6b0eee) and the second (0.2.0, commit
+ * 109fcffe) pass the type check and do what they did. They use every public item of those releases.
  */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
+  type Change,
+  type ChangeEvent,
+  type ChangesOptions,
   connect,
   Database,
   type ExecResult,
+  type LiveResult,
   type Meta,
   type Options,
   type Outcome,
   type Result,
   Session,
   Statement,
+  type Status,
   TidemarkError,
+  type Watch,
+  type WatchOptions,
 } from "tidemark-client";
+import { WebSocket } from "ws";
 import { newDatabase, PRIMARY, REPLICA } from "./cluster.js";
 
 interface Song {
@@ -88,4 +96,37 @@ test("a program of the first release understands failures", async () => {
   assert.equal(typeof error.request, "string");
   await assert.rejects(error.retry(), /^Error: D1_ERROR: no such table/);
   await assert.rejects(db.dump(), /D1_DUMP_ERROR/);
+});
+
+test("a program of the second release follows changes and watches a query", async () => {
+  const db = connect({ url: REPLICA, database, WebSocket, deadline: 60_000 });
+  const session = db.withSession("first-primary");
+  await session.prepare("CREATE TABLE plays AS SELECT 1 AS n").run();
+  const statuses = new Set<Status>();
+  const onStatus = (status: Status, _reason: string) => void statuses.add(status);
+
+  const until = session.getBookmark() ?? undefined;
+  const signal = new AbortController().signal;
+  const wanted: ChangesOptions = { since: "snapshot", until, net: false, tables: ["plays"], signal, onStatus };
+  const events: ChangeEvent[] = [];
+  for await (const event of db.changes(wanted)) events.push(event);
+  // This fails the type check if a kind of change is added or removed.
+  const hasRow: Record<Change["op"], boolean> = {
+    ...{ c: true, r: true, u: true, d: true },
+    ...{ schema: false, rename: false, drop: false, truncate: false, touched: false },
+  };
+  const rows = events.flatMap(({ changes }) => changes).filter(({ op }) => hasRow[op]);
+  assert.deepEqual(rows, [{ op: "r", table: "plays", key: { rowid: 1 }, after: { n: 1 } }]);
+  const end = events.at(-1);
+  assert.deepEqual([end?.cursor, end?.bookmark, end?.last], [until, until, true]);
+
+  const seen: LiveResult<{ n: number }>[] = [];
+  const how: WatchOptions = { token: undefined, every: undefined, onStatus, onError: assert.ifError };
+  const watch: Watch = session.prepare("SELECT n FROM plays").watch<{ n: number }>((result) => seen.push(result), how);
+  await session.prepare("UPDATE plays SET n = 2").run();
+  await watch.reach(session.getBookmark());
+  const last = seen.at(-1);
+  assert.deepEqual([last?.results, last?.columns, last?.rows], [[{ n: 2 }], ["n"], [[2]]]);
+  assert.deepEqual([watch.status, watch.bookmark, statuses.has("live")], ["live", session.getBookmark(), true]);
+  watch.close();
 });

@@ -66,6 +66,7 @@ fn settings_of_earlier_releases_are_understood() {
     for file in [
         include_str!("../../../../tests/released/0.1.0/tidemark.toml"),
         include_str!("../../../../tests/released/c6b0eee/tidemark.toml"),
+        include_str!("../../../../tests/released/109fcffe/tidemark.toml"),
     ] {
         each_setting_parses(file);
         load(file, &[], Role::Primary).unwrap();

@@ -5,21 +5,13 @@
 //! tests fail.
 
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
-use tidemark_tests::{Node, wait};
+use tidemark_tests::Node;
 
-use super::examiner::{Examiner, TOKEN, list, word};
-use super::{SECOND, tidemark, unpacked};
-use crate::PROGRAM;
-
-/// The secret that the kept nodes were started with.
-const SECRET: &str = "secret-of-the-fixture";
-/// With the default of 30 days, a node would rightly forget the kept past.
-const HISTORY: &str = "36500days";
-/// Time for several copies of the history, which are made every 10 s.
-const COPY_WAIT: Duration = Duration::from_secs(90);
+use super::examiner::{Examiner, list, own_copy, word};
+use super::{HISTORY, SECOND, kept_node, tidemark, unpacked};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_cluster_of_the_second_release_answers_as_it_did_and_goes_on() {
@@ -42,7 +34,7 @@ async fn check(end: &str) {
     let mut primary = kept.primary("primary");
     primary.add_arguments(["--archive".to_owned()]);
     primary.add_arguments(kept.offsite.clone());
-    let mut replica = kept.node("follower", &["replica", "--region", "WEUR"]);
+    let mut replica = kept_node(kept.root, "follower", &["replica", "--region", "WEUR"]);
     replica.add_arguments(["--upstream".to_owned(), primary.url()]);
     for (node, data) in [(&primary, "data"), (&replica, "replica")] {
         std::fs::rename(kept.root.join(data), node.data()).expect("move a node's files");
@@ -59,14 +51,7 @@ async fn check(end: &str) {
     Examiner::of(&replica)
         .query(&written, &own_copy(&bookmark))
         .await;
-    let api = primary.api();
-    wait::until("the history is copied", COPY_WAIT, async || {
-        let copied = api
-            .metric("tidemark_history_copied_timestamp_seconds")
-            .await;
-        copied.ok()?.filter(|copied| *copied > now)
-    })
-    .await;
+    examiner.backup_has(now).await;
     primary.kill();
     replica.kill();
     let again = kept.restored("again").await;
@@ -103,13 +88,7 @@ async fn untouched_history_is_restored(kept: &Kept<'_>, expected: &Value) {
 
 async fn replica_answers_without_its_primary(replica: &mut Node, expected: &Value) {
     replica.start();
-    let api = replica.api();
-    wait::soon("the replica is up", async || {
-        assert_eq!(replica.ended(), None, "the replica has ended");
-        (api.get("/health").await.ok()?.status == 200).then_some(())
-    })
-    .await;
-    let examiner = Examiner::of(replica);
+    let examiner = Examiner::when_up(replica).await;
     // The database `alone` is not replicated.
     for query in list(&expected["queries"])
         .iter()
@@ -136,12 +115,13 @@ async fn primary_answers(examiner: &Examiner, expected: &Value) {
         expected["revoked"]
     );
     examiner.present(expected).await;
+    examiner.repeat(&expected["repeat"]).await;
     for query in list(&expected["tokens"]) {
         examiner.query(query, &[]).await;
     }
     for query in list(&expected["past"]) {
-        read_past(examiner, query, "bookmark").await;
-        read_past(examiner, query, "time").await;
+        examiner.past(query, "bookmark").await;
+        examiner.past(query, "time").await;
     }
 }
 
@@ -152,7 +132,7 @@ async fn history_is_usable(examiner: &Examiner, expected: &Value) {
     let undelete = format!("{}/undelete", word(&deleted["database"]));
     examiner.post(&undelete, &json!({})).await;
     examiner.query(deleted, &[]).await;
-    read_past(examiner, &deleted["earlier"], "bookmark").await;
+    examiner.past(&deleted["earlier"], "bookmark").await;
 
     let mut past = expected["past"][1].clone();
     let branch = json!({ "name": "new-branch", "bookmark": past["bookmark"] });
@@ -167,17 +147,6 @@ async fn history_is_usable(examiner: &Examiner, expected: &Value) {
     );
     examiner.post(&restore, &json!({})).await;
     examiner.query(undo, &[]).await;
-}
-
-/// Sends a query to the past state that its property `moment` names.
-async fn read_past(examiner: &Examiner, query: &Value, moment: &str) {
-    let at = format!("at={}", word(&query[moment]));
-    examiner.query(query, &[("tidemark-read", &at)]).await;
-}
-
-/// The headers of a read that a replica must answer from its own files.
-fn own_copy(bookmark: &str) -> [(&str, &str); 2] {
-    [("x-d1-bookmark", bookmark), ("tidemark-on-miss", "error")]
 }
 
 /// The unpacked directories and keys.
@@ -214,26 +183,6 @@ impl<'d> Kept<'d> {
     }
 
     fn primary(&self, name: &str) -> Node {
-        self.node(name, &["primary", "--history", HISTORY])
-    }
-
-    /// A node with the kept credentials, in a new directory of this name. It is not started.
-    fn node(&self, name: &str, words: &[&str]) -> Node {
-        let directory = self.root.join(name);
-        std::fs::create_dir(&directory).expect("make a node's directory");
-        let keys = self.root.join("token-keys.pem").display().to_string();
-        let credentials = [
-            "--token",
-            TOKEN,
-            "--cluster-secret",
-            SECRET,
-            "--token-key-file",
-            &keys,
-        ];
-        let words = words
-            .iter()
-            .chain(&credentials)
-            .map(|word| (*word).to_owned());
-        Node::new(name, PROGRAM.as_ref(), &directory, words.collect())
+        kept_node(self.root, name, &["primary", "--history", HISTORY])
     }
 }

@@ -21,6 +21,7 @@ async fn data_of_the_first_release_answers_as_it_did() {
         node.ready().await;
         let examiner = Examiner::of(&node);
         examiner.present(&expected).await;
+        examiner.repeat(&expected["repeat"]).await;
         let (written, _) = examiner.write().await;
         // What this build has written, it reads again.
         node.kill_and_restart().await;

@@ -1,16 +1,20 @@
 //! Asks a node the questions that a release was asked, and compares the answers with those that it gave.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Node, Reply};
+use tidemark_tests::{Api, Node, Reply, wait};
 
 /// The token that the kept nodes were started with.
 pub(super) const TOKEN: &str = "token-of-the-fixture";
+/// Time for several copies of the history, which are made every 10 s.
+const COPY_WAIT: Duration = Duration::from_secs(90);
 
 /// A client of one node. Each method panics at an answer that differs.
 pub(super) struct Examiner {
     node: String,
-    api: Api,
+    pub(super) api: Api,
 }
 
 impl Examiner {
@@ -21,7 +25,18 @@ impl Examiner {
         }
     }
 
-    /// Checks the databases, their bookmarks, the kept queries and the remembered request of a primary.
+    /// Waits until a started node listens, though it may not be ready.
+    pub(super) async fn when_up(node: &mut Node) -> Self {
+        let api = node.api();
+        wait::soon("the node is up", async || {
+            assert_eq!(node.ended(), None, "{} has ended", node.name());
+            (api.get("/health").await.ok()?.status == 200).then_some(())
+        })
+        .await;
+        Self::of(node)
+    }
+
+    /// Checks the databases, their bookmarks and the kept queries of a primary.
     pub(super) async fn present(&self, expected: &Value) {
         self.databases(expected).await;
         for (database, bookmark) in expected["bookmarks"].as_object().expect("bookmarks") {
@@ -33,7 +48,10 @@ impl Examiner {
         for query in list(&expected["queries"]) {
             self.query(query, &[]).await;
         }
-        let repeat = &expected["repeat"];
+    }
+
+    /// Sends a write again under its kept request id.
+    pub(super) async fn repeat(&self, repeat: &Value) {
         let request = [("tidemark-request-id", word(&repeat["request"]))];
         let repeated = self.query(repeat, &request).await;
         assert_eq!(
@@ -67,6 +85,33 @@ impl Examiner {
         (select, bookmark)
     }
 
+    /// Sends a query to the past state that its property `moment` names.
+    pub(super) async fn past(&self, query: &Value, moment: &str) {
+        let at = format!("at={}", word(&query[moment]));
+        self.query(query, &[("tidemark-read", &at)]).await;
+    }
+
+    /// Waits until the backup has all that was committed by this time, in seconds since 1970.
+    pub(super) async fn backup_has(&self, time: f64) {
+        wait::until("the history is copied", COPY_WAIT, async || {
+            let copied = self.api.metric("tidemark_history_copied_timestamp_seconds");
+            copied.await.ok()?.filter(|copied| *copied > time)
+        })
+        .await;
+    }
+
+    /// Waits until a replica answers by itself. It forwards a read while it has no copy.
+    pub(super) async fn wait_for_own_copy(&self, database: &str, bookmark: &str) {
+        let (path, headers) = (Api::path(&format!("{database}/raw")), own_copy(bookmark));
+        wait::soon("the replica follows", async || {
+            let body = json!({ "sql": "SELECT 1" }).to_string();
+            let reply = self.send(Method::POST, &path, TOKEN, &headers, body).await;
+            let delivered = reply.header("tidemark-delivered").unwrap_or_default();
+            (reply.status == 200 && !delivered.contains("forwarded")).then_some(())
+        })
+        .await;
+    }
+
     /// Sends a kept query, with its own `token` if it has one. Its `rows` are the rows, or the status of a refusal.
     pub(super) async fn query(&self, query: &Value, headers: &[(&str, &str)]) -> Reply {
         let (database, sql) = (word(&query["database"]), word(&query["sql"]));
@@ -75,7 +120,7 @@ impl Examiner {
         let body = json!({ "sql": sql }).to_string();
         let reply = self.send(Method::POST, &path, token, headers, body).await;
         let answer = match reply.status {
-            200 => reply.json["result"][0]["results"]["rows"].clone(),
+            200 => list(&reply.json["result"]).last().expect("a result")["results"]["rows"].clone(),
             status => json!(status),
         };
         let (node, error) = (&self.node, reply.error().1);
@@ -103,7 +148,7 @@ impl Examiner {
         reply.json["result"].clone()
     }
 
-    async fn send(
+    pub(super) async fn send(
         &self,
         method: Method,
         path: &str,
@@ -121,6 +166,11 @@ impl Examiner {
         let reply = self.api.send(method, path, &headers, body).await;
         reply.expect("the node answers")
     }
+}
+
+/// The headers of a read that a replica must answer from its own files.
+pub(super) fn own_copy(bookmark: &str) -> [(&str, &str); 2] {
+    [("x-d1-bookmark", bookmark), ("tidemark-on-miss", "error")]
 }
 
 /// The elements of a kept list. An empty one would check nothing.

@@ -2,28 +2,40 @@
 //! against a release go on working.
 
 mod api;
+mod cells;
 mod client;
 mod cluster;
 mod commands;
 mod data;
 mod examiner;
 mod second_client;
+mod third_client;
 
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tidemark_tests::Node;
+
+use self::examiner::TOKEN;
 
 /// The directory of the first build that called itself 0.1.0, commit 1ddc65d.
 const FIRST: &str = "0.1.0";
 /// The directory of the second build that called itself 0.1.0.
 const SECOND: &str = "c6b0eee";
+/// The directory of 0.2.0.
+const THIRD: &str = "109fcffe";
 /// The releases, oldest first.
-const RELEASES: [&str; 2] = [FIRST, SECOND];
+const RELEASES: [&str; 3] = [FIRST, SECOND, THIRD];
+/// The secret that the kept nodes were started with.
+const SECRET: &str = "secret-of-the-fixture";
+/// With the default of 30 days, a node would rightly forget the kept past.
+const HISTORY: &str = "36500days";
 
 /// The path of a file that a release left.
-fn kept(release: &str, file: &str) -> std::path::PathBuf {
-    std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+fn kept(release: &str, file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("released")
         .join(release)
         .join(file)
@@ -40,7 +52,7 @@ fn unpacked(release: &str, end: &str) -> (TempDir, Value) {
     let directory = tempfile::tempdir().expect("make a temporary directory");
     let archive = std::fs::File::open(kept(release, &format!("{end}.tar.zst")));
     let mut tar = Command::new("tar")
-        .args(["-x", "-f", "-", "-C"])
+        .args(["-x", "-p", "--no-same-owner", "-f", "-", "-C"])
         .arg(directory.path())
         .stdin(Stdio::piped())
         .spawn()
@@ -52,10 +64,26 @@ fn unpacked(release: &str, end: &str) -> (TempDir, Value) {
     (directory, answers.expect("JSON"))
 }
 
-/// Runs `tidemark` in a directory. Panics if it fails.
-fn tidemark(directory: &std::path::Path, words: &[&str]) {
+/// Runs `tidemark` in an unpacked directory, and returns its standard output. Panics if it fails.
+fn tidemark(directory: &Path, words: &[&str]) -> String {
     let mut command = Command::new(crate::PROGRAM);
+    command.env(
+        "TIDEMARK_CONNECTION_FILE",
+        "config/tidemark/connection.toml",
+    );
     let ran = command.current_dir(directory).args(words).output();
     let ran = ran.expect("run the program");
     assert!(ran.status.success(), "{words:?}: {ran:?}");
+    String::from_utf8(ran.stdout).expect("a text")
+}
+
+/// Makes a node with the kept credentials, and a new directory for it. It is not started.
+fn kept_node(root: &Path, name: &str, words: &[&str]) -> Node {
+    let directory = root.join("nodes").join(name);
+    std::fs::create_dir_all(&directory).expect("make a node's directory");
+    let keys = format!("--token-key-file={}/token-keys.pem", root.display());
+    let credentials = ["--token", TOKEN, "--cluster-secret", SECRET, &keys];
+    let words = words.iter().chain(&credentials);
+    let words = words.map(|word| (*word).to_owned()).collect();
+    Node::new(name, crate::PROGRAM.as_ref(), &directory, words)
 }
