@@ -8,10 +8,12 @@
 //!    that are only mentioned.
 //! 4. [`rebuild`] begins at a whole state and applies transactions from any source. Each state must give the checksum of its position.
 //! 5. [`losses`] compares the result with the newest position that is mentioned, and judges damage that may hide a later one.
-//!    [`forks`] finds sources that contradict each other, and [`uncatalogued`] databases that the catalogue lacks.
+//!    [`forks`] finds sources that contradict each other, and [`uncatalogued`] databases that the catalogue lacks. [`ends`] says up
+//!    to which time the sources would reveal a missing piece.
 //! 6. [`new_cell`] prints the result, and fills the data directory of a new node.
 
 mod cells;
+mod ends;
 mod evidence;
 mod forks;
 mod losses;

@@ -14,7 +14,7 @@ use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Moment, Seq};
 
-use self::moves::Moves;
+pub(crate) use self::moves::Moves;
 use crate::commands::recover::{Abandoned, Found, Goal, Options, Recovery, Remains, make_cell};
 use crate::terminal;
 
@@ -127,6 +127,10 @@ fn write_files(args: &Args, remains: &Remains<'_>, goal: Goal) -> anyhow::Result
         for loss in losses {
             writeln!(out, "{name}: MISSING: {loss}")?;
         }
+    }
+    let is_exact = matches!(args.at, Some(Moment::Bookmark(_) | Moment::Short(_)));
+    if let Some(limit) = remains.limit(goal).filter(|_| !is_exact) {
+        terminal::note!("note: {limit}");
     }
     Ok(())
 }

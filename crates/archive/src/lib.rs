@@ -9,7 +9,7 @@
 //! the checksum of its position, so a state comes out as it was, or not at all.
 //!
 //! [`RestoreTest`] checks that without writing anything. [`Salvage`] finds what is left of a damaged history. [`Merge`] adds
-//! to a history what it lacks, from other histories of the same database.
+//! to a history what it lacks, from other histories of the same database. [`Ends`] lists how far each history goes.
 //!
 //! Written bytes never change: segments only grow, and images are put in place whole. Only [`History::prune_before`] removes
 //! files, after an image of the state that they led to was written, synced and read back.
@@ -19,6 +19,7 @@
 mod ancestry;
 pub mod block;
 mod block_reader;
+mod ends;
 mod error;
 mod files;
 mod gaps;
@@ -40,6 +41,7 @@ mod timeline;
 
 pub use block::Point;
 pub use block_reader::BlockReader;
+pub use ends::Ends;
 pub use error::ArchiveError;
 pub use link::{Link, read_state};
 pub use merge::Merge;

@@ -1,5 +1,6 @@
 //! Files that a voter reads at its start, and images of databases that voters send each other.
 
+use tidemark_archive::Ends;
 use tidemark_archive::block::BlockIndex;
 use tidemark_consensus::fuzzing as consensus;
 use tidemark_moves::Question;
@@ -24,6 +25,7 @@ pub fn check(bytes: &[u8]) {
     };
     bounded(bytes.len(), 64, || block_index(bytes));
     bounded(bytes.len(), 64, || question(bytes));
+    bounded(bytes.len(), 64, || ends(bytes));
     bounded(bytes.len(), 64, || {
         tidemark_replica::is_stored_file(&sealed::at_the_end(
             &[b"TMCPY\0\0\x01", bytes, &[0; 4]].concat(),
@@ -98,4 +100,14 @@ fn messages(mut rest: &[u8]) -> Vec<u8> {
         rest = after;
     }
     body
+}
+
+/// Reads the bytes as a record of the file `ends`, behind a sound magic and with a sound CRC.
+fn ends(bytes: &[u8]) {
+    let record = sealed::at_the_end(&[b"TMHN\x01\0", bytes, &[0; 4]].concat());
+    let (mut read, mut again) = (Ends::default(), Ends::default());
+    if read.read(&record).is_ok() {
+        assert_eq!(again.read(&read.encode()), Ok(()));
+        assert_eq!(again, read);
+    }
 }

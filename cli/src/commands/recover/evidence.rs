@@ -175,7 +175,8 @@ impl<'s> Evidence<'s> {
             all.extend(newest.map(|age| own(source, age)));
         }
         for (source, history) in &self.histories {
-            all.extend(history.newest.map(|age| own(source, age)));
+            let recorded = source.ends.positions.get(&self.database).copied();
+            all.extend(history.newest.max(recorded).map(|age| own(source, age)));
         }
         for part in &self.logs {
             let (source, name) = (part.logs.voters[0], part.logs.name.as_str());

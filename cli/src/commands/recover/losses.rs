@@ -1,7 +1,7 @@
 //! Says what a proved state lacks, or may lack.
 //!
-//! A loss is certain if a source mentions a later position. It is possible if damage hides how far a source went. Such damage
-//! is excused only by a source that must have whatever the damaged one had:
+//! A loss is certain if a source mentions a later position, if only in its list of [ends](super::ends). It is possible if damage
+//! hides how far a source went. Such damage is excused only by a source that must have whatever the damaged one had:
 //!
 //! | damage | excused by |
 //! |---|---|
@@ -93,10 +93,13 @@ impl Remains<'_> {
         }
         if losses.is_empty() && !found.is_certain && found.proved.from.is_empty() {
             let mut logs = found.evidence.logs.iter();
-            if logs.all(|it| self.is_earlier(it.logs.voters[0])) {
+            let mut current = self.sources.iter().filter(|it| !self.is_earlier(it));
+            if logs.all(|it| self.is_earlier(it.logs.voters[0]))
+                && current.all(|it| it.ends_ms().is_none())
+            {
                 self.workspace.note(format!(
-                    "database {} counts as empty because no history has a write to it. A history does not show whether the \
-                     folder of a database was removed from it",
+                    "database {} counts as empty because no history has a write to it. A history without a record of its ends does \
+                     not show whether the folder of a database was removed from it",
                     found.evidence.database
                 ));
             }

@@ -20,6 +20,7 @@ use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
 use super::evidence::{Goal, age, begins_with};
 use super::surviving_copies::install;
 use super::{Found, Options, Remains, Source, Workspace, cells};
+use crate::commands::restore::Moves;
 use crate::terminal::{self, note};
 
 /// Databases that a message names.
@@ -83,16 +84,16 @@ pub(crate) fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<(
         data.display()
     );
     tidemark_primary::begin_restore(data).with_context(in_data)?;
-    if let Err(error) = recovery.open(data, |remains| fill(remains, recovery, data)) {
+    let filled = recovery.open(data, |remains| fill(remains, recovery, data));
+    let verdict = filled.inspect_err(|_| {
         if let Err(error) = empty(data) {
             note!("note: cannot empty '{}' again: {error}", data.display());
         }
-        return Err(error);
-    }
+    })?;
     let data = data.display();
     writeln!(
         terminal::stdout(),
-        "'{data}' is complete: `tidemark primary --data {data}` begins the cluster again, and other nodes join it"
+        "'{data}' {verdict}: `tidemark primary --data {data}` begins the cluster again, and other nodes join it"
     )?;
     Ok(())
 }
@@ -119,14 +120,15 @@ impl Target<'_> {
     }
 }
 
-fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &Path) -> anyhow::Result<()> {
+/// Returns the verdict of [`find_all`].
+fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &Path) -> anyhow::Result<String> {
     let workspace = remains.workspace;
     let target = Target {
         data,
         replayed: workspace.new_path(),
     };
     std::fs::create_dir(&target.replayed).context("make a scratch folder")?;
-    let positions = find_all(remains, recovery, Some(&target))?;
+    let (positions, verdict) = find_all(remains, recovery, Some(&target))?;
     let epoch = new_epoch(
         positions
             .values()
@@ -147,15 +149,17 @@ fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &Path) -> anyhow::R
     }
     wait_past(epoch);
     let ended = tidemark_primary::end_restore(data, positions, epoch);
-    ended.with_context(|| format!("write to '{}'", data.display()))
+    ended.with_context(|| format!("write to '{}'", data.display()))?;
+    Ok(verdict)
 }
 
-/// Finds and prints the state of every database, and writes it below `target`. Returns the positions of those with content.
+/// Finds and prints the state of every database, and writes it below `target`. Returns the positions of those with content,
+/// and the words that say how complete a cell of them is.
 fn find_all(
     remains: &Remains<'_>,
     recovery: Recovery<'_>,
     target: Option<&Target<'_>>,
-) -> anyhow::Result<HashMap<DatabaseId, Position>> {
+) -> anyhow::Result<(HashMap<DatabaseId, Position>, String)> {
     let Recovery {
         options,
         goal,
@@ -199,13 +203,13 @@ fn find_all(
             positions.insert(database, found.proved.position);
         }
     }
-    let mut gone = Vec::new();
-    for database in databases(remains)? {
+    let (mut gone, present) = (BTreeSet::new(), databases(remains)?);
+    for &database in &present {
         if catalogue.get(database).is_some() {
             continue;
         }
         match remains.unlisted(database, &listing, &catalogue)? {
-            None => gone.push(database),
+            None => drop(gone.insert(database)),
             Some(it) if it.is_of_earlier_cell && abandoned == Abandoned::IsNoted => {
                 remains.workspace.note(format!("{}: {}", it.name, it.text));
             }
@@ -214,6 +218,14 @@ fn find_all(
                 lacking.push(it.name);
             }
         }
+    }
+    if remains.has_cells && !gone.is_empty() {
+        // A database that came back has the history of each earlier stay under another local id.
+        let moves = Moves::read(remains).context("read the catalogue's record of moves")?;
+        let uuids = gone.into_iter().map(|local| moves.uuid_of(local));
+        gone = uuids
+            .filter(|uuid| catalogue.get(catalogue.local(*uuid)).is_none())
+            .collect();
     }
     if !gone.is_empty() {
         let why = match goal {
@@ -225,9 +237,25 @@ fn find_all(
         };
         remains.workspace.note(format!(
             "the catalogue does not list {}: {why}. `tidemark restore --database UUID` gets such a database as a file",
-            some_of(&gone)
+            some_of(&Vec::from_iter(gone))
         ));
     }
+    let recorded = remains.sources.iter().filter(|it| !remains.is_earlier(it));
+    let recorded = recorded.flat_map(|it| it.ends.positions.keys());
+    let is_lost = |it: &&DatabaseId| {
+        **it != DatabaseId::CATALOGUE && !present.contains(it) && catalogue.get(**it).is_none()
+    };
+    let lost = Vec::from_iter(BTreeSet::from_iter(recorded.filter(is_lost)));
+    if !lost.is_empty() {
+        remains.workspace.note(format!(
+            "no source has the history of {} any more. The catalogue does not list them, so only their past is lost",
+            some_of(&lost)
+        ));
+    }
+    let limit = remains.limit(goal);
+    limit
+        .iter()
+        .try_for_each(|limit| writeln!(out, "{limit}"))?;
     ensure!(
         lacking.is_empty() || options.accept_loss,
         "writes to {} are missing, or may be, and nothing was written. Add sources that have them, or give them up with \
@@ -241,7 +269,20 @@ fn find_all(
              also names the databases that were created, moved or deleted after these states"
         )?;
     }
-    Ok(positions)
+    let is_known = remains
+        .sources
+        .iter()
+        .any(|it| !remains.is_earlier(it) && it.ends_ms().is_some());
+    let verdict = match (lacking.is_empty(), limit, is_known) {
+        (false, ..) => format!(
+            "lacks writes to {}, or may, and has the rest",
+            some_of(&lacking)
+        ),
+        (true, None, _) => "is complete".to_owned(),
+        (true, Some(_), true) => "is complete up to that time".to_owned(),
+        (true, Some(_), false) => "has all that the sources have".to_owned(),
+    };
+    Ok((positions, verdict))
 }
 
 fn find<'s>(
@@ -382,8 +423,9 @@ fn keep_replayed(found: &Found<'_>, directory: &Path) -> anyhow::Result<()> {
 fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<PathBuf>> {
     let backups: Vec<_> = remains.sources.iter().filter(|it| it.is_backup()).collect();
     let cells: BTreeSet<_> = backups.iter().map(|backup| backup.epoch).collect();
-    let all = databases(remains)?.into_iter();
-    for database in all.chain([DatabaseId::CATALOGUE]) {
+    let mut all = databases(remains)?;
+    all.insert(DatabaseId::CATALOGUE);
+    for &database in &all {
         for cell in &cells {
             let mut ends = Vec::new();
             for backup in backups.iter().filter(|backup| backup.epoch == *cell) {
@@ -394,6 +436,9 @@ fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<PathBuf>> {
                 backup.fetch_all_of(database)?;
             }
         }
+    }
+    // This comes last, because a branch needs its parent's history from the same backup.
+    for &database in &all {
         backups
             .iter()
             .try_for_each(|it| it.drop_part_of(database))?;

@@ -9,7 +9,7 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use tidemark_archive::Salvage;
+use tidemark_archive::{Ends, Salvage};
 use tidemark_consensus::SalvagedLog;
 use tidemark_engine::Stored;
 use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup};
@@ -20,7 +20,7 @@ use tidemark_server::config::JurisdictionStore;
 use tokio::runtime::Handle;
 
 use super::forks::Link;
-use super::{Options, Workspace};
+use super::{Options, Workspace, ends};
 
 const DATABASES: &str = "databases";
 const HISTORY: &str = "archive";
@@ -35,6 +35,8 @@ pub(crate) struct Source {
     pub(super) databases: Option<PathBuf>,
     /// The folder of a history, or the one that a backup is fetched to.
     pub(super) history: Option<PathBuf>,
+    /// How far its histories should go. It is read before them, because a voter may still be writing.
+    pub(super) ends: Ends,
     pub(super) log: Option<SalvagedLog>,
     /// The batches that a backup has lost.
     pub(super) gaps: Vec<BatchGap>,
@@ -149,6 +151,7 @@ impl Source {
             name: directory.display().to_string(),
             databases: folder(DATABASES),
             history: folder(HISTORY),
+            ends: ends::read(&directory.join(HISTORY)),
             log: SalvagedLog::read(directory),
             is_unfinished: restore_is_unfinished(directory),
             ..Self::default()
@@ -164,6 +167,7 @@ impl Source {
             return Ok(Self {
                 name: folder.display().to_string(),
                 history: Some(folder.to_owned()),
+                ends: ends::read(folder),
                 ..Self::default()
             });
         };
@@ -193,7 +197,7 @@ impl Source {
                 ..Self::default()
             };
             match fetch {
-                Ok(fetch) => source.set_backup(fetch, workspace),
+                Ok(fetch) => source.set_backup(fetch, workspace)?,
                 Err(error) if !is_readable => bail!(error),
                 Err(error) => {
                     source.epoch = Some(epoch);
@@ -212,7 +216,12 @@ impl Source {
         Ok(sources)
     }
 
-    fn set_backup(&mut self, fetch: Download, workspace: &Workspace) {
+    fn set_backup(&mut self, fetch: Download, workspace: &Workspace) -> anyhow::Result<()> {
+        let (ends, damage) = Handle::current().block_on(fetch.ends())?;
+        for damage in damage {
+            workspace.note(format!("{}: {damage}", self.name));
+        }
+        self.ends = ends;
         for jurisdiction in fetch.elsewhere() {
             workspace.note(format!(
                 "{}: databases of jurisdiction {jurisdiction} are copied to a place of its own, where there is none of this \
@@ -224,6 +233,7 @@ impl Source {
         self.gaps = fetch.gaps();
         let fetched = RefCell::default();
         self.backup = Some(Backup { fetch, fetched });
+        Ok(())
     }
 
     /// What it is, in a few words.

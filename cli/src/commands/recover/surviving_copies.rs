@@ -271,6 +271,7 @@ impl<'s> Remains<'s> {
                 self.workspace.note(format!("{}: {damage}", source.name));
             }
         }
+        self.note_short_histories(&evidence);
         // Earlier versions left a database that was empty at a restore in its first epoch. Both cells used the same positions.
         let mentions = evidence.mentions().into_iter();
         let newest = mentions.filter(|it| it.source.epoch == self.epoch);

@@ -16,11 +16,11 @@ const READ_WAIT: Duration = Duration::from_secs(60);
 
 /// The moves into and out of a cell, oldest first.
 #[derive(Default)]
-pub(super) struct Moves(Vec<MoveRow>);
+pub(crate) struct Moves(Vec<MoveRow>);
 
 impl Moves {
     /// Reads them from the newest catalogue. It also knows where a database was before it came here.
-    pub(super) fn read(remains: &Remains<'_>) -> anyhow::Result<Self> {
+    pub(crate) fn read(remains: &Remains<'_>) -> anyhow::Result<Self> {
         let (directory, id) = (remains.workspace.new_path(), DatabaseId::CATALOGUE);
         std::fs::create_dir(&directory)?;
         let file = Prepared::path_in(&directory);
@@ -52,7 +52,7 @@ impl Moves {
         rows.map(Self).context("a row is malformed")
     }
 
-    pub(super) fn uuid_of(&self, local: DatabaseId) -> DatabaseId {
+    pub(crate) fn uuid_of(&self, local: DatabaseId) -> DatabaseId {
         let arrival = self.0.iter().find(|row| row.target == local);
         arrival.map_or(local, |row| row.uuid)
     }

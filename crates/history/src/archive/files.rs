@@ -4,11 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use parking_lot::Mutex;
-use tidemark_archive::ArchiveError;
+use tidemark_archive::{ArchiveError, Ends};
 use tidemark_protocol::DatabaseId;
 
-use super::writer::Writer;
 use super::{Archive, HistoryError, SyncedFiles};
 
 impl Archive {
@@ -29,13 +27,13 @@ impl Archive {
     }
 
     /// Syncs what was recorded, and returns the files that were synced since the last call. The first call returns none, so
-    /// the caller must list all files after it.
-    pub(crate) async fn take_synced_files(&self) -> Result<SyncedFiles, HistoryError> {
-        let flushed = self.ask(Writer::write_and_sync).await;
-        flushed.map_err(|_| HistoryError::Stopped)?;
-        let fresh = self.shared.synced_files.get_or_init(Mutex::default);
-        let mut fresh = fresh.lock();
-        Ok(std::mem::take(&mut *fresh))
+    /// the caller must list all files after it. Also returns the ends of these files' histories, or of `all`.
+    pub(crate) async fn take_synced_files(
+        &self,
+        all: bool,
+    ) -> Result<(SyncedFiles, Ends), HistoryError> {
+        let taken = self.ask(move |writer| writer.take_synced(all)).await;
+        taken.map_err(|_| HistoryError::Stopped)
     }
 
     /// Counts the sweeps that removed files.

@@ -12,15 +12,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use tidemark_archive::image::{self, ImageHeader};
-use tidemark_archive::{Appender, ArchiveError, History, Merge, MissingTail, Start};
+use tidemark_archive::{Appender, ArchiveError, Ends, History, Merge, MissingTail, Start};
 use tidemark_engine::{Database, Options, genesis_position};
 use tidemark_host::sync_directory;
 use tidemark_protocol::{Catalogue, DatabaseId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
 
 use super::coverage::{self, Coverage};
-use super::files::{failed, folders};
+use super::files::{failed, folders, remove_if_present};
 use super::retention::{note_deleted, noted_deleted};
-use super::{FOLDER, HistoryError, OWNER, PAGES, SCRATCH, ScratchFolder};
+use super::{EndsFile, FOLDER, HistoryError, OWNER, PAGES, SCRATCH, ScratchFolder};
 
 /// The data directory of a recovered cell, with its databases in place.
 #[derive(Debug)]
@@ -118,6 +118,7 @@ pub fn inherit_history(
         };
         begun.map_err(io::Error::other)?;
     }
+    EndsFile::create(&root, now_ms)?;
     let coverage = Coverage {
         since_ms: now_ms,
         index: Some(index),
@@ -244,6 +245,8 @@ pub(super) fn move_inherited(data: &Path, root: &Path) -> io::Result<()> {
         copy_deletion_mark(&from, &directory)?;
         std::fs::remove_dir_all(&from[0])?;
     }
+    // The archive finds the ends of the histories that it does not know.
+    remove_if_present(&inherited.join(Ends::FILE))?;
     let coverage = std::fs::read(inherited.join(coverage::FILE))?;
     tidemark_host::replace_file(&root.join(coverage::FILE), &coverage)?;
     // The removal must be durable: a later start must not put this `reach` over a newer one.

@@ -5,7 +5,8 @@
 //!
 //! 1. The state machine passes each transaction in log order ([`Archive::record`]), before it is applied. If the history
 //!    lacks the state before it, [`base_image`] writes an image of that state.
-//! 2. The [`writer`] compresses some seconds of transactions at once into the files of `tidemark_archive`.
+//! 2. The [`writer`] compresses some seconds of transactions at once into the files of `tidemark_archive`, and notes in
+//!    the [`ends_file`] how far they go.
 //! 3. The files are synced before the log is purged ([`Archive::sync`]). After a crash, the log replays the rest.
 //! 4. [`retention`] removes what is too old, and more when the disk gets full.
 //! 5. [`restore_test`] regularly rebuilds the states and compares their checksums.
@@ -23,6 +24,7 @@ mod blocks;
 mod branch_file;
 mod coverage;
 pub(crate) mod disk_space;
+mod ends_file;
 mod error;
 mod files;
 mod idle;
@@ -62,6 +64,7 @@ use self::backup_status::BackupStatus;
 use self::base_image::IMAGES_MAX;
 use self::coverage::Coverage;
 pub use self::coverage::history_is_whole;
+use self::ends_file::EndsFile;
 pub use self::error::HistoryError;
 pub(crate) use self::files::{ScratchFolder, remove_if_present};
 pub use self::inherit::{RestoredCell, inherit_history};
@@ -189,7 +192,9 @@ impl Archive {
         let is_new = index.is_none() && shared.coverage.lock().is_whole;
         let backfill = BackfillState::open(&root, &shared, is_new, registry);
         let clock = Arc::clone(&environment.clock);
-        let writer = Writer::new(root.clone(), clock, Arc::clone(&shared));
+        let (ends, unknown) = EndsFile::open(&root)?;
+        *shared.grown.lock() = unknown;
+        let writer = Writer::new(root.clone(), clock, Arc::clone(&shared), ends);
         Ok(Arc::new(Self {
             root,
             retention: config.retention,
@@ -418,9 +423,14 @@ impl Archive {
             if self.shared.paused.load(Ordering::Acquire) {
                 self.resume().await;
             }
-            if self.shared.queued.load(Ordering::Acquire) > 0 {
+            let has_grown = !self.shared.grown.lock().is_empty();
+            if has_grown || self.shared.queued.load(Ordering::Acquire) > 0 {
+                let written = self.ask(|writer| {
+                    writer.write_all();
+                    writer.note_ends();
+                });
                 // A writer that panicked has logged that.
-                let _ = self.ask(Writer::write_all).await;
+                let _ = written.await;
             }
         }
     }

@@ -127,9 +127,14 @@ impl Archive {
             if !matches!(swept, Ok(None)) || !directory.exists() {
                 shared.removals.fetch_add(1, Ordering::AcqRel);
             }
-            swept
+            swept.map(|begins| (begins, !directory.exists()))
         });
-        if let Some(begins) = swept.await?? {
+        let (begins, has_expired) = swept.await??;
+        if has_expired {
+            // A writer that panicked has logged that.
+            let _ = self.ask(move |writer| writer.note_expired(database)).await;
+        }
+        if let Some(begins) = begins {
             tracing::info!(%database, %begins, "old history was removed");
         }
         Ok(())

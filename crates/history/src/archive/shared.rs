@@ -1,6 +1,6 @@
 //! The state that the archive shares with its writer and with the threads that write images.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -40,6 +40,8 @@ pub(super) struct Shared {
     pub(super) is_paused: Gauge,
     /// These files were synced since the uploader last asked. Without an uploader it is never set.
     pub(super) synced_files: OnceLock<Mutex<SyncedFiles>>,
+    /// The histories of these databases may go further than the file `ends` says.
+    pub(super) grown: Mutex<BTreeSet<DatabaseId>>,
 }
 
 impl Shared {
@@ -58,17 +60,19 @@ impl Shared {
             written: Counter::default(),
             is_paused: Gauge::default(),
             synced_files: OnceLock::new(),
+            grown: Mutex::default(),
         }
     }
 
-    /// Reports a file that was written and synced to the uploader.
+    /// Reports a file that was written and synced to the writer and to the uploader.
     pub(super) fn report_synced(&self, path: &Path) {
+        let name = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
+        let database = path.parent().and_then(name);
+        let database: Option<DatabaseId> = database.and_then(|name| name.parse().ok());
+        self.grown.lock().extend(database);
         let Some(fresh) = self.synced_files.get() else {
             return;
         };
-        let name = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
-        let database = path.parent().and_then(name);
-        let database = database.and_then(|name| name.parse().ok());
         // Retention may have removed the file.
         let length = std::fs::metadata(path).ok().map(|file| file.len());
         if let (Some(database), Some(name), Some(length)) = (database, name(path), length) {

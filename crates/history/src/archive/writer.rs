@@ -1,18 +1,19 @@
 //! Writes the recorded transactions of all databases. The writer knows the end of each history that it wrote to, and holds
 //! no file open.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tidemark_archive::{Appender, ArchiveError};
+use parking_lot::Mutex;
+use tidemark_archive::{Appender, ArchiveError, Ends};
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::{DatabaseId, Transaction};
+use tidemark_protocol::{DatabaseId, Epoch, Seq, Transaction};
 
 use super::files::failed;
-use super::{Shared, disk_space};
+use super::{EndsFile, Shared, SyncedFiles, disk_space};
 
 /// At most this many bytes of one database wait in memory. They are compressed together.
 const DATABASE_BYTES_MAX: usize = 8 << 20;
@@ -44,10 +45,16 @@ pub(super) struct Writer {
 
     /// These files were written since the last sync.
     unsynced: HashSet<PathBuf>,
+    ends: EndsFile,
 }
 
 impl Writer {
-    pub(super) fn new(root: PathBuf, clock: Arc<dyn Clock>, shared: Arc<Shared>) -> Self {
+    pub(super) fn new(
+        root: PathBuf,
+        clock: Arc<dyn Clock>,
+        shared: Arc<Shared>,
+        ends: EndsFile,
+    ) -> Self {
         Self {
             root,
             clock,
@@ -56,6 +63,7 @@ impl Writer {
             waiting_bytes: 0,
 
             unsynced: HashSet::new(),
+            ends,
         }
     }
 
@@ -156,6 +164,7 @@ impl Writer {
         match written {
             Ok(bytes) => {
                 self.shared.written.inc_by(bytes);
+                self.shared.grown.lock().insert(database);
                 self.unsynced.insert(tail.end.path().to_owned());
                 tail.waiting.clear();
                 let bytes = std::mem::take(&mut tail.bytes);
@@ -187,6 +196,73 @@ impl Writer {
         self.write_all();
         let unsynced = std::mem::take(&mut self.unsynced);
         self.sync_or_interrupt(&unsynced);
+        self.note_ends();
+    }
+
+    /// Notes the ends of the histories that have grown.
+    pub(super) fn note_ends(&mut self) {
+        let grown = std::mem::take(&mut *self.shared.grown.lock());
+        let known = &self.ends.ends().positions;
+        let changes = grown.into_iter().filter_map(|database| {
+            let end = match self.tails.get(&database) {
+                Some(tail) => (tail.end.last().epoch, tail.end.last().seq),
+                // The restore test reports a folder that cannot be read.
+                None => Ends::find(&self.root.join(database.to_string())).ok()??,
+            };
+            (end.1 != Seq::ZERO && Some(&end) > known.get(&database)).then_some((database, end))
+        });
+        let changes = changes.collect();
+        self.update_ends(changes);
+    }
+
+    /// Notes that retention has removed the whole history of a database.
+    pub(super) fn note_expired(&mut self, database: DatabaseId) {
+        // The first update after a start must have all histories.
+        self.note_ends();
+        self.update_ends([(database, (Epoch::FIRST, Seq::ZERO))].into());
+    }
+
+    fn update_ends(&mut self, positions: BTreeMap<DatabaseId, (Epoch, Seq)>) {
+        if positions.is_empty() {
+            return;
+        }
+        let changes = Ends {
+            complete_ms: self.complete_ms(),
+            is_whole: false,
+            positions,
+        };
+        if let Err(error) = self.ends.update(changes) {
+            tracing::warn!(%error, "cannot note where the histories end");
+        }
+    }
+
+    /// Returns the time up to which the ends are those of the databases. It stands still while a history lacks a newest state.
+    fn complete_ms(&self) -> u64 {
+        let is_paused = self.shared.paused.load(Ordering::Acquire);
+        match self.shared.coverage.lock().is_whole && !is_paused {
+            true => self.clock.unix_ms(),
+            false => self.ends.ends().complete_ms,
+        }
+    }
+
+    /// Syncs all files. Returns those that were synced since the last call, and the ends of their histories or of `all`.
+    pub(super) fn take_synced(&mut self, all: bool) -> (SyncedFiles, Ends) {
+        self.write_and_sync();
+        let fresh = self.shared.synced_files.get_or_init(Mutex::default);
+        let files = std::mem::take(&mut *fresh.lock());
+        // Another thread may have reported a file since the sync.
+        self.note_ends();
+        let known = &self.ends.ends().positions;
+        let end = |(database, _): &(DatabaseId, _)| Some((*database, *known.get(database)?));
+        let ends = Ends {
+            complete_ms: self.complete_ms(),
+            is_whole: all,
+            positions: match all {
+                true => known.clone(),
+                false => files.keys().filter_map(end).collect(),
+            },
+        };
+        (files, ends)
     }
 
     /// Like [`Self::write_and_sync`], for one database.
@@ -209,6 +285,9 @@ impl Writer {
     /// Makes all recorded transactions durable, and notes that the history covers the log up to `index`.
     pub(super) fn sync(&mut self, index: Option<u64>) {
         self.write_and_sync();
+        if let Err(error) = self.ends.sync() {
+            tracing::warn!(%error, "cannot note where the histories end");
+        }
         if self.shared.paused.load(Ordering::Acquire) {
             // Some of these entries were not recorded.
             self.shared.restart_coverage(self.clock.unix_ms());

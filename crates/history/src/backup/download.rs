@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use tidemark_archive::Ends;
 use tidemark_host::Backoff;
 use tidemark_protocol::{DatabaseId, Epoch};
 use tokio::sync::RwLock;
@@ -21,14 +22,14 @@ use tokio::time::sleep;
 
 use super::gaps::{BatchGap, Batches};
 use super::object_names::{
-    COVERAGE_FILE, ELSEWHERE, OBJECT_BYTES_MAX, database_of, is_batch, is_image, missing,
+    COVERAGE_FILE, ELSEWHERE, OBJECT_BYTES_MAX, database_of, is_batch, is_ends, is_image, missing,
     name_prefix, part_of, split_jurisdiction,
 };
-use super::{BackupError, BackupStore, batch, blocking, io};
+use super::{BackupError, BackupStore, batch, blocking, ends, io};
 use crate::archive::remove_if_present;
 
 /// This many objects are downloaded at a time.
-const AT_ONCE: usize = 8;
+pub(super) const AT_ONCE: usize = 8;
 /// An object is retried this often, the first time without a pause. A download of hours meets passing failures.
 const RETRIES_MAX: usize = 6;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -47,6 +48,8 @@ pub struct Download {
     /// Jurisdictions whose databases are in stores that are not given.
     elsewhere: Vec<String>,
     batches: Batches,
+    /// The names of the objects that say how far the histories go.
+    ends: Vec<String>,
 }
 
 /// One of the backups in a store.
@@ -113,6 +116,7 @@ struct Listed {
     epoch: u32,
     files: BTreeMap<String, Ranges>,
     batches: Vec<String>,
+    ends: Vec<String>,
     /// These jurisdictions have a store of their own. Those in `found` have objects of this backup in the stores that were
     /// given.
     elsewhere: BTreeSet<String>,
@@ -124,7 +128,10 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, Listed)>, Back
     let mut backups: BTreeMap<String, Listed> = BTreeMap::new();
     for (name, _) in store.list().await? {
         let (jurisdiction, name) = split_jurisdiction(&name);
-        let is_inside = part_of(name).is_some() || is_batch(name) || name.starts_with(ELSEWHERE);
+        let is_inside = part_of(name).is_some()
+            || is_batch(name)
+            || is_ends(name)
+            || name.starts_with(ELSEWHERE);
         let (backup, name) = match name.split_once('/') {
             Some((backup, name)) if !is_inside => (backup, name),
             // The URL names one backup.
@@ -141,6 +148,9 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, Listed)>, Back
             ranges.remote.push((range, full));
         } else if is_batch(name) {
             listed.batches.push(full);
+        } else if is_ends(name) {
+            listed.ends.push(full);
+            continue;
         } else if let Some(name) = name.strip_prefix(ELSEWHERE) {
             let (name, _key) = name.split_once('.').unwrap_or((name, ""));
             listed.elsewhere.insert(name.to_owned());
@@ -207,7 +217,8 @@ impl Download {
         };
         let parts = listed.files.values().flat_map(|ranges| &ranges.remote);
         let parts = parts.map(|(_, name)| name);
-        backup.check_keys(parts.chain(&listed.batches).map(String::as_str))?;
+        let names = parts.chain(&listed.batches).chain(&listed.ends);
+        backup.check_keys(names.map(String::as_str))?;
         let is_wanted = |file: &str| wanted.is_none_or(|wanted| wanted.contains(file));
         let files = listed.files.into_iter();
         let mut download = Self {
@@ -220,6 +231,7 @@ impl Download {
                 .cloned()
                 .collect(),
             batches: Batches::default(),
+            ends: listed.ends,
         };
         download.add_batches(listed.batches, &is_wanted).await?;
         Ok(download)
@@ -245,6 +257,11 @@ impl Download {
     pub fn gaps(&self) -> Vec<BatchGap> {
         // The batches of all stores are numbered together.
         self.batches.gaps(self.elsewhere.is_empty())
+    }
+
+    /// Downloads how far the histories should go. Also returns a sentence for each of these objects that is damaged.
+    pub async fn ends(&self) -> Result<(Ends, Vec<String>), BackupError> {
+        ends::read(&self.backup, self.ends.clone()).await
     }
 
     /// When the newest transaction in a sound batch was committed, in milliseconds since 1970.

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `files/<uuid>/<file>/<from>-<to>` | those bytes of the file |
 //! | `log/<when>-<number>` | a batch of small ranges of many files: what was added within some seconds |
+//! | `ends/<when>-<number>` | the last positions that were uploaded, of some databases or of all |
 //! | `complete` | says that the first upload of every database has ended |
 //! | `elsewhere/<jurisdiction>` | says that databases of this jurisdiction are in a store of its own |
 //!
@@ -15,6 +16,7 @@
 //! - `bucket` and `http_client` make the client of an S3 store. `refusal` distinguishes its refusals from passing failures.
 //! - `claim` keeps two cells from sharing a prefix.
 //! - `download` rebuilds the files, for `tidemark restore`. `gaps` finds the batches that are damaged or missing.
+//!   `ends` reads how far the histories should go.
 //! - `restore_test` regularly restores databases from the backup, and compares their checksums.
 //! - `encryption` encrypts the objects, if there is a key. An encrypted object is named `<object>.<key>`, and `keys/<key>`
 //!   in the store says that this key was used.
@@ -24,6 +26,7 @@ mod bucket;
 mod claim;
 mod download;
 mod encryption;
+mod ends;
 mod error;
 mod gaps;
 mod http_client;

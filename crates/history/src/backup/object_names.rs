@@ -8,6 +8,8 @@ use tidemark_protocol::DatabaseId;
 const FILES: &str = "files/";
 /// The prefix of batches.
 pub(super) const BATCHES: &str = "log/";
+/// The prefix of objects that say how far the histories go.
+pub(super) const ENDS: &str = "ends/";
 /// The prefix of markers which say that a jurisdiction has a store of its own.
 pub(super) const ELSEWHERE: &str = "elsewhere/";
 /// This prefix and the name of a jurisdiction stand for that jurisdiction's store.
@@ -41,6 +43,10 @@ pub(super) fn name_prefix(jurisdiction: Option<&str>) -> String {
 
 pub(super) fn is_batch(name: &str) -> bool {
     split_jurisdiction(name).1.starts_with(BATCHES)
+}
+
+pub(super) fn is_ends(name: &str) -> bool {
+    split_jurisdiction(name).1.starts_with(ENDS)
 }
 
 /// Whether this is [`COMPLETE`], with or without the name of a key.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod ends;
 mod faulty_store;
 mod links;
 mod removal;
@@ -19,7 +20,8 @@ use object_store::ObjectStore;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use parking_lot::Mutex;
-use tidemark_archive::History;
+use tidemark_archive::{Ends, History};
+use tidemark_protocol::DatabaseId;
 use tokio_util::sync::CancellationToken;
 
 use self::faulty_store::{Fault, counted, faulty};
@@ -54,9 +56,25 @@ async fn assert_backup_matches(store: &BackupStore, voter: &Voter, here: &Folder
         let of_this = archive.files_of(database).await.unwrap();
         files.extend(of_this.iter().map(|(name, _)| format!("{database}/{name}")));
     }
+    assert_eq!(behind_their_ends(store).await, []);
     assert!(files.len() >= 3, "{files:?}");
     for file in files {
         let [here, there] = [here, there.path()].map(|folder| std::fs::read(folder.join(&file)));
         assert!(here.unwrap() == there.unwrap(), "{file} is another");
     }
+}
+
+/// Downloads the backup. Returns the databases whose files do not go as far as its ends say.
+async fn behind_their_ends(store: &BackupStore) -> Vec<DatabaseId> {
+    let there = tempfile::tempdir().unwrap();
+    let download = Download::begin(store, there.path()).await.unwrap();
+    let (ends, damage) = download.ends().await.unwrap();
+    assert!(ends.is_whole && damage.is_empty(), "{damage:?}");
+    let mut behind = Vec::new();
+    for (database, end) in ends.positions {
+        download.database(database).await.unwrap();
+        let found = Ends::find(&there.path().join(database.to_string())).unwrap();
+        behind.extend((found < Some(end)).then_some(database));
+    }
+    behind
 }

@@ -4,6 +4,7 @@
 //!    day ([`obsolete_objects`]). There is one pass at the start, and one each day.
 //! 2. During and between passes, the uploader sends the new bytes every few seconds. It syncs them first: the backup must
 //!    not have bytes that a power cut takes from the local files.
+//! 3. After the bytes, it uploads how far their histories go now ([`ends`]).
 //!
 //! When the store does not answer, the uploader waits, and the bytes wait on the local disk. Nothing waits for the uploader.
 //! If the store does not remove old objects, the next pass asks it again.
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
+use tidemark_archive::Ends;
 use tidemark_host::Backoff;
 use tidemark_protocol::{DatabaseId, with_causes};
 use tokio::time::{Instant, sleep, timeout};
@@ -26,10 +28,10 @@ use tokio_util::sync::CancellationToken;
 use super::batch::{Batch, Piece};
 use super::object_names::{
     BATCHES, COMPLETE, COVERAGE_FILE, ELSEWHERE, OBJECT_BYTES_MAX, database_of, in_order, is_batch,
-    is_image, missing, name_prefix, part_name, part_of, says_complete, split_jurisdiction,
+    is_ends, is_image, missing, name_prefix, part_name, part_of, says_complete, split_jurisdiction,
 };
 use super::store::Remaining;
-use super::{BackupError, BackupStore, io};
+use super::{BackupError, BackupStore, ends, io};
 use crate::Databases;
 use crate::archive::{Archive, HistoryError, SyncedFiles};
 
@@ -109,9 +111,11 @@ pub(super) struct Uploader {
     name_prefixes: HashMap<DatabaseId, Option<String>>,
     /// This is the content of [`COVERAGE_FILE`] that was uploaded last.
     coverage: Bytes,
-    /// The names of this run's batches begin with this. They sort by age, and no other run has them.
-    batch: String,
+    /// The names of this run's batches and ends have this in them. They sort by age, and no other run has them.
+    run: String,
     batches: u64,
+    /// Counts the rounds that uploaded ends.
+    rounds: u64,
     /// Counts the bytes of all batches so far.
     batch_bytes: u64,
     looked: Instant,
@@ -121,7 +125,7 @@ pub(super) struct Uploader {
 #[derive(Debug, Default)]
 struct Stored {
     files: BTreeMap<String, Vec<Part>>,
-    /// Each batch has the time at which it was written.
+    /// The batches and the ends, each with the time at which it was written.
     batches: Vec<(String, u64)>,
     is_complete: bool,
 }
@@ -145,7 +149,7 @@ impl Uploader {
         let [a, b, c, d, ..] = archive.random_bytes();
         let unique = u32::from_be_bytes([a, b, c, d]);
         // From now on the archive reports synced files. The first pass finds the earlier ones.
-        archive.take_synced_files().await?;
+        archive.take_synced_files(false).await?;
         archive.note_uploaded(began_ms, false);
         Ok(Self {
             databases,
@@ -156,8 +160,9 @@ impl Uploader {
             gone: HashSet::new(),
             name_prefixes: HashMap::new(),
             coverage: Bytes::new(),
-            batch: format!("{BATCHES}{began_ms:016x}-{unique:08x}"),
+            run: format!("{began_ms:016x}-{unique:08x}"),
             batches: 0,
+            rounds: 0,
             batch_bytes: 0,
             looked: Instant::now(),
             archive,
@@ -198,6 +203,12 @@ impl Uploader {
         let databases = self.archive.histories().await?;
         if self.ahead.is_none() {
             self.ahead = Some(databases.iter().copied().collect());
+        }
+        if !stored.is_complete {
+            // The first upload may take hours. Until it ends, a restore must see what the backup lacks.
+            let (written, ends) = self.archive.take_synced_files(true).await?;
+            self.waiting.extend(written);
+            self.send_ends(ends).await?;
         }
         // An unknown jurisdiction may be known by now.
         self.name_prefixes
@@ -245,9 +256,9 @@ impl Uploader {
             needed.first = first_batch;
             needed.bytes = self.batch_bytes - bytes_before;
         });
-        // Upload the coverage again, because the old batches that have it will be removed.
+        // Upload the coverage and all ends again, because the old objects that have them will be removed.
         self.coverage = Bytes::new();
-        self.upload_changes().await?;
+        self.upload_round(true).await?;
         if !stored.is_complete {
             self.create(COMPLETE, Bytes::new()).await?;
         }
@@ -309,7 +320,7 @@ impl Uploader {
                     written_ms,
                     name,
                 });
-            } else if is_batch(&name) {
+            } else if is_batch(&name) || is_ends(&name) {
                 stored.batches.push((name, written_ms));
             } else if says_complete(&name) {
                 stored.is_complete = true;
@@ -320,16 +331,22 @@ impl Uploader {
 
     /// Uploads the bytes that were written since the last call.
     pub(super) async fn upload_changes(&mut self) -> Result<(), TaskError> {
+        self.upload_round(false).await
+    }
+
+    /// Uploads the new bytes, and then the ends of their histories or of `all`.
+    async fn upload_round(&mut self, all: bool) -> Result<(), TaskError> {
         self.looked = Instant::now();
         let now_ms = self.archive.now_ms();
         let mut batches: BTreeMap<String, Batch> = BTreeMap::new();
-        let written = self.archive.take_synced_files().await?;
+        let (written, mut ends) = self.archive.take_synced_files(all).await?;
         self.waiting.extend(written);
         for ((database, name), length) in std::mem::take(&mut self.waiting) {
             let known = self.uploaded.get(&database);
             let is_ahead = |ahead: &HashSet<_>| ahead.contains(&database);
             if known.is_none() && self.ahead.as_ref().is_none_or(is_ahead) {
                 self.waiting.insert((database, name), length);
+                ends.positions.remove(&database);
                 continue;
             }
             let from = known.and_then(|files| files.get(&name)).copied();
@@ -377,6 +394,7 @@ impl Uploader {
             self.coverage = coverage;
         }
         self.send("", own).await?;
+        self.send_ends(ends).await?;
         if is_complete {
             self.archive.note_uploaded(now_ms, true);
             self.archive.upload_status().stopped.set(0);
@@ -425,8 +443,30 @@ impl Uploader {
         self.create(&name, batch.finish()).await
     }
 
+    /// The first store gets all of these ends, so a restore notices if another store lags. The store of a jurisdiction gets
+    /// those of its databases, because it can be read alone.
+    async fn send_ends(&mut self, ends: Ends) -> Result<(), BackupError> {
+        if ends.positions.is_empty() {
+            return Ok(());
+        }
+        let name = ends::name(&self.run, self.rounds, &ends);
+        self.rounds += 1;
+        for jurisdiction in self.store.jurisdictions.keys() {
+            let prefix = name_prefix(Some(jurisdiction));
+            let is_there = |it: &Option<String>| it.as_ref() == Some(&prefix);
+            let mut own = ends.clone();
+            own.positions
+                .retain(|database, _| self.name_prefixes.get(database).is_some_and(is_there));
+            if !own.positions.is_empty() {
+                self.create(&format!("{prefix}{name}"), own.encode().into())
+                    .await?;
+            }
+        }
+        self.create(&name, ends.encode().into()).await
+    }
+
     fn next_batch(&self) -> String {
-        format!("{}-{:08x}", self.batch, self.batches)
+        format!("{BATCHES}{}-{:08x}", self.run, self.batches)
     }
 
     async fn upload_part(
@@ -482,7 +522,7 @@ impl Uploader {
 
 /// Returns the objects that may be removed at `now_ms`:
 ///
-/// - batches from before this pass, which has uploaded all their content again;
+/// - batches and ends from before this pass, which has uploaded all their content again;
 /// - objects that are older than the retention period, if their file is not `here` and was `gone` at the last pass too.
 fn obsolete_objects(
     stored: Stored,
@@ -516,13 +556,13 @@ fn obsolete_objects(
 
 /// Asks the store to remove objects, and returns what it left.
 ///
-/// A lock may hold the batches of the last weeks and no older object, and each store has its own rules. So the batches and
-/// the other objects of each store are tried apart, each kind until a request removes nothing.
+/// A lock may hold the batches of the last weeks and no older object, and each store has its own rules. So the batches, the
+/// ends and the other objects of each store are tried apart, each kind until a request removes nothing.
 async fn remove(store: &BackupStore, names: Vec<String>) -> Remaining {
     let mut kinds: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for name in names {
         let jurisdiction = split_jurisdiction(&name).0.map(str::to_owned);
-        let kind = kinds.entry((!is_batch(&name), jurisdiction));
+        let kind = kinds.entry((!is_batch(&name), is_ends(&name), jurisdiction));
         kind.or_default().push(name);
     }
     let mut left = Remaining::default();

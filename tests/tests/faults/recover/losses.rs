@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use reqwest::Method;
 use tidemark_protocol::DatabaseId;
-use tidemark_tests::{Api, flip_bit};
+use tidemark_tests::{Api, flip_bit, wait};
 
 use super::sources::{add, restore, shop};
-use super::{files, node, start, text, tidemark, write_files};
+use super::{copied, files, node, start, text, tidemark, write_files};
 
 fn copy(from: &Path, home: &Path, name: &str) -> PathBuf {
     let to = home.join(name);
@@ -93,7 +93,17 @@ async fn cut_files_and_unlisted_databases_are_named_losses() {
         "{said}"
     );
     std::fs::remove_dir_all(cut.join(&uuid)).expect("remove a folder");
-    assert_recovers(&[&cut], true, "counts as empty").await;
+    let said = assert_recovers(&[&cut], false, "shop: MISSING").await;
+    assert!(said.contains("its files are missing"), "{said}");
+    // Earlier releases did not record the ends.
+    std::fs::remove_file(cut.join("ends")).expect("remove a file");
+    let unsure = home.join("unsure");
+    let words = [&*cut, Path::new("--data"), &unsure];
+    let said = assert_recovers(&words, true, "counts as empty").await;
+    assert!(
+        said.contains("would not show") && !said.contains("is complete"),
+        "{said}"
+    );
 
     start(&mut voter).await;
     let late = voter.api().create("late").await;
@@ -158,4 +168,68 @@ async fn recoveries_get_epochs_of_their_own_and_an_unfinished_one_is_no_source()
     assert_recovers(&[home], false, "name each of them").await;
     let (ran, _) = restore(text(&old), &["--at", "2001-01-01T00:00:00Z"]).await;
     assert!(!ran.is_ok && ran.said.contains("earliest time"), "{ran:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_without_its_last_block_and_backup_without_its_last_batch_are_named_losses() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    let store = home.join("store");
+    let url = format!("file://{}", store.display());
+    let mut voter = node(home, "voter", &["primary", "--archive", &url]);
+    let uuid = shop(&mut voter).await;
+    add(&voter, "first").await;
+    voter.stop().await;
+    let segment = Path::new(&uuid).join("00000001-0000000000000000.log");
+    let archive = voter.data().join("archive");
+    let early = std::fs::read(archive.join(&segment)).expect("a segment");
+    // The next start begins a new backup. Once that is complete, a write goes into a batch.
+    std::fs::remove_file(archive.join("copy")).expect("remove a file");
+    std::fs::remove_dir_all(&store).expect("remove a folder");
+    start(&mut voter).await;
+    wait::soon("the first upload has ended", async || {
+        let name = std::fs::read_to_string(archive.join("copy")).ok()?;
+        store
+            .join(name.trim())
+            .join("complete")
+            .exists()
+            .then_some(())
+    })
+    .await;
+    add(&voter, "second").await;
+    copied(&voter).await;
+    voter.stop().await;
+
+    let history = copy(&archive, home, "history");
+    let new = home.join("new");
+    for source in [&*history, &*store] {
+        let said = assert_recovers(
+            &[source, "--data".as_ref(), &new],
+            true,
+            "is complete up to",
+        )
+        .await;
+        assert!(said.contains(" ago)"), "{said}");
+        std::fs::remove_dir_all(&new).expect("remove a folder");
+    }
+    std::fs::write(history.join(&segment), early).expect("cut a segment");
+    let has_write = |(name, content): &(PathBuf, Vec<u8>)| {
+        text(name).contains("/log/") && String::from_utf8_lossy(content).contains(&uuid)
+    };
+    let (batch, _) = files(&store).into_iter().rfind(has_write).expect("a batch");
+    std::fs::remove_file(store.join(batch)).expect("remove a batch");
+    for source in [&*history, &*store] {
+        let lost = "shop: MISSING: the writes after position 1.2 up to 1.3 are lost";
+        assert_recovers(&[source], false, lost).await;
+        let (ran, _) = restore(text(source), &[]).await;
+        assert!(
+            !ran.is_ok && ran.said.contains("its files end at 1.2"),
+            "{ran:?}"
+        );
+        let words = [source, "--accept-loss".as_ref(), "--data".as_ref(), &*new];
+        let said = assert_recovers(&words, true, "lacks writes to shop").await;
+        assert!(!said.contains("is complete"), "{said}");
+        std::fs::remove_dir_all(&new).expect("remove a folder");
+    }
+    assert_recovers(&[&history, &store, &voter.data()], true, "position 1.3").await;
 }

@@ -1,10 +1,10 @@
-//! Branches stay whole, here and in the backup, while their parent's history is pruned.
+//! Branches stay whole, here and in the backup, while their ancestors are deleted and their histories expire.
 
-use tidemark_archive::{Link, State};
+use tidemark_archive::{Link, Merge, MissingTail, State};
 use tidemark_protocol::catalogue::Origin;
 
 use super::*;
-use crate::PAGES;
+use crate::{Databases as _, PAGES};
 
 /// Begins the history of a new branch. Returns its first state.
 async fn branch(voter: &Voter, origin: Origin) -> Origin {
@@ -93,4 +93,122 @@ async fn chain_of_branches_outlives_the_pruning_of_its_live_parent() {
     chain.push(branch(&voter, chain[chain.len() - 1]).await);
     assert!(chain[1..].iter().copied().all(is_linked));
     check(&chain).await;
+}
+
+/// Rebuilds the first state of a branch from the histories in `root`. With `recovers`, it first copies the branch's history to
+/// a folder without any other, as a recovery does.
+fn assert_rebuilds(root: &Folder, first: Origin, recovers: bool, story: &str) {
+    let (scratch, name) = (tempfile::tempdir().unwrap(), first.database.to_string());
+    let mut history = History::open(&root.join(&name)).unwrap();
+    if recovers {
+        let (own, staging) = (scratch.path().join(name), scratch.path().join("staging"));
+        let mut merge = Merge::begin(History::open(&own).unwrap(), &staging, PAGES).unwrap();
+        for missing in merge.history().missing_ranges(0, MissingTail::All) {
+            merge.add_segments(&history, missing).unwrap();
+        }
+        merge.add_images(&history).unwrap();
+        assert!(merge.take_losses().is_empty(), "{story}");
+        merge.install().unwrap();
+        history = History::open(&own).unwrap();
+    }
+    let state = State::build(
+        &history,
+        first.position,
+        &scratch.path().join("state"),
+        PAGES,
+    );
+    assert!(state.is_ok(), "{:?}: {story}", state.err());
+}
+
+/// An undeleted database is a branch of a deleted one. At stake: some order of deletions and sweeps leaves a link that leads
+/// nowhere, or a history that never expires.
+#[tokio::test(flavor = "multi_thread")]
+async fn branches_outlive_any_order_of_deletion_undeletion_and_expiry() {
+    let (mut detached, mut undeleted) = (0, 0);
+    for seed in 0..4 {
+        let (home, mut random) = (tempfile::tempdir().unwrap(), fastrand::Rng::with_seed(seed));
+        let voter = Voter::start(home.path()).await;
+        let (archive, parent) = (&voter.archive, voter.create(Some("us")).await);
+        let root = archive.folder();
+        let folder = |of: &Origin| root.join(of.database.to_string());
+        let position = voter.write(&parent, TABLE).await;
+        let database = parent.id();
+        // The parent's newest state, and then the first state of each branch.
+        let mut states = vec![Origin { database, position }];
+        let store = BackupStore {
+            jurisdictions: [("us".to_owned(), sound(&Arc::default(), Some("a")))].into(),
+            ..sound(&Arc::default(), Some("a"))
+        };
+        let backup = store.within(&archive.backup_name().await.unwrap());
+        let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store);
+        let mut uploader = uploader.await.unwrap();
+        uploader.pass().await.unwrap();
+        let (mut story, mut times) = (format!("seed {seed}"), vec![0]);
+        for _ in 0..20 {
+            let kept = states.iter().filter(|it| folder(it).exists());
+            let Some(&chosen) = random.choice(Vec::from_iter(kept)) else {
+                break;
+            };
+            let step = ["branch", "branch", "delete", "write", "sweep"][random.usize(..5)];
+            story += &format!(", {step} {}", chosen.database);
+            match step {
+                "branch"
+                    if Link::origins(&folder(&chosen)).unwrap().len() < Link::ANCESTORS_MAX =>
+                {
+                    undeleted += usize::from(!voter.has(chosen.database));
+                    states.push(branch(&voter, chosen).await);
+                }
+                "delete" => voter.delete(chosen.database).await,
+                "write" if voter.has(database) => {
+                    states[0].position = voter.write(&parent, INSERT).await;
+                    voter.rotate(&parent).await;
+                }
+                "sweep" => {
+                    let horizon_ms = *random.choice(&times).unwrap();
+                    let kept_ms = (archive.now_ms() - horizon_ms) * random.u64(0..=1);
+                    archive
+                        .sweep_older(&*voter, Duration::from_millis(kept_ms))
+                        .await;
+                }
+                _ => {}
+            }
+            times.push(archive.now_ms());
+            uploader.upload_changes().await.unwrap();
+            if step != "sweep" {
+                continue;
+            }
+            // The objects of removed files leave the store in any order.
+            uploader.pass().await.unwrap();
+            for (name, _) in backup.list().await.unwrap() {
+                let file = crate::backup::object_names::part_of(&name);
+                let is_gone = file.is_some_and(|(file, _)| !root.join(file).exists());
+                if (is_gone || crate::backup::object_names::is_batch(&name)) && random.bool() {
+                    assert_eq!(backup.remove(&[name]).await.count, 0);
+                }
+            }
+            assert_eq!(behind_their_ends(&store).await, [], "{story}");
+            let there = tempfile::tempdir().unwrap();
+            let download = Download::begin(&store, there.path()).await.unwrap();
+            for database in download.databases() {
+                download.database(database).await.unwrap();
+            }
+            for first in &states[1..] {
+                if voter.has(first.database) || folder(first).exists() {
+                    assert_rebuilds(root, *first, false, &story);
+                    assert_rebuilds(there.path(), *first, true, &story);
+                    detached += usize::from(!folder(first).join(Link::FILE).exists());
+                }
+            }
+        }
+        for state in &states {
+            voter.delete(state.database).await;
+        }
+        // Each sweep removes at least one generation.
+        for _ in 0..=Link::ANCESTORS_MAX {
+            archive.sweep_older(&*voter, Duration::ZERO).await;
+        }
+        let left = archive.histories().await.unwrap();
+        assert_eq!(left, [DatabaseId::CATALOGUE], "{story}");
+    }
+    assert!(detached > 0 && undeleted > 0, "{detached}, {undeleted}");
 }

@@ -156,6 +156,8 @@ async fn backup_whose_first_upload_is_unfinished_does_not_pass_for_whole() {
     assert_eq!(kill.run_until_cancelled(pass(dying)).await, None);
     let new = archive.backup_name().await.unwrap();
     assert_eq!((is_whole(&old).await, is_whole(&new).await), (true, false));
+    let lacking = behind_their_ends(&sound.within(&new)).await;
+    assert_eq!(lacking, [orders.id()]);
 
     pass(sound.clone()).await;
     assert!(is_whole(&new).await);

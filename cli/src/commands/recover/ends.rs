@@ -1,0 +1,75 @@
+//! Says up to which time the sources would reveal that something is missing at their end.
+//!
+//! A voter's log names the last position of every database. A history and a backup have a list of them ([`Ends`]), which is as
+//! old as their last write. Replicas, and the histories and backups of releases before 0.3.0, have neither.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tidemark_archive::Ends;
+use tidemark_host::SystemClock;
+use tidemark_protocol::env::Clock as _;
+
+use super::evidence::{Evidence, Goal, text};
+use super::{Remains, Source};
+
+/// Reads the list in the folder of a history, as far as it is sound. Without one the result is empty.
+pub(super) fn read(folder: &Path) -> Ends {
+    let mut ends = Ends::default();
+    // The records before a damaged one are an older list, and the report gives its time.
+    let _ = ends.read(&std::fs::read(folder.join(Ends::FILE)).unwrap_or_default());
+    ends
+}
+
+impl Source {
+    /// When it last recorded the positions of all databases, in milliseconds since 1970.
+    pub(super) fn ends_ms(&self) -> Option<u64> {
+        Some(self.ends.complete_ms).filter(|ms| self.ends.is_whole && *ms > 0)
+    }
+}
+
+impl Remains<'_> {
+    /// Returns the sentence that limits the word "complete" for this goal, unless a voter's log or the time makes it needless.
+    pub(crate) fn limit(&self, goal: Goal) -> Option<String> {
+        let current = self.sources.iter().filter(|it| !self.is_earlier(it));
+        if current.clone().any(|it| it.log.is_some()) {
+            return None;
+        }
+        let Some(known_ms) = current.filter_map(|it| it.ends_ms()).max() else {
+            return Some(
+                "no source records how far its databases went, so missing last writes or a missing folder would not show. \
+                 Histories and backups record that from version 0.3.0 on, while they have no gap"
+                    .to_owned(),
+            );
+        };
+        if matches!(goal, Goal::Time(time_ms) if time_ms <= known_ms) {
+            return None;
+        }
+        let age = Duration::from_secs(SystemClock.unix_ms().saturating_sub(known_ms) / 1000);
+        Some(format!(
+            "the sources last recorded how far their databases went at {} ({} ago). Writes after that time would not show as missing",
+            tidemark_host::timestamp(known_ms),
+            humantime::format_duration(age)
+        ))
+    }
+
+    /// Names the histories that end before the position which their source has recorded.
+    pub(super) fn note_short_histories(&self, evidence: &Evidence<'_>) {
+        let database = evidence.database;
+        for (source, history) in &evidence.histories {
+            let recorded = source.ends.positions.get(&database).copied();
+            let Some(recorded) = recorded.filter(|end| Some(*end) > history.newest) else {
+                continue;
+            };
+            let found = match history.newest {
+                Some(newest) => format!("its files end at {}", text(newest)),
+                None => "its files are missing".to_owned(),
+            };
+            self.workspace.note(format!(
+                "{}: the history of database {database} went up to position {}, and {found}",
+                source.name,
+                text(recorded)
+            ));
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Lists the last position of each history.
+//!
+//! A history that has lost its last block looks like that of a database which was not written to since, and one that has lost
+//! its folder like that of an empty database. This list lies outside the folders, and so reveals both.
+//!
+//! It is stored as a sequence of records. The first lists every database, and each later one those that have changed.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::{Buf, BufMut};
+use tidemark_protocol::{DatabaseId, Epoch, Seq};
+
+use crate::Salvage;
+use crate::error::ArchiveError;
+use crate::files::{self, SEGMENT};
+
+/// The magic, and version 1.
+const MAGIC: &[u8; 6] = b"TMHN\x01\0";
+const HEADER_BYTES: usize = 20;
+const ENTRY_BYTES: usize = 28;
+
+/// How far histories go.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Ends {
+    /// The last time at which the histories had the newest state of every database, in milliseconds since 1970, or zero.
+    pub complete_ms: u64,
+    /// Whether it lists every history that has a write.
+    pub is_whole: bool,
+    /// The last position of each history. In a record of changes, sequence number 0 says that the history has expired.
+    pub positions: BTreeMap<DatabaseId, (Epoch, Seq)>,
+}
+
+impl Ends {
+    /// The name of the file, which lies beside the folders of the histories.
+    pub const FILE: &str = "ends";
+
+    /// Finds the last position of the history in a folder. It reads the headers of one segment.
+    pub fn find(directory: &Path) -> Result<Option<(Epoch, Seq)>, ArchiveError> {
+        let last = files::list(directory, SEGMENT)?.pop();
+        let newest = last.and_then(|path| Salvage::of_segment(&path).newest);
+        Ok(newest.filter(|(_, seq)| *seq != Seq::ZERO))
+    }
+
+    /// Encodes the list as one record.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut to = MAGIC.to_vec();
+        to.put_u16_le(self.is_whole.into());
+        to.put_u64_le(self.complete_ms);
+        let count = self.positions.len().try_into();
+        to.put_u32_le(count.expect("each database has a folder"));
+        for (database, (epoch, seq)) in &self.positions {
+            to.put_slice(&database.to_bytes());
+            to.put_u32_le(epoch.0);
+            to.put_u64_le(seq.0);
+        }
+        let crc = crc32fast::hash(&to);
+        to.put_u32_le(crc);
+        to
+    }
+
+    /// Applies these records in their order, up to the first that is not sound. The error says what is wrong with that one.
+    pub fn read(&mut self, mut records: &[u8]) -> Result<(), &'static str> {
+        loop {
+            self.apply(Self::decode(&mut records)?);
+            if records.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Applies a later record.
+    pub fn apply(&mut self, later: Self) {
+        self.complete_ms = later.complete_ms;
+        if later.is_whole {
+            self.is_whole = true;
+            self.positions.clear();
+        }
+        for (database, end) in later.positions {
+            match end {
+                (_, Seq::ZERO) => self.positions.remove(&database),
+                _ => self.positions.insert(database, end),
+            };
+        }
+    }
+
+    fn decode(records: &mut &[u8]) -> Result<Self, &'static str> {
+        const CUT: &str = "it ends within a record";
+        let header = records.get(..HEADER_BYTES).ok_or(CUT)?;
+        let mut header = header
+            .strip_prefix(MAGIC)
+            .ok_or("a record has an unknown magic or version")?;
+        let (flags, complete_ms) = (header.get_u16_le(), header.get_u64_le());
+        let length = HEADER_BYTES + header.get_u32_le() as usize * ENTRY_BYTES;
+        let (record, mut rest) = records.split_at_checked(length).ok_or(CUT)?;
+        if rest.try_get_u32_le().map_err(|_| CUT)? != crc32fast::hash(record) {
+            return Err("the CRC of a record does not fit");
+        }
+        *records = rest;
+        let entries = record[HEADER_BYTES..].chunks(ENTRY_BYTES).map(|mut from| {
+            let database = DatabaseId::from_bytes(from.get_u128().to_be_bytes());
+            (database, (Epoch(from.get_u32_le()), Seq(from.get_u64_le())))
+        });
+        Ok(Self {
+            complete_ms,
+            is_whole: flags & 1 != 0,
+            positions: entries.collect(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    const GOLDEN: &[u8] = include_bytes!("../testdata/ends-1");
+
+    fn list(complete_ms: u64, is_whole: bool, ends: &[(u8, u64)]) -> Ends {
+        let entry = |&(id, seq)| (DatabaseId::from_bytes([id; 16]), (Epoch(7), Seq(seq)));
+        Ends {
+            complete_ms,
+            is_whole,
+            positions: ends.iter().map(entry).collect(),
+        }
+    }
+
+    #[test]
+    fn stored_records_are_read_up_to_the_first_damage() {
+        let first = list(1000, true, &[(1, 5), (2, 6)]);
+        let second = list(2000, false, &[(1, 0), (3, 9)]);
+        assert_eq!([first.encode(), second.encode()].concat(), GOLDEN);
+        let mut both = Ends::default();
+        both.read(GOLDEN).unwrap();
+        assert_eq!(both, list(2000, true, &[(2, 6), (3, 9)]));
+
+        let border = first.encode().len();
+        for at in 0..GOLDEN.len() {
+            let sound = Some(first.clone()).filter(|_| at >= border);
+            let mut flipped = GOLDEN.to_vec();
+            flipped[at] ^= 0x80;
+            for (bytes, is_ok) in [(&flipped[..], false), (&GOLDEN[..at], at == border)] {
+                let mut read = Ends::default();
+                assert_eq!(read.read(bytes).is_ok(), is_ok, "{at}");
+                assert_eq!(read, sound.clone().unwrap_or_default(), "{at}");
+            }
+        }
+    }
+}

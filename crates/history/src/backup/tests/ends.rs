@@ -1,0 +1,108 @@
+//! A backup and a history know how far they should go.
+
+use super::*;
+use crate::backup::object_names::{is_batch, is_ends};
+use crate::test_voter::open_archive;
+
+/// At stake: a backup that has lost its last batch or a database's folder passes for complete.
+#[tokio::test(flavor = "multi_thread")]
+async fn encrypted_stores_name_the_database_whose_last_batch_or_folder_is_gone() {
+    let home = tempfile::tempdir().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let (free, bound) = (voter.create(None).await, voter.create(Some("us")).await);
+    let idle = voter.create(None).await;
+    for database in [&free, &bound, &idle] {
+        voter.write(database, TABLE).await;
+    }
+    let of_us = sound(&Arc::default(), Some("a"));
+    let store = BackupStore {
+        jurisdictions: [("us".to_owned(), of_us.clone())].into(),
+        ..sound(&Arc::default(), Some("a"))
+    };
+    let uploader = Uploader::new(voter.clone(), Arc::clone(&voter.archive), &store);
+    let mut uploader = uploader.await.unwrap();
+    uploader.pass().await.unwrap();
+    for database in [&free, &bound] {
+        voter.write(database, INSERT).await;
+    }
+    uploader.upload_changes().await.unwrap();
+    assert_eq!(behind_their_ends(&store).await, []);
+
+    let backup = store.within(&voter.archive.backup_name().await.unwrap());
+    let last = async |is_wanted: &(dyn Fn(&str) -> bool + Sync)| {
+        let names = backup.list().await.unwrap().into_iter();
+        let names = names.map(|(name, _)| name);
+        names.filter(|name| is_wanted(name)).max().unwrap()
+    };
+    let is_of_us = |name: &str| name.starts_with("jurisdictions/");
+    let newest = last(&|name| is_ends(name) && !is_of_us(name)).await;
+    let mut changed = Ends::default();
+    changed.read(&backup.get(&newest).await.unwrap()).unwrap();
+    assert_eq!(changed.positions.len(), 2, "idle databases cost nothing");
+
+    let mut lacking = Vec::new();
+    for (database, object) in [
+        (&bound, last(&|name| is_batch(name) && is_of_us(name)).await),
+        (&free, last(&|name| is_batch(name) && !is_of_us(name)).await),
+        (&idle, last(&|it| it.contains(&idle.id().to_string())).await),
+    ] {
+        assert_eq!(backup.remove(&[object]).await.count, 0);
+        lacking.push(database.id());
+        lacking.sort_unstable();
+        assert_eq!(behind_their_ends(&store).await, lacking);
+        assert_eq!(behind_their_ends(&of_us).await, [bound.id()]);
+    }
+}
+
+/// At stake: the list lacks the idle databases of an earlier release, forgets a folder that was lost, or keeps an expired one.
+#[tokio::test(flavor = "multi_thread")]
+async fn list_of_ends_is_made_anew_and_forgets_only_what_has_expired() {
+    let home = tempfile::tempdir().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let (kept, deleted) = (voter.create(None).await, voter.create(None).await);
+    voter.write(&deleted, TABLE).await;
+    voter.write(&kept, TABLE).await;
+    voter.archive.sync(None).await;
+    let at = voter.write(&kept, INSERT).await;
+    let root = voter.archive.folder();
+    let listed = || {
+        let mut ends = Ends::default();
+        let bytes = std::fs::read(root.join(Ends::FILE)).unwrap();
+        ends.read(&bytes).unwrap();
+        assert!(ends.is_whole);
+        ends.positions
+    };
+    voter.delete(deleted.id()).await;
+    voter.archive.sync(None).await;
+    assert!(listed().contains_key(&deleted.id()));
+    voter.archive.sweep_older(&*voter, Duration::ZERO).await;
+    let expected = listed();
+    assert!(expected.keys().eq(&[DatabaseId::CATALOGUE, kept.id()]));
+    assert_eq!(expected[&kept.id()], (at.epoch, at.seq));
+
+    std::fs::remove_file(root.join(Ends::FILE)).unwrap();
+    open_archive(home.path(), None).sync(None).await;
+    assert_eq!(listed(), expected);
+    std::fs::remove_dir_all(root.join(kept.id().to_string())).unwrap();
+    open_archive(home.path(), None).sync(None).await;
+    assert_eq!(listed(), expected);
+}
+
+/// At stake: a backup claims to be complete up to a time at which its history did not record.
+#[tokio::test(flavor = "multi_thread")]
+async fn time_of_the_ends_stands_still_while_writes_are_not_recorded() {
+    let home = tempfile::tempdir().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let (archive, orders) = (&voter.archive, voter.create(None).await);
+    let time = async || archive.take_synced_files(true).await.unwrap().1.complete_ms;
+    let before_ms = archive.now_ms();
+    voter.write(&orders, TABLE).await;
+    assert!(time().await > before_ms);
+    archive.pause();
+    let paused_ms = archive.now_ms();
+    voter.write(&orders, INSERT).await;
+    assert!(time().await < paused_ms);
+    archive.resume().await;
+    voter.create(None).await;
+    assert!(time().await < paused_ms);
+}
