@@ -8,7 +8,8 @@
 //!
 //! With `--data`, the command checks the files of a stopped node instead: see `offline`.
 //!
-//! The primary is included if the given nodes know it. With several cells, each has a catalogue and a primary of its own.
+//! The primary is included if the given nodes know it. With several cells, each has a catalogue and a primary of its own. All of
+//! them are included, and a cell that cannot be checked is an error.
 
 mod cells;
 mod copies;
@@ -20,10 +21,11 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use tidemark_client::{CellId, Client, NodeStatus, ReplicationMode, Role};
 use tidemark_engine::Depth;
 use tidemark_host::Deadline;
+use tidemark_protocol::cluster::ClusterNode;
 use tidemark_protocol::{DatabaseId, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -78,7 +80,7 @@ pub(crate) struct Args {
     deadline: Duration,
 }
 
-/// Compares the nodes. An error if any copy differs, is not intact, or stays behind.
+/// Compares the nodes. An error if any copy differs, is not intact, or stays behind, or if a cell was left out.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let deadline = Deadline::after(args.deadline);
     if let Some(directory) = &args.data {
@@ -95,9 +97,14 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     for url in &urls {
         nodes.push(Node::reach(url, &access).await?);
     }
-    match cells::map(&nodes, &access).await {
-        Some(map) => cells::assign(&mut nodes, &map, &access).await?,
-        None => add_primary(&mut nodes, &access).await,
+    let map = cells::map(&nodes, &access).await;
+    let mut left_out = Vec::new();
+    match &map {
+        Ok(Some(map)) if !map.cells.is_empty() => {
+            left_out = cells::assign(&mut nodes, map, &access).await?;
+        }
+        Ok(_) => add_primary(&mut nodes, &access).await,
+        Err(error) => left_out.push(format!("the other cells, if there are any: {error:#}")),
     }
 
     let mut databases = list(&nodes).await;
@@ -135,7 +142,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             }
         }
     }
-    report(&nodes, &databases)
+    let known = map.ok().flatten().map(|map| map.nodes);
+    let mut others = known.unwrap_or_default();
+    others.retain(|other| nodes.iter().all(|node| node.id() != other.node));
+    report(&nodes, &databases, &left_out, &others)
 }
 
 /// A node under comparison.
@@ -420,7 +430,13 @@ impl Database {
     }
 }
 
-fn report(nodes: &[Node], databases: &BTreeMap<Key, Database>) -> anyhow::Result<()> {
+/// `left_out` names the cells that were not checked, and `others` are the nodes of the cluster that were not compared.
+fn report(
+    nodes: &[Node],
+    databases: &BTreeMap<Key, Database>,
+    left_out: &[String],
+    others: &[ClusterNode],
+) -> anyhow::Result<()> {
     let mut table = blank_table();
     table.set_header(["database", "node", "position", "checksum", "intact"]);
     for database in databases.values() {
@@ -453,6 +469,18 @@ fn report(nodes: &[Node], databases: &BTreeMap<Key, Database>) -> anyhow::Result
     }
     let mut out = terminal::stdout();
     writeln!(out, "{}", fitted(table))?;
+    for part in left_out {
+        writeln!(out, "NOT CHECKED: {part}")?;
+    }
+    if !others.is_empty() {
+        let name = |it: &ClusterNode| {
+            it.url
+                .clone()
+                .unwrap_or_else(|| format!("node {}", it.node))
+        };
+        let names = Vec::from_iter(others.iter().map(name)).join(", ");
+        writeln!(out, "not compared, unless you add them with --url: {names}")?;
+    }
 
     let named = |verdict: Verdict| -> Vec<&str> {
         let databases = databases
@@ -470,10 +498,20 @@ fn report(nodes: &[Node], databases: &BTreeMap<Key, Database>) -> anyhow::Result
             open.join(", ")
         );
     }
+    ensure!(
+        left_out.is_empty(),
+        "the check is incomplete: the copies above agree, but a part of the cluster was not checked"
+    );
+    let sees_all = nodes.iter().any(|node| node.lists(DatabaseId::CATALOGUE));
+    let which = if sees_all {
+        ""
+    } else {
+        " that the token may see"
+    };
     let urls: Vec<&str> = nodes.iter().map(|node| node.url.as_str()).collect();
     writeln!(
         out,
-        "all copies agree: {} databases on {}",
+        "all copies agree: {} databases{which} on {}",
         databases.len(),
         urls.join(", ")
     )?;

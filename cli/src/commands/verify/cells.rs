@@ -1,68 +1,79 @@
-//! Finds the cell of each node, and the leaders to compare it with.
+//! Finds the cell of each node, and the leaders of all cells.
 
-use std::collections::BTreeSet;
-
-use anyhow::Context as _;
-use tidemark_client::{CellId, Role};
-use tidemark_protocol::cluster::{ClusterMap, ClusterNode};
+use anyhow::{Context as _, anyhow};
+use tidemark_client::{CellId, NodeError, Role};
+use tidemark_protocol::cluster::ClusterMap;
 
 use super::Node;
 use crate::access::Access;
-use crate::terminal::note;
 
-/// Returns the map of a cluster that has several cells.
-pub(super) async fn map(nodes: &[Node], access: &Access) -> Option<ClusterMap> {
+/// Returns the map of the cluster, or `None` if the nodes are too old to have one.
+pub(super) async fn map(nodes: &[Node], access: &Access) -> anyhow::Result<Option<ClusterMap>> {
+    let mut outcome = Ok(None);
     for node in nodes {
-        if let Ok(map) = access.node(&node.url).ok()?.cluster_map().await {
-            return (!map.cells.is_empty()).then_some(map);
+        match access.node(&node.url)?.cluster_map().await {
+            Ok(map) => return Ok(Some(map)),
+            Err(NodeError::Rejected(answer)) if answer.status() == 404 => {}
+            Err(error) => outcome = Err(error).context(format!("ask '{}' for them", node.url)),
         }
     }
-    None
+    outcome
 }
 
-/// Gives each node its cell, and adds the leaders of all cells from which the nodes have copies.
+/// Gives each node its cell, and adds the leaders of all cells. Returns the cells that are left out, each with the reason.
 pub(super) async fn assign(
     nodes: &mut Vec<Node>,
     map: &ClusterMap,
     access: &Access,
-) -> anyhow::Result<()> {
-    let mut followed = BTreeSet::new();
-    for node in &mut *nodes {
-        let listed = map.nodes.iter().find(|it| it.node == node.id());
-        followed.extend(listed.iter().flat_map(|it| it.cells.iter().copied()));
-        if node.has_catalogue() {
-            let unknown = || {
-                format!(
-                    "the cell of '{}' is not known: try again when it has a leader",
-                    node.url
-                )
-            };
-            node.cell = Some(cell_of(node, map, access).await.with_context(unknown)?);
-            followed.extend(node.cell);
-        }
-    }
-    for cell in followed {
-        let leader = map.nodes.iter().find(|it| it.leading && it.cells == [cell]);
-        let Some(ClusterNode {
-            node,
-            url: Some(url),
-            ..
-        }) = leader
-        else {
-            note!("the primary of cell {cell} is left out: it is not known");
-            continue;
+) -> anyhow::Result<Vec<String>> {
+    for node in nodes.iter_mut().filter(|node| node.has_catalogue()) {
+        let unknown = || {
+            format!(
+                "the cell of '{}' is not known: try again when it has a leader",
+                node.url
+            )
         };
-        if nodes.iter().all(|known| known.id() != *node) {
-            match Node::reach(url, access).await {
-                Ok(leader) => nodes.push(Node {
-                    cell: Some(cell),
-                    ..leader
-                }),
-                Err(error) => note!("the primary of cell {cell} is left out: {error:#}"),
+        node.cell = Some(cell_of(node, map, access).await.with_context(unknown)?);
+    }
+    let mut left_out = Vec::new();
+    for cell in &map.cells {
+        let leads = |node: &Node| node.status.leading && node.cell == Some(cell.id);
+        if nodes.iter().any(leads) {
+            continue;
+        }
+        match leader(cell.id, map, access).await {
+            Ok(leader) => {
+                // It may have been elected since it was first asked.
+                nodes.retain(|known| known.id() != leader.id());
+                nodes.push(leader);
             }
+            Err(error) => left_out.push(format!(
+                "cell {} ({}): {error:#}. Name its leader with --url, or try again when it has one",
+                cell.id, cell.region
+            )),
         }
     }
-    Ok(())
+    Ok(left_out)
+}
+
+/// Asks the voters of a cell until one leads. The map does not know the leader of a cell that was slow to answer.
+async fn leader(cell: CellId, map: &ClusterMap, access: &Access) -> anyhow::Result<Node> {
+    let mut voters = Vec::from_iter(&map.nodes);
+    voters.retain(|it| it.role == Role::Primary && it.cells == [cell]);
+    voters.sort_by_key(|it| !it.leading);
+    let mut why = anyhow!("none of its voters leads");
+    for voter in voters {
+        let Some(url) = &voter.url else { continue };
+        match Node::reach(url, access).await {
+            Ok(node) if node.status.leading && node.id() == voter.node => {
+                let cell = Some(cell);
+                return Ok(Node { cell, ..node });
+            }
+            Ok(_) => {}
+            Err(error) => why = error,
+        }
+    }
+    Err(why)
 }
 
 /// A voter's own cell, or the one whose catalogue a replica has.
