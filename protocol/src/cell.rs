@@ -113,6 +113,9 @@ pub struct CellIntroduction {
     /// Where it is. Versions 0.1.0 do not say.
     #[serde(default)]
     pub location: Option<CellLocation>,
+    /// Whether it makes a backup. Versions before 0.3.0 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<bool>,
     /// Whether its version can be part of a cluster of several cells.
     #[serde(default)]
     pub knows_cells: bool,

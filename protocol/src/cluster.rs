@@ -56,6 +56,9 @@ pub struct ClusterCell {
     pub state: CellState,
     /// Whether its leader failed to answer. The map then has the nodes that were last known.
     pub away: bool,
+    /// Whether one of its voters makes a backup. Versions before 0.3.0 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<bool>,
 }
 
 /// A node on the map.

@@ -68,6 +68,9 @@ pub struct CellEntry {
     pub state: CellState,
     /// The members that it last reported to the home.
     pub voters: Vec<CellVoter>,
+    /// Whether one of them makes a backup. Versions before 0.3.0 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<bool>,
 }
 
 impl CellEntry {
@@ -103,6 +106,14 @@ impl Cells {
     pub fn living(&self) -> impl Iterator<Item = &CellEntry> {
         let all = self.all.values();
         all.filter(|cell| cell.state != CellState::Removed)
+    }
+
+    /// Whether this cell is known to have no backup, although another cell has one.
+    pub fn lacks_backup(&self, cell: CellId) -> bool {
+        self.all
+            .get(&cell)
+            .is_some_and(|it| it.backup == Some(false))
+            && self.living().any(|it| it.backup == Some(true))
     }
 
     /// The cell that has this voter, or had it when the cell was removed.
@@ -237,6 +248,7 @@ mod tests {
                 region: voters[0].region.clone(),
                 state: [CellState::Open, CellState::Draining][usize::from(number == 4)],
                 voters,
+                backup: None,
             };
             (entry.id, entry)
         });

@@ -167,7 +167,15 @@ async fn list(voters: &Voters, json: bool) -> anyhow::Result<()> {
         return Ok(writeln!(out, "{}", serde_json::to_string_pretty(&cells)?)?);
     }
     let mut table = blank_table();
-    table.set_header(["cell", "region", "state", "databases", "moves", "voters"]);
+    table.set_header([
+        "cell",
+        "region",
+        "state",
+        "databases",
+        "moves",
+        "backup",
+        "voters",
+    ]);
     for CellSummary {
         entry,
         databases,
@@ -181,6 +189,7 @@ async fn list(voters: &Voters, json: bool) -> anyhow::Result<()> {
             CellState::Removed => "removed",
         };
         let count = |count: Option<usize>| count.map_or("-".to_owned(), |it| it.to_string());
+        let backup = entry.backup.map_or("-", |it| if it { "yes" } else { "no" });
         let urls: Vec<_> = entry.voters.iter().map(|it| it.url.as_str()).collect();
         table.add_row([
             entry.id.to_string(),
@@ -188,6 +197,7 @@ async fn list(voters: &Voters, json: bool) -> anyhow::Result<()> {
             state.to_owned(),
             count(*databases),
             count(*moves),
+            backup.to_owned(),
             urls.join("\n"),
         ]);
     }
@@ -200,6 +210,7 @@ async fn list(voters: &Voters, json: bool) -> anyhow::Result<()> {
 
 async fn drain(voters: &Voters, mut round: Drain) -> anyhow::Result<()> {
     let cell = round.cell;
+    warn_without_backup(voters, &round).await?;
     let indicator = Progress::spinner(format!("draining cell {cell}"));
     let (mut fewest, mut deadline) = (usize::MAX, Deadline::after(voters.limit));
     let end = loop {
@@ -228,6 +239,27 @@ async fn drain(voters: &Voters, mut round: Drain) -> anyhow::Result<()> {
         out,
         "cell {cell} is drained, and takes no databases"
     )?)
+}
+
+/// Warns of the cells without a backup to which a drain may move databases, unless no cell has one.
+async fn warn_without_backup(voters: &Voters, drain: &Drain) -> anyhow::Result<()> {
+    let cells: Vec<CellSummary> =
+        during("waiting for the cells", voters.ask(&Operation::List)).await?;
+    let cells = cells.iter().map(|it| &it.entry);
+    let cells = cells.filter(|it| it.state != CellState::Removed);
+    if !cells.clone().any(|it| it.backup == Some(true)) {
+        return Ok(());
+    }
+    for cell in cells.filter(|it| it.id != drain.cell && it.state == CellState::Open) {
+        if cell.backup == Some(false) && drain.to.as_ref().is_none_or(|to| cell.region == *to) {
+            terminal::note!(
+                "warning: cell {} has no backup, so the writes to databases that move there are in none. Start one of its voters \
+                 with --archive URL",
+                cell.id
+            );
+        }
+    }
+    Ok(())
 }
 
 /// The voters that the operator named.

@@ -1,5 +1,6 @@
 //! `tidemark db` manages databases. Results go to standard output, and questions to standard error.
 
+mod backups;
 mod display;
 mod moves;
 mod restore;
@@ -187,6 +188,7 @@ impl Databases {
                 made.name
             );
         }
+        self.warn_without_backup(&made.name, made.cell).await;
         let place = display::place(&made).map(|place| format!(" in {place}"));
         let place = place.unwrap_or_default();
         self.print(
@@ -214,7 +216,11 @@ impl Databases {
         let (info, bookmark) = during("asking the leader", both).await?;
         let mut document = serde_json::to_value(&info)?;
         document["bookmark"] = bookmark.to_string().into();
-        self.print(&document, display::info_text(&info, bookmark))
+        let backup = self.has_backup(info.cell).await;
+        if let Some(backup) = backup {
+            document["backup"] = backup.into();
+        }
+        self.print(&document, display::info_text(&info, bookmark, backup))
     }
 
     async fn delete(&self, database: &str, yes: bool) -> anyhow::Result<()> {
@@ -248,6 +254,7 @@ impl Databases {
             }
             made => made?,
         };
+        self.warn_without_backup(&made.name, made.cell).await;
         self.print(
             &made,
             format!("undeleted {}; its UUID is now {}", made.name, made.uuid),
@@ -266,6 +273,7 @@ impl Databases {
                 .await
         };
         let made = during("branching", branch).await?;
+        self.warn_without_backup(name, made.cell).await;
         self.print(
             &made,
             format!("created {name} ({}) from {}", made.uuid, source.name),

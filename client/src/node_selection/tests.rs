@@ -358,6 +358,7 @@ fn world_of_cells(cells: u8, voter: Duration, replica: Duration) -> World {
         region: "WEUR".parse().expect("a region"),
         state: CellState::Open,
         away: false,
+        backup: None,
     }));
     let mut world = World::of(&["voter"]);
     world.apply_map(&told);

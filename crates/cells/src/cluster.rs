@@ -35,6 +35,9 @@ pub trait OwnCell: Debug + Send + Sync + 'static {
     /// Returns the members by id, with those that are joining. Fails while the region of one is unknown.
     fn voters(&self) -> Result<Vec<CellVoter>, Failure>;
 
+    /// Whether a member makes a backup. Returns `None` while none does and some have not said.
+    fn backup(&self) -> Option<bool>;
+
     /// Commits the statements with which cells begin, if all members and connected replicas know cells.
     async fn begin_cells(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure>;
 

@@ -38,6 +38,8 @@ pub(crate) struct JoinCell {
     founder: Incarnation,
     region: Region,
     voters: Vec<CellVoter>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    backup: Option<bool>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -55,11 +57,17 @@ impl Cluster {
         &self,
         founder: Incarnation,
     ) -> Result<(BookmarkKey, Vec<Statement>), Failure> {
-        let CellEntry { region, voters, .. } = self.own_entry()?;
+        let CellEntry {
+            region,
+            voters,
+            backup,
+            ..
+        } = self.own_entry()?;
         let request = JoinCell {
             founder,
             region,
             voters,
+            backup,
         };
         let deadline = Deadline::after(JOIN_WAIT);
         let asked = self
@@ -126,6 +134,7 @@ impl Cluster {
             region: join.region,
             state: CellState::Open,
             voters: join.voters,
+            backup: join.backup,
         };
         let statements = vec![set_cell(&entry), set_setting(FOUNDER, join.founder, id)];
         fail_point!("cells::before_admit");

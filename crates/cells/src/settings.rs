@@ -29,6 +29,8 @@ use crate::statements::{SET_SETTING, integer, remove_setting, statement, text};
 const POLL_WAIT: Duration = Duration::from_secs(5);
 /// The time between two comparisons of this cell's members with the list.
 const COMPARE_EVERY: Duration = Duration::from_millis(500);
+/// The time between two reports to a home that does not record all of them.
+const REPORT_AGAIN: Duration = Duration::from_secs(60);
 
 /// What a cell says of itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -145,8 +147,21 @@ impl Cluster {
     /// Reports this cell's voters if the list has others, and then pauses.
     pub(crate) async fn keep_reported(&self, term: Term) -> Result<(), Failure> {
         let entry = self.own_entry()?;
-        if self.cells()?.all.get(&entry.id) != Some(&entry) {
+        let listed = self.cells()?.all.get(&entry.id).cloned();
+        if listed.as_ref() != Some(&entry) {
             self.report(term).await?;
+            // A home before 0.3.0 drops `backup`, so the same report would follow at once.
+            if listed
+                == Some(CellEntry {
+                    backup: None,
+                    ..entry.clone()
+                })
+            {
+                let pause = Deadline::after(REPORT_AGAIN);
+                while !pause.has_passed() && self.own_entry()? == entry {
+                    sleep(COMPARE_EVERY).await;
+                }
+            }
         }
         sleep(COMPARE_EVERY).await;
         Ok(())
@@ -183,6 +198,7 @@ impl Cluster {
             region: region.unwrap_or(&self.config.region).clone(),
             state: listed.map_or(CellState::Open, |entry| entry.state),
             voters,
+            backup: self.cell.backup().or(listed.and_then(|entry| entry.backup)),
         })
     }
 

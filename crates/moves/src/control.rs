@@ -101,7 +101,14 @@ impl Leader {
             None => {
                 let jurisdiction = entry.jurisdiction.as_deref();
                 let target = cells.choose(&entry.name, jurisdiction, to, None, &self.regions)?;
-                self.leave(entry, target.id).await?
+                let row = self.leave(entry, target.id).await?;
+                if cells.lacks_backup(row.cell) {
+                    tracing::warn!(
+                        database = entry.name, cell = %row.cell,
+                        "a database moves to a cell without a backup: start a voter of that cell with --archive URL"
+                    );
+                }
+                row
             }
         };
         if !will_do(row.cell) {

@@ -225,6 +225,13 @@ impl<'a> Leader<'a> {
         let named = self.write_catalogue(statements, *request).await;
         named.map_err(|failure| name_taken(failure, name))?;
         self.catalogue.refresh_after_write().await?;
+        let cells = self.catalogue.directory.cells();
+        if cells.is_some_and(|cells| cells.lacks_backup(cells.own)) {
+            tracing::warn!(
+                database = name,
+                "a database is created in a cell without a backup: start a voter of this cell with --archive URL"
+            );
+        }
         Ok(None)
     }
 

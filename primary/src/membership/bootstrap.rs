@@ -217,6 +217,7 @@ mod tests {
             leader_url: None,
             members: Vec::new(),
             location: None,
+            backup: None,
             knows_cells: true,
         }
     }

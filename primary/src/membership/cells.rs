@@ -118,6 +118,13 @@ impl OwnCell for Membership {
         members.into_iter().map(voter).collect()
     }
 
+    fn backup(&self) -> Option<bool> {
+        let members = self.consensus.members().members;
+        let said = Vec::from_iter(members.iter().map(|it| self.has_backup(it.node)));
+        let is_known = said.contains(&Some(true)) || !said.contains(&None);
+        is_known.then(|| said.contains(&Some(true)))
+    }
+
     async fn begin_cells(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure> {
         // No voter joins between the check and the commit.
         let _placement = self.placement.read().await;

@@ -26,6 +26,7 @@ const SAMPLES_MIN: usize = 2;
 pub(crate) struct MemberReport {
     region: Option<Region>,
     lead_in: Option<Region>,
+    backup: Option<bool>,
     /// What that member measured.
     its_round_trips: Vec<RoundTrip>,
     /// What this node measured, the newest last.
@@ -64,6 +65,7 @@ impl Membership {
         let report = all.entry(member.node).or_default();
         report.region = region.or(report.region.take());
         report.lead_in = location.and_then(|location| location.lead_in.clone());
+        report.backup = answer.backup;
         report.its_round_trips = location.map_or_else(Vec::new, |said| said.round_trips.clone());
         if report.round_trips.len() == SAMPLES {
             report.round_trips.pop_front();
@@ -112,6 +114,14 @@ impl Membership {
             return self.config.lead_in.clone();
         }
         self.probed.lock().get(&member.node)?.lead_in.clone()
+    }
+
+    /// Whether a member makes a backup, if it has said so.
+    pub(super) fn has_backup(&self, node: NodeId) -> Option<bool> {
+        if node == self.config.node {
+            return Some(self.config.backup.is_some() && !self.config.history.is_zero());
+        }
+        self.probed.lock().get(&node)?.backup
     }
 
     /// The round trips that this node has measured, and those that the others reported.

@@ -40,6 +40,7 @@ impl Membership {
             leader_url: leadership.leader.map(|leader| leader.address),
             members: self.cell_members(),
             location: Some(self.location()),
+            backup: self.has_backup(self.config.node),
             knows_cells: true,
         }
     }

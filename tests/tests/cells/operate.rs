@@ -1,5 +1,6 @@
 //! `tidemark cells`: an operator drains and removes cells, and brings lost ones back.
 
+mod coverage;
 mod lost;
 
 use std::collections::BTreeMap;

@@ -40,7 +40,11 @@ pub(super) fn place(info: &DatabaseInfo) -> Option<String> {
     Some(format!("{region} (cell {})", info.cell?))
 }
 
-pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark) -> String {
+pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark, backup: Option<bool>) -> String {
+    let backup = backup.map(|backup| match backup {
+        true => "yes".to_owned(),
+        false => "no: its cell has none".to_owned(),
+    });
     let replicated = info.read_replication.as_ref().map(|it| match it.mode {
         ReplicationMode::Auto => "yes".to_owned(),
         ReplicationMode::Disabled => "no".to_owned(),
@@ -56,6 +60,7 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark) -> String {
             place(info).or_else(|| info.running_in_region.clone()),
         ),
         ("on replicas", replicated),
+        ("backup", backup),
         ("jurisdiction", info.jurisdiction.clone()),
         (
             "bookmark",

@@ -50,6 +50,9 @@ impl Databases {
         wait: Duration,
     ) -> anyhow::Result<MoveStatus> {
         let begun = during("beginning the move", self.client.move_database(name, to)).await?;
+        if begun.state != MoveState::Refused {
+            self.warn_without_backup(name, begun.to_cell).await;
+        }
         match begun.state {
             MoveState::Refused => bail!(status_text(name, &begun)),
             MoveState::None | MoveState::Done => return Ok(begun),

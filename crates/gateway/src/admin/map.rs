@@ -91,6 +91,7 @@ impl CellMaps {
                 region: cell.region.clone(),
                 state: cell.state,
                 away,
+                backup: cell.backup,
             });
         }
         map.nodes = each_once(nodes);
@@ -249,6 +250,7 @@ mod tests {
             region: voter(id.0).region,
             state: CellState::Open,
             voters: vec![voter(id.0)],
+            backup: None,
         };
         let cells = Cells {
             own: CellId::HOME,
