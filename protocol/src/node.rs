@@ -1,6 +1,7 @@
 //! The interface between the gateway and a node. Voters and replicas implement [`Node`]; only voters implement
 //! [`Leader`].
 
+mod first_answer;
 mod history;
 mod leader;
 mod status;
@@ -11,6 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::first_answer::{FirstAnswer, Outcome};
 pub use self::history::{DeletedDatabase, HistoryEntry, HistoryQuery, SchemaEdit, SchemaEditKind};
 pub use self::leader::{
     Branch, CreateDatabase, Difference, EditDatabase, Import, Leader, Preview, Restore, Restored,

@@ -13,7 +13,7 @@
 use fail::fail_point;
 use serde::{Deserialize, Serialize};
 use tidemark_host::{Backoff, Deadline};
-use tidemark_protocol::node::DatabaseInfo;
+use tidemark_protocol::node::{DatabaseInfo, Outcome};
 use tidemark_protocol::placement::{CellId, CellState};
 use tidemark_protocol::{
     CatalogueEntry, DatabaseId, Epoch, Failure, FailureKind, RequestId, Statement, Term,
@@ -21,6 +21,7 @@ use tidemark_protocol::{
 use tokio::sync::RwLockReadGuard;
 use tokio::time::sleep;
 
+use crate::answers::{self, AnswerRow};
 use crate::cluster::{Cluster, HOME_WAIT, PAUSE_MAX, PAUSE_MIN, not_serving};
 use crate::generations::GenerationRange;
 use crate::home::Question;
@@ -42,8 +43,11 @@ pub(crate) struct Verdict {
     /// The claim's own row, if it is granted.
     holder: Option<Row>,
     generations: Option<GenerationRange>,
-    /// The request that deleted the last database of this name.
+    /// The request that deleted the last database of this name. It matters if that cell or the home runs 0.2.0.
     deleted_by: Option<RequestId>,
+    /// The first answers that concern earlier databases of this name, if the claim is granted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    answers: Vec<AnswerRow>,
 }
 
 impl Cluster {
@@ -70,7 +74,7 @@ impl Cluster {
         };
         let rival: Option<Row> = asked.await.map_err(|it| not_granted(name, &it))?;
         match rival.filter(|rival| rival.state != NameState::Claimed) {
-            Some(rival) => self.created_by(rival, request).map(Some),
+            Some(rival) => self.created_by(term, rival, request).await.map(Some),
             None => self.check_open(self.own()).map(|()| None),
         }
     }
@@ -98,6 +102,10 @@ impl Cluster {
             match verdict.holder {
                 Some(ref holder) if holder.entry.uuid == database => {
                     fail_point!("cells::after_claim");
+                    let earlier = verdict.answers.iter().find(|row| row.is_of(request));
+                    if let Some(created) = earlier.and_then(|row| created(row, name)) {
+                        return Ok(Claimed::Before(created));
+                    }
                     let inherited = self.inherit(term, &claim.entry, &verdict).await;
                     return inherited.map(Claimed::Granted).map_err(failed);
                 }
@@ -107,7 +115,10 @@ impl Cluster {
                     has_told = true;
                 }
                 Some(holder) if holder.state != NameState::Claimed => {
-                    return self.created_by(holder, request).map(Claimed::Before);
+                    return self
+                        .created_by(term, holder, request)
+                        .await
+                        .map(Claimed::Before);
                 }
                 holder if deadline.remaining() < 2 * PAUSE_MAX => {
                     return Err(undecided(name, holder.as_ref(), request));
@@ -153,21 +164,34 @@ impl Cluster {
         }
         let own = self.catalogue()?.generations(&entry.name);
         let is_newer = |range: &GenerationRange| own.is_none_or(|own| own.newest < range.newest);
-        Ok(match verdict.generations.filter(is_newer) {
-            Some(range) => range.record(&entry.name, self.position()?).into(),
-            None => Vec::new(),
-        })
+        let mut statements = answers::adopt(&verdict.answers, self.clock.unix_ms());
+        if let Some(range) = verdict.generations.filter(is_newer) {
+            statements.extend(range.record(&entry.name, self.position()?));
+        }
+        Ok(statements)
     }
 
-    /// Describes the rival for a name if this request created it, and fails otherwise.
-    fn created_by(&self, rival: Row, request: Option<RequestId>) -> Result<DatabaseInfo, Failure> {
-        if request.is_none() || rival.created_by != request {
-            return Err(name_exists(&rival.entry.name));
+    /// Returns the first answer if an earlier try of the request created a database of the rival's name, and fails otherwise.
+    async fn created_by(
+        &self,
+        term: Term,
+        rival: Row,
+        request: Option<RequestId>,
+    ) -> Result<DatabaseInfo, Failure> {
+        let name = &rival.entry.name;
+        let request = request.ok_or_else(|| name_exists(name))?;
+        let question = Question::FirstAnswer(request);
+        let asked = self.ask_home(term, question, Deadline::after(HOME_WAIT));
+        let row: Option<AnswerRow> = match asked.await {
+            // A home that runs 0.2.0 does not know the question.
+            Err(failure) if failure.kind == FailureKind::BadRequest => None,
+            asked => asked.map_err(|it| not_granted(name, &it))?,
+        };
+        match row.and_then(|row| created(&row, name)) {
+            Some(created) => Ok(created),
+            None if rival.created_by == Some(request) => self.describe(rival),
+            None => Err(name_exists(name)),
         }
-        if rival.state == NameState::Deleted {
-            return Err(deleted_since(&rival.entry.name));
-        }
-        self.describe(rival)
     }
 
     /// Decides on a claim, at the home.
@@ -193,8 +217,18 @@ impl Cluster {
         let ranges = own.into_iter().chain(registry.generations(name).await?);
         let predecessor = registry.predecessor(name).await?;
         let elsewhere = predecessor.filter(|row| row.cell != sender.0);
+        let mut answers = Vec::new();
+        if holder
+            .as_ref()
+            .is_some_and(|it| it.entry.uuid == claim.entry.uuid)
+        {
+            for database in [DatabaseId::CATALOGUE, DatabaseId::REGISTRY] {
+                answers.extend(answers::of_name(&*self.voter, database, name).await?);
+            }
+        }
         Ok(Verdict {
             holder,
+            answers,
             generations: ranges.max_by_key(|range| range.newest),
             deleted_by: elsewhere.and_then(|row| row.deleted_by),
         })
@@ -218,10 +252,12 @@ pub fn name_exists(name: &str) -> Failure {
     Failure::new(FailureKind::DatabaseExists, text)
 }
 
-/// The failure for a retry whose database no longer exists.
-pub fn deleted_since(name: &str) -> Failure {
-    let text = format!("database '{name}' was created, and deleted since");
-    Failure::new(FailureKind::Unknown, text)
+/// Returns the row's answer, if its request created a database of this name.
+fn created(row: &AnswerRow, name: &str) -> Option<DatabaseInfo> {
+    let Outcome::Created(created) = row.first_answer().ok()?.outcome else {
+        return None;
+    };
+    (created.name == name).then_some(created)
 }
 
 /// The outcome is known even if that of the claim is not: the database never gets its name.

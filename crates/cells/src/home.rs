@@ -6,6 +6,7 @@ use serde_json::json;
 use tidemark_protocol::placement::{CellId, CellState};
 use tidemark_protocol::{ClusterId, Epoch, Failure, RequestId, Term};
 
+use crate::answers::AnswerRow;
 use crate::cluster::Cluster;
 use crate::operations::refused;
 use crate::registry::{Claim, Notice, Registry, Sweep};
@@ -34,9 +35,14 @@ pub(crate) enum Question {
         request: Option<RequestId>,
     },
     Claim(Claim),
+    /// What was the first answer to this request?
+    FirstAnswer(RequestId),
     Tell {
         notices: Vec<Notice>,
         history_ms: u64,
+        /// The first answers that concern these databases.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        answers: Vec<AnswerRow>,
     },
     Sweep(Sweep),
     Report(Report),
@@ -64,13 +70,15 @@ impl Cluster {
         Ok(match message.question {
             Question::Rival { name, request } => json!(registry.rival(&name, request).await?),
             Question::Claim(claim) => json!(self.decide_claim(term, sender, &claim).await?),
+            Question::FirstAnswer(request) => json!(self.answer_row(request).await?),
             Question::Tell {
                 notices,
                 history_ms,
+                answers,
             } => {
                 fail_point!("cells::before_notices");
                 registry
-                    .take(term, sender, &notices, (now_ms, history_ms))
+                    .take(term, sender, &notices, &answers, (now_ms, history_ms))
                     .await?;
                 fail_point!("cells::after_notices");
                 json!(null)

@@ -1,5 +1,6 @@
 //! What the cells of a cluster do together. This crate reaches the voter on which it runs through [`Voter`].
 
+pub mod answers;
 mod claims;
 mod cluster;
 mod drain;
@@ -22,7 +23,7 @@ mod statements;
 mod untold;
 mod voter;
 
-pub use claims::{Claimed, deleted_since, name_exists};
+pub use claims::{Claimed, name_exists};
 pub use cluster::{Cluster, ClusterConfig, OwnCell};
 pub use drain::{Drain, DrainProgress};
 pub use generations::GenerationRange;
@@ -30,6 +31,9 @@ pub use names::Names;
 pub use operations::{CellSummary, OPERATIONS_PATH, Operation, Operations, OwnDatabases};
 pub use rejoin::not_rejoined;
 pub use settings::set_revoked;
-pub use statements::{SET_SETTING, integer, remove_setting, set_setting, statement, text};
+pub use statements::{
+    SET_SETTING, integer, is_unmet, remove_setting, require, require_owned, set_setting, statement,
+    text,
+};
 pub use untold::note_deleted_by;
 pub use voter::{Voter, Written};

@@ -17,6 +17,7 @@ use tidemark_protocol::{
     CatalogueEntry, DatabaseId, Epoch, Failure, RequestId, Statement, Term, Value,
 };
 
+use crate::answers::{self, AnswerRow};
 use crate::cluster::malformed;
 use crate::generations::GenerationRange;
 use crate::statements::{integer, statement, text};
@@ -167,6 +168,7 @@ impl Registry<'_> {
         term: Term,
         (cell, epoch): (CellId, Epoch),
         notices: &[Notice],
+        answers: &[AnswerRow],
         (now_ms, history_ms): (u64, u64),
     ) -> Result<(), Failure> {
         let forget_ms = integer(history_ms.saturating_add(now_ms + MARGIN_MS));
@@ -176,6 +178,7 @@ impl Registry<'_> {
             statements.push(statement(TAKE_GENERATIONS, [json(&notices)]));
             statements.push(statement(FORGET, [integer(now_ms)]));
         }
+        statements.extend(answers::adopt(answers, now_ms));
         self.write(term, statements).await
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use tidemark_protocol::{Statement, Value};
+use tidemark_protocol::{DatabaseId, Failure, Statement, Value};
 
 pub fn statement<const N: usize>(sql: &str, params: [Value; N]) -> Statement {
     Statement {
@@ -27,6 +27,23 @@ pub fn remove_setting(kind: &str, subject: impl Display) -> Statement {
         "DELETE FROM settings WHERE key = ?",
         [text(format!("{kind}{subject}"))],
     )
+}
+
+/// Returns a statement that fails its transaction unless `query` has a row. [`is_unmet`] recognizes that failure.
+pub fn require(query: &str, parameter: Value) -> Statement {
+    let sql = format!("INSERT INTO settings(key, value) SELECT NULL, 0 WHERE NOT EXISTS ({query})");
+    statement(&sql, [parameter])
+}
+
+/// Requires that the database of this local id has its name: it is neither deleted nor given to another cell.
+pub fn require_owned(database: DatabaseId) -> Statement {
+    let query = "SELECT 1 FROM databases WHERE uuid = ? AND name GLOB '[^!/]*'";
+    require(query, text(database))
+}
+
+pub fn is_unmet(failure: &Failure) -> bool {
+    let text = "NOT NULL constraint failed: settings.key";
+    failure.message.starts_with(text)
 }
 
 /// Numbers beyond SQLite's range become its largest.

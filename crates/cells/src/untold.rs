@@ -9,6 +9,7 @@ use fail::fail_point;
 use tidemark_host::Deadline;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Statement, Term};
 
+use crate::answers;
 use crate::cluster::{Cluster, HOME_WAIT, not_serving};
 use crate::generations::GenerationRange;
 use crate::home::Question;
@@ -66,7 +67,8 @@ fn entry_json(row: &str) -> String {
     )
 }
 
-/// Returns the statement that adds the request to the notice of a deletion. It runs after the deletion.
+/// Returns the statement that adds the request to the notice of a deletion. It runs after the deletion. Cells that run 0.2.0
+/// have no table `answers`, and recognize a retry by this.
 pub fn note_deleted_by(database: DatabaseId, request: RequestId) -> Statement {
     let sql = "UPDATE untold SET deleted_by = ? WHERE id = ?";
     statement(sql, [text(request), text(database)])
@@ -152,12 +154,26 @@ impl Cluster {
             .as_millis()
             .try_into()
             .unwrap_or(u64::MAX);
-        let question = Question::Tell {
-            notices,
-            history_ms,
+        let send = |notices, rows: Vec<(i64, _)>| {
+            let question = Question::Tell {
+                notices,
+                history_ms,
+                answers: rows.into_iter().map(|(_, row)| row).collect(),
+            };
+            self.ask_home(term, question, Deadline::after(HOME_WAIT))
         };
-        self.ask_home(term, question, Deadline::after(HOME_WAIT))
-            .await
+        let entries = notices.iter().map(|it| &it.entry);
+        let databases: Vec<_> = entries.map(|it| (it.name.as_str(), it.uuid)).collect();
+        let mut rows = answers::of_databases(&*self.voter, &databases, 0).await?;
+        // The notices go last, because a deletion frees its name only when the home has all answers.
+        while let Some((last, _)) = rows.last() {
+            let more = answers::of_databases(&*self.voter, &databases, *last).await?;
+            if more.is_empty() {
+                break;
+            }
+            let () = send(Vec::new(), std::mem::replace(&mut rows, more)).await?;
+        }
+        send(notices, rows).await
     }
 
     async fn wait_for_change(&self, change: u64) -> Result<(), Failure> {

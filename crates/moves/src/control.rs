@@ -3,16 +3,22 @@
 use std::sync::Arc;
 
 use fail::fail_point;
+use tidemark_cells::answers::AnswerRow;
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
-use tidemark_cells::text;
+use tidemark_cells::{is_unmet, require, require_owned, text};
 use tidemark_host::Deadline;
+use tidemark_protocol::node::Outcome;
 use tidemark_protocol::placement::{Destination, MoveAction, MoveState, MoveStatus};
-use tidemark_protocol::{CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, PAGE_SIZE};
+use tidemark_protocol::{
+    CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, PAGE_SIZE, RequestId, Statement,
+};
 use tokio::time::timeout;
 
 use crate::incoming::check_size;
 use crate::moves::{ASK_EVERY, Leader, Moves, Stage, not_leading};
 use crate::statements::{self, LEAVING_MAX};
+
+const CANCELLED: &str = "the move was cancelled";
 
 impl Moves {
     /// Starts, reports on or cancels the move of the database with this UUID.
@@ -22,13 +28,26 @@ impl Moves {
         action: MoveAction,
         deadline: Deadline,
     ) -> Result<MoveStatus, Failure> {
+        self.act_once(uuid, action, None, deadline).await
+    }
+
+    /// Like [`Self::act`], and keeps the answer for a retry. A second try under the same request id fails.
+    pub async fn act_once(
+        self: &Arc<Self>,
+        uuid: DatabaseId,
+        action: MoveAction,
+        request: Option<RequestId>,
+        deadline: Deadline,
+    ) -> Result<MoveStatus, Failure> {
         self.cells()?;
         let leader = self.leader().ok_or_else(not_leading)?;
         let late = match action {
             MoveAction::Status => FailureKind::Deadline,
             MoveAction::Start(_) | MoveAction::Cancel => FailureKind::Unknown,
         };
-        let acted = deadline.timeout(leader.act(uuid, action, deadline)).await;
+        let acted = deadline
+            .timeout(leader.act(uuid, action, request, deadline))
+            .await;
         let limit = deadline.limit;
         acted.map_err(|_| {
             Failure::new(
@@ -44,26 +63,70 @@ impl Leader {
         &self,
         uuid: DatabaseId,
         action: MoveAction,
+        request: Option<RequestId>,
         deadline: Deadline,
     ) -> Result<MoveStatus, Failure> {
         self.confirm().await?;
         let catalogue = self.voter.catalogue();
         let entry = catalogue.and_then(|it| it.find(&uuid.to_string()).cloned());
         let entry = entry.ok_or_else(|| no_database(uuid))?;
-        let mut row = self.newest(&entry).await?;
-        let leaving = row.clone().filter(|row| row.state == RowState::Leaving);
-        match (action, leaving) {
-            (MoveAction::Start(to), leaving) => {
-                return self.start(&entry, &to, leaving, deadline).await;
+        let row = self.newest(&entry).await?;
+        match action {
+            MoveAction::Start(to) => {
+                let leaving = row.filter(|row| row.state == RowState::Leaving);
+                self.start(&entry, &to, leaving, request, deadline).await
             }
-            (MoveAction::Cancel, Some(leaving)) => {
-                self.refuse(leaving.target, "the move was cancelled")
-                    .await?;
-                row = self.newest(&entry).await?;
-            }
-            (MoveAction::Cancel, None) | (MoveAction::Status, _) => {}
+            MoveAction::Cancel => self.cancel(&entry, row, request).await,
+            MoveAction::Status => self.status(&entry, row).await,
         }
-        self.status(&entry, row).await
+    }
+
+    /// `row` is the newest attempt.
+    async fn cancel(
+        &self,
+        entry: &CatalogueEntry,
+        mut row: Option<MoveRow>,
+        request: Option<RequestId>,
+    ) -> Result<MoveStatus, Failure> {
+        let mut statements = Vec::new();
+        if let Some(row) = row.as_mut().filter(|row| row.state == RowState::Leaving) {
+            statements = moves_table::refuse(row.target, CANCELLED, self.now_ms());
+            (row.state, row.reason) = (RowState::Refused, Some(CANCELLED.to_owned()));
+        }
+        let status = self.status(entry, row).await?;
+        statements.extend(self.record(entry, request, &Outcome::MoveCancelled(status.clone())));
+        if !statements.is_empty() {
+            statements.insert(0, require_owned(entry.id));
+            let written = self.write_refusal(statements).await;
+            self.check_owned(entry, written).await?;
+        }
+        Ok(status)
+    }
+
+    /// Returns the statements that keep an answer for a retry.
+    fn record(
+        &self,
+        entry: &CatalogueEntry,
+        request: Option<RequestId>,
+        outcome: &Outcome,
+    ) -> Vec<Statement> {
+        let row = request.map(|request| AnswerRow::new(request, entry, outcome, self.now_ms()));
+        row.map_or_else(Vec::new, |row| row.record())
+    }
+
+    /// If a write has found the database deleted or given, fails so that its new owner is asked.
+    async fn check_owned(
+        &self,
+        entry: &CatalogueEntry,
+        written: Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        match written {
+            Err(failure) if is_unmet(&failure) => {
+                self.refresh().await?;
+                Err(no_database(entry.uuid))
+            }
+            written => written,
+        }
     }
 
     /// Returns the newest attempt of a database. Fails if that has given it away, so that its new owner is asked.
@@ -82,6 +145,7 @@ impl Leader {
         entry: &CatalogueEntry,
         to: &Destination,
         leaving: Option<MoveRow>,
+        request: Option<RequestId>,
         deadline: Deadline,
     ) -> Result<MoveStatus, Failure> {
         let cells = self.cells()?;
@@ -92,23 +156,24 @@ impl Leader {
                 .get(&cell)
                 .is_some_and(|it| Some(&it.region) == to.region.as_ref()),
         };
-        let row = match leaving {
-            Some(row) => row,
+        let (row, is_new) = match leaving {
+            Some(row) => (row, false),
             None if will_do(cells.own) => {
-                let status = self.status(entry, None).await?;
-                return Ok(done(status));
+                return self
+                    .start_nothing(entry, request, done(self.status(entry, None).await?))
+                    .await;
             }
             None => {
                 let jurisdiction = entry.jurisdiction.as_deref();
                 let target = cells.choose(&entry.name, jurisdiction, to, None, &self.regions)?;
-                let row = self.leave(entry, target.id).await?;
+                let (row, is_new) = self.leave(entry, target.id, request).await?;
                 if cells.lacks_backup(row.cell) {
                     tracing::warn!(
                         database = entry.name, cell = %row.cell,
                         "a database moves to a cell without a backup: start a voter of that cell with --archive URL"
                     );
                 }
-                row
+                (row, is_new)
             }
         };
         if !will_do(row.cell) {
@@ -121,29 +186,80 @@ impl Leader {
         // The attempt is durable. The wait only lets the answer say what the target made of it.
         let wait = ASK_EVERY.min(deadline.remaining() / 2);
         let answered = timeout(wait, self.first_answer(row.target)).await;
-        self.status(entry, answered.ok().flatten().or(Some(row)))
-            .await
+        let status = self
+            .status(entry, answered.ok().flatten().or(Some(row)))
+            .await?;
+        if !is_new {
+            return self.start_nothing(entry, request, status).await;
+        }
+        if let Some(request) = request {
+            let outcome = Outcome::MoveStarted(status.clone());
+            let amend = AnswerRow::new(request, entry, &outcome, self.now_ms()).amend();
+            if let Err(error) = self.write(vec![amend]).await {
+                tracing::debug!(%error, "a retry will hear only that the move was queued");
+            }
+        }
+        Ok(status)
     }
 
-    /// Commits an attempt. Returns its row, or that of another one which came first.
-    async fn leave(&self, entry: &CatalogueEntry, to: CellId) -> Result<MoveRow, Failure> {
+    /// Keeps the answer to a request that needs no new attempt. Its retry must not undo a later move.
+    async fn start_nothing(
+        &self,
+        entry: &CatalogueEntry,
+        request: Option<RequestId>,
+        status: MoveStatus,
+    ) -> Result<MoveStatus, Failure> {
+        let mut statements = self.record(entry, request, &Outcome::MoveStarted(status.clone()));
+        if !statements.is_empty() {
+            statements.insert(0, require_owned(entry.id));
+            let written = self.write(statements).await;
+            self.check_owned(entry, written).await?;
+        }
+        Ok(status)
+    }
+
+    /// Commits an attempt. Returns its row and true, or the row of another one which came first and false.
+    async fn leave(
+        &self,
+        entry: &CatalogueEntry,
+        to: CellId,
+        request: Option<RequestId>,
+    ) -> Result<(MoveRow, bool), Failure> {
         let pages = self.size(entry).await / PAGE_SIZE as u64;
         check_size(pages.try_into().unwrap_or(u32::MAX))?;
         // A bookmark names the last four bytes of its database.
         let mut id = self.environment.random.bytes16();
         id[12..].copy_from_slice(&entry.uuid.tag().to_be_bytes());
         let attempt = DatabaseId::from_bytes(id);
+        let queued = MoveStatus {
+            state: MoveState::Queued,
+            to_cell: Some(to),
+            to_region: self.cells()?.all.get(&to).map(|it| it.region.clone()),
+            ..self.status(entry, None).await?
+        };
+        let mut statements = statements::leave(attempt, to, entry, self.now_ms());
+        if request.is_some() {
+            // The request is recorded only together with its attempt.
+            statements.push(require(
+                "SELECT 1 FROM moves WHERE target = ?",
+                text(attempt),
+            ));
+            statements.extend(self.record(entry, request, &Outcome::MoveStarted(queued)));
+        }
         fail_point!("moves::before_leave");
-        self.write(statements::leave(attempt, to, entry, self.now_ms()))
-            .await?;
+        match self.write(statements).await {
+            Err(failure) if is_unmet(&failure) => self.refresh().await?,
+            written => written?,
+        }
         fail_point!("moves::after_leave");
         if let Some(row) = self.row(attempt).await? {
-            return Ok(row);
+            return Ok((row, true));
         }
         self.entry(entry.id)
             .ok_or_else(|| no_database(entry.uuid))?;
         let other = self.newest(entry).await?;
-        other.filter(|row| row.state == RowState::Leaving).ok_or_else(|| {
+        let other = other.filter(|row| row.state == RowState::Leaving);
+        other.map(|row| (row, false)).ok_or_else(|| {
             let text = format!("{LEAVING_MAX} databases wait to leave this cell, which is the most: try again later");
             Failure::new(FailureKind::Overloaded, text).retry_after(ASK_EVERY)
         })

@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidemark_cells::GenerationRange;
+use tidemark_cells::answers::AnswerRow;
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::{CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position};
 
@@ -73,6 +74,9 @@ pub(crate) struct Belongings {
     pub(crate) epoch_ends: Vec<EpochEnd>,
     /// Those of its embedded replicas. The source issues none after the decision.
     pub(crate) generations: Option<GenerationRange>,
+    /// The first answers that concern its name. The source adds none after the decision.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) answers: Vec<AnswerRow>,
 }
 
 impl Question {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use fail::fail_point;
-use tidemark_cells::GenerationRange;
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
+use tidemark_cells::{GenerationRange, answers};
 use tidemark_protocol::placement::CellState;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, Position, Seq};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, Position, Seq, Statement};
 use tidemark_replication::ImageSender;
 use tidemark_replication::stream::SourceMessage;
 use tokio::time::{Instant, sleep, timeout};
@@ -54,9 +54,13 @@ impl Leader {
 
     /// Decides that the database stays, unless the attempt is decided.
     pub(crate) async fn refuse(&self, attempt: DatabaseId, reason: &str) -> Result<(), Failure> {
+        self.write_refusal(moves_table::refuse(attempt, reason, self.now_ms()))
+            .await
+    }
+
+    pub(crate) async fn write_refusal(&self, statements: Vec<Statement>) -> Result<(), Failure> {
         fail_point!("moves::before_refuse");
-        self.write(moves_table::refuse(attempt, reason, self.now_ms()))
-            .await?;
+        self.write(statements).await?;
         fail_point!("moves::after_refuse");
         Ok(())
     }
@@ -73,7 +77,7 @@ impl Leader {
                     // Until the catalogue in memory hides it, this node answers strong reads and freshness probes.
                     self.refresh().await?;
                 }
-                self.belongings(&row).map(Answer::Given)
+                self.belongings(&row).await.map(Answer::Given)
             }
             // An attempt without a row can never be given, because it is offered only after that row is committed.
             row => {
@@ -84,7 +88,8 @@ impl Leader {
         }
     }
 
-    fn belongings(&self, row: &MoveRow) -> Result<Belongings, Failure> {
+    async fn belongings(&self, row: &MoveRow) -> Result<Belongings, Failure> {
+        let answers = answers::of_name(&*self.voter, DatabaseId::CATALOGUE, &row.name).await?;
         let catalogue = self.voter.catalogue().ok_or_else(not_leading)?;
         let entry = catalogue.get(row.source);
         let entry = entry.ok_or_else(|| {
@@ -92,6 +97,7 @@ impl Leader {
         })?;
         Ok(Belongings {
             replicated: entry.replicated,
+            answers,
             epoch_ends: catalogue.epoch_ends(row.source),
             generations: GenerationRange::of(
                 &catalogue,
@@ -237,7 +243,9 @@ impl Leader {
         theirs: &[u64],
         output: &Output,
     ) -> Result<(), Failure> {
-        output.answer(&Answer::Given(self.belongings(row)?)).await?;
+        output
+            .answer(&Answer::Given(self.belongings(row).await?))
+            .await?;
         self.send_pages(row, base, theirs.to_vec(), true, output)
             .await?;
         let _hold = Some(held.hold).filter(|_| !sabotage::releases_in_doubt());

@@ -1,7 +1,7 @@
 //! The writes of a move to the catalogue. Each checks the state in its own transaction, so it may run twice or late.
 
 use tidemark_cells::moves_table::{self, MoveRow};
-use tidemark_cells::{integer, statement, text};
+use tidemark_cells::{answers, integer, statement, text};
 use tidemark_protocol::catalogue::{EpochEnd, Hidden, ORIGIN, READ_WHOLE_AGAIN};
 use tidemark_protocol::{CatalogueEntry, CellId, DatabaseId, Position, Statement, Value};
 
@@ -128,6 +128,7 @@ pub(crate) fn open(
         statement(&name, [text(database), text(&row.name), replicated]),
         statement(note, [position(at), integer(now_ms), text(database)]),
     ]);
+    statements.extend(answers::adopt(&belongings.answers, now_ms));
     statements
 }
 

@@ -139,7 +139,8 @@ impl CatalogueView {
             connection: None,
         };
         let deadline = Deadline::after(CATALOGUE_DEADLINE);
-        handle.write(request, Seq::ZERO, term, deadline).await
+        let written = handle.write(request, Seq::ZERO, term, deadline).await;
+        written.map_err(tidemark_cells::answers::reword)
     }
 
     /// Reads the catalogue after a write. If that fails, the write is still committed, and a retry with its id finds it.

@@ -1,8 +1,9 @@
 //! Deletes and edits databases, and revokes tokens. Each is a write to the catalogue, and is retried like any write.
 
-use tidemark_cells::{note_deleted_by, set_revoked};
+use tidemark_cells::answers::AnswerRow;
+use tidemark_cells::{is_unmet, note_deleted_by, require_owned};
 use tidemark_protocol::catalogue::{ORIGIN, REVOKED};
-use tidemark_protocol::node::{DatabaseInfo, EditDatabase, RevokedToken};
+use tidemark_protocol::node::{DatabaseInfo, EditDatabase, Outcome, RevokedToken};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Statement, Value};
 
 use super::Leader;
@@ -13,10 +14,9 @@ use crate::pipeline::WriteResult;
 /// Expired tokens are refused without a record.
 const FORGET_EXPIRED: &str =
     "DELETE FROM settings WHERE substr(key, 1, ?) = ? AND value BETWEEN 1 AND ?";
-/// Fails its transaction with [`NOT_OWNED`] unless the database has its name. So the request's id is not remembered either.
-const REQUIRE_OWNED: &str = "INSERT INTO settings(key, value) SELECT NULL, 0 \
-    WHERE NOT EXISTS (SELECT 1 FROM databases WHERE uuid = ? AND name GLOB '[^!/]*')";
-const NOT_OWNED: &str = "NOT NULL constraint failed: settings.key";
+/// A revocation never becomes shorter, so a late retry cannot undo a later one. 0 stands for a token that never expires.
+const REVOKE: &str = "INSERT INTO settings(key, value) VALUES (?, ?) ON CONFLICT(key) DO UPDATE \
+    SET value = excluded.value WHERE value <> 0 AND (excluded.value = 0 OR excluded.value > value)";
 
 impl Leader<'_> {
     pub(crate) async fn delete(
@@ -24,8 +24,8 @@ impl Leader<'_> {
         database: DatabaseId,
         request: Option<RequestId>,
     ) -> Result<(), Failure> {
-        let catalogue = self.catalogue.get();
-        let listed = catalogue.is_some_and(|catalogue| catalogue.owned(database).is_some());
+        let entry = (self.catalogue.get()).and_then(|it| it.owned(database).cloned());
+        let listed = entry.is_some();
         if !listed && !self.tracker.contact.is_fresh() {
             // Another leader may have created it.
             return Err(self.tracker.no_leader());
@@ -34,13 +34,20 @@ impl Leader<'_> {
         if !listed && request.is_none() {
             return Err(no_database(database));
         }
+        let _no_writes = self.context.departures.stop_for_deletion(database);
+        let writes = self.last_writes(database).await;
         let delete = statement("DELETE FROM databases WHERE uuid = ?", [text(database)]);
         let mut statements = self.record_deletion(database).unwrap_or_default();
         statements.push(delete);
         statements.extend(listed.then(|| remove_setting(ORIGIN, database)));
         let noted = request.filter(|_| self.cluster.uses_registry());
         statements.extend(noted.map(|request| note_deleted_by(database, request)));
-        // A retry that names a newer database of the same name deletes nothing, because its first try counts.
+        if let Some(entry) = entry.filter(|_| request.is_some() || !writes.is_empty()) {
+            let random = || RequestId::from_bytes(self.context.environment.random.bytes16());
+            let key = request.unwrap_or_else(random);
+            let row = AnswerRow::new(key, &entry, &Outcome::Deleted, self.now_ms());
+            statements.extend(row.with_writes(writes).record());
+        }
         let deleted = self.write_if_owned(database, statements, request).await?;
         if !listed && !deleted.wrote {
             return Err(no_database(database));
@@ -55,24 +62,27 @@ impl Leader<'_> {
         database: DatabaseId,
         edit: EditDatabase,
     ) -> Result<DatabaseInfo, Failure> {
-        let mut info = {
+        let (entry, mut info) = {
             let catalogue = self.catalogue.require()?;
             let entry = catalogue.owned(database);
             let entry = entry.ok_or_else(|| no_database(database))?;
-            describe(&catalogue, entry, self.membership.region_of_leader())
+            let info = describe(&catalogue, entry, self.membership.region_of_leader());
+            (entry.clone(), info)
         };
         if let Some(replicated) = edit.replicated {
             let sql = "UPDATE databases SET replicated = ? WHERE uuid = ?";
             let update = statement(sql, [Value::Integer(replicated.into()), text(database)]);
-            self.write_if_owned(database, vec![update], edit.request)
+            info.replicated = replicated;
+            let mut statements = vec![update];
+            statements.extend(self.record_answer(
+                edit.request,
+                &entry,
+                &Outcome::Edited(info.clone()),
+            ));
+            self.write_if_owned(database, statements, edit.request)
                 .await?;
             self.catalogue.refresh_after_write().await?;
             self.cluster.let_home_hear().await;
-            // A retry changes nothing, and another edit may have come since.
-            let catalogue = self.catalogue.require()?;
-            info.replicated = catalogue
-                .get(database)
-                .map_or(replicated, |it| it.replicated);
         }
         Ok(info)
     }
@@ -85,10 +95,10 @@ impl Leader<'_> {
         request: Option<RequestId>,
     ) -> Result<WriteResult, Failure> {
         if self.catalogue.directory.has_cells() {
-            statements.insert(0, statement(REQUIRE_OWNED, [text(database)]));
+            statements.insert(0, require_owned(database));
         }
         match self.write_catalogue(statements, request).await {
-            Err(failure) if failure.message.starts_with(NOT_OWNED) => {
+            Err(failure) if is_unmet(&failure) => {
                 // The gateway now looks for the database, and must not find it here.
                 self.catalogue.refresh_after_write().await?;
                 Err(no_database(self.catalogue.require()?.uuid_of(database)))
@@ -112,8 +122,9 @@ impl Leader<'_> {
         }
         let length = Value::Integer(i64::try_from(REVOKED.len()).expect("a few bytes"));
         let forget = statement(FORGET_EXPIRED, [length, text(REVOKED), integer(now)]);
-        self.write_catalogue(vec![forget, set_revoked(&token)], None)
-            .await?;
+        let key = text(format!("{REVOKED}{}", token.id));
+        let revoke = statement(REVOKE, [key, integer(token.expires.unwrap_or(0))]);
+        self.write_catalogue(vec![forget, revoke], None).await?;
         self.catalogue.refresh_after_write().await
     }
 }

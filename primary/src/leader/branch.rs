@@ -29,10 +29,9 @@ impl Leader<'_> {
         if sabotage::holds_back_content()
             && let Plan::Create(new) = plan
         {
-            let name = new.create.name.clone();
-            self.list(self.new_database_id(), new.create, new.origin)
-                .await?;
-            return self.created(&name);
+            return self
+                .list(self.new_database_id(), new.create, new.origin)
+                .await;
         }
         self.carry_out(plan, deadline).await
     }

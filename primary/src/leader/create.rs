@@ -18,19 +18,19 @@
 mod copies;
 
 use tidemark_archive::Link;
-use tidemark_cells::{Claimed, deleted_since, name_exists};
+use tidemark_cells::{Claimed, name_exists};
 use tidemark_history::PastPages;
 use tidemark_host::{Deadline, timestamp};
 use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin};
-use tidemark_protocol::node::{CreateDatabase, DatabaseInfo};
+use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Outcome};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, PAGE_SIZE, RequestId, Statement, Value,
+    CatalogueEntry, DatabaseId, Failure, FailureKind, PAGE_SIZE, RequestId, Seq, Statement, Value,
 };
 
 use super::{Leader, LeaderResources};
 use crate::catalogue::{describe, set_setting, statement, text};
-use crate::failures::within;
+use crate::failures::{not_leading, within};
 use crate::standstill::{for_commit, while_moving};
 
 pub(super) use self::copies::COPIES_MAX;
@@ -83,9 +83,7 @@ impl<'a> Leader<'a> {
     pub(crate) async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
         let (name, request) = (create.name.clone(), create.request);
         if let Some(_alone) = self.cluster.alone().await {
-            self.list(self.new_database_id(), create, None).await?;
-            // This uses the catalogue alone, because nothing may fail after the commit.
-            return self.created(&name);
+            return self.list(self.new_database_id(), create, None).await;
         }
         // Requests that fail while the home is away must not fill the table of what it has yet to hear.
         if (self.cluster.home_is_away() || self.was_written(&name, request).await?)
@@ -94,8 +92,7 @@ impl<'a> Leader<'a> {
             return Ok(created);
         }
         let creation = self.list_unfinished(&create).await.map_err(not_created)?;
-        let before = self.give_name(creation, &create, Vec::new()).await?;
-        before.map_or_else(|| self.created(&name), Ok)
+        self.give_name(creation, &create, Vec::new()).await
     }
 
     pub(super) fn new_database_id(&self) -> DatabaseId {
@@ -103,34 +100,68 @@ impl<'a> Leader<'a> {
         DatabaseId::new(uuid::Builder::from_random_bytes(random).into_uuid())
     }
 
-    /// Adds a database to the catalogue, unless an earlier try of the request did so under another UUID.
+    /// Adds a database to the catalogue and describes it, unless an earlier try of the request did so under another UUID.
     pub(super) async fn list(
         &self,
         uuid: DatabaseId,
         create: CreateDatabase,
         origin: Option<Origin>,
-    ) -> Result<(), Failure> {
+    ) -> Result<DatabaseInfo, Failure> {
         self.config.regions.check(&create, &self.config.region)?;
         let placement = match &create.jurisdiction {
             Some(name) => Some(self.membership.check_jurisdiction(name, self.term).await?),
             None => None,
         };
+        let entry = CatalogueEntry {
+            id: uuid,
+            uuid,
+            moves: 0,
+            name: create.name,
+            created_at: timestamp(self.now_ms()),
+            primary_location_hint: create.primary_location_hint,
+            jurisdiction: create.jurisdiction,
+            replicated: create.replicated,
+        };
+        let region = self.membership.region_of_leader();
+        let created = describe(&*self.catalogue.require()?, &entry, region);
         let sql = "INSERT INTO databases(uuid, name, created_at, primary_location_hint, \
                    jurisdiction, replicated) VALUES (?, ?, ?, ?, ?, ?)";
         let row = [
             text(uuid),
-            text(&create.name),
-            text(timestamp(self.now_ms())),
-            create.primary_location_hint.map_or(Value::Null, text),
-            create.jurisdiction.map_or(Value::Null, text),
-            Value::Integer(create.replicated.into()),
+            text(&entry.name),
+            text(&entry.created_at),
+            entry
+                .primary_location_hint
+                .as_ref()
+                .map_or(Value::Null, text),
+            entry.jurisdiction.as_ref().map_or(Value::Null, text),
+            Value::Integer(entry.replicated.into()),
         ];
         let mut statements = vec![statement(sql, row)];
         statements.extend(origin.map(|origin| set_setting(ORIGIN, uuid, origin)));
-        let written = self.write_catalogue(statements, create.request).await;
+        let listed = self
+            .commit_name(&entry, created, statements, create.request)
+            .await;
         drop(placement);
-        written.map_err(|failure| name_taken(failure, &create.name))?;
-        self.catalogue.refresh_after_write().await
+        listed
+    }
+
+    /// Commits the statements that give a database its name. Returns `created`, or the answer to an earlier try.
+    async fn commit_name(
+        &self,
+        entry: &CatalogueEntry,
+        created: DatabaseInfo,
+        mut statements: Vec<Statement>,
+        request: Option<RequestId>,
+    ) -> Result<DatabaseInfo, Failure> {
+        statements.extend(self.record_answer(request, entry, &Outcome::Created(created.clone())));
+        let written = self.write_catalogue(statements, request).await;
+        let written = written.map_err(|failure| name_taken(failure, &entry.name))?;
+        self.catalogue.refresh_after_write().await?;
+        match request.filter(|_| written.repeated) {
+            Some(request) => self.created_by(&entry.name, request).await,
+            None => Ok(created),
+        }
     }
 
     /// Returns the database that an earlier try of the request created. Fails if another database has the name.
@@ -142,14 +173,14 @@ impl<'a> Leader<'a> {
         let was_written = self.was_written(name, request).await?;
         // The database may have been created in another cell, or have moved there.
         if self.cluster.uses_registry()
-            && !(was_written && self.created(name).is_ok())
+            && !(was_written && self.catalogue.require()?.find(name).is_some())
             && let Some(created) = self.cluster.check_name(self.term, name, request).await?
         {
             return Ok(Some(created));
         }
-        match was_written {
-            true => self.measured(name).await.map(Some),
-            false => Ok(None),
+        match request.filter(|_| was_written) {
+            Some(request) => self.created_by(name, request).await.map(Some),
+            None => Ok(None),
         }
     }
 
@@ -195,10 +226,7 @@ impl<'a> Leader<'a> {
                 .map(|former| set_setting(FORMER, database, former)),
         );
         statements.extend(new.settings);
-        match self.give_name(creation, &new.create, statements).await? {
-            Some(before) => Ok(before),
-            None => self.measured(&new.create.name).await,
-        }
+        self.give_name(creation, &new.create, statements).await
     }
 
     /// Step 3, with further statements. Returns another database if the home knows that an earlier try created it.
@@ -207,8 +235,15 @@ impl<'a> Leader<'a> {
         creation: Creation<'_>,
         CreateDatabase { name, request, .. }: &CreateDatabase,
         mut statements: Vec<Statement>,
-    ) -> Result<Option<DatabaseInfo>, Failure> {
+    ) -> Result<DatabaseInfo, Failure> {
         let (database, now) = (creation.database, timestamp(self.now_ms()));
+        let unfinished = self.catalogue.require()?.get(database).cloned();
+        let entry = CatalogueEntry {
+            name: name.clone(),
+            created_at: now.clone(),
+            ..unfinished.ok_or_else(not_leading)?
+        };
+        let created = self.measured(&entry).await?;
         let alone = self.cluster.alone().await;
         if alone.is_none() {
             match self
@@ -217,14 +252,14 @@ impl<'a> Leader<'a> {
                 .await?
             {
                 Claimed::Granted(inherited) => statements.extend(inherited),
-                Claimed::Before(created) => return Ok(Some(created)),
+                Claimed::Before(created) => return Ok(created),
             }
         }
         let sql = "UPDATE databases SET name = ?, created_at = ? WHERE uuid = ?";
         statements.insert(0, statement(sql, [text(name), text(now), text(database)]));
-        let named = self.write_catalogue(statements, *request).await;
-        named.map_err(|failure| name_taken(failure, name))?;
-        self.catalogue.refresh_after_write().await?;
+        let created = self
+            .commit_name(&entry, created, statements, *request)
+            .await?;
         let cells = self.catalogue.directory.cells();
         if cells.is_some_and(|cells| cells.lacks_backup(cells.own)) {
             tracing::warn!(
@@ -232,7 +267,7 @@ impl<'a> Leader<'a> {
                 "a database is created in a cell without a backup: start a voter of this cell with --archive URL"
             );
         }
-        Ok(None)
+        Ok(created)
     }
 
     /// Steps 1 and 2. Also returns the origin of large content, which tells a replica that its empty copy is no state of the
@@ -298,24 +333,34 @@ impl<'a> Leader<'a> {
         Ok(creation)
     }
 
-    /// Describes a database that was just created, from the catalogue alone.
-    pub(super) fn created(&self, name: &str) -> Result<DatabaseInfo, Failure> {
-        let region = self.membership.region_of_leader();
-        let created = self.catalogue.get().and_then(|catalogue| {
-            let entry = catalogue.get(catalogue.resolve(name)?)?;
-            Some(describe(&catalogue, entry, region))
-        });
-        created.ok_or_else(|| deleted_since(name))
+    /// Returns the answer to a creation that this cell has committed before.
+    async fn created_by(&self, name: &str, request: RequestId) -> Result<DatabaseInfo, Failure> {
+        let first = self.cluster.first_answer(request).await?;
+        let entry = self.catalogue.require()?.find(name).cloned();
+        match (first.map(|it| it.outcome), entry) {
+            (Some(Outcome::Created(created)), _) if created.name == name => Ok(created),
+            // The first try went to a leader that ran 0.2.0, which keeps no answers.
+            (None, Some(entry)) => self.measured(&entry).await,
+            (Some(_), _) | (None, None) => {
+                let text = format!(
+                    "database '{name}' was not created, because an earlier request with this request id has taken \
+                     effect: use a new id to create it"
+                );
+                Err(Failure::new(FailureKind::BadRequest, text))
+            }
+        }
     }
 
-    /// Like [`Self::created`], with the database's size if that can be read.
-    async fn measured(&self, name: &str) -> Result<DatabaseInfo, Failure> {
-        let (created, catalogue) = (self.created(name)?, self.catalogue.require()?);
-        if catalogue.get(created.uuid).is_none() {
-            return Ok(created);
+    /// Describes a database, with its size if it has content and that can be read.
+    async fn measured(&self, entry: &CatalogueEntry) -> Result<DatabaseInfo, Failure> {
+        let catalogue = self.catalogue.require()?;
+        let described = describe(&catalogue, entry, self.membership.region_of_leader());
+        let position = self.databases.position(entry.id);
+        if position.is_none_or(|position| position.seq == Seq::ZERO) {
+            return Ok(described);
         }
-        let measured = self.catalogue.measure(&catalogue, created.clone());
-        Ok(measured.await.unwrap_or(created))
+        let measured = self.catalogue.measure(&catalogue, described.clone());
+        Ok(measured.await.unwrap_or(described))
     }
 
     /// Removes the databases that have no name, unless a request is still creating them.

@@ -17,6 +17,8 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Answer, Failure> {
         let (catalogue, handle) = within(deadline, self.open(import.database, deadline)).await??;
+        self.check_not_written_before(&handle, Some(import.request))
+            .await?;
         let file = within(deadline, self.open_sql(import.file)).await??;
         let written = handle.import(file, import.rights, import.request, self.term, deadline);
         let written = written.await?;

@@ -11,6 +11,11 @@ impl Leader<'_> {
     pub(crate) async fn step(&self, step: Step, deadline: Deadline) -> Result<StepResult, Failure> {
         // This waits until a new branch has its pages. A reader may stay for minutes, and would block the checkpoints of the origin.
         let (catalogue, handle) = self.open(step.database, deadline).await?;
+        if step.action != Action::RollBack {
+            // A retry of a COMMIT must not hear that its transaction was undone, if an undeletion has brought it back.
+            self.check_not_written_before(&handle, Some(step.transaction))
+                .await?;
+        }
         let runner = StepRunner {
             handle: &handle,
             name: step.transaction,

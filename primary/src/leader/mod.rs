@@ -17,6 +17,7 @@ mod index_advice;
 mod interactive;
 mod query;
 mod restore;
+mod retries;
 mod start;
 mod undelete;
 

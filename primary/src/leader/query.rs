@@ -71,6 +71,8 @@ impl Leader<'_> {
                 return Ok(Some(answer(read, delivered)));
             }
         }
+        self.check_not_written_before(&handle, request.request)
+            .await?;
         let written = Box::pin(handle.write(request, after, self.term, deadline)).await?;
         if !written.wrote && !self.confirm_or_time_out(deadline).await? {
             return Ok(None);

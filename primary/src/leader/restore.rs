@@ -8,14 +8,14 @@ use tidemark_host::Deadline;
 use tidemark_moves::past::{FoundState, Search};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
-    Answer, HistoryEntry, HistoryQuery, Moment, Preview, Restore, Restored,
+    Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Preview, Restore, Restored,
 };
 use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Execute, Exported, Failure, FailureKind};
 use tidemark_replication::read::export_failure;
 use tidemark_watch::{CompareError, differences};
 
 use super::Leader;
-use crate::failures::{read_failure, within};
+use crate::failures::{no_database, read_failure, within};
 use crate::history::present_position;
 use crate::pipeline::{DatabaseHandle, WriteResult};
 use crate::standstill::{for_commit, one_step, while_moving};
@@ -167,7 +167,18 @@ impl Leader<'_> {
             previous,
         };
         within(one_step(deadline), handle.caught_up()).await??;
+        self.check_not_written_before(&handle, restore.request)
+            .await?;
         if handle.database().position() == Some(position) {
+            // A retry must not undo the writes that follow.
+            let entry = catalogue
+                .owned(database)
+                .ok_or_else(|| no_database(database))?;
+            let outcome = Outcome::AlreadyRestored(name(position));
+            let statements = self.record_answer(restore.request, entry, &outcome);
+            if !statements.is_empty() {
+                self.write_if_owned(database, statements, None).await?;
+            }
             return Ok(restored(position, name(position)));
         }
         // The writer compares the hashes with its tip, so writes that arrive meanwhile are undone too.

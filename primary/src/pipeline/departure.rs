@@ -1,4 +1,4 @@
-//! Stops the writes of a database that moves to another cell.
+//! Stops the writes of a database that moves to another cell, or is being deleted. A move takes these steps:
 //!
 //! 1. The move takes the write lock, once all earlier writes are committed. Later writes wait.
 //! 2. From the proposal of the decision to its outcome, the database is *in doubt*. If the move ends without that outcome,
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tidemark_moves::{Held, Hold};
-use tidemark_protocol::{DatabaseId, Failure, Position, Term};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, Term};
 use tokio::sync::oneshot;
 
 use super::handle::DatabaseHandle;
@@ -21,7 +21,7 @@ use super::writer::Writer;
 use crate::failures::{no_database, not_leading, shut_down};
 use crate::sabotage;
 
-/// The databases of this node that are given to another cell, or may be.
+/// The databases of this node that are given to another cell or may be, and those that are being deleted.
 #[derive(Debug, Default)]
 pub(crate) struct Departures {
     /// Whether `marks` has any. Every write reads this.
@@ -33,11 +33,44 @@ pub(crate) struct Departures {
 struct Marks {
     given: BTreeSet<DatabaseId>,
     in_doubt: BTreeMap<DatabaseId, Term>,
+    /// A database is here once for each request that deletes it.
+    deleting: Vec<DatabaseId>,
+}
+
+/// Keeps writes to a database from beginning, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Deleting<'a> {
+    departures: &'a Departures,
+    database: DatabaseId,
+}
+
+impl Drop for Deleting<'_> {
+    fn drop(&mut self) {
+        self.departures.change(|marks| {
+            let at = marks.deleting.iter().position(|it| *it == self.database);
+            marks
+                .deleting
+                .swap_remove(at.expect("only this removes it"));
+        });
+    }
 }
 
 impl Departures {
     pub(crate) fn set_given(&self, given: BTreeSet<DatabaseId>) {
         self.change(|marks| marks.given = given);
+    }
+
+    /// A deletion records the ids of the last writes, so none may follow them.
+    pub(crate) fn stop_for_deletion(&self, database: DatabaseId) -> Deleting<'_> {
+        self.change(|marks| marks.deleting.push(database));
+        Deleting {
+            departures: self,
+            database,
+        }
+    }
+
+    pub(super) fn is_deleting(&self, database: DatabaseId) -> bool {
+        self.marks.lock().deleting.contains(&database)
     }
 
     /// Fails if a write that was admitted in `term` must not run.
@@ -49,6 +82,10 @@ impl Departures {
         if marks.given.contains(&database) && !sabotage::writes_after_a_move() {
             return Err(no_database(database));
         }
+        if marks.deleting.contains(&database) {
+            let text = format!("database {database} is being deleted; the write did not happen");
+            return Err(Failure::new(FailureKind::Unavailable, text));
+        }
         match marks.in_doubt.get(&database) == Some(&term) {
             true => Err(not_leading()),
             false => Ok(()),
@@ -58,7 +95,8 @@ impl Departures {
     fn change(&self, change: impl FnOnce(&mut Marks)) {
         let mut marks = self.marks.lock();
         change(&mut marks);
-        let any = !(marks.given.is_empty() && marks.in_doubt.is_empty());
+        let any =
+            !(marks.given.is_empty() && marks.in_doubt.is_empty() && marks.deleting.is_empty());
         self.any.store(any, Ordering::Release);
     }
 }

@@ -11,10 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
-use tidemark_consensus::RequestTable;
+use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Database, EngineError, Opened, SqlFile};
 use tidemark_history::PastPages;
-use tidemark_host::{Deadline, PostError, Strand, eager};
+use tidemark_host::{Deadline, PostError, Strand, eager, poll_until};
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
@@ -38,6 +38,8 @@ use crate::metrics::Stage;
 
 /// How long a write that has begun waits beyond its deadline. SQL stops at the deadline and reports that a moment later.
 pub(crate) const GRACE: Duration = Duration::from_millis(100);
+/// How long a deletion waits for the statement that is running.
+const WRITER_WAIT: Duration = Duration::from_secs(1);
 /// How many statements per database are remembered as writes.
 const WRITES_KNOWN_MAX: usize = 1024;
 
@@ -108,6 +110,10 @@ pub(crate) struct DatabaseHandle {
     /// Each write holds a permit until its outcome is known. That bounds both the queue and the overlay.
     pub(super) permits: Arc<Semaphore>,
     pub(super) read_transactions: ReadTransactions,
+    /// Only the writer changes it.
+    requests: Arc<Mutex<RequestTable>>,
+    /// The ids of the last writes to deleted databases that had this one's name, in ascending order.
+    pub(crate) earlier_writes: tokio::sync::OnceCell<Vec<RequestId>>,
     writes_known: Mutex<HashSet<u64, RandomState>>,
     proposed: HighestProposed,
     /// The number of the idle scan during which the database was last used.
@@ -122,7 +128,7 @@ impl DatabaseHandle {
         proposed: HighestProposed,
         context: Arc<PipelineContext>,
     ) -> std::io::Result<Arc<Self>> {
-        let requests = RequestTable::load(&directory)?;
+        let requests = Arc::new(Mutex::new(RequestTable::load(&directory)?));
         let Opened { database, owner } = opened;
         let durable = owner.durable();
         let (id, position) = (database.id(), database.position());
@@ -136,7 +142,7 @@ impl DatabaseHandle {
                 owner,
                 Arc::clone(&database),
                 directory,
-                requests,
+                Arc::clone(&requests),
                 proposed.clone(),
                 Arc::clone(&context),
             );
@@ -155,6 +161,8 @@ impl DatabaseHandle {
                 context,
                 permits: Arc::new(Semaphore::new(writes_max)),
                 read_transactions: ReadTransactions::default(),
+                requests,
+                earlier_writes: tokio::sync::OnceCell::new(),
                 writes_known: Mutex::default(),
                 proposed,
                 used_at: AtomicU64::new(0),
@@ -298,6 +306,17 @@ impl DatabaseHandle {
             }
         }
         match tokio::time::timeout_at(expires + GRACE, outcome).await {
+            Ok(Ok(Err(failure))) if failure.kind == FailureKind::Unavailable => {
+                // If a deletion has stopped the write, its outcome decides what the client hears.
+                let is_decided =
+                    || self.is_deleted() || !self.context.departures.is_deleting(self.id);
+                Box::pin(poll_until(deadline.remaining(), is_decided)).await;
+                Err(if self.is_deleted() {
+                    no_database(self.id)
+                } else {
+                    failure
+                })
+            }
             Ok(Ok(result)) => result,
             Ok(Err(_closed)) => {
                 // No other request may come that would notice a writer that has panicked.
@@ -453,7 +472,21 @@ impl DatabaseHandle {
         &self,
         job: impl FnOnce(&mut RequestTable) -> T + Send + 'static,
     ) -> Option<T> {
-        self.ask(|writer| job(&mut writer.requests)).await.ok()
+        self.ask(|writer| job(&mut writer.requests.lock()))
+            .await
+            .ok()
+    }
+
+    /// Returns the requests that have begun and may still commit, and those that are committed. It does not wait for the end
+    /// of a long statement, such as an import.
+    pub(crate) async fn last_requests(&self) -> (Vec<RequestId>, TableSnapshot) {
+        let undecided = self.ask(|writer| {
+            let proposed = writer.in_flight.iter().filter_map(|entry| entry.request);
+            Vec::from_iter(proposed.chain(writer.lock.transaction()))
+        });
+        let undecided = tokio::time::timeout(WRITER_WAIT, undecided).await;
+        let undecided = undecided.ok().and_then(Result::ok).unwrap_or_default();
+        (undecided, self.requests.lock().snapshot())
     }
 
     /// Reads those of these pages that can be read, even of a copy that is damaged or at an unknown position.

@@ -120,7 +120,7 @@ pub(crate) struct Writer {
     checkpoints: Checkpoints,
     applies: Applies,
     proposed: HighestProposed,
-    pub(super) requests: RequestTable,
+    pub(super) requests: Arc<parking_lot::Mutex<RequestTable>>,
     meter: DatabaseMeter,
     pub(super) context: Arc<PipelineContext>,
 }
@@ -131,7 +131,7 @@ impl Writer {
         owner: Owner,
         database: Arc<Database>,
         directory: PathBuf,
-        requests: RequestTable,
+        requests: Arc<parking_lot::Mutex<RequestTable>>,
         proposed: HighestProposed,
         context: Arc<PipelineContext>,
     ) -> Self {
@@ -245,10 +245,11 @@ impl Writer {
         let Some(request) = request.filter(|_| !sabotage::forgets_requests()) else {
             return Some(waiter);
         };
-        if let Some(outcome) = self.requests.get(&request) {
+        let committed = self.requests.lock().get(&request).cloned();
+        if let Some(outcome) = committed {
             let written = WriteResult {
                 rendered: Rendered {
-                    results: outcome.answer.clone().unwrap_or(NOT_KEPT),
+                    results: outcome.answer.unwrap_or(NOT_KEPT),
                     ..Rendered::default()
                 },
                 position: outcome.position,
@@ -422,7 +423,7 @@ impl Writer {
         } in committed
         {
             reservations.push(reservation);
-            self.requests.note(&transaction);
+            self.requests.lock().note(&transaction);
             let next = transaction.header().next;
             match next_of_mine {
                 Some(entry) if foreign.is_empty() && entry.up_to == next => {
@@ -565,7 +566,11 @@ impl Writer {
         self.deleted = true;
         self.write_lock().revoke();
         let database = self.database.id();
-        self.fail_all(|_| no_database(database));
+        // A proposed write may be in the log before the deletion, and then an undeletion brings it back.
+        self.fail_all(|entry| match entry.proposed {
+            true => unknown(entry.request, "the database was deleted"),
+            false => no_database(database),
+        });
     }
 
     pub(crate) fn mark_replaced(&mut self) {

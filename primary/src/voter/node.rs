@@ -21,8 +21,8 @@ use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DatabaseStatus,
-    DeletedDatabase, EditDatabase, HistoryEntry, HistoryQuery, Import, ListDatabases, Moment,
-    NodeStatus, Preview, ReplicaStatus, Restore, Restored, RevokedToken, Role, Undelete,
+    DeletedDatabase, EditDatabase, FirstAnswer, HistoryEntry, HistoryQuery, Import, ListDatabases,
+    Moment, NodeStatus, Preview, ReplicaStatus, Restore, Restored, RevokedToken, Role, Undelete,
     Verification,
 };
 use tidemark_protocol::placement::{CellId, MoveAction, MoveStatus};
@@ -289,6 +289,14 @@ impl tidemark_protocol::Leader for Primary {
         }
     }
 
+    async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
+        // What is committed holds in any term, so this node need not lead.
+        match self.catalogue.get() {
+            Some(_) => self.resources.cluster.first_answer(request).await,
+            None => Ok(None),
+        }
+    }
+
     async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
         self.require_leader().await?.create(create).await
     }
@@ -456,10 +464,11 @@ impl tidemark_protocol::Leader for Primary {
         &self,
         uuid: DatabaseId,
         action: MoveAction,
+        request: Option<RequestId>,
         limit: Duration,
     ) -> Result<MoveStatus, Failure> {
         let (_leader, deadline) = self.leader_within(limit).await?;
-        self.moves.act(uuid, action, deadline).await
+        self.moves.act_once(uuid, action, request, deadline).await
     }
 
     async fn revoke(&self, token: RevokedToken) -> Result<(), Failure> {

@@ -165,3 +165,24 @@ async fn repeated_delete_succeeds_and_another_finds_nothing() {
     }
     primary.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_revocation_does_not_shorten_a_later_one() {
+    use tidemark_protocol::node::RevokedToken;
+    use tidemark_protocol::{Leader, Node};
+
+    let directory = tempfile::tempdir().unwrap();
+    let primary = start(directory.path()).await;
+    let token = |expires| RevokedToken {
+        id: "stolen".to_owned(),
+        expires,
+    };
+    let first = Some(1 << 40);
+    for later in [Some(1 << 41), None] {
+        for expires in [first, later, first] {
+            primary.revoke(token(expires)).await.unwrap();
+        }
+        assert_eq!(primary.revoked(), [token(later)]);
+    }
+    primary.stop().await;
+}

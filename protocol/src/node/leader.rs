@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, DatabaseInfo, DatabaseReplicas, DeletedDatabase, Exported, HistoryEntry, HistoryQuery,
-    Moment, RevokedToken,
+    Answer, DatabaseInfo, DatabaseReplicas, DeletedDatabase, Exported, FirstAnswer, HistoryEntry,
+    HistoryQuery, Moment, RevokedToken,
 };
 use crate::bookmark::Bookmark;
 use crate::dump::{DumpOptions, DumpOutput};
@@ -31,6 +31,12 @@ pub trait Leader: Send + Sync {
 
     /// Rolls back an interactive transaction that no client can continue.
     fn abandon(&self, database: DatabaseId, transaction: RequestId);
+
+    /// Returns the answer to an earlier try of a request other than SQL, if this cell has it.
+    async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
+        let _ = request;
+        Ok(None)
+    }
 
     /// Creates a database.
     async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure>;
@@ -123,9 +129,10 @@ pub trait Leader: Send + Sync {
         &self,
         database: DatabaseId,
         action: MoveAction,
+        request: Option<RequestId>,
         deadline: Duration,
     ) -> Result<MoveStatus, Failure> {
-        let _ = (action, deadline);
+        let _ = (action, request, deadline);
         let text = format!("database {database} cannot move: the cluster has one cell");
         Err(Failure::new(FailureKind::BadRequest, text))
     }

@@ -8,6 +8,7 @@ mod on_demand;
 mod operate;
 mod parents;
 mod past;
+mod retries;
 mod routing;
 mod under_load;
 mod users;

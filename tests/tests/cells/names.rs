@@ -15,7 +15,13 @@ fn id(number: u32) -> String {
 }
 
 /// Sends a request below the collection of databases, under the request id of this number.
-async fn send(api: &Api, method: Method, rest: &str, body: Value, request: u32) -> Reply {
+pub(crate) async fn send(
+    api: &Api,
+    method: Method,
+    rest: &str,
+    body: Value,
+    request: u32,
+) -> Reply {
     let (path, request) = (Api::path(rest), id(request));
     let headers = [
         ("content-type", "application/json"),
@@ -42,7 +48,7 @@ async fn delete(api: &Api, name: &str, request: u32) {
 }
 
 #[track_caller]
-fn result(reply: &Reply) -> Value {
+pub(crate) fn result(reply: &Reply) -> Value {
     assert_eq!(reply.status, 200, "{}", reply.text);
     reply.json["result"].clone()
 }
@@ -140,11 +146,8 @@ async fn a_deleted_name_passes_to_another_cell_with_its_generations() {
     let first = result(&create(&far, "shop", 1, 1).await);
     let before = generation(&far).await;
     delete(&far, "shop", 2).await;
-    assert_eq!(
-        create(&home, "shop", 0, 1).await.status,
-        424,
-        "a late retry"
-    );
+    let late_retry = create(&home, "shop", 0, 1).await;
+    assert_eq!(result(&late_retry), first);
     result(&create(&home, "shop", 0, 3).await);
     assert_eq!(generation(&home).await, before + 2);
     // A late retry of the deletion spares the new database.
@@ -185,8 +188,8 @@ async fn a_deleted_name_passes_to_another_cell_with_its_generations() {
     let drain = ["cells", "drain", "1", "--cluster-secret", Cells::SECRET];
     let drained = cells.voters[0][0].command(cells.directory(), &drain).await;
     assert!(drained.status.success(), "{drained:?}");
-    // Retries find a database that has moved since, at the cell that has it now.
-    assert_eq!(result(&branch("copy", 7).await)["cell"], 0);
+    // A retry gets the first answer, although the database has moved since.
+    assert_eq!(result(&branch("copy", 7).await)["cell"], 1);
     let refused = send(
         &far,
         Method::POST,

@@ -129,6 +129,12 @@ pub struct TableSnapshot {
 pub struct Saved(usize);
 
 impl TableSnapshot {
+    /// Returns the requests with the timestamps of their records, newest first.
+    pub fn newest_first(&self) -> impl Iterator<Item = (RequestId, u64)> {
+        let all = self.order.iter().rev();
+        all.map(|(request, it)| (*request, it.at_ms))
+    }
+
     /// Makes it durable. Blocks.
     pub fn save(self, directory: &Path) -> io::Result<Saved> {
         tidemark_host::replace_file(&directory.join(FILE), &self.encode_after(None))?;

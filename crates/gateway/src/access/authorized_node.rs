@@ -22,9 +22,9 @@ use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
 use tidemark_protocol::node::{
     Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DeletedDatabase,
-    EditDatabase, Execute, Executed, Exported, HistoryEntry, HistoryQuery, Import, ListDatabases,
-    Moment, NodeStatus, Preview, RefusedSource, Restore, Restored, RevokedToken, Undelete,
-    Verification,
+    EditDatabase, Execute, Executed, Exported, FirstAnswer, HistoryEntry, HistoryQuery, Import,
+    ListDatabases, Moment, NodeStatus, Outcome, Preview, RefusedSource, Restore, Restored,
+    RevokedToken, Undelete, Verification,
 };
 use tidemark_protocol::{
     Bookmark, ClusterId, DatabaseId, Failure, FailureKind, Leader, Node, RequestId, Right, Rights,
@@ -443,6 +443,25 @@ impl AuthorizedNode {
             databases: page.collect(),
             total,
         })
+    }
+
+    /// Returns the answer to an earlier try of a request, if the current request has the right that the first one needed.
+    pub(crate) async fn first_answer(
+        &self,
+        request: RequestId,
+    ) -> Result<Option<FirstAnswer>, Failure> {
+        let Some(leader) = self.node.leader() else {
+            return Ok(None);
+        };
+        Ok(leader.first_answer(request).await?.filter(|first| {
+            let is_restore = matches!(first.outcome, Outcome::AlreadyRestored(_));
+            let right = if is_restore {
+                Right::Schema
+            } else {
+                Right::Administer
+            };
+            rights_by(|_, grants| grants.on(&[&first.name, &first.uuid.to_string()])).has(right)
+        }))
     }
 
     pub(crate) async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {

@@ -16,9 +16,10 @@ use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, ResultInfo};
 use tidemark_protocol::node::{CreateDatabase, EditDatabase, ListDatabases};
 use tidemark_protocol::placement::{CellId, Destination};
-use tidemark_protocol::{DatabaseId, Failure, headers};
+use tidemark_protocol::{DatabaseId, Failure, RequestId, headers};
 use tracing::warn;
 
+use super::once::{Operation, once};
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
@@ -56,6 +57,14 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
             };
             let made = await_outcome(options.remaining()?, node.create(create)).await?;
             Ok(envelope::success(&Database::from(made), None))
+        };
+        let work = |request| {
+            once(
+                node,
+                request,
+                Operation::Create(&create.name),
+                work(request),
+            )
         };
         route
             .at_leader(&head, &body.bytes, Effect::Writes, &options, work)
@@ -107,9 +116,9 @@ pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request
     let work = async {
         let call = DatabaseCall::read(&gateway, path, &head, body).await?;
         let (gateway, call) = (&gateway, &call);
-        call.at_leader(Effect::Writes, |request| async move {
+        let work = |request: Option<RequestId>| async move {
             let known = gateway.node.resolve(&call.database);
-            // An earlier try of this request may have deleted the database. The node knows by the request id.
+            // A leader that ran 0.2.0 may have deleted the database. It kept no answer, but the node knows the request id.
             let gone = || {
                 call.database
                     .parse()
@@ -125,8 +134,10 @@ pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request
                     Ok(envelope::success(&(), None))
                 }
             }
-        })
-        .await
+        };
+        let asked = Operation::Delete(&call.database);
+        let work = |request| once(&gateway.node, request, asked, work(request));
+        call.at_leader(Effect::Writes, work).await
     };
     gateway.answer(Route::Delete, &head, work).await
 }
@@ -149,7 +160,7 @@ async fn change(gateway: &Gateway, path: DatabasePath, request: Request, whole: 
         let named = edit.clone();
         let edit = edit.validate(whole)?;
         let (call, named) = (&call, &named);
-        call.at_leader(Effect::Writes, |request| async move {
+        let work = |request| async move {
             let id = call.resolved()?;
             if named.name.is_some()
                 && let Some(info) = call.info().await?
@@ -160,8 +171,10 @@ async fn change(gateway: &Gateway, path: DatabasePath, request: Request, whole: 
             let edited =
                 await_outcome(call.options.remaining()?, gateway.node.edit(id, edit)).await?;
             Ok(envelope::success(&Database::from(edited), None))
-        })
-        .await
+        };
+        let asked = Operation::Edit(&call.database);
+        let work = |request| once(&gateway.node, request, asked, work(request));
+        call.at_leader(Effect::Writes, work).await
     };
     gateway.answer(Route::Edit, &head, work).await
 }

@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 use tidemark_protocol::Failure;
 use tidemark_protocol::placement::{Destination, MoveAction};
 
+use super::once::{Operation, once};
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
@@ -40,16 +41,21 @@ async fn answer(
     let work = async {
         let call = DatabaseCall::read(gateway, path, &head, body).await?;
         let action = action(call.body())?;
-        let effect = match action {
-            MoveAction::Status => Effect::Reads,
-            MoveAction::Start(_) | MoveAction::Cancel => Effect::Writes,
-        };
-        call.at_leader(effect, |_| async {
+        let (call, action) = (&call, &action);
+        let work = |request| async move {
             let (id, time) = (call.resolved()?, call.options.remaining()?);
-            let status = gateway.node.move_database(id, action.clone(), time);
+            let status = gateway
+                .node
+                .move_database(id, action.clone(), request, time);
             Ok(envelope::success(&await_outcome(time, status).await?, None))
-        })
-        .await
+        };
+        let asked = match action {
+            MoveAction::Status => return call.at_leader(Effect::Reads, |_| work(None)).await,
+            MoveAction::Start(_) => Operation::StartMove(&call.database),
+            MoveAction::Cancel => Operation::CancelMove(&call.database),
+        };
+        let work = |request| once(&gateway.node, request, asked, work(request));
+        call.at_leader(Effect::Writes, work).await
     };
     gateway.answer(Route::Edit, &head, work).await
 }

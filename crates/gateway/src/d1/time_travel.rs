@@ -8,11 +8,16 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::d1::{BranchBody, Database, UndeleteBody};
-use tidemark_protocol::node::{Branch, Difference, HistoryQuery, Moment, Restore, Undelete};
+use tidemark_protocol::node::{
+    Branch, Difference, HistoryQuery, Moment, Restore, Restored, Undelete,
+};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract, RequestId, Right};
+use tidemark_protocol::{
+    Bookmark, DatabaseId, Failure, FailureKind, ReadContract, RequestId, Right,
+};
 
 use super::databases::{flag, number};
+use super::once::{Operation, once};
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
@@ -129,32 +134,38 @@ pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Reques
         let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
         let (gateway, call) = (&gateway, &call);
-        call.at_leader(Effect::Writes, |request| async move {
-        let restore = Restore {
-            database: call.resolved()?,
-            to,
-            request,
-            deadline: call.options.work_time()?,
+        let work = |request| async move {
+            let restore = Restore {
+                database: call.resolved()?,
+                to,
+                request,
+                deadline: call.options.work_time()?,
+            };
+            let done = await_outcome(call.options.work_time()?, gateway.node.restore(restore));
+            done.await.map(restored)
         };
-        let restored =
-            await_outcome(call.options.work_time()?, gateway.node.restore(restore)).await?;
-        let (past, previous) = (restored.past, restored.previous);
-        let message = if restored.bookmark == previous {
-            format!("The database is at bookmark {past} already: nothing was changed.")
-        } else {
-            format!(
-                "The database was restored to bookmark {past}. To undo this, restore bookmark {previous}."
-            )
-        };
-        let done = Done {
-            bookmark: restored.bookmark.to_string(),
-            previous_bookmark: previous.to_string(),
-            message,
-        };
-        Ok(envelope::success(&done, None))
-}).await
+        let asked = Operation::Restore(&call.database);
+        let work = |request| once(&gateway.node, request, asked, work(request));
+        call.at_leader(Effect::Writes, work).await
     };
     gateway.answer(Route::TimeTravel, &head, work).await
+}
+
+pub(super) fn restored(restored: Restored) -> Response {
+    let (past, previous) = (restored.past, restored.previous);
+    let message = if restored.bookmark == previous {
+        format!("The database is at bookmark {past} already: nothing was changed.")
+    } else {
+        format!(
+            "The database was restored to bookmark {past}. To undo this, restore bookmark {previous}."
+        )
+    };
+    let done = Done {
+        bookmark: restored.bookmark.to_string(),
+        previous_bookmark: previous.to_string(),
+        message,
+    };
+    envelope::success(&done, None)
 }
 
 /// What a restore would change, by type and name.
@@ -200,7 +211,12 @@ pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Reque
             true => gateway.route(None),
             false => gateway.route_to(CellId::HOME),
         };
-        let work = |request| undelete_here(&call, new_name.clone(), request);
+        let former_name = Some(&call.database).filter(|it| it.parse::<DatabaseId>().is_err());
+        let asked = Operation::Undelete(new_name.as_ref().or(former_name).map(String::as_str));
+        let work = |request| {
+            let work = undelete_here(&call, new_name.clone(), request);
+            once(&gateway.node, request, asked, work)
+        };
         route
             .at_leader(&head, call.body(), Effect::Writes, &call.options, work)
             .await
@@ -268,7 +284,7 @@ pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request
         let name = &asked.name()?.to_owned();
         let at = past_state(asked.bookmark, asked.timestamp)?;
         let (gateway, call) = (&gateway, &call);
-        call.at_leader(Effect::Writes, |request| async move {
+        let work = |request| async move {
             let branch = Branch {
                 source: call.resolved()?,
                 at,
@@ -279,8 +295,16 @@ pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request
             let made =
                 await_outcome(call.options.work_time()?, gateway.node.branch(branch)).await?;
             Ok(envelope::success(&Database::from(made), None))
-        })
-        .await
+        };
+        let work = |request| {
+            once(
+                &gateway.node,
+                request,
+                Operation::Create(name),
+                work(request),
+            )
+        };
+        call.at_leader(Effect::Writes, work).await
     };
     gateway.answer(Route::TimeTravel, &head, work).await
 }

@@ -9,6 +9,8 @@
 //! 4. After `unknown` it asks the home. The database does not exist only if the home's answer leads to no cell that has it.
 //! 5. If the cell has no leader, or pointers lead in a circle, it waits. Meanwhile it asks the home once a second, because
 //!    the hint may be old.
+//! 6. If the database does not exist, the request may be the retry of its deletion or of another operation. The home has the
+//!    first answer.
 //!
 //! A request that may have run takes the same steps once more. The table of requests moves with its database, so the owner
 //! repeats the first answer. Only a success ends the doubt.
@@ -94,7 +96,15 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         if options.forwarded {
             return search.answer_node().await;
         }
-        let outcome = search.answer_client(held).await;
+        let mut outcome = search.answer_client(held).await;
+        let may_be_a_retry = options.request.is_some() || search.doubt.is_some();
+        if matches!(&outcome, Err(failure) if failure.kind == FailureKind::NoDatabase)
+            && may_be_a_retry
+            && route.database.is_some()
+            && search.request.outlasts_database()
+        {
+            outcome = Box::pin(search.answer_at_home()).await;
+        }
         match search.doubt {
             Some(doubt) => doubt.outcome.map(|it| search.request.forwarded(it)),
             None => outcome,
@@ -211,6 +221,24 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         }
     }
 
+    /// Step 6.
+    async fn answer_at_home(&mut self) -> Result<R::Output, Failure> {
+        let route = self.route.in_cell(CellId::HOME);
+        let mut election = LeaderSearch::new(self.options.deadline);
+        loop {
+            match self.try_in(route, false).await? {
+                Tried::Done(output) => return Ok(output),
+                Tried::Next(CellId::HOME) | Tried::NoLeader(_) => {
+                    if !election.wait(route).await {
+                        let text = "the home cell has no leader; nothing happened, try again";
+                        return Err(unavailable(text));
+                    }
+                }
+                Tried::Next(_) | Tried::Absent => return Err(self.missing()),
+            }
+        }
+    }
+
     /// Step 1, for a database that this node does not hold.
     async fn hint(&mut self, database: &str) -> Result<Option<CellId>, Failure> {
         let (node, directory) = (self.route.node, self.route.directory());
@@ -229,13 +257,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
     async fn look_up(&mut self, deadline: Deadline) -> Result<CellId, Failure> {
         let directory = self.route.directory();
         let database = self.route.database.unwrap_or_default();
-        let mut cell = directory.locate(database, deadline).await?;
-        if cell.is_none()
-            && self.request.may_have_deleted()
-            && let Ok(uuid) = database.parse()
-        {
-            cell = directory.locate_deleted(uuid, deadline).await?;
-        }
+        let cell = directory.locate(database, deadline).await?;
         cell.ok_or_else(|| self.missing())
     }
 

@@ -4,13 +4,12 @@
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use axum::http::Method;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use tidemark_protocol::{Failure, FailureKind, RequestId, headers};
+use tidemark_protocol::{Failure, FailureKind, RequestId};
 
 use super::forwarder::{Effect, Outgoing};
 use super::{Attempt, DatabaseRoute, ExtraRetry, Routable};
@@ -144,8 +143,8 @@ impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
         output.is_ok()
     }
 
-    fn may_have_deleted(&self) -> bool {
-        self.head.method == Method::DELETE && self.head.headers.contains_key(headers::REQUEST_ID)
+    fn outlasts_database(&self) -> bool {
+        self.effect == Effect::Writes
     }
 }
 

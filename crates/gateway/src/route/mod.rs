@@ -92,8 +92,8 @@ pub(crate) trait Routable: Send {
         false
     }
 
-    /// Whether an earlier try of the client may have deleted the database.
-    fn may_have_deleted(&self) -> bool {
+    /// Whether the home may have the answer to an earlier try, although the database no longer exists.
+    fn outlasts_database(&self) -> bool {
         false
     }
 }

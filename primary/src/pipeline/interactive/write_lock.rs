@@ -148,7 +148,15 @@ impl LockState {
         !(self.due.is_empty() && self.writes.is_empty() && self.begins.is_empty())
     }
 
-    fn note_ended(&mut self, name: RequestId, reason: EndReason) {
+    /// Returns the transaction that holds the lock.
+    pub(crate) fn transaction(&self) -> Option<RequestId> {
+        match &self.holder {
+            Holder::Transaction(holder) => Some(holder.name),
+            Holder::None | Holder::Next(_) | Holder::Large(_) | Holder::Move(_) => None,
+        }
+    }
+
+    pub(super) fn note_ended(&mut self, name: RequestId, reason: EndReason) {
         if self.ended.len() == ENDED_MAX {
             self.ended.pop_front();
         }
@@ -435,7 +443,7 @@ impl WriteLock<'_> {
 
     /// A COMMIT that is only proposed counts as committed here. [`Self::join_commit`] gives its outcome.
     fn how_it_ended(&self, name: RequestId) -> EndReason {
-        let is_committed = self.writer.requests.get(&name).is_some();
+        let is_committed = self.writer.requests.lock().get(&name).is_some();
         let in_flight = || {
             let mut requests = self.writer.in_flight.iter().map(|entry| entry.request);
             requests.any(|request| request == Some(name))

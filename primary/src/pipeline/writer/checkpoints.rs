@@ -81,6 +81,7 @@ impl Writer {
         let at = self.owner.position().unwrap_or(self.owner.durable());
         let table = self
             .requests
+            .lock()
             .unsaved()
             .filter(|_| !self.replaced && !self.deleted);
         let Some(table) = table else {
@@ -93,7 +94,7 @@ impl Writer {
         handle.run_in_background(
             move || table.save(&directory),
             move |writer, saved| {
-                let saved = saved.map(|saved| writer.requests.note_saved(saved));
+                let saved = saved.map(|saved| writer.requests.lock().note_saved(saved));
                 writer.requests_saved(saved.map(|()| at));
             },
         );

@@ -212,6 +212,7 @@ impl Leader for Failing {
         &self,
         _: DatabaseId,
         _: MoveAction,
+        _: Option<RequestId>,
         _: Duration,
     ) -> Result<MoveStatus, Failure> {
         self.fail()

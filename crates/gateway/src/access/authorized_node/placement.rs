@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidemark_directory::Names;
 use tidemark_protocol::placement::{CellId, MoveAction, MoveStatus};
-use tidemark_protocol::{DatabaseId, Failure, Right};
+use tidemark_protocol::{DatabaseId, Failure, RequestId, Right};
 
 use super::AuthorizedNode;
 use crate::access::Permissions;
@@ -18,6 +18,7 @@ impl AuthorizedNode {
         &self,
         database: DatabaseId,
         action: MoveAction,
+        request: Option<RequestId>,
         deadline: Duration,
     ) -> Result<MoveStatus, Failure> {
         self.check(database, Right::Administer)?;
@@ -26,7 +27,9 @@ impl AuthorizedNode {
             MoveAction::Cancel => Some("cancel-move"),
             MoveAction::Status => None,
         };
-        let work = self.leader()?.move_database(database, action, deadline);
+        let work = self
+            .leader()?
+            .move_database(database, action, request, deadline);
         match audited {
             Some(action) => self.audited(action, database, work).await,
             None => work.await,

@@ -1,0 +1,262 @@
+//! The table `answers`: the first answers to operations on whole databases, by request id.
+//!
+//! An operation adds its row in the catalogue's transaction that carries it out. The request id is the table's key, so a
+//! second try cannot commit. The row of a deletion also has the ids of the database's last writes.
+//!
+//! The rows belong to a name, and go wherever a retry can go:
+//!
+//! - A move takes them to the target, in the transaction that opens the database there.
+//! - A cell tells them to the home with each notice. The registry has the same table, and answers if no cell has the name.
+//! - The home grants a name together with its rows.
+//!
+//! So the cell that owns a name has all its rows, also those of earlier databases.
+
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::node::{FirstAnswer, Outcome};
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{
+    CatalogueEntry, DatabaseId, Failure, FailureKind, RequestId, Statement, Value,
+};
+
+use crate::cluster::{Cluster, malformed};
+use crate::registry::json;
+use crate::statements::{integer, statement, text};
+use crate::voter::Voter;
+
+/// How long a row stays. A retry needs 15 minutes, and the rest is for clocks that differ.
+pub const KEPT_MS: u64 = 3600 * 1000;
+/// The most writes that a deletion records. They must fit into one value.
+pub const WRITES_MAX: usize = 100_000;
+/// The most rows that are read for one name.
+const ROWS_MAX: usize = 1000;
+/// The most bytes that are read at once.
+const BYTES_MAX: usize = 4 << 20;
+/// The size of a row, near enough.
+const BYTES: &str = "200 + length(outcome) + coalesce(length(writes), 0)";
+
+const SCHEMA: &str = "\
+CREATE TABLE IF NOT EXISTS answers(
+  request TEXT NOT NULL UNIQUE,
+  uuid TEXT NOT NULL,
+  name TEXT NOT NULL,
+  at_ms INTEGER NOT NULL,
+  outcome TEXT NOT NULL,
+  writes BLOB
+) STRICT;
+CREATE INDEX IF NOT EXISTS answers_by_name ON answers(name, at_ms);
+CREATE INDEX IF NOT EXISTS answers_by_time ON answers(at_ms);";
+/// The newest expired rows stay, in case the clock has jumped. Fewer keep a long list of writes.
+const FORGET: &str = "DELETE FROM answers WHERE rowid IN \
+    (SELECT rowid FROM answers WHERE at_ms < ? ORDER BY at_ms DESC LIMIT 1000 OFFSET 1000)";
+const FORGET_WRITES: &str = "UPDATE answers SET writes = NULL WHERE rowid IN \
+    (SELECT rowid FROM answers WHERE at_ms < ? AND length(writes) > 4096 ORDER BY at_ms DESC LIMIT 100 OFFSET 10)";
+
+/// A row of the table.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AnswerRow {
+    request: RequestId,
+    uuid: DatabaseId,
+    name: String,
+    at_ms: u64,
+    /// An [`Outcome`] as JSON. It stays text, so that a node passes on what only a later version can read.
+    outcome: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    writes: Vec<RequestId>,
+}
+
+impl AnswerRow {
+    pub fn new(request: RequestId, entry: &CatalogueEntry, outcome: &Outcome, now_ms: u64) -> Self {
+        Self {
+            request,
+            uuid: entry.uuid,
+            name: entry.final_name().to_owned(),
+            at_ms: now_ms,
+            outcome: serde_json::to_string(outcome).expect("plain fields"),
+            writes: Vec::new(),
+        }
+    }
+
+    /// Adds the ids of a deleted database's last writes.
+    #[must_use]
+    pub fn with_writes(self, writes: Vec<RequestId>) -> Self {
+        Self { writes, ..self }
+    }
+
+    /// Returns the statements that add the row. They fail their transaction if the request has one already.
+    pub fn record(&self) -> Vec<Statement> {
+        let mut statements = prepare(self.at_ms);
+        statements.push(self.insert("INSERT"));
+        statements
+    }
+
+    /// Returns the statement that replaces the outcome of a recorded request.
+    pub fn amend(&self) -> Statement {
+        let sql = "UPDATE answers SET outcome = ? WHERE request = ?";
+        statement(sql, [text(&self.outcome), text(self.request)])
+    }
+
+    fn insert(&self, verb: &str) -> Statement {
+        let writes: Vec<u8> = self.writes.iter().flat_map(|it| it.to_bytes()).collect();
+        let row = [
+            text(self.request),
+            text(self.uuid),
+            text(&self.name),
+            integer(self.at_ms),
+            text(&self.outcome),
+            Value::Blob(writes),
+        ];
+        let sql = format!("{verb} INTO answers VALUES (?, ?, ?, ?, ?, nullif(?, x''))");
+        statement(&sql, row)
+    }
+
+    pub(crate) fn is_of(&self, request: Option<RequestId>) -> bool {
+        Some(self.request) == request
+    }
+
+    pub(crate) fn first_answer(&self) -> Result<FirstAnswer, Failure> {
+        Ok(FirstAnswer {
+            uuid: self.uuid,
+            name: self.name.clone(),
+            outcome: serde_json::from_str(&self.outcome).map_err(malformed)?,
+        })
+    }
+}
+
+fn prepare(now_ms: u64) -> Vec<Statement> {
+    let forget = |sql| statement(sql, [integer(now_ms.saturating_sub(KEPT_MS))]);
+    vec![statement(SCHEMA, []), forget(FORGET), forget(FORGET_WRITES)]
+}
+
+/// Returns the statements that add the rows of another cell, unless they are here already.
+pub fn adopt(rows: &[AnswerRow], now_ms: u64) -> Vec<Statement> {
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    let mut statements = prepare(now_ms);
+    statements.extend(rows.iter().map(|row| row.insert("INSERT OR IGNORE")));
+    statements
+}
+
+/// Rewords the failure of a transaction whose request has a row already.
+pub fn reword(failure: Failure) -> Failure {
+    let taken = "UNIQUE constraint failed: answers.request";
+    if !failure.message.starts_with(taken) {
+        return failure;
+    }
+    let text = "an earlier request with this request id has taken effect, so this one did not run: \
+                give each new request a new id";
+    Failure::new(FailureKind::BadRequest, text)
+}
+
+/// Reads the newest rows of a name from the catalogue or the registry.
+pub async fn of_name(
+    voter: &dyn Voter,
+    database: DatabaseId,
+    name: &str,
+) -> Result<Vec<AnswerRow>, Failure> {
+    let condition = format!(
+        "rowid IN (SELECT rowid FROM answers WHERE name = ? ORDER BY at_ms DESC LIMIT {ROWS_MAX})"
+    );
+    let rows = select(voter, database, &condition, "at_ms DESC", [text(name)]).await?;
+    Ok(rows.into_iter().map(|(_, row)| row).collect())
+}
+
+/// Returns the ids of the last writes to the deleted databases that had this name, in ascending order.
+pub async fn earlier_writes(voter: &dyn Voter, name: &str) -> Result<Vec<RequestId>, Failure> {
+    let condition = "name = ? AND writes IS NOT NULL";
+    let rows = select(
+        voter,
+        DatabaseId::CATALOGUE,
+        condition,
+        "at_ms DESC",
+        [text(name)],
+    )
+    .await?;
+    let mut writes: Vec<_> = rows.into_iter().flat_map(|(_, row)| row.writes).collect();
+    writes.sort_unstable();
+    Ok(writes)
+}
+
+/// Reads some rows of these databases from the catalogue, after the row number `after`. Returns them with their numbers.
+pub(crate) async fn of_databases(
+    voter: &dyn Voter,
+    databases: &[(&str, DatabaseId)],
+    after: i64,
+) -> Result<Vec<(i64, AnswerRow)>, Failure> {
+    let condition =
+        "(name, uuid) IN (SELECT value ->> 0, value ->> 1 FROM json_each(?)) AND +rowid > ?";
+    let params = [json(&databases), Value::Integer(after)];
+    select(voter, DatabaseId::CATALOGUE, condition, "rowid", params).await
+}
+
+/// Reads the rows that meet a condition, as far as the first ones in `order` fit into [`BYTES_MAX`]. Returns them with their
+/// numbers, in the order of those.
+async fn select<const N: usize>(
+    voter: &dyn Voter,
+    database: DatabaseId,
+    condition: &str,
+    order: &str,
+    params: [Value; N],
+) -> Result<Vec<(i64, AnswerRow)>, Failure> {
+    let exists = statement("SELECT 1 FROM sqlite_schema WHERE name = 'answers'", []);
+    if voter.read(database, exists).await?.is_empty() {
+        return Ok(Vec::new());
+    }
+    let sql = format!(
+        "SELECT rowid, json_object('request', request, 'uuid', uuid, 'name', name, 'at_ms', at_ms, 'outcome', outcome), \
+         coalesce(writes, x'') FROM answers WHERE rowid IN (SELECT number FROM \
+           (SELECT rowid AS number, sum({BYTES}) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) AS bytes \
+            FROM answers WHERE {condition}) \
+         WHERE bytes <= {BYTES_MAX}) ORDER BY rowid"
+    );
+    let parse = |row: &Vec<Value>| {
+        let [
+            Value::Integer(number),
+            Value::Text(row),
+            Value::Blob(writes),
+        ] = row.as_slice()
+        else {
+            return Err(malformed("a row of the table 'answers'"));
+        };
+        let row: AnswerRow = serde_json::from_str(row).map_err(malformed)?;
+        let writes = writes
+            .as_chunks()
+            .0
+            .iter()
+            .copied()
+            .map(RequestId::from_bytes);
+        Ok((*number, row.with_writes(writes.collect())))
+    };
+    let rows = voter.read(database, statement(&sql, params)).await?;
+    rows.iter().map(parse).collect()
+}
+
+impl Cluster {
+    /// Returns the answer to an earlier try of a request, if this voter has it.
+    pub async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
+        let row = self.answer_row(request).await?;
+        row.map(|row| row.first_answer()).transpose()
+    }
+
+    /// Looks in the catalogue, and at the home also in the registry.
+    pub(crate) async fn answer_row(
+        &self,
+        request: RequestId,
+    ) -> Result<Option<AnswerRow>, Failure> {
+        let has_registry = self.uses_registry() && self.own() == CellId::HOME;
+        let registry = has_registry.then_some(DatabaseId::REGISTRY);
+        for database in [DatabaseId::CATALOGUE].into_iter().chain(registry) {
+            let rows = select(
+                &*self.voter,
+                database,
+                "request = ?",
+                "rowid",
+                [text(request)],
+            );
+            if let Some((_, row)) = rows.await?.pop() {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+}

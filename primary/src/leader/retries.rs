@@ -1,0 +1,73 @@
+//! Recognizes the retries that a database's own request table cannot: those of operations on a whole database, and those of
+//! writes whose database was deleted since. Both are in the catalogue's table of [`answers`].
+
+use tidemark_cells::answers::{self, AnswerRow, KEPT_MS, WRITES_MAX};
+use tidemark_protocol::node::Outcome;
+use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, FailureKind, RequestId, Statement};
+
+use super::Leader;
+use crate::failures::no_database;
+use crate::pipeline::DatabaseHandle;
+
+/// A deletion records so many writes whatever their age, in case the clock has jumped.
+const WRITES_MIN: usize = 100;
+
+impl Leader<'_> {
+    /// Returns the statements that keep the answer to a request. They belong in the transaction that carries it out.
+    pub(super) fn record_answer(
+        &self,
+        request: Option<RequestId>,
+        entry: &CatalogueEntry,
+        outcome: &Outcome,
+    ) -> Vec<Statement> {
+        let row = request.map(|request| AnswerRow::new(request, entry, outcome, self.now_ms()));
+        row.map_or_else(Vec::new, |row| row.record())
+    }
+
+    /// Returns the ids of the last writes to a database that is about to be deleted. No further write may begin.
+    pub(super) async fn last_writes(&self, database: DatabaseId) -> Vec<RequestId> {
+        let Some(handle) = self.databases.wake(database).await else {
+            return Vec::new();
+        };
+        let (undecided, table) = handle.last_requests().await;
+        let since_ms = self.now_ms().saturating_sub(KEPT_MS);
+        let committed = table.newest_first().enumerate();
+        let committed = committed.filter_map(|(younger, (request, at_ms))| {
+            (at_ms >= since_ms || younger < WRITES_MIN).then_some(request)
+        });
+        let newest_first = undecided.into_iter().chain(committed);
+        newest_first.take(WRITES_MAX).collect()
+    }
+
+    /// Refuses a write whose first try went to an earlier database of the same name.
+    pub(super) async fn check_not_written_before(
+        &self,
+        handle: &DatabaseHandle,
+        request: Option<RequestId>,
+    ) -> Result<(), Failure> {
+        let Some(request) = request else {
+            return Ok(());
+        };
+        // The catalogue has them before the database has its name, so they are read once.
+        let earlier = match handle.earlier_writes.get() {
+            Some(earlier) => earlier,
+            None => {
+                let read = || self.read_earlier_writes(handle.id());
+                Box::pin(handle.earlier_writes.get_or_try_init(read)).await?
+            }
+        };
+        if earlier.binary_search(&request).is_err() {
+            return Ok(());
+        }
+        let text = "an earlier try of this request wrote to a database of this name, which was deleted afterwards. \
+                    The request did not run again, and its first answer is no longer known. An undeleted database has \
+                    what the first try committed; to write anew, use a new request id";
+        Err(Failure::new(FailureKind::BadRequest, text))
+    }
+
+    async fn read_earlier_writes(&self, database: DatabaseId) -> Result<Vec<RequestId>, Failure> {
+        let name = (self.catalogue.require()?.owned(database)).map(|it| it.name.clone());
+        let name = name.ok_or_else(|| no_database(database))?;
+        answers::earlier_writes(&*self.catalogue, &name).await
+    }
+}
