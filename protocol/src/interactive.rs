@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::connection_state::ConnectionState;
 use crate::contract::{ReadContract, Why};
 use crate::error::Failure;
@@ -70,7 +72,8 @@ impl Run {
 }
 
 /// What a transaction is begun for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Mode {
     /// To read one state. What would write is refused. Nobody waits for its end.
     Read,
@@ -106,6 +109,8 @@ pub enum StepResult {
 pub enum EndReason {
     /// It was committed.
     Committed,
+    /// Its client rolled it back.
+    RolledBack,
     /// It was rolled back, because its client was idle while others waited.
     Idle {
         /// How long the client was idle.
@@ -116,6 +121,6 @@ pub enum EndReason {
         /// How long it was open.
         after: Duration,
     },
-    /// It was rolled back when its leader's term ended, or so long ago that the reason is forgotten.
+    /// It was rolled back when its leader's term ended or its database moved, or so long ago that the reason is forgotten.
     Lost,
 }

@@ -62,6 +62,18 @@ pub(super) struct StreamState {
     /// The interactive transaction, if one is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) open: Option<Open>,
+    /// How that transaction began, until it first reads or writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unused: Option<Unused>,
+}
+
+/// All that a transaction has done which has neither read nor written. Any leader can repeat it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Unused {
+    pub(super) mode: Mode,
+    /// Its statements about savepoints. Each was one step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) savepoints: Vec<String>,
 }
 
 /// The id of an interactive transaction, and the number of steps that it has taken.
@@ -99,6 +111,7 @@ impl StreamState {
     pub(super) fn end_transaction(&mut self) {
         self.settings.remove(DEFER_FOREIGN_KEYS);
         self.savepoints = Savepoints::default();
+        self.unused = None;
     }
 
     pub(super) fn text(&self, number: i32) -> Result<&str, Refusal> {

@@ -8,7 +8,8 @@
 //! by the transaction's id whether it took effect.
 //!
 //! Uncommitted work has no effect. So if the node no longer leads, the whole request runs again at the new leader, and
-//! fails there if an earlier request began its transaction.
+//! fails there if an earlier request has read or written in its transaction. A transaction that has done neither begins
+//! again, at the new leader or in the cell to which the database has moved. Its client has seen nothing that could differ.
 
 use bytes::Bytes;
 use md5::{Digest, Md5};
@@ -16,7 +17,8 @@ use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepRes
 use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{Failure, FailureKind, RequestId, Rights, Statement};
 
-use super::baton::Open;
+use super::baton::{Open, Unused};
+use super::classify::{Kind, only_statement};
 use super::refusal::{of_statement, refusal};
 use super::results::elements;
 use super::stream::{Failed, NOTHING, Ran, Stop, Stream, no_transaction};
@@ -25,6 +27,8 @@ use crate::route::outcome::await_outcome;
 
 /// The result of a statement that returns nothing.
 const DONE: Bytes = Bytes::from_static(NOTHING.as_bytes());
+/// The bytes of statements about savepoints that a baton carries for an unused transaction.
+const REPEATED_BYTES_MAX: usize = 4 << 10;
 
 impl Stream<'_> {
     pub(super) async fn begin(&mut self, mode: Mode) -> Result<Result<Bytes, Refusal>, Stop> {
@@ -33,6 +37,8 @@ impl Stream<'_> {
         let failure = match came {
             Ok(StepResult::Answer(answer)) => {
                 self.note_read(&answer);
+                let savepoints = Vec::new();
+                self.state.unused = Some(Unused { mode, savepoints });
                 return Ok(Ok(DONE));
             }
             Ok(StepResult::Refused { failure, .. }) | Err(failure) => failure,
@@ -59,14 +65,12 @@ impl Stream<'_> {
     ) -> Result<Ran, Stop> {
         let count = statements.len();
         let query = self.gateway.statistics.identify(&statements);
-        let action = Action::Run(Run {
-            statements,
-            shape: shape.into(),
-            form: self.options.form,
-            connection: self.state.connection(),
-        });
-        let (failure, is_open) = match self.step(action).await? {
+        let unused = self.state.unused.clone();
+        let unused = unused.and_then(|unused| still_unused(unused, &statements));
+        let action = self.run_action(statements, shape);
+        let (failure, is_open) = match self.step_or_begin_again(action).await? {
             Ok(StepResult::Answer(answer)) => {
+                self.state.unused = unused;
                 self.gateway.count_query(self.database, &query, &answer);
                 self.note_read(&answer);
                 return Ok(Ok(elements(&answer.results, count)));
@@ -96,7 +100,7 @@ impl Stream<'_> {
     }
 
     pub(super) async fn commit(&mut self) -> Result<Result<Bytes, Refusal>, Stop> {
-        let (refused, is_open) = match self.step(Action::Commit).await? {
+        let (refused, is_open) = match self.step_or_begin_again(Action::Commit).await? {
             Ok(StepResult::Answer(answer)) => {
                 self.state.open = None;
                 self.note(&answer);
@@ -142,6 +146,62 @@ impl Stream<'_> {
         if let Some(Open(transaction, _)) = self.state.open.take() {
             self.gateway.node.abandon(self.database, transaction);
         }
+    }
+
+    fn run_action(&self, statements: Vec<Statement>, shape: RowShape) -> Action {
+        Action::Run(Run {
+            statements,
+            shape: shape.into(),
+            form: self.options.form,
+            connection: self.state.connection(),
+        })
+    }
+
+    /// Takes a step. If the transaction was lost before it read or wrote, it begins again first.
+    async fn step_or_begin_again(
+        &mut self,
+        action: Action,
+    ) -> Result<Result<StepResult, Failure>, Stop> {
+        // The name in the request may belong to another database by now.
+        let is_same_database = self.seen.is_some_and(|it| it.tag() == self.database.tag());
+        let unused = self.state.unused.take().filter(|_| is_same_database);
+        let (Some(unused), Some(open)) = (unused, self.state.open) else {
+            return self.step(action).await;
+        };
+        let mut came = self.step(action.clone()).await;
+        if matches!(came, Ok(Ok(StepResult::Ended(EndReason::Lost)))) {
+            came = Box::pin(self.begin_again(open, &unused, action)).await;
+        }
+        if came.is_err() {
+            // Another node continues from the state before this step.
+            (self.state.open, self.state.unused) = (Some(open), Some(unused));
+        }
+        came
+    }
+
+    /// Repeats the steps of an unused transaction, and then takes the step `action`. The transaction keeps its id and the
+    /// numbers of its steps, so a retry of this request still counts once.
+    async fn begin_again(
+        &mut self,
+        Open(transaction, _): Open,
+        unused: &Unused,
+        action: Action,
+    ) -> Result<Result<StepResult, Failure>, Stop> {
+        let savepoints = unused.savepoints.iter().map(|sql| {
+            let (sql, params) = (sql.clone(), Vec::new());
+            self.run_action(vec![Statement { sql, params }], RowShape::Typed)
+        });
+        let begin = Action::Begin { mode: unused.mode };
+        let earlier: Vec<_> = [begin].into_iter().chain(savepoints).collect();
+        self.state.open = Some(Open(transaction, 0));
+        for step in earlier {
+            match self.step(step).await? {
+                Ok(StepResult::Answer(_)) => {}
+                Ok(StepResult::Refused { failure, .. }) => return Ok(Err(failure)),
+                ended => return Ok(ended),
+            }
+        }
+        self.step(action).await
     }
 
     async fn step(&mut self, action: Action) -> Result<Result<StepResult, Failure>, Stop> {
@@ -214,6 +274,19 @@ impl Stream<'_> {
     }
 }
 
+/// Returns what the transaction has done after these statements, unless they read or write.
+fn still_unused(mut unused: Unused, statements: &[Statement]) -> Option<Unused> {
+    let [Statement { sql, .. }] = statements else {
+        return None;
+    };
+    let bytes = sql.len() + unused.savepoints.iter().map(String::len).sum::<usize>();
+    if bytes > REPEATED_BYTES_MAX || only_statement(sql).ok()?.kind != Kind::Savepoint {
+        return None;
+    }
+    unused.savepoints.push(sql.clone());
+    Some(unused)
+}
+
 fn whole(refusal: Refusal) -> Failed {
     Failed {
         refusal,
@@ -235,6 +308,9 @@ fn of_the_end(over: EndReason) -> Refusal {
         EndReason::Long { after } => {
             let text = format!("the transaction was undone after {after:.1?}, for others waited");
             refusal("TRANSACTION_TIMEOUT", text)
+        }
+        EndReason::RolledBack => {
+            refusal("STREAM_EXPIRED", "the transaction was rolled back before")
         }
         EndReason::Lost => {
             let text = "the transaction was undone: the node that had it leads no more, its database has moved, \

@@ -23,6 +23,8 @@
 //! | a peer's copy replaces the database | `EndReason::Lost` |
 //! | the database is deleted | the failure that there is no such database |
 //!
+//! If a transaction is lost before its first statement, the gateway begins it again.
+//!
 //! A checkpoint after an apply finds no lock held. A purge of the log and a restore wait for the lock as a write does.
 //! The engine ends the transaction if anything else changes the database.
 

@@ -97,8 +97,16 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
 
     pub(crate) async fn roll_back(&self) -> Result<StepOutcome, Failure> {
         let (handle, name) = (self.handle, self.name);
-        if !handle.read_transactions.end(name) {
-            let ended = handle.ask(move |writer| writer.write_lock().roll_back(name));
+        // A late copy of the first statement must not take the transaction for lost, and begin it again.
+        let note = move |writer: &mut Writer| writer.lock.note_ended(name, EndReason::RolledBack);
+        if handle.read_transactions.end(name) {
+            handle.post(note);
+        } else {
+            let ended = handle.ask(move |writer| {
+                let ended = writer.write_lock().roll_back(name);
+                note(writer);
+                ended
+            });
             if let Some(reason) = ended.await.map_err(|_| shut_down())? {
                 return Ok(StepOutcome::Ended(reason));
             }

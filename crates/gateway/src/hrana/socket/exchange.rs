@@ -42,6 +42,8 @@ impl Client {
         let run = async { job.run(&RequestOptions::read(&head.headers)?).await };
         let refuse = |failure: &_| Reply::Http(of_request(failure));
         let reply = gateway.answer_as(refuse, Route::Hrana, head, run).await;
+        // Only an answer says that the transaction is still unused. Without one, it must not begin again and lack this work.
+        baton.state.unused = None;
         match (reply, work) {
             (Reply::Message(result, next), Work::Message(request)) => {
                 *baton = next;
