@@ -208,6 +208,29 @@ impl ApiRequest {
         Self::post(format!("{DATABASES}/{database}/move"), json!({})).in_cell(cell)
     }
 
+    pub(super) fn branch(database: &str, name: &str) -> Self {
+        Self::post(
+            format!("{DATABASES}/{database}/branch"),
+            json!({ "name": name }),
+        )
+    }
+
+    pub(super) fn undelete(database: &str) -> Self {
+        Self::post(format!("{DATABASES}/{database}/undelete"), json!({}))
+    }
+
+    pub(super) fn patch(database: &str, body: Value) -> Self {
+        Self {
+            method: Method::PATCH,
+            ..Self::post(format!("{DATABASES}/{database}"), body)
+        }
+    }
+
+    pub(super) fn edit(database: &str, is_replicated: bool) -> Self {
+        let mode = if is_replicated { "auto" } else { "disabled" };
+        Self::patch(database, json!({ "read_replication": { "mode": mode } }))
+    }
+
     /// Deletes a database, or what lies below its path.
     pub(super) fn delete(path: &str) -> Self {
         Self {

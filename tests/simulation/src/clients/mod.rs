@@ -5,6 +5,7 @@
 
 mod api;
 mod forgetful;
+mod late_retries;
 mod operator;
 mod watchers;
 mod worker;
@@ -137,6 +138,7 @@ impl Table {
                 clients.spawn(Arc::clone(&self).keep_moving(WATCHED, api.clone(), random.fork()));
             }
         }
+        clients.spawn(Arc::clone(&self).keep_retrying(api.clone(), random.fork()));
         self.enter(Phase::Working);
         while self.phase() == Phase::Working {
             if let Some(ended) = clients.try_join_next() {
