@@ -26,7 +26,7 @@ use libsql_ffi as c;
 use tidemark_protocol::Rules;
 
 pub(crate) use self::guards::Guards;
-pub(crate) use self::refusal::Refusal;
+pub(crate) use self::refusal::{Refusal, speaks_as_d1};
 pub(crate) use self::statement_facts::StatementFacts;
 pub(crate) use self::step_cost::StepCost;
 

@@ -11,13 +11,15 @@
 //! match the values. A text without a statement is an error, even among other texts: its values would be lost, and the results
 //! would no longer line up with the texts.
 
+mod alter_table;
 mod cache;
 mod client_state;
-mod collations;
 mod compile;
+mod double_quotes;
 mod errors;
 mod foreign_keys;
 mod internal;
+mod like_guard;
 mod request_texts;
 mod run;
 mod statement_kind;

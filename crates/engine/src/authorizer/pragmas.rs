@@ -19,6 +19,9 @@ pub(super) const DATABASES: &str = "pragma_database_list";
 /// The name of the one switch that SQLite cannot turn back.
 pub(crate) const CASE_SENSITIVE_LIKE: &str = "case_sensitive_like";
 
+/// The name of our own PRAGMA, which is a setting of the database.
+pub(crate) const DOUBLE_QUOTED_STRINGS: &str = "double_quoted_strings";
+
 /// How a PRAGMA is taken.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pragma {
@@ -38,6 +41,8 @@ pub(crate) enum Pragma {
     Constant(&'static CStr),
     /// `data_version`, which SQLite counts for each connection.
     DataVersion,
+    /// [`DOUBLE_QUOTED_STRINGS`], which SQLite does not know.
+    DoubleQuotes,
     /// It does nothing, and has no answer. SQLite treats unknown names like this.
     Nothing,
 }
@@ -233,7 +238,7 @@ const SET_IN_D1: [&str; 7] = [
     "recursive_triggers",
     "reverse_unordered_selects",
 ];
-const VALUES_IN_D1: [&str; 8] = ["0", "1", "false", "no", "off", "on", "true", "yes"];
+const BOOLEANS: [&str; 8] = ["0", "1", "false", "no", "off", "on", "true", "yes"];
 
 /// How the PRAGMA of this name is taken.
 pub(crate) fn find(name: &str) -> Pragma {
@@ -260,6 +265,7 @@ pub(crate) fn find(name: &str) -> Pragma {
         "journal_mode" => Pragma::Constant(c"SELECT 'wal' AS journal_mode"),
         "wal_checkpoint" => Pragma::Constant(c"SELECT 0 AS busy, 0 AS log, 0 AS checkpointed"),
         "data_version" => Pragma::DataVersion,
+        DOUBLE_QUOTED_STRINGS => Pragma::DoubleQuotes,
         name => {
             let setting = SETTINGS.iter().find(|setting| setting.name == name);
             setting.map_or(Pragma::Nothing, Pragma::Setting)
@@ -275,7 +281,11 @@ pub(super) fn judge(
     is_statement: bool,
 ) -> Result<Verdict, Refusal> {
     let is_file = policy.rules == Rules::Script;
-    if policy.as_d1 && !is_file && !is_in_d1(name, value) {
+    if policy.as_d1
+        && !is_file
+        && !is_in_d1(name, value)
+        && !name.eq_ignore_ascii_case(DOUBLE_QUOTED_STRINGS)
+    {
         return Err(Refusal::NotInD1(format!("this PRAGMA {name}")));
     }
     let refused = |why| {
@@ -294,7 +304,10 @@ pub(super) fn judge(
             Ok(Verdict::Ignore)
         }
         (Pragma::Guarded(why) | Pragma::Refused(why), _) => refused(why),
-        (Pragma::Fixed | Pragma::Nothing, _) => Ok(Verdict::Ignore),
+        (Pragma::DoubleQuotes, Some(value)) if !among(&BOOLEANS, value) => refused(
+            "its value is neither ON nor OFF; set it to OFF to refuse double-quoted strings",
+        ),
+        (Pragma::Fixed | Pragma::DoubleQuotes | Pragma::Nothing, _) => Ok(Verdict::Ignore),
         (Pragma::Setting(_) | Pragma::Constant(_) | Pragma::DataVersion, _) if is_statement => {
             Ok(Verdict::Ignore)
         }
@@ -312,6 +325,6 @@ fn is_in_d1(name: &str, value: Option<&str>) -> bool {
     among(&ASKED_IN_D1, name)
         || match value {
             None => among(&READ_IN_D1, name) || among(&SET_IN_D1, name),
-            Some(value) => among(&SET_IN_D1, name) && among(&VALUES_IN_D1, value),
+            Some(value) => among(&SET_IN_D1, name) && among(&BOOLEANS, value),
         }
 }

@@ -112,7 +112,8 @@ impl Refusal {
     }
 }
 
-fn speaks_as_d1(policy: Policy) -> bool {
+/// Whether the client gets exactly what D1 would answer.
+pub(crate) fn speaks_as_d1(policy: Policy) -> bool {
     policy.as_d1 && policy.rules == Rules::Request && !policy.is_connected
 }
 

@@ -3,7 +3,7 @@
 use libsql_ffi as c;
 
 use super::pragmas::{self, Pragma};
-use super::{Action, StepCost, Verdict, functions, volatility};
+use super::{Action, StepCost, Verdict, volatility};
 use crate::sql::Touched;
 
 /// What was noticed about a statement besides whether it is allowed.
@@ -13,12 +13,18 @@ pub(crate) struct StatementFacts {
     pub(crate) schema: bool,
     /// The statement makes a view, so the chain of views must be checked.
     pub(crate) view: bool,
-    /// It is an `ALTER COLUMN`, which may change the collation of indexes.
-    pub(crate) alters_column: bool,
+    /// It is an `ALTER TABLE` of this database and table.
+    pub(crate) altered_table: Option<(String, String)>,
+    /// The double-quoted words that SQLite took for strings, also in the views and triggers that it uses.
+    pub(crate) double_quoted: Vec<String>,
+    /// It sets `PRAGMA double_quoted_strings`.
+    pub(crate) sets_double_quotes: bool,
     /// It makes a temporary object, or inserts into one.
     pub(crate) temporary: bool,
     /// It inserts, updates or deletes rows.
     pub(crate) rows: bool,
+    /// The tables whose rows it changes and the indexes that it rebuilds, also through triggers and foreign keys.
+    pub(crate) written: Vec<String>,
     /// One of its triggers calls `changes()`.
     pub(crate) trigger_asks_changes: bool,
     /// It is a VACUUM outside of a transaction.
@@ -47,9 +53,15 @@ impl StatementFacts {
         self.volatile |= volatility::is_volatile(action);
         self.temporary |= action.fills_temporary();
         match action.code {
-            c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => self.rows = true,
+            c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => {
+                self.rows = true;
+                self.note_written(action);
+            }
+            c::SQLITE_REINDEX => {
+                self.schema = true;
+                self.note_written(action);
+            }
             c::SQLITE_FUNCTION => {
-                self.alters_column |= action.second == Some(functions::ALTER_COLUMN);
                 self.trigger_asks_changes |=
                     self.rows && action.is_indirect && action.second == Some("changes");
             }
@@ -64,6 +76,12 @@ impl StatementFacts {
             }
             c::SQLITE_CREATE_VIEW | c::SQLITE_CREATE_TEMP_VIEW => {
                 (self.schema, self.view) = (true, true)
+            }
+            c::SQLITE_ALTER_TABLE => {
+                self.schema = true;
+                let [database, table] =
+                    [action.first, action.second].map(|name| name.map(str::to_owned));
+                self.altered_table = database.zip(table);
             }
             c::SQLITE_CREATE_INDEX
             | c::SQLITE_CREATE_TABLE
@@ -81,10 +99,15 @@ impl StatementFacts {
             | c::SQLITE_DROP_TRIGGER
             | c::SQLITE_DROP_VIEW
             | c::SQLITE_DROP_VTABLE
-            | c::SQLITE_ALTER_TABLE
-            | c::SQLITE_REINDEX
             | c::SQLITE_ANALYZE => self.schema = true,
             _ => {}
+        }
+    }
+
+    fn note_written(&mut self, action: &Action<'_>) {
+        // An UPDATE has one action for each column.
+        if self.written.last().map(String::as_str) != action.first {
+            self.written.extend(action.first.map(str::to_owned));
         }
     }
 }

@@ -21,6 +21,7 @@ const READ_KINDS: &str = "SELECT l.name, l.type, CASE WHEN l.type = 'table' AND 
     FROM pragma_table_list l WHERE l.schema = 'main'";
 const READ_USER_VERSION: &str = "PRAGMA user_version";
 const READ_APPLICATION_ID: &str = "PRAGMA application_id";
+const READ_DOUBLE_QUOTES: &str = "PRAGMA double_quoted_strings";
 
 /// Names of the rowid, unless a column has them.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -30,7 +31,7 @@ const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 pub(super) struct SchemaReader {
     statement: usize,
     row: Vec<Value>,
-    rows: [Vec<Vec<Value>>; 5],
+    rows: [Vec<Vec<Value>>; 6],
 }
 
 /// The lines of `sqlite_schema` that have a text, in their order.
@@ -38,6 +39,7 @@ pub(super) struct Schema {
     pub(super) objects: Vec<Object>,
     /// The numbers that an application keeps in the header of the file, each with its PRAGMA.
     pub(super) numbers: [(&'static str, i64); 2],
+    pub(super) allows_double_quoted_strings: bool,
 }
 
 /// A table, an index, a view or a trigger.
@@ -66,13 +68,14 @@ pub(super) enum Storage {
 }
 
 impl SchemaReader {
-    pub(super) fn statements() -> [Statement; 5] {
+    pub(super) fn statements() -> [Statement; 6] {
         let texts = [
             READ_OBJECTS,
             READ_COLUMNS,
             READ_KINDS,
             READ_USER_VERSION,
             READ_APPLICATION_ID,
+            READ_DOUBLE_QUOTES,
         ];
         texts.map(|sql| Statement {
             sql: sql.to_owned(),
@@ -87,7 +90,14 @@ impl SchemaReader {
 
 impl From<SchemaReader> for Schema {
     fn from(reader: SchemaReader) -> Self {
-        let [objects, columns, kinds, user_version, application_id] = reader.rows;
+        let [
+            objects,
+            columns,
+            kinds,
+            user_version,
+            application_id,
+            double_quotes,
+        ] = reader.rows;
         let number = |rows: &[Vec<Value>]| match rows.first().map(Vec::as_slice) {
             Some([Value::Integer(number)]) => *number,
             _ => 0,
@@ -153,6 +163,7 @@ impl From<SchemaReader> for Schema {
                 ("user_version", number(&user_version)),
                 ("application_id", number(&application_id)),
             ],
+            allows_double_quoted_strings: number(&double_quotes) != 0,
         }
     }
 }

@@ -15,6 +15,7 @@
 mod c_string;
 mod clock;
 mod connection;
+mod double_quotes;
 mod function_call;
 mod inner_wal;
 mod integrity_check;
@@ -39,6 +40,7 @@ pub(crate) use c_string::tail;
 pub(crate) use clock::take_clock_was_read;
 pub(crate) use connection::{Block, Connection, MemoryAccount, Setup, Stopped, refusal};
 pub use connection::{bound_statement_memory, caches_share_a_lock};
+pub(crate) use double_quotes::take_double_quoted_strings;
 pub(crate) use inner_wal::{InnerWal, WalKey};
 pub(crate) use integrity_check::check;
 pub(crate) use mmap::{MappedText, blank_out, map, unmap};

@@ -96,11 +96,15 @@ impl Prepared {
         unsafe { text(c::sqlite3_column_decltype(self.raw, column)) }
     }
 
+    /// The text that it was compiled from.
+    pub(crate) fn sql(&self) -> &str {
+        // SAFETY: the statement is alive, and its text stays until it is stepped, which needs `&mut self`.
+        unsafe { text(c::sqlite3_sql(self.raw)) }.unwrap_or_default()
+    }
+
     /// Whether its text begins like an INSERT. One that follows WITH is not recognised.
     pub(crate) fn begins_with_insert(&self) -> bool {
-        // SAFETY: the statement is alive, and its text as long as it is.
-        let sql = unsafe { text(c::sqlite3_sql(self.raw)) };
-        let sql = skip_to_statement(sql.unwrap_or_default()).as_bytes();
+        let sql = skip_to_statement(self.sql()).as_bytes();
         let begins = |word: &[u8]| {
             let begun = sql.get(..word.len());
             begun.is_some_and(|begun| begun.eq_ignore_ascii_case(word))
@@ -288,6 +292,11 @@ impl Prepared {
     /// Steps of the virtual machine, set back to zero.
     pub(crate) fn take_steps(&mut self) -> u64 {
         self.take_status(c::SQLITE_STMTSTATUS_VM_STEP)
+    }
+
+    /// How often SQLite has compiled it again, set back to zero.
+    pub(crate) fn take_recompilations(&mut self) -> u64 {
+        self.take_status(c::SQLITE_STMTSTATUS_REPREPARE)
     }
 
     fn take_status(&mut self, counter: c_int) -> u64 {

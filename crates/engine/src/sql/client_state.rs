@@ -12,11 +12,13 @@ use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};
 
 use tidemark_protocol::Rules;
-use tidemark_protocol::connection_state::{ConnectionState, Counters, FOREIGN_KEYS};
+use tidemark_protocol::connection_state::{ConnectionState, Counters, FOREIGN_KEYS, is_on};
 
 use super::run::Run;
 use super::{Access, Sql, engine_error};
-use crate::authorizer::pragmas::{CASE_SENSITIVE_LIKE, Pragma, SETTINGS, Setting};
+use crate::authorizer::pragmas::{
+    CASE_SENSITIVE_LIKE, DOUBLE_QUOTED_STRINGS, Pragma, SETTINGS, Setting,
+};
 use crate::error::EngineError;
 use crate::ffi::Prepared;
 
@@ -130,6 +132,13 @@ impl Sql {
                 let version = (run.options.seq_known)().0 + 1;
                 text(format!("SELECT {version} AS data_version"))
             }
+            Pragma::DoubleQuotes => match value {
+                Some(value) => return self.setting_double_quoted_strings(is_on(value)),
+                None => {
+                    let allows = u8::from(self.allows_double_quoted_strings()?);
+                    text(format!("SELECT {allows} AS {DOUBLE_QUOTED_STRINGS}"))
+                }
+            },
             Pragma::Question
             | Pragma::Header
             | Pragma::Fixed

@@ -13,7 +13,7 @@ use super::run::{Run, WRONG_COUNT};
 use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
 use super::{Access, NO_STATEMENT, RunError, Sql};
 use crate::authorizer::StatementFacts;
-use crate::ffi::{Code, Prepared};
+use crate::ffi::{Code, Prepared, take_double_quoted_strings};
 use crate::sql_buffer::SqlBuffer;
 
 /// Texts longer than this are compiled each time.
@@ -27,7 +27,7 @@ impl Sql {
         sink: &mut S,
     ) -> Result<(), RunError> {
         sink.begin_text();
-        let prepared = if run.describes {
+        let mut prepared = if run.describes {
             // A kept statement knows the columns of its last run, and a new one those of the schema in memory: either
             // may be older than the database, which a statement that runs finds out.
             self.read_schema();
@@ -35,6 +35,12 @@ impl Sql {
         } else {
             self.cached.take(text.sql)
         };
+        if let Some(kept) = &prepared
+            && self.refused_string(kept, run)?.is_some()
+        {
+            // The word may name a column by now.
+            prepared = None;
+        }
         if self.unreported.count(prepared.is_some()) {
             self.unreported.report(self.connection.take_page_uses());
         }
@@ -127,6 +133,7 @@ impl Sql {
                            the last statement can have parameters.";
             return Err(RunError::Sql(own_error(message, run.statement)));
         }
+        self.check_double_quotes(&prepared, run.statement, run)?;
         let params = if rest.is_empty() { text.params } else { &[] };
         let is_last = rest.is_empty() && run.in_last_text;
         let is_vacuum = head.verb == Verb::Vacuum && !head.is_explained && !run.describes;
@@ -167,13 +174,19 @@ impl Sql {
                 pragma: head.verb == Verb::Pragma,
                 ..StatementFacts::default()
             };
-            connection.prepare_marked(sql, kept, known)
+            take_double_quoted_strings();
+            let (compiled, mut facts) = connection.prepare_marked(sql, kept, known);
+            if !facts.pragma {
+                facts.double_quoted = take_double_quoted_strings();
+            }
+            (compiled, facts)
         };
         let was_open = !connection.is_autocommit();
         let (mut compiled, mut facts) = prepare();
-        if head.verb != Verb::Define
-            && matches!(compiled, Err(code) if code.primary() == Code::ERROR)
-        {
+        let has_failed = matches!(compiled, Err(code) if code.primary() == Code::ERROR);
+        // The strings may be those of a schema that SQLite has just read, or new columns.
+        let is_in_doubt = !facts.double_quoted.is_empty() && !run.allows_double_quotes;
+        if head.verb != Verb::Define && (has_failed || is_in_doubt) {
             // Perhaps another connection changed the schema. SQLite looks again by itself for some
             // messages only ("no such table"), but running a statement makes it look for any.
             self.read_schema();

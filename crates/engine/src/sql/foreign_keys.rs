@@ -12,7 +12,7 @@ use crate::ffi::{Code, Prepared, Step};
 const TABLES: &CStr = c"SELECT name FROM sqlite_schema WHERE type = 'table'";
 const VIOLATIONS: &CStr = c"SELECT * FROM pragma_foreign_key_check(?1, 'main')";
 /// How SQLite's message begins for a key that names no key of its parent.
-const MISMATCH: &str = "foreign key mismatch";
+pub(super) const MISMATCH: &str = "foreign key mismatch";
 
 impl Sql {
     /// Looks for a row that refers to none. A table with a key that SQLite cannot check is passed over: files have such keys

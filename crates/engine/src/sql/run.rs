@@ -6,11 +6,12 @@ use tidemark_protocol::connection_state::QUERY_ONLY;
 use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStatistics};
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
 
-use super::collations::Collations;
+use super::alter_table::Alteration;
 use super::errors::{coded, failure, own_error};
-use super::{Access, RunError, RunOptions, Sql, Uncommitted, view_depth};
-use crate::authorizer::{StatementFacts, StepCost};
-use crate::ffi::{Code, MemoryAccount, Prepared, Step};
+use super::{Access, RunError, RunOptions, Sql, Uncommitted, like_guard, view_depth};
+use crate::authorizer::pragmas::CASE_SENSITIVE_LIKE;
+use crate::authorizer::{StatementFacts, StepCost, speaks_as_d1};
+use crate::ffi::{Code, MemoryAccount, Prepared, Step, take_double_quoted_strings};
 
 /// SQLite and the sink handle a value of this size in some ten microseconds.
 const SHORT_BYTES_MAX: usize = 32 << 10;
@@ -44,6 +45,8 @@ pub(super) struct Run<'a> {
     pub(super) skipped_foreign_keys: bool,
     /// A statement has written to the database `temp`.
     pub(super) had_temporary: bool,
+    /// The database is known to allow double-quoted strings.
+    pub(super) allows_double_quotes: bool,
 }
 
 impl<'a> Run<'a> {
@@ -61,6 +64,7 @@ impl<'a> Run<'a> {
             has_begun: false,
             skipped_foreign_keys: false,
             had_temporary: false,
+            allows_double_quotes: false,
         }
     }
 
@@ -133,7 +137,8 @@ impl Sql {
         }
         let StatementFacts {
             schema,
-            alters_column,
+            savepoint,
+            sets_double_quotes,
             rows,
             trigger_asks_changes,
             vacuum,
@@ -142,10 +147,17 @@ impl Sql {
             ..
         } = *prepared.facts();
         self.ran_volatile |= volatile | pragma;
+        run.allows_double_quotes &= !sets_double_quotes && !savepoint;
         if !is_read_only {
             let changed = prepared.facts().vectors.index_changed(&self.connection);
             self.refuse(statement, changed, |index| {
                 format!("only libSQL changes the tables of the vector index {index}; change the indexed table, or drop the index")
+            })?;
+        }
+        if !is_read_only && self.settings.contains_key(CASE_SENSITIVE_LIKE) {
+            let found = like_guard::depends_on_case(&self.connection, &prepared.facts().written);
+            self.refuse(statement, found, |name| {
+                format!("{name} stores results of LIKE, so a write with PRAGMA case_sensitive_like would damage it; turn that off first")
             })?;
         }
         if !is_read_only && prepared.facts().temporary {
@@ -158,14 +170,16 @@ impl Sql {
             true => None,
             false => Some(self.schema_version().map_err(RunError::Storage)?),
         };
-        let collations = alters_column
-            .then(|| Collations::read(&self.connection, statement))
-            .transpose()?;
+        let alteration = match is_read_only {
+            true => None,
+            false => Alteration::begin(&self.connection, prepared, statement)?,
+        };
         let changes_before = self.connection.total_changes();
         let rowid_before = self.connection.last_insert_rowid();
         let steps_before = self.connection.steps();
 
         sink.begin_statement();
+        take_double_quoted_strings();
         let started = Instant::now();
         let connection = &self.connection;
         let changes_rows = !is_read_only && rows && !schema;
@@ -176,18 +190,33 @@ impl Sql {
                 false => step_all(),
             }
         });
-        let duration = started.elapsed();
+        let mut duration = started.elapsed();
         let (rows_read, rows_written) = (prepared.take_rows_read(), prepared.take_rows_written());
         let steps = prepared.take_steps();
         let watched = connection.unwatch_nested();
-        stepped?;
-        watched
-            .map_err(|code| failure(connection, code, None, statement, "mend a vector index"))?;
+        let watched = watched
+            .map_err(|code| failure(connection, code, None, statement, "mend a vector index"));
+        // A statement that has failed may keep some of its rows.
+        let has_read = matches!(stepped, Ok(()) | Err(RunError::Sql(_)))
+            && self.check_double_quotes_again(prepared, statement, run)?;
+        if has_read && is_read_only && self.connection.is_autocommit() {
+            // A lone query has no transaction around it, and its answer must be of the last snapshot that the reader took.
+            sink.reset();
+            sink.begin_text();
+            run.statement = statement;
+            return self.run_one(prepared, params, is_last, run, sink);
+        }
+        stepped.and(watched)?;
         if let Some(stopped) = self.connection.check_bounds(steps_before, steps) {
             return Err(stopped.into());
         }
-        if let Some(before) = collations {
-            before.reindex_changed(connection, statement)?;
+        let changes = self.connection.total_changes() - changes_before;
+        if let Some(alteration) = alteration {
+            alteration.finish(self, prepared, statement)?;
+            duration = started.elapsed();
+        }
+        if sets_double_quotes {
+            self.announce_setting().map_err(RunError::Storage)?;
         }
         if !is_read_only {
             self.check_made(prepared.facts(), statement)?;
@@ -195,8 +224,12 @@ impl Sql {
         if !is_read_only && schema && self.has_temporary {
             self.check_temporary(statement)?;
         }
+        for word in &prepared.facts().double_quoted {
+            if !speaks_as_d1(self.connection.policy()) {
+                sink.double_quoted_string(word);
+            }
+        }
 
-        let changes = self.connection.total_changes() - changes_before;
         let last_row_id = self.connection.last_insert_rowid();
         // SQLite's counter is left as it was by a statement that changes no rows.
         let affected = if changes == 0 { 0 } else { prepared.changes() };
@@ -266,22 +299,15 @@ impl Sql {
         )
     }
 
-    /// Refuses a statement for the vector index that was found, if one was.
+    /// Refuses a statement for the index or table that was found, if one was.
     fn refuse(
         &self,
         statement: usize,
         found: Result<Option<String>, Code>,
         why: impl FnOnce(&str) -> String,
     ) -> Result<(), RunError> {
-        let found = found.map_err(|code| {
-            failure(
-                &self.connection,
-                code,
-                None,
-                statement,
-                "look at vector indexes",
-            )
-        })?;
+        let found = found
+            .map_err(|code| failure(&self.connection, code, None, statement, "look at indexes"))?;
         found.map_or(Ok(()), |index| {
             let message = format!("{}: SQLITE_ERROR", why(&index));
             Err(RunError::Sql(own_error(&message, statement)))

@@ -162,7 +162,7 @@ fn indexes(connection: &Connection) -> Result<Vec<String>, Code> {
 }
 
 /// Whether the definition of an index calls the function, and does not merely have its name in another.
-fn calls_marker(sql: &str) -> bool {
+pub(super) fn calls_marker(sql: &str) -> bool {
     let tokens: Vec<&str> = tokens(sql).map(|token| token.text).collect();
     let is_call = |three: &[&str]| {
         three[0] == "(" && unquoted(three[1]).eq_ignore_ascii_case(VECTOR_INDEX) && three[2] == "("

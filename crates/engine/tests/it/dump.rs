@@ -280,6 +280,14 @@ fn an_export_makes_the_same_database_again() {
 }
 
 #[test]
+fn an_export_keeps_the_refusal_of_double_quoted_strings() {
+    let (mut node, mut again) = (Node::new(), Node::new());
+    node.commit("CREATE TABLE t(a CHECK (a <> \"old\")); PRAGMA double_quoted_strings = OFF");
+    import(&mut again, &export(&node));
+    assert_eq!(again.read("PRAGMA double_quoted_strings").1.integer(), 0);
+}
+
+#[test]
 fn every_double_comes_back_bit_by_bit() {
     let mut random = Random(11);
     let some = std::iter::repeat_with(|| f64::from_bits(random.next()));

@@ -5,6 +5,7 @@
     clippy::cast_possible_truncation
 )]
 
+mod alter_table;
 mod basics;
 mod branch_view;
 mod caches;
@@ -14,6 +15,7 @@ mod copying;
 mod crash;
 mod damage;
 mod dirty_pages;
+mod double_quotes;
 mod dump;
 mod functions;
 mod guards;

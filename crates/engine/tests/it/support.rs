@@ -19,6 +19,7 @@ pub(crate) struct Yielded {
     pub(crate) columns: Vec<String>,
     pub(crate) rows: Vec<Vec<Value>>,
     pub(crate) statistics: StatementStatistics,
+    pub(crate) double_quoted_strings: Vec<String>,
 }
 
 /// Keeps everything.
@@ -64,6 +65,9 @@ impl ResultSink for Rows {
     fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {
         self.last().columns = names.iter().map(|&name| name.to_owned()).collect();
         Ok(())
+    }
+    fn double_quoted_string(&mut self, word: &str) {
+        self.last().double_quoted_strings.push(word.to_owned());
     }
     fn begin_row(&mut self) {
         self.last().rows.push(Vec::new());

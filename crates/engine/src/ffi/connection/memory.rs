@@ -8,6 +8,7 @@ use libsql_ffi as c;
 
 use super::memory_limit;
 use crate::ffi::Code;
+use crate::ffi::double_quotes::x_log;
 
 /// Bytes behind each allocation that SQLite does not know of. Where FTS5 merges row ids for a prefix it writes up to 8
 /// bytes past its buffer, if some of them are negative (CVE-2026-119373; mended in SQLite 3.54.0).
@@ -31,8 +32,8 @@ static OWN: OnceLock<Own> = OnceLock::new();
 /// databases share.
 pub(in crate::ffi) fn initialize() -> Result<(), Code> {
     static CODE: OnceLock<c_int> = OnceLock::new();
-    // SAFETY: nothing of SQLite is used before this, nor are its settings changed afterwards. Each option takes the one
-    // argument that it gets, of which SQLite keeps a copy.
+    // SAFETY: nothing of SQLite is used before this, nor are its settings changed afterwards. Each option takes the
+    // arguments that it gets, of which SQLite keeps a copy.
     let code = CODE.get_or_init(|| unsafe {
         let mut methods: c::sqlite3_mem_methods = mem::zeroed();
         let asked = c::sqlite3_config(c::SQLITE_CONFIG_GETMALLOC, &raw mut methods);
@@ -61,6 +62,11 @@ pub(in crate::ffi) fn initialize() -> Result<(), Code> {
         }
         // Should it be refused, allocations cost more.
         let _ = c::sqlite3_config(c::SQLITE_CONFIG_MEMSTATUS, 0 as c_int);
+        let log = x_log as unsafe extern "C" fn(_, _, _);
+        let set = c::sqlite3_config(c::SQLITE_CONFIG_LOG, log, ptr::null_mut::<c_void>());
+        if set != c::SQLITE_OK {
+            return set;
+        }
         let code = c::sqlite3_initialize();
         if code == c::SQLITE_OK {
             crate::ffi::clock::wrap();

@@ -1,0 +1,305 @@
+//! Makes the rows and indexes of a table fit its definition after `ALTER COLUMN` or `ADD COLUMN`.
+//!
+//! libSQL only edits the table's text in the schema. Values would keep their old type, and indexes their old order. New constraints
+//! would not be checked, and rows from before an `ADD COLUMN`, which lack that column, would take on its new default. So the statement
+//! runs in a savepoint, and the engine compares the definitions before and after:
+//!
+//! 1. If a stored value or the table's keys would change, it undoes the statement and [rebuilds](rebuild) the table.
+//! 2. Otherwise it rebuilds the indexes whose entries may have changed.
+//! 3. If a constraint may no longer hold, SQLite checks the table. After a complaint the table is rebuilt too, which fails with
+//!    that constraint's own error.
+//!
+//! A statement that only removes a constraint reads no row.
+
+mod definition;
+mod rebuild;
+
+use std::ffi::CString;
+
+use tidemark_protocol::connection_state::FOREIGN_KEYS;
+use tidemark_protocol::dump::quoted;
+use tidemark_protocol::sql::{skip_to_statement, tokens, unquoted};
+use tidemark_protocol::{Value, ValueRef};
+use xxhash_rust::xxh3::Xxh3;
+
+use self::definition::{Affinity, Definition};
+use super::errors::{coded, failure};
+use super::{RunError, Sql};
+use crate::ffi::{Code, Connection, MemoryAccount, Prepared, Step};
+
+const SAVEPOINT: &str = "SAVEPOINT tidemark_alter";
+const UNDO: &str = "ROLLBACK TO tidemark_alter";
+const RELEASE: &str = "RELEASE tidemark_alter";
+
+/// An `ALTER COLUMN` or `ADD COLUMN` that is running. After a failure, its savepoint ends with the one around it.
+pub(super) struct Alteration {
+    database: String,
+    table: String,
+    /// The column that is altered. `None`: one is added.
+    column: Option<String>,
+    before: Definition,
+}
+
+/// What the new definition may mean for the rows.
+#[derive(Default)]
+struct Effect {
+    /// The column may be read or stored as other values.
+    on_values: bool,
+    /// Expressions that use the column may have other results.
+    on_expressions: bool,
+    /// Rows may violate a constraint.
+    on_constraints: bool,
+}
+
+/// All values of a column.
+struct Values {
+    hash: u128,
+    /// Some would be stored otherwise under the new affinity.
+    may_convert: bool,
+}
+
+/// The table that is altered, and the means to run the engine's statements on it within the request's bounds.
+#[derive(Clone, Copy)]
+struct Table<'a> {
+    connection: &'a Connection,
+    /// The number of the client's statement, for errors.
+    statement: usize,
+    database: &'a str,
+    name: &'a str,
+}
+
+impl Alteration {
+    /// To be called before a statement runs. Returns `None` if it neither alters nor adds a column.
+    pub(super) fn begin(
+        connection: &Connection,
+        prepared: &Prepared,
+        statement: usize,
+    ) -> Result<Option<Self>, RunError> {
+        let Some((database, name)) = &prepared.facts().altered_table else {
+            return Ok(None);
+        };
+        // ALTER TABLE [database.]table verb [COLUMN] column
+        let words: Vec<_> = tokens(skip_to_statement(prepared.sql())).take(8).collect();
+        let is_qualified = words.get(3).is_some_and(|word| word.is("."));
+        let column = match words.get(if is_qualified { 5 } else { 3 }..) {
+            Some([verb, ..]) if verb.is("ADD") => None,
+            Some([verb, _, column, ..]) if verb.is("ALTER") => {
+                Some(unquoted(column.text).into_owned())
+            }
+            _ => return Ok(None),
+        };
+        let table = Table {
+            connection,
+            statement,
+            database,
+            name,
+        };
+        let before = Definition::read(table)?;
+        table.run(SAVEPOINT)?;
+        Ok(Some(Self {
+            database: database.clone(),
+            table: name.clone(),
+            column,
+            before,
+        }))
+    }
+
+    /// To be called when the statement has succeeded.
+    pub(super) fn finish(
+        self,
+        sql: &mut Sql,
+        prepared: &mut Prepared,
+        statement: usize,
+    ) -> Result<(), RunError> {
+        let table = self.table(&sql.connection, statement);
+        let after = Definition::read(table)?;
+        if self.keeps_rows(table, &after, prepared)? {
+            return table.run(RELEASE);
+        }
+        table.run(UNDO)?;
+        table.run(RELEASE)?;
+        sql.open_temporary().map_err(RunError::Storage)?;
+        let enforces_keys = !sql.trusts_references && !sql.settings.contains_key(FOREIGN_KEYS);
+        let table = self.table(&sql.connection, statement);
+        rebuild::rebuild(table, &self.before, &after, enforces_keys)
+    }
+
+    fn table<'a>(&'a self, connection: &'a Connection, statement: usize) -> Table<'a> {
+        Table {
+            connection,
+            statement,
+            database: &self.database,
+            name: &self.table,
+        }
+    }
+
+    /// Whether the rows can stay as they are. If so, the indexes fit the new definition afterwards.
+    fn keeps_rows(
+        &self,
+        table: Table<'_>,
+        after: &Definition,
+        prepared: &mut Prepared,
+    ) -> Result<bool, RunError> {
+        let before = &self.before;
+        let Some((at, effect)) = self.effect(after) else {
+            let message = format!(
+                "the statement would change other columns of {}, because libSQL misreads a comment or a string in the \
+                 column's old or new definition; leave it out, or copy the rows into a new table",
+                table.name
+            );
+            return Err(coded(message, Code(Code::ERROR), table.statement));
+        };
+        let lacks_sequence =
+            after.has_word("AUTOINCREMENT") && !table.has_sibling("sqlite_sequence")?;
+        if !after.has_keys_of(before)
+            || lacks_sequence
+            || (effect.on_expressions && after.stores_expressions())
+        {
+            return Ok(false);
+        }
+        if effect.on_values {
+            let affinity = after.affinity(at);
+            let affinity = (affinity != before.affinity(at)).then_some(affinity);
+            let new = table.values(after, at, None)?;
+            table.run(UNDO)?;
+            let old = table.values(before, at, affinity)?;
+            if old.may_convert || old.hash != new.hash {
+                return Ok(false);
+            }
+            let again = prepared.bind(&[]).and_then(|mut bound| bound.run_to_end());
+            again.map_err(|code| table.failed(code))?;
+        }
+        for index in after.indexes_to_rebuild(before, effect.on_expressions) {
+            table.run(&format!("REINDEX {}", table.qualified(index)))?;
+        }
+        if !effect.on_constraints && !(effect.on_expressions && after.constrains_expressions()) {
+            return Ok(true);
+        }
+        let complaints = table.pragma("quick_check", table.name)?;
+        Ok(complaints == [[Value::Text("ok".to_owned())]])
+    }
+
+    /// Returns the column's number, and the statement's effect. `None`: the table has other columns than it should.
+    fn effect(&self, after: &Definition) -> Option<(usize, Effect)> {
+        let before = &self.before;
+        let Some(name) = &self.column else {
+            let at = before.columns.len();
+            let added = after.columns.get(at)?;
+            // SQLite checks the new column's constraints, but takes any default other than a bare NULL for a value.
+            let effect = Effect {
+                on_expressions: before.would_name(&added.name),
+                on_constraints: added.is_not_null && added.defaults_to_null(),
+                ..Effect::default()
+            };
+            return Some((at, effect));
+        };
+        let mut names = before.names();
+        let at = names.position(|known| known.eq_ignore_ascii_case(name))?;
+        let lower = |definition: &Definition| {
+            Vec::from_iter(definition.names().map(str::to_ascii_lowercase))
+        };
+        if lower(before) != lower(after) {
+            return None;
+        }
+        let (old, new) = (&before.columns[at], &after.columns[at]);
+        let converts = before.affinity(at) != after.affinity(at);
+        let is_different = old.words != new.words;
+        let effect = Effect {
+            on_values: !new.is_generated() && (converts || old.default != new.default),
+            on_expressions: converts
+                || old.collation() != new.collation()
+                || (new.is_generated() && is_different),
+            on_constraints: (new.is_not_null && !old.is_not_null)
+                || (new.has_word("CHECK") && is_different)
+                || (after.is_strict() && old.declared != new.declared),
+        };
+        Some((at, effect))
+    }
+}
+
+impl Table<'_> {
+    fn failed(self, code: Code) -> RunError {
+        failure(self.connection, code, None, self.statement, "alter a table")
+    }
+
+    /// The quoted name of something in the table's database.
+    fn qualified(self, name: &str) -> String {
+        format!("{}.{}", quoted(self.database), quoted(name))
+    }
+
+    fn for_each_row(
+        self,
+        sql: &str,
+        values: &[Value],
+        mut visit: impl FnMut(&mut Prepared),
+    ) -> Result<(), RunError> {
+        let _account = MemoryAccount::open();
+        let failed = |code| self.failed(code);
+        let sql = CString::new(sql).map_err(|_| failed(Code(Code::MISUSE)))?;
+        let mut prepared = self.connection.prepare_internal(&sql).map_err(failed)?;
+        let mut bound = prepared.bind(values).map_err(failed)?;
+        while bound.step().map_err(failed)? == Step::Row {
+            visit(&mut bound);
+        }
+        Ok(())
+    }
+
+    fn rows(self, sql: &str, values: &[Value]) -> Result<Vec<Vec<Value>>, RunError> {
+        let mut rows = Vec::new();
+        self.for_each_row(sql, values, |row| {
+            let columns = 0..row.column_count();
+            rows.push(columns.map(|at| row.column(at).to_owned()).collect());
+        })?;
+        Ok(rows)
+    }
+
+    fn run(self, sql: &str) -> Result<(), RunError> {
+        self.for_each_row(sql, &[], |_| ())
+    }
+
+    fn pragma(self, name: &str, argument: &str) -> Result<Vec<Vec<Value>>, RunError> {
+        let (database, argument) = (quoted(self.database), quoted(argument));
+        self.rows(&format!("PRAGMA {database}.{name}({argument})"), &[])
+    }
+
+    /// Whether the table's database has a table of this name.
+    fn has_sibling(self, name: &str) -> Result<bool, RunError> {
+        Ok(!self.pragma("table_info", name)?.is_empty())
+    }
+
+    /// Reads a column under the definition that the table has now. `affinity`: its new one, if that differs.
+    fn values(
+        self,
+        definition: &Definition,
+        at: usize,
+        affinity: Option<Affinity>,
+    ) -> Result<Values, RunError> {
+        let column = quoted(&definition.columns[at].name);
+        let sql = format!("SELECT {column} FROM {}", definition.source(self));
+        let (mut hash, mut may_convert) = (Xxh3::new(), false);
+        self.for_each_row(&sql, &[], |row| {
+            let value = row.column(0);
+            may_convert |= affinity.is_some_and(|affinity| affinity.may_convert(value));
+            let (class, number, bytes): (u8, u64, &[u8]) = match value {
+                ValueRef::Null => (0, 0, &[]),
+                ValueRef::Integer(integer) => (1, integer.cast_unsigned(), &[]),
+                ValueRef::Real(real) => (2, real.to_bits(), &[]),
+                ValueRef::Text(bytes) => (3, bytes.len() as u64, bytes),
+                ValueRef::Blob(bytes) => (4, bytes.len() as u64, bytes),
+            };
+            hash.update(&[class]);
+            hash.update(&number.to_le_bytes());
+            hash.update(bytes);
+        })?;
+        let hash = hash.digest128();
+        Ok(Values { hash, may_convert })
+    }
+}
+
+/// The value if it is a text, and otherwise an empty text.
+fn text(value: &Value) -> String {
+    match value {
+        Value::Text(text) => text.clone(),
+        Value::Null | Value::Integer(_) | Value::Real(_) | Value::Blob(_) => String::new(),
+    }
+}

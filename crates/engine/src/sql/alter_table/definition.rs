@@ -1,0 +1,299 @@
+//! What the schema says about a table, its columns and its indexes.
+
+use tidemark_protocol::dump::quoted;
+use tidemark_protocol::sql::{tokens, unquoted};
+use tidemark_protocol::{Value, ValueRef};
+
+use super::{Table, text};
+use crate::sql::RunError;
+use crate::sql::vectors::calls_marker;
+
+/// Names of the rowid, unless a column has them.
+const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
+/// What `PRAGMA index_xinfo` has in place of a column's number.
+const EXPRESSION: i64 = -2;
+
+pub(super) struct Definition {
+    /// The table's `CREATE TABLE`.
+    pub(super) sql: String,
+    pub(super) columns: Vec<Column>,
+    /// The primary key comes first, because SQLite builds the other indexes of a table without rowids from it.
+    indexes: Vec<Index>,
+    /// The type and text of each of its indexes and triggers that has a text, in the order of their creation.
+    pub(super) dependents: Vec<(String, String)>,
+}
+
+pub(super) struct Column {
+    pub(super) name: String,
+    /// Its type, in upper case.
+    pub(super) declared: String,
+    pub(super) is_not_null: bool,
+    pub(super) default: String,
+    /// The tokens of its definition, after its name.
+    pub(super) words: Vec<String>,
+    is_in_key: bool,
+    storage: Storage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Storage {
+    Ordinary,
+    Virtual,
+    Stored,
+}
+
+struct Index {
+    name: String,
+    is_primary: bool,
+    is_partial: bool,
+    is_of_vectors: bool,
+    columns: Vec<i64>,
+    /// The direction and collation of each column.
+    order: Vec<(i64, String)>,
+}
+
+/// SQLite's column affinities. INTEGER stores values as NUMERIC does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Affinity {
+    Blob,
+    Text,
+    Numeric,
+    Real,
+}
+
+impl Affinity {
+    /// Whether a column of this affinity may store the value as another one.
+    pub(super) fn may_convert(self, value: ValueRef<'_>) -> bool {
+        match value {
+            ValueRef::Null | ValueRef::Blob(_) => false,
+            ValueRef::Integer(_) => matches!(self, Self::Text | Self::Real),
+            ValueRef::Real(real) => {
+                self == Self::Text || (self == Self::Numeric && real.fract() == 0.0)
+            }
+            ValueRef::Text(text) => {
+                let is_of_number = |byte: &u8| b"0123456789+-.eE \t\n\x0b\x0c\r".contains(byte);
+                let mut bytes = text.iter().take_while(|byte| **byte != 0);
+                matches!(self, Self::Numeric | Self::Real) && bytes.all(is_of_number)
+            }
+        }
+    }
+}
+
+impl Definition {
+    pub(super) fn read(table: Table<'_>) -> Result<Self, RunError> {
+        let objects = format!(
+            "SELECT type, name, sql FROM {} WHERE tbl_name = ?1 COLLATE NOCASE AND sql NOT NULL ORDER BY rowid",
+            table.qualified("sqlite_schema")
+        );
+        let objects = table.rows(&objects, &[Value::Text(table.name.to_owned())])?;
+        let objects = objects
+            .iter()
+            .map(|row| [&row[0], &row[1], &row[2]].map(text));
+        let (tables, dependents): (Vec<_>, Vec<_>) =
+            objects.partition(|[kind, ..]| kind == "table");
+        let sql = String::from_iter(tables.into_iter().map(|[_, _, sql]| sql));
+
+        let described = table.pragma("table_xinfo", table.name)?;
+        let columns = described
+            .iter()
+            .zip(parts(&sql))
+            .map(|(row, words)| Column {
+                name: text(&row[1]),
+                declared: text(&row[2]).to_ascii_uppercase(),
+                is_not_null: integer(&row[3]) != 0,
+                default: text(&row[4]),
+                words: words.into_iter().skip(1).map(str::to_owned).collect(),
+                is_in_key: integer(&row[5]) != 0,
+                storage: match integer(&row[6]) {
+                    2 => Storage::Virtual,
+                    3 => Storage::Stored,
+                    _ => Storage::Ordinary,
+                },
+            });
+        let columns = columns.collect();
+
+        let mut indexes = Vec::new();
+        for row in table.pragma("index_list", table.name)? {
+            let name = text(&row[1]);
+            let entries = table.pragma("index_xinfo", &name)?;
+            let order =
+                |entry: &Vec<Value>| (integer(&entry[3]), text(&entry[4]).to_ascii_uppercase());
+            let mut made = dependents
+                .iter()
+                .filter(|[kind, made, _]| kind == "index" && *made == name);
+            indexes.push(Index {
+                is_primary: text(&row[3]) == "pk",
+                is_partial: integer(&row[4]) != 0,
+                is_of_vectors: made.any(|[_, _, sql]| calls_marker(sql)),
+                columns: entries.iter().map(|entry| integer(&entry[1])).collect(),
+                order: entries.iter().map(order).collect(),
+                name,
+            });
+        }
+        indexes.sort_by(|a, b| (!a.is_primary, &a.name).cmp(&(!b.is_primary, &b.name)));
+        let dependents = dependents.into_iter().map(|[kind, _, sql]| (kind, sql));
+        Ok(Self {
+            sql,
+            columns,
+            indexes,
+            dependents: dependents.collect(),
+        })
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.columns.iter().map(|column| column.name.as_str())
+    }
+
+    pub(super) fn has_word(&self, word: &str) -> bool {
+        tokens(&self.sql).any(|token| token.is(word))
+    }
+
+    /// Whether the word stands after the list of columns.
+    fn has_option(&self, word: &str) -> bool {
+        let words: Vec<_> = tokens(&self.sql).collect();
+        let mut options = words.iter().rev().take_while(|token| !token.is(")"));
+        options.any(|token| token.is(word))
+    }
+
+    pub(super) fn is_strict(&self) -> bool {
+        self.has_option("STRICT")
+    }
+
+    /// By SQLite's rules for a declared type.
+    pub(super) fn affinity(&self, at: usize) -> Affinity {
+        let declared = &self.columns[at].declared;
+        let has = |parts: &[&str]| parts.iter().any(|part| declared.contains(part));
+        if has(&["INT"]) {
+            Affinity::Numeric
+        } else if has(&["CHAR", "CLOB", "TEXT"]) {
+            Affinity::Text
+        } else if has(&["BLOB"]) || declared.is_empty() || (declared == "ANY" && self.is_strict()) {
+            Affinity::Blob
+        } else if has(&["REAL", "FLOA", "DOUB"]) {
+            Affinity::Real
+        } else {
+            Affinity::Numeric
+        }
+    }
+
+    /// The table for a FROM clause, so that values come from its rows and not from an index.
+    pub(super) fn source(&self, table: Table<'_>) -> String {
+        let name = table.qualified(table.name);
+        match self.indexes.first().filter(|_| self.has_option("WITHOUT")) {
+            Some(key) => format!("{name} INDEXED BY {}", quoted(&key.name)),
+            None => format!("{name} NOT INDEXED"),
+        }
+    }
+
+    /// A name of the rowid, if rows have one that is no column.
+    pub(super) fn hidden_rowid(&self) -> Option<&'static str> {
+        let is_column = self.columns.iter().any(|column| column.is_in_key)
+            && !self.indexes.iter().any(|index| index.is_primary);
+        let is_free = |name: &&str| !self.names().any(|column| column.eq_ignore_ascii_case(name));
+        let name = ROWID_NAMES.into_iter().find(is_free);
+        name.filter(|_| !is_column && !self.has_option("WITHOUT"))
+    }
+
+    /// Whether both have the same indexes over the same columns. A primary key that is the rowid has no index.
+    pub(super) fn has_keys_of(&self, other: &Self) -> bool {
+        let is_same = |(a, b): (&Index, &Index)| {
+            (&a.name, a.is_primary, &a.columns) == (&b.name, b.is_primary, &b.columns)
+        };
+        self.indexes.len() == other.indexes.len()
+            && self.indexes.iter().zip(&other.indexes).all(is_same)
+    }
+
+    pub(super) fn stores_expressions(&self) -> bool {
+        let mut columns = self.columns.iter();
+        columns.any(|column| column.storage == Storage::Stored)
+    }
+
+    /// Whether a constraint depends on the result of an expression.
+    pub(super) fn constrains_expressions(&self) -> bool {
+        self.has_word("CHECK") || self.columns.iter().any(Column::is_generated)
+    }
+
+    /// The indexes whose order has changed, and with `on_expressions` all that depend on an expression. Both definitions have the
+    /// same keys.
+    pub(super) fn indexes_to_rebuild<'a>(
+        &'a self,
+        before: &'a Self,
+        on_expressions: bool,
+    ) -> impl Iterator<Item = &'a str> {
+        let is_computed = |number: &i64| {
+            let column = usize::try_from(*number)
+                .ok()
+                .and_then(|at| self.columns.get(at));
+            *number == EXPRESSION || column.is_some_and(Column::is_generated)
+        };
+        let pairs = self.indexes.iter().zip(&before.indexes);
+        pairs
+            .filter(move |(new, old)| {
+                let computes = new.is_partial || new.columns.iter().any(is_computed);
+                !new.is_of_vectors && (new.order != old.order || (on_expressions && computes))
+            })
+            .map(|(index, _)| index.name.as_str())
+    }
+
+    /// Whether a new column would give another meaning to a word in the table's or an index's expressions. SQLite takes such a word
+    /// for a string, a truth value or the rowid only while no column has that name.
+    pub(super) fn would_name(&self, column: &str) -> bool {
+        let mut special = ["true", "false"].iter().chain(&ROWID_NAMES);
+        let is_special = special.any(|name| name.eq_ignore_ascii_case(column));
+        let indexes = self.dependents.iter().filter(|(kind, _)| kind == "index");
+        indexes.map(|(_, sql)| sql).chain([&self.sql]).any(|sql| {
+            let mut words = tokens(sql).skip_while(|token| !token.is("("));
+            words.any(|token| {
+                (is_special || token.text.starts_with('"'))
+                    && unquoted(token.text).eq_ignore_ascii_case(column)
+            })
+        })
+    }
+}
+
+impl Column {
+    pub(super) fn is_generated(&self) -> bool {
+        self.storage != Storage::Ordinary
+    }
+
+    pub(super) fn has_word(&self, word: &str) -> bool {
+        self.words.iter().any(|it| it.eq_ignore_ascii_case(word))
+    }
+
+    pub(super) fn defaults_to_null(&self) -> bool {
+        tokens(&self.default).any(|token| token.is("NULL"))
+    }
+
+    /// The collation that its definition names outside of parentheses, in upper case.
+    pub(super) fn collation(&self) -> String {
+        let (mut depth, mut collation) = (0, "BINARY");
+        for (word, next) in self.words.iter().zip(self.words.iter().skip(1)) {
+            depth += i32::from(word == "(") - i32::from(word == ")");
+            if depth == 0 && word.eq_ignore_ascii_case("COLLATE") {
+                collation = next;
+            }
+        }
+        unquoted(collation).to_ascii_uppercase()
+    }
+}
+
+/// The tokens of each column and table constraint of a `CREATE TABLE`.
+fn parts(sql: &str) -> Vec<Vec<&str>> {
+    let (mut parts, mut part, mut depth) = (Vec::new(), Vec::new(), 0);
+    for token in tokens(sql) {
+        if depth == 1 && token.is_any(&[",", ")"]) {
+            parts.push(std::mem::take(&mut part));
+        } else if depth > 0 {
+            part.push(token.text);
+        }
+        depth += i32::from(token.is("(")) - i32::from(token.is(")"));
+    }
+    parts
+}
+
+fn integer(value: &Value) -> i64 {
+    match value {
+        Value::Integer(integer) => *integer,
+        Value::Null | Value::Real(_) | Value::Text(_) | Value::Blob(_) => 0,
+    }
+}

@@ -1,0 +1,155 @@
+//! Gives a table a new definition by making it anew and inserting its rows again.
+//!
+//! The insertion converts the values, computes generated columns and checks the constraints. Rows keep their rowids. No trigger
+//! fires, because the triggers are made last, and no action of a foreign key runs.
+
+use tidemark_protocol::Value;
+use tidemark_protocol::dump::quoted;
+use tidemark_protocol::sql::tokens;
+
+use super::definition::Definition;
+use super::{Table, text};
+use crate::ffi::Code;
+use crate::sql::RunError;
+use crate::sql::errors::coded;
+use crate::sql::foreign_keys::MISMATCH;
+
+/// The rows wait here. Its columns have no type, so they convert nothing.
+const ROWS: &str = "temp.\"tidemark: rows\"";
+/// SQLite's tables that lose rows when a table is dropped, each with the column that names that table.
+const BOOKS: [(&str, &str); 2] = [("sqlite_sequence", "name"), ("sqlite_stat1", "tbl")];
+
+/// The table has the definition `before` now. `enforces_keys`: foreign keys are on.
+pub(super) fn rebuild(
+    table: Table<'_>,
+    before: &Definition,
+    after: &Definition,
+    enforces_keys: bool,
+) -> Result<(), RunError> {
+    let connection = table.connection;
+    let enforce = |is_on| {
+        connection
+            .enforce_foreign_keys(is_on)
+            .map_err(|code| table.failed(code))
+    };
+    let count = || if enforces_keys { orphans(table) } else { Ok(0) };
+    let orphans_before = count()?;
+    let counters = connection.counters();
+    enforce(false)?;
+    let copied = copy(table, before, after);
+    connection.set_counters(counters);
+    enforce(enforces_keys)?;
+    copied?;
+    if count()? > orphans_before {
+        let message = format!(
+            "FOREIGN KEY constraint failed, because rows would refer to no row once the values of {} are converted",
+            table.name
+        );
+        return Err(coded(
+            message,
+            Code(Code::CONSTRAINT_FOREIGNKEY),
+            table.statement,
+        ));
+    }
+    Ok(())
+}
+
+fn copy(table: Table<'_>, before: &Definition, after: &Definition) -> Result<(), RunError> {
+    let (name, named) = (
+        table.qualified(table.name),
+        [Value::Text(table.name.to_owned())],
+    );
+    let written = before
+        .columns
+        .iter()
+        .filter(|column| !column.is_generated());
+    let mut columns: Vec<String> = written.map(|column| quoted(&column.name)).collect();
+    columns.extend(after.hidden_rowid().map(str::to_owned));
+    let numbered = Vec::from_iter((0..columns.len()).map(|at| format!("c{at}"))).join(", ");
+    let columns = columns.join(", ");
+    table.run(&format!("CREATE TABLE {ROWS} ({numbered})"))?;
+    table.run(&format!(
+        "INSERT INTO {ROWS} SELECT {columns} FROM {}",
+        before.source(table)
+    ))?;
+
+    let mut entries = Vec::new();
+    for (book, column) in BOOKS {
+        let names = Vec::from_iter(
+            table
+                .pragma("table_info", book)?
+                .iter()
+                .map(|row| text(&row[1])),
+        );
+        if !names.is_empty() {
+            let (book, marks, names) = (
+                table.qualified(book),
+                ", ?".repeat(names.len()),
+                names.join(", "),
+            );
+            let rows = table.rows(
+                &format!("SELECT rowid, * FROM {book} WHERE {column} = ?1"),
+                &named,
+            )?;
+            entries.push((
+                format!("INSERT INTO {book} (rowid, {names}) VALUES (?{marks})"),
+                rows,
+            ));
+        }
+    }
+    let temporary = "SELECT sql FROM sqlite_temp_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE";
+    let temporary = table.rows(temporary, &named)?;
+
+    table.run(&format!("DROP TABLE {name}"))?;
+    table.run(&made_in(table.database, &after.sql))?;
+    for (insert, rows) in &entries {
+        rows.iter()
+            .try_for_each(|row| table.for_each_row(insert, row, |_| ()))?;
+    }
+    // OR ABORT overrides a constraint's own ON CONFLICT, which would drop or change rows.
+    table.run(&format!(
+        "INSERT OR ABORT INTO {name} ({columns}) SELECT * FROM {ROWS} ORDER BY rowid"
+    ))?;
+    table.run(&format!("DROP TABLE {ROWS}"))?;
+    for (_, sql) in &after.dependents {
+        table.run(&made_in(table.database, sql))?;
+    }
+    temporary
+        .iter()
+        .try_for_each(|row| table.run(&made_in("temp", &text(&row[0]))))
+}
+
+/// Turns a text of the schema into a statement that makes the object in this database, unless it is still there. SQLite stores
+/// neither addition.
+fn made_in(database: &str, sql: &str) -> String {
+    let kind = tokens(sql).find(|token| token.is_any(&["TABLE", "INDEX", "TRIGGER"]));
+    let (head, rest) = sql.split_at(kind.map_or(0, |kind| kind.end()));
+    format!(
+        "{head} IF NOT EXISTS {}.{}",
+        quoted(database),
+        rest.trim_start()
+    )
+}
+
+/// Counts the rows that refer to no row, in the table and in those that refer to it.
+fn orphans(table: Table<'_>) -> Result<usize, RunError> {
+    let children = format!(
+        "SELECT DISTINCT s.name FROM {} s, pragma_foreign_key_list(s.name, ?2) k
+         WHERE s.type = 'table' AND (s.name = ?1 OR k.\"table\" = ?1 COLLATE NOCASE)",
+        table.qualified("sqlite_schema")
+    );
+    let names = [table.name, table.database].map(|name| Value::Text(name.to_owned()));
+    let mut count = 0;
+    for child in table.rows(&children, &names)? {
+        let (database, child) = (quoted(table.database), quoted(&text(&child[0])));
+        match table.for_each_row(
+            &format!("PRAGMA {database}.foreign_key_check({child})"),
+            &[],
+            |_| count += 1,
+        ) {
+            Err(RunError::Sql(error)) if error.message.starts_with(MISMATCH) => {}
+            checked => checked?,
+        }
+    }
+    Ok(count)
+}

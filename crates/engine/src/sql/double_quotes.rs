@@ -1,0 +1,147 @@
+//! Double-quoted words that SQLite takes for strings because they name no column, and the setting that refuses them.
+//!
+//! `PRAGMA double_quoted_strings` is stored in the header of the database, so every copy and every past state has it. SQLite's own
+//! switch stays on: it belongs to a connection, which cannot know beforehand what its next snapshot will say. Instead the engine
+//! notes such words when a statement is compiled, and reads the setting only for a statement that has some.
+
+use std::ffi::CString;
+
+use tidemark_protocol::sql::{tokens, unquoted};
+
+use super::errors::coded;
+use super::run::Run;
+use super::statement_kind::{StatementKind, Verb};
+use super::{RunError, Sql, engine_error};
+use crate::error::EngineError;
+use crate::ffi::{Code, Prepared, take_double_quoted_strings, with_writable_schema};
+
+/// The header's suggested cache size, in a database that refuses. Clients cannot set that field, a node does not use it, and
+/// `VACUUM` keeps it. To any other program this is an ordinary number of pages.
+const REFUSES: i64 = 2001;
+
+impl Sql {
+    /// Reads the setting.
+    pub(super) fn allows_double_quoted_strings(&self) -> Result<bool, EngineError> {
+        Ok(self.number("PRAGMA main.default_cache_size")? != REFUSES)
+    }
+
+    /// Returns the statement that changes the setting. Call [`Sql::announce_setting`] when it has run.
+    pub(super) fn setting_double_quoted_strings(
+        &self,
+        allows: bool,
+    ) -> Result<Prepared, EngineError> {
+        self.read_schema();
+        let cache = self.number("PRAGMA main.cache_size")?;
+        let value = if allows { 0 } else { REFUSES };
+        let mut prepared = self.in_place(&terminated(&format!(
+            "PRAGMA main.default_cache_size={value}"
+        )))?;
+        // Compiling it has resized the connection's cache.
+        self.number(&format!("PRAGMA main.cache_size={cache}"))?;
+        let facts = prepared.marks_mut();
+        (facts.schema, facts.sets_double_quotes) = (true, true);
+        Ok(prepared)
+    }
+
+    /// Gives the schema a new version, so that watched queries run again.
+    pub(super) fn announce_setting(&self) -> Result<(), EngineError> {
+        with_writable_schema(&self.connection, || ())
+            .map_err(|code| engine_error(&self.connection, code, "change a setting"))
+    }
+
+    fn number(&self, pragma: &str) -> Result<i64, EngineError> {
+        let connection = &self.connection;
+        let read = connection.internally(|| {
+            let mut prepared = connection.prepare_internal(&terminated(pragma))?;
+            prepared.step().map(|_| prepared.integer(0))
+        });
+        read.map_err(|code| engine_error(connection, code, "read a setting"))
+    }
+
+    /// Returns the statement's first double-quoted string, if the database refuses them.
+    pub(super) fn refused_string<'p>(
+        &self,
+        prepared: &'p Prepared,
+        run: &mut Run<'_>,
+    ) -> Result<Option<&'p str>, RunError> {
+        let first = prepared.facts().double_quoted.first();
+        if first.is_some() && !run.allows_double_quotes {
+            run.allows_double_quotes = self
+                .allows_double_quoted_strings()
+                .map_err(RunError::Storage)?;
+        }
+        Ok(first
+            .filter(|_| !run.allows_double_quotes)
+            .map(String::as_str))
+    }
+
+    /// Fails if the statement has a double-quoted string that the database refuses.
+    pub(super) fn check_double_quotes(
+        &self,
+        prepared: &Prepared,
+        statement: usize,
+        run: &mut Run<'_>,
+    ) -> Result<(), RunError> {
+        self.refused_string(prepared, run)?.map_or(Ok(()), |word| {
+            // It begins with SQLite's words.
+            let message = format!(
+                "no such column: \"{word}\" - should this be a string literal in single-quotes? This database has PRAGMA \
+                 double_quoted_strings = OFF"
+            );
+            Err(coded(message, Code(Code::ERROR), statement))
+        })
+    }
+
+    /// Checks the words that SQLite took for strings while the statement ran. It compiles a statement again then if the schema has
+    /// changed, and it reads the expressions of an added column only then. Returns whether the check has read the database.
+    pub(super) fn check_double_quotes_again(
+        &mut self,
+        prepared: &mut Prepared,
+        statement: usize,
+        run: &mut Run<'_>,
+    ) -> Result<bool, RunError> {
+        let mut words = take_double_quoted_strings();
+        let had_some = !prepared.facts().double_quoted.is_empty();
+        if words.is_empty() && !had_some {
+            return Ok(false);
+        }
+        let was_recompiled = prepared.take_recompilations() > 0;
+        if had_some {
+            // The database allows them. Some may name a column by now.
+            let known = &mut prepared.marks_mut().double_quoted;
+            known.retain(|word| !was_recompiled || words.contains(word));
+            return Ok(false);
+        }
+        // They may be words of the schema, which SQLite has read meanwhile.
+        let sql = prepared.sql();
+        let verb = StatementKind::of(sql).verb;
+        match verb {
+            Verb::Define if prepared.facts().altered_table.is_some() => words.retain(|word| {
+                let mut inner = tokens(sql).skip_while(|token| !token.is("("));
+                inner.any(|token| token.text.starts_with('"') && unquoted(token.text) == *word)
+            }),
+            Verb::Other if was_recompiled => {
+                let compiles = self.connection.prepare(&terminated(sql), false).is_ok();
+                words = take_double_quoted_strings();
+                words.retain(|_| compiles);
+            }
+            Verb::Define | Verb::Other | Verb::Pragma | Verb::Vacuum => words.clear(),
+        }
+        let has_some = !words.is_empty();
+        prepared.marks_mut().double_quoted = words;
+        let checked = self.check_double_quotes(prepared, statement, run);
+        if checked.is_err()
+            && run.options.stays_open
+            && verb == Verb::Other
+            && !prepared.is_read_only()
+        {
+            // The statement has written, and has no savepoint of its own.
+            self.roll_back().map_err(RunError::Storage)?;
+        }
+        checked.map(|()| has_some)
+    }
+}
+
+fn terminated(sql: &str) -> CString {
+    CString::new(sql).expect("neither our PRAGMAs nor a compiled statement have a zero byte")
+}

@@ -1,0 +1,162 @@
+//! Double-quoted strings. With a misspelt column, `DELETE … WHERE "deletedAt" IS NOT NULL` deletes every row.
+
+use tidemark_engine::{ExecuteError, ReadError};
+use tidemark_protocol::{Right, Rights, Rules};
+
+use crate::support::{Node, Rows, soon, stamp, statement};
+
+const SETTING: &str = "PRAGMA double_quoted_strings";
+const REFUSE: &str = "PRAGMA double_quoted_strings = OFF";
+const QUERY: &str = r#"SELECT count(*) FROM p WHERE "deletedAt" IS NOT NULL"#;
+const DELETE: &str = r#"DELETE FROM p WHERE "deletedAt" IS NOT NULL"#;
+const REFUSAL: &str = r#"no such column: "deletedAt""#;
+/// The table has a double-quoted string of its own, which SQLite reports whenever it reads the schema.
+const TABLE: &str =
+    r#"CREATE TABLE p(id, deleted_at, CHECK (id <> "none")); INSERT INTO p VALUES (1, NULL)"#;
+
+fn strings(rows: &Rows) -> &[String] {
+    &rows.statements.last().unwrap().double_quoted_strings
+}
+
+#[track_caller]
+fn check_read_is_refused(node: &Node) {
+    let read = node.try_read(&[statement(QUERY)]);
+    assert!(
+        matches!(&read, Err(ReadError::Sql(error)) if error.message.starts_with(REFUSAL)),
+        "{read:?}"
+    );
+}
+
+#[test]
+fn by_default_they_work_and_are_reported() {
+    let mut node = Node::new();
+    node.commit(TABLE);
+    assert_eq!(node.read(SETTING).1.integer(), 1);
+    assert!(strings(&node.read(r#"SELECT "id" FROM "p""#).1).is_empty());
+    for _cached in [false, true] {
+        let rows = node.read(QUERY).1;
+        assert_eq!(
+            (rows.integer(), strings(&rows)),
+            (1, &["deletedAt".to_owned()][..])
+        );
+    }
+    node.commit("ALTER TABLE p ADD deletedAt");
+    let rows = node.read(QUERY).1;
+    assert_eq!((rows.integer(), strings(&rows)), (0, &[][..]));
+    node.commit("ALTER TABLE p RENAME deletedAt TO gone");
+    let rows = node.read(QUERY).1;
+    assert_eq!((rows.statements.len(), strings(&rows).len()), (1, 1));
+}
+
+#[test]
+fn the_setting_refuses_them_in_every_kind_of_statement() {
+    let mut node = Node::new();
+    node.commit(TABLE);
+    node.commit(REFUSE);
+    for sql in [
+        DELETE,
+        r#"SELECT "deletedAt""#,
+        r#"EXPLAIN SELECT "deletedAt""#,
+        r#"CREATE INDEX i ON p("deletedAt")"#,
+        r#"CREATE TABLE q(a CHECK (a <> "deletedAt"))"#,
+        r#"ALTER TABLE p ADD b CHECK (b <> "deletedAt")"#,
+        r#"CREATE VIEW v AS SELECT "deletedAt" FROM p; SELECT * FROM v"#,
+        &format!(
+            "CREATE TRIGGER r AFTER INSERT ON p BEGIN {DELETE}; END; INSERT INTO p VALUES (2, NULL)"
+        ),
+        &format!("{SETTING} = ON; {QUERY}; {REFUSE}; {DELETE}"),
+    ] {
+        let message = node.refused(sql);
+        assert!(message.starts_with(REFUSAL), "{sql}: {message}");
+    }
+    // The string that the schema has already stands in nobody's way.
+    let mut node = node.reopen();
+    node.commit(r#"INSERT INTO "p" ("id") VALUES (2); ALTER TABLE "p" ADD "c" CHECK ("c" > 0)"#);
+    assert_eq!(
+        node.read(r#"SELECT count("id") FROM p, pragma_table_list('p')"#)
+            .1
+            .integer(),
+        2
+    );
+}
+
+#[test]
+fn the_setting_is_part_of_the_database_and_holds_for_cached_statements() {
+    let (mut node, mut replica) = (Node::new(), Node::new());
+    replica.owner.apply(&[node.commit(TABLE)]).unwrap();
+    replica.read(QUERY);
+    node.execute(QUERY);
+    replica.owner.apply(&[node.commit(REFUSE)]).unwrap();
+    check_read_is_refused(&replica);
+    assert!(node.refused(QUERY).starts_with(REFUSAL));
+
+    let mut replica = replica.reopen();
+    replica.owner.apply(&[node.commit("VACUUM")]).unwrap();
+    check_read_is_refused(&replica);
+    assert_eq!(replica.read(SETTING).1.integer(), 0);
+    replica
+        .owner
+        .apply(&[node.commit(&format!("{SETTING} = ON"))])
+        .unwrap();
+    assert_eq!(replica.read(QUERY).1.integer(), 1);
+}
+
+/// At stake: SQLite compiles a cached statement again by itself, while it runs.
+#[test]
+fn a_cached_statement_is_refused_once_its_column_is_gone() {
+    let (mut node, mut other) = (Node::new(), Node::new());
+    let made = node.commit(&format!(
+        "CREATE TABLE p(id, deletedAt); INSERT INTO p VALUES (1, NULL); {REFUSE}"
+    ));
+    other.owner.apply(&[made]).unwrap();
+    other.read(QUERY);
+    other.execute(DELETE);
+    let renamed = node.commit("ALTER TABLE p RENAME deletedAt TO deleted_at");
+    other.owner.apply(&[renamed]).unwrap();
+    check_read_is_refused(&other);
+
+    other.owner.begin(&soon()).unwrap();
+    let ran = other.owner.run_in_transaction(
+        Rights::ALL,
+        &[statement(DELETE)],
+        &soon(),
+        &mut Rows::default(),
+    );
+    assert!(ran.unwrap_err().to_string().contains(REFUSAL));
+    assert!(
+        !other.owner.is_interactive(),
+        "the rows must not stay deleted"
+    );
+    assert_eq!(other.execute("SELECT count(*) FROM p").1.integer(), 1);
+}
+
+#[test]
+fn setting_it_changes_the_schemas_version_and_needs_that_right() {
+    let mut node = Node::new();
+    node.commit(TABLE);
+    let statements = [statement(REFUSE)];
+    assert!(matches!(
+        node.try_read(&statements),
+        Err(ReadError::NotReadOnly { .. })
+    ));
+    let (rights, mut rows) = (Right::Write.into(), Rows::default());
+    let ran = node.owner.execute_under(
+        Rules::Request,
+        rights,
+        &statements,
+        &stamp(),
+        &soon(),
+        &mut rows,
+    );
+    assert!(matches!(ran, Err(ExecuteError::Forbidden { .. })));
+    assert!(
+        node.refused(&format!("{SETTING} = refuse"))
+            .contains("neither ON nor OFF")
+    );
+    assert!(node.execute(&format!("EXPLAIN {REFUSE}")).0.is_none());
+
+    // Watched queries run again when it changes.
+    let version = node.read("PRAGMA schema_version").1.integer();
+    node.commit(REFUSE);
+    assert!(node.read("PRAGMA schema_version").1.integer() > version);
+}
