@@ -38,3 +38,11 @@ pub(crate) fn counted(count: u64, of: &str) -> String {
         count => format!("{count} {of}s"),
     }
 }
+
+/// The warning for a double-quoted word that SQLite took for a string.
+pub(crate) fn double_quoted_string(word: &str) -> String {
+    format!(
+        "\"{word}\" names no column, so it was taken for a string; check its spelling, or put a string in single quotes. \
+         `tidemark db double-quotes --refuse` makes this an error"
+    )
+}

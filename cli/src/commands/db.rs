@@ -2,6 +2,7 @@
 
 mod backups;
 mod display;
+mod double_quotes;
 mod moves;
 mod restore;
 
@@ -53,6 +54,8 @@ enum Command {
     },
     /// Show a database's size, settings and current bookmark
     Info(OptionalDatabase),
+    /// Show or set whether a database takes "misspelt" columns for strings
+    DoubleQuotes(double_quotes::Args),
     /// Move a database to another region while it is in use
     Move(moves::Args),
     /// Delete a database
@@ -153,6 +156,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Create(args) => databases.create(args).await,
         Command::List { deleted } => databases.list(deleted).await,
         Command::Info(database) => databases.info(database.name()).await,
+        Command::DoubleQuotes(args) => databases.double_quotes(args).await,
         Command::Move(args) => databases.move_database(args).await,
         Command::Delete { database, yes } => databases.delete(&database, yes).await,
         Command::Undelete { database, new_name } => {

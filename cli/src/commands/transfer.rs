@@ -127,7 +127,7 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Imports SQL as it is, and prints nothing. Returns the bookmark of the new state.
+    /// Imports SQL as it is, and prints only warnings. Returns the bookmark of the new state.
     pub(crate) async fn run_sql(&self, sql: &str) -> anyhow::Result<Option<String>> {
         let request = self.client.new_request_id();
         self.remote.import(&ScriptFile::of_sql(sql)?, request).await

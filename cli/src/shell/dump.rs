@@ -20,11 +20,12 @@ use super::statement_kind::{self, Kind};
 use super::statement_queue::STATEMENTS_MAX;
 
 /// The settings that a dump may have after its first lines.
-const SETTINGS: [&str; 4] = [
+const SETTINGS: [&str; 5] = [
     "defer_foreign_keys",
     "writable_schema",
     "user_version",
     "application_id",
+    "double_quoted_strings",
 ];
 /// A node may refuse a longer statement, except in an import.
 const STATEMENT_BYTES_MAX: usize = 100_000;

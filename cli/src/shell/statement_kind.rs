@@ -93,7 +93,12 @@ pub(crate) fn setting(statement: &str) -> Option<String> {
 /// Whether a statement sets something that may change what later queries return.
 pub(crate) fn affects_reads(statement: &str) -> bool {
     let irrelevant = ["foreign_keys", "info", "_list", "_check"];
-    setting(statement).is_some_and(|name| !irrelevant.iter().any(|end| name.ends_with(end)))
+    // The node explains a temporary table that has ended only to the connection that made it.
+    let is_temporary = names(statement)
+        .take(6)
+        .any(|name| name == "temp" || name == "temporary");
+    is_temporary
+        || setting(statement).is_some_and(|name| !irrelevant.iter().any(|end| name.ends_with(end)))
 }
 
 /// Whether a statement asks for something that SQLite keeps per connection.

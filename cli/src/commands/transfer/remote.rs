@@ -22,7 +22,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::access::Access;
 use crate::convert::ScriptFile;
+use crate::output::double_quoted_string;
 use crate::progress::Progress;
+use crate::terminal::note;
 
 /// How long a node may take to accept a connection.
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
@@ -139,6 +141,10 @@ impl Remote {
             match report.status {
                 Some(JobStatus::Complete) => {
                     let result = report.result.unwrap_or_default();
+                    let words = result["meta"]["double_quoted_strings"].as_array();
+                    for word in words.into_iter().flatten().filter_map(|word| word.as_str()) {
+                        note!("warning: {}", double_quoted_string(word));
+                    }
                     return Ok(result["final_bookmark"].as_str().map(str::to_owned));
                 }
                 Some(JobStatus::Error) => {

@@ -1,11 +1,13 @@
 //! Writes answers: their rows, and what they cost.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
 use tidemark_client::{AnswerStream, Answers, Error, UnreadResult};
 
 use super::{Form, Interpreter, Read};
+use crate::output;
 use crate::shell::interrupt::Interrupt;
 use crate::shell::mode::{self, RowReader};
 use crate::shell::{render, statement};
@@ -50,6 +52,13 @@ impl Interpreter {
         }
         if let Some(text) = &read.note {
             note!("{text}");
+        }
+        let results = answer.so_far().results.iter();
+        let words: BTreeSet<_> = results
+            .flat_map(|it| &it.meta.double_quoted_strings)
+            .collect();
+        for word in words {
+            note!("warning: {}", output::double_quoted_string(word));
         }
         Ok(self.summarise(statements, answer.so_far(), &read, out)?)
     }

@@ -1,0 +1,51 @@
+//! `tidemark db double-quotes` shows or changes a database's `PRAGMA double_quoted_strings`.
+
+use anyhow::bail;
+use serde_json::json;
+use tidemark_client::Value;
+
+use super::{Databases, OptionalDatabase, find_database};
+use crate::progress::during;
+
+const PRAGMA: &str = "PRAGMA double_quoted_strings";
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Args {
+    #[command(flatten)]
+    database: OptionalDatabase,
+    /// Fail a statement with a double-quoted word that names no column
+    #[arg(long, conflicts_with = "allow")]
+    refuse: bool,
+    /// Take such a word for a string, as a new database does
+    #[arg(long)]
+    allow: bool,
+}
+
+impl Databases {
+    pub(super) async fn double_quotes(&self, args: Args) -> anyhow::Result<()> {
+        let info = find_database(&self.client, args.database.name()).await?;
+        let sql = match args.refuse || args.allow {
+            true => format!("{PRAGMA} = {}; {PRAGMA}", args.allow),
+            false => PRAGMA.to_owned(),
+        };
+        let batch = self.client.database(&info.uuid).exec(sql).linearizable();
+        let answers = during("asking the leader", batch.into_future()).await?;
+        let row = answers
+            .results
+            .last()
+            .and_then(|result| result.rows.first());
+        let name = &info.name;
+        // SQLite ignores a PRAGMA that it does not know.
+        let Some([Value::Integer(setting)]) = row.map(Vec::as_slice) else {
+            bail!(
+                "the leader of {name} does not know this setting: upgrade the nodes to 0.3.0 or later"
+            );
+        };
+        let allows = *setting != 0;
+        let verb = if allows { "allows" } else { "refuses" };
+        self.print(
+            &json!({ "database": name, "double_quoted_strings": allows }),
+            format!("{name} {verb} double-quoted strings"),
+        )
+    }
+}
