@@ -1,11 +1,13 @@
 //! Answers the GraphQL queries of D1's tools: lists of figures, for one database or for each.
 //!
-//! There are three fields: `d1StorageAdaptiveGroups` (sizes), `d1AnalyticsAdaptiveGroups` (per hour) and
+//! There are three fields: `d1StorageAdaptiveGroups` (sizes), `d1AnalyticsAdaptiveGroups` (by time and database) and
 //! `d1QueriesAdaptiveGroups` (per query). They take `limit`, `orderBy`, and a `filter` on times and `databaseId`. Each
-//! answers with all its figures, whichever were selected. The figures come from [`crate::statistics`].
+//! answers with all its figures, whichever were selected. The figures come from [`crate::statistics`]. What would change
+//! the answer and is not understood is refused.
 
-use std::cmp::Ordering;
-use std::collections::BTreeMap;
+mod grouping;
+mod order;
+
 use std::ops::RangeInclusive;
 
 use axum::body::Body;
@@ -21,6 +23,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right};
 
+use self::grouping::Grouping;
+use self::order::Order;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
@@ -33,21 +37,20 @@ const ANALYTICS: &str = "d1AnalyticsAdaptiveGroups";
 const QUERIES: &str = "d1QueriesAdaptiveGroups";
 /// Lists in one question.
 const FIELDS_MAX: usize = 8;
-/// Fields to order a list by.
-const ORDER_MAX: usize = 4;
 /// The longest query, in bytes. Its arguments are copied for each list.
 const QUESTION_BYTES_MAX: usize = 16 << 10;
 /// Bounds the values and bytes that variables expand to, counting each use. It allows a whole query's worth in each
 /// list.
 const VARIABLES_MAX: usize = FIELDS_MAX * QUESTION_BYTES_MAX;
-/// The default and the largest number of groups in a list, as in D1's API.
+/// The largest number of groups in a list, as in D1's API.
 const LIMIT_MAX: usize = 10_000;
 
 #[derive(Deserialize)]
 struct Question {
     query: String,
-    #[serde(default)]
-    variables: Map<String, Value>,
+    variables: Option<Map<String, Value>>,
+    #[serde(rename = "operationName")]
+    operation: Option<String>,
 }
 
 /// What one field asks for.
@@ -55,7 +58,8 @@ struct Wanted {
     database: Option<String>,
     hours: RangeInclusive<Hour>,
     limit: usize,
-    order: Vec<String>,
+    order: Order,
+    grouping: Grouping,
 }
 
 pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
@@ -104,14 +108,20 @@ async fn report(
 ) -> Result<Response, Failure> {
     let mut groups = Map::new();
     for (name, field, wanted) in fields {
-        let list = match field.as_str() {
+        let mut list = match field.as_str() {
             STORAGE => sizes(gateway, wanted, options).await?,
             ANALYTICS => by_hour(gateway, wanted),
             QUERIES => by_query(gateway, wanted),
             // The fields of Cloudflare's other products are empty.
-            _ => json!([]),
+            _ => Vec::new(),
         };
-        groups.insert(name.clone(), list);
+        list.truncate(wanted.limit);
+        if list.len() > LIMIT_MAX {
+            return Ok(refused(&format!(
+                "{name} has more than {LIMIT_MAX} groups: narrow the filter, or give a limit up to {LIMIT_MAX}"
+            )));
+        }
+        groups.insert(name.clone(), list.into());
     }
     Ok(answer(&groups.into()))
 }
@@ -139,24 +149,43 @@ pub(crate) fn fuzz(body: &[u8]) {
 fn fields(question: &Question) -> Result<Vec<(String, String, Wanted)>, String> {
     let document = parse_query::<String>(&question.query).map_err(|error| error.to_string())?;
     let mut variables = Variables {
-        given: &question.variables,
+        given: question.variables.clone().unwrap_or_default(),
         left: VARIABLES_MAX,
     };
+    let asked = question.operation.as_ref().filter(|name| !name.is_empty());
     let mut found = Vec::new();
+    let mut is_found = asked.is_none();
     for definition in &document.definitions {
         let Definition::Operation(operation) = definition else {
             continue;
         };
         let selected = match operation {
             OperationDefinition::SelectionSet(set) => set,
-            OperationDefinition::Query(query) => &query.selection_set,
+            // A document with one operation can only mean that one.
+            OperationDefinition::Query(query)
+                if asked.is_some_and(|name| query.name.as_ref() != Some(name))
+                    && document.definitions.len() > 1 =>
+            {
+                continue;
+            }
+            OperationDefinition::Query(query) => {
+                for variable in &query.variable_definitions {
+                    if let Some(default) = &variable.default_value {
+                        let default = plain(default, &mut variables)?;
+                        variables.given.entry(&variable.name).or_insert(default);
+                    }
+                }
+                &query.selection_set
+            }
             OperationDefinition::Mutation(_) | OperationDefinition::Subscription(_) => {
                 return Err("only queries are answered".to_owned());
             }
         };
-        for viewer in named(selected, "viewer") {
-            for account in named(&viewer.selection_set, "accounts") {
-                for field in all(&account.selection_set) {
+        is_found = true;
+        for viewer in all(selected)?.iter().filter(|it| it.name == "viewer") {
+            let accounts = all(&viewer.selection_set)?;
+            for account in accounts.iter().filter(|it| it.name == "accounts") {
+                for field in all(&account.selection_set)? {
                     if found.len() == FIELDS_MAX {
                         return Err(format!("more than {FIELDS_MAX} lists at a time"));
                     }
@@ -167,33 +196,35 @@ fn fields(question: &Question) -> Result<Vec<(String, String, Wanted)>, String> 
             }
         }
     }
+    if !is_found {
+        return Err("operationName names none of the queries".to_owned());
+    }
     Ok(found)
 }
 
-fn all<'s>(
-    set: &'s SelectionSet<'s, String>,
-) -> impl Iterator<Item = &'s Field<'s, String>> + use<'s> {
-    set.items.iter().filter_map(|item| match item {
-        Selection::Field(field) => Some(field),
-        Selection::FragmentSpread(_) | Selection::InlineFragment(_) => None,
-    })
-}
-
-fn named<'s>(
-    set: &'s SelectionSet<'s, String>,
-    name: &'static str,
-) -> impl Iterator<Item = &'s Field<'s, String>> + use<'s> {
-    all(set).filter(move |field| field.name == name)
+/// Returns the fields of a selection above the groups.
+fn all<'s, 'q>(set: &'s SelectionSet<'q, String>) -> Result<Vec<&'s Field<'q, String>>, String> {
+    let fields = set.items.iter().map(|item| match item {
+        Selection::Field(field) if field.directives.is_empty() => Ok(field),
+        Selection::Field(field) => Err(format!(
+            "directives are not supported: remove them from {}",
+            field.name
+        )),
+        Selection::FragmentSpread(_) | Selection::InlineFragment(_) => {
+            Err("fragments are supported only within a list: write their fields out".to_owned())
+        }
+    });
+    fields.collect()
 }
 
 /// The values of a query's variables.
-struct Variables<'q> {
-    given: &'q Map<String, Value>,
+struct Variables {
+    given: Map<String, Value>,
     /// How much they may still expand to. A long variable is copied at each use.
     left: usize,
 }
 
-impl Variables<'_> {
+impl Variables {
     fn get(&mut self, name: &str) -> Result<Value, String> {
         let Some(value) = self.given.get(name) else {
             return Ok(Value::Null);
@@ -218,38 +249,62 @@ fn size(value: &Value) -> usize {
     }
 }
 
-fn wanted(field: &Field<'_, String>, variables: &mut Variables<'_>) -> Result<Wanted, String> {
-    let mut arguments = BTreeMap::new();
-    for (name, argument) in &field.arguments {
-        arguments.insert(name.as_str(), plain(argument, variables)?);
-    }
-    let limit = arguments.get("limit").and_then(Value::as_u64);
-    let limit = limit.map_or(LIMIT_MAX, |limit| {
-        usize::try_from(limit).unwrap_or(LIMIT_MAX)
-    });
-    let order = match arguments.get("orderBy") {
-        Some(Value::Array(fields)) => fields
-            .iter()
-            .filter_map(Value::as_str)
-            .take(ORDER_MAX)
-            .collect(),
-        Some(Value::String(field)) => vec![field.as_str()],
-        _ => Vec::new(),
-    };
+fn wanted(field: &Field<'_, String>, variables: &mut Variables) -> Result<Wanted, String> {
     let mut wanted = Wanted {
         database: None,
         hours: Hour(0)..=Hour(u64::MAX),
-        limit: limit.min(LIMIT_MAX),
-        order: order.into_iter().map(str::to_owned).collect(),
+        // One more shows that the list is too long.
+        limit: LIMIT_MAX + 1,
+        order: Order::default(),
+        grouping: Grouping::of(&field.selection_set),
     };
-    if let Some(filter) = arguments.get("filter") {
-        narrow(&mut wanted, filter)?;
+    let list = &field.name;
+    let example = example_group(list);
+    for (name, argument) in &field.arguments {
+        match (name.as_str(), plain(argument, variables)?, &example) {
+            // A list that is always empty meets every argument.
+            (_, _, None) | ("limit" | "orderBy" | "filter", Value::Null, _) => {}
+            ("limit", limit, _) => {
+                let wrong = || format!("the limit of {list} must be a whole number, 0 or more");
+                let limit = usize::try_from(limit.as_u64().ok_or_else(wrong)?);
+                wanted.limit = wanted.limit.min(limit.unwrap_or(usize::MAX));
+            }
+            ("orderBy", order, Some(example)) => {
+                let order = Order::parse(&order, example);
+                wanted.order = order.map_err(|reason| format!("orderBy of {list}: {reason}"))?;
+                wanted
+                    .order
+                    .dimensions()
+                    .for_each(|name| wanted.grouping.add(name));
+            }
+            ("filter", filter, _) => narrow(&mut wanted, &filter)?,
+            (other, ..) => {
+                return Err(format!(
+                    "{list} has no argument '{other}': it takes limit, orderBy and filter"
+                ));
+            }
+        }
     }
     Ok(wanted)
 }
 
+/// Returns a group with all figures of a list, or `None` if the list is not one of D1's.
+fn example_group(list: &str) -> Option<Value> {
+    let database = DatabaseId::CATALOGUE;
+    match list {
+        STORAGE => Some(size_group(Hour(0), database, 0)),
+        ANALYTICS => Some(hour_group(Hour(0), database, &HourFigures::default())),
+        QUERIES => Some(query_group(&Query {
+            text: "".into(),
+            database,
+            figures: Default::default(),
+        })),
+        _ => None,
+    }
+}
+
 /// Converts an argument to JSON, and substitutes its variables.
-fn plain(argument: &Argument<'_, String>, variables: &mut Variables<'_>) -> Result<Value, String> {
+fn plain(argument: &Argument<'_, String>, variables: &mut Variables) -> Result<Value, String> {
     Ok(match argument {
         Argument::Variable(name) => variables.get(name)?,
         Argument::Int(number) => json!(number.as_i64()),
@@ -274,13 +329,20 @@ fn narrow(wanted: &mut Wanted, filter: &Value) -> Result<(), String> {
         return all.iter().try_for_each(|one| narrow(wanted, one));
     }
     let Value::Object(conditions) = filter else {
-        return Ok(());
+        if filter.is_null() {
+            return Ok(());
+        }
+        return Err("a filter must be an object of conditions".to_owned());
     };
     for (name, value) in conditions {
         let unknown = || format!("the condition '{name}' is none that is answered");
         match (name.as_str(), value) {
             ("AND", conditions) => narrow(wanted, conditions)?,
-            ("databaseId", Value::String(database)) => wanted.database = Some(database.clone()),
+            ("databaseId", Value::String(database)) => {
+                if wanted.database.get_or_insert_with(|| database.clone()) != database {
+                    return Err("a filter may name only one databaseId".to_owned());
+                }
+            }
             (name, Value::String(moment)) => {
                 let (what, bound) = name.rsplit_once('_').unwrap_or((name, "eq"));
                 if !matches!(what, "datetimeHour" | "datetime" | "date") {
@@ -335,16 +397,17 @@ fn span(text: &str) -> Result<Span, String> {
     })
 }
 
-/// Returns the size of the database that the filter names.
+/// Returns the size of the database that the filter names. Only the present one is known.
 async fn sizes(
     gateway: &Gateway,
     wanted: &Wanted,
     options: &RequestOptions,
-) -> Result<Value, Failure> {
+) -> Result<Vec<Value>, Failure> {
     let Some(database) = &wanted.database else {
-        return Ok(json!([]));
+        return Ok(Vec::new());
     };
     check_database(database)?;
+    let now = Hour::of(gateway.environment.clock.unix_ms());
     let found = if gateway.directory.is_needed() && gateway.node.held(database).is_none() {
         let listing = gateway
             .route(Some(database))
@@ -355,15 +418,24 @@ async fn sizes(
         let info = options.within_deadline(gateway.node.database(database));
         info.await?.map(|info| (info.uuid, info.file_size))
     };
-    Ok(found.map_or_else(
-        || json!([]),
-        |(uuid, bytes)| {
-            json!([{
-                "max": { "databaseSizeBytes": bytes },
-                "dimensions": { "databaseId": uuid },
-            }])
-        },
-    ))
+    let found = found.filter(|_| wanted.hours.contains(&now)).into_iter();
+    Ok(found
+        .map(|(uuid, bytes)| size_group(now, uuid, bytes))
+        .collect())
+}
+
+fn size_group(hour: Hour, database: DatabaseId, bytes: u64) -> Value {
+    json!({ "max": { "databaseSizeBytes": bytes }, "dimensions": dimensions(hour, database) })
+}
+
+fn dimensions(hour: Hour, database: DatabaseId) -> Value {
+    let seconds = i64::try_from(hour.0.saturating_mul(3600)).unwrap_or(i64::MAX);
+    let begun = Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
+    json!({
+        "datetimeHour": begun.to_string(),
+        "date": begun.strftime("%F").to_string(),
+        "databaseId": database,
+    })
 }
 
 /// Resolves the filter's database. Returns `None` if it is unknown here, and `Some(None)` if the filter names none.
@@ -376,22 +448,26 @@ fn of_whom(gateway: &Gateway, wanted: &Wanted) -> Option<Option<DatabaseId>> {
     }
 }
 
-fn by_hour(gateway: &Gateway, wanted: &Wanted) -> Value {
+fn by_hour(gateway: &Gateway, wanted: &Wanted) -> Vec<Value> {
     let Some(database) = of_whom(gateway, wanted) else {
-        return json!([]);
+        return Vec::new();
     };
     let hours = gateway.statistics.hours(wanted.hours.clone(), database);
     let hours = hours.into_iter();
     let seen = hours.filter(|(_, database, _)| gateway.node.rights(*database).has(Right::Read));
-    let groups = seen.take(wanted.limit);
-    groups
-        .map(|(hour, database, figures)| hour_group(hour, database, &figures))
-        .collect()
+    let sums = wanted.grouping.sum(seen);
+    wanted.order.first(wanted.limit, sums, |sum| {
+        let mut group = hour_group(sum.hour, sum.database, &sum.figures);
+        if sum.has_several
+            && let Some(dimensions) = group["dimensions"].as_object_mut()
+        {
+            dimensions.retain(|name, _| wanted.grouping.has(name));
+        }
+        group
+    })
 }
 
 fn hour_group(hour: Hour, database: DatabaseId, figures: &HourFigures) -> Value {
-    let seconds = i64::try_from(hour.0.saturating_mul(3600)).unwrap_or(i64::MAX);
-    let begun = Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
     let count = figures.count();
     json!({
         "count": count,
@@ -404,54 +480,19 @@ fn hour_group(hour: Hour, database: DatabaseId, figures: &HourFigures) -> Value 
         },
         "avg": { "queryBatchTimeMs": average(milliseconds(figures.duration), count) },
         "quantiles": { "queryBatchTimeMsP90": figures.duration_p90().map(milliseconds) },
-        "dimensions": {
-            "datetimeHour": begun.to_string(),
-            "date": begun.strftime("%F").to_string(),
-            "databaseId": database,
-        },
+        "dimensions": dimensions(hour, database),
     })
 }
 
-fn by_query(gateway: &Gateway, wanted: &Wanted) -> Value {
+fn by_query(gateway: &Gateway, wanted: &Wanted) -> Vec<Value> {
     let Some(database) = of_whom(gateway, wanted) else {
-        return json!([]);
+        return Vec::new();
     };
     let mut queries = gateway.statistics.queries(wanted.hours.clone(), database);
     queries.retain(|query| gateway.node.rights(query.database).has(Right::Read));
-    queries.sort_by(|one, other| {
-        let by = |field: &String| {
-            let (figure, descending) = match field.rsplit_once('_') {
-                Some((figure, "DESC")) => (figure, true),
-                Some((figure, "ASC")) => (figure, false),
-                _ => (field.as_str(), false),
-            };
-            let order = measure(figure, one).total_cmp(&measure(figure, other));
-            if descending { order.reverse() } else { order }
-        };
-        let given = wanted.order.iter().map(by);
-        let given = given.fold(Ordering::Equal, Ordering::then);
-        // Break ties, so that the order does not depend on the hash maps.
-        given.then_with(|| (&one.text, one.database).cmp(&(&other.text, other.database)))
-    });
-    queries.iter().take(wanted.limit).map(query_group).collect()
-}
-
-/// Returns a figure by its name in `orderBy`. An unknown name does not affect the order.
-fn measure(figure: &str, query: &Query) -> f64 {
-    let figures = &query.figures;
-    let of = |name: &str| match name {
-        "queryDurationMs" => milliseconds(figures.duration),
-        "rowsRead" => figures.rows_read as f64,
-        "rowsWritten" => figures.rows_written as f64,
-        "rowsReturned" => figures.rows_returned as f64,
-        _ => 0.0,
-    };
-    match figure.split_once('_') {
-        Some(("sum", name)) => of(name),
-        Some(("avg", name)) => average(of(name), figures.count),
-        _ if figure == "count" => figures.count as f64,
-        _ => 0.0,
-    }
+    // This breaks ties, so that the order does not depend on the hash maps.
+    queries.sort_by(|one, other| (&one.text, one.database).cmp(&(&other.text, other.database)));
+    wanted.order.first(wanted.limit, queries, query_group)
 }
 
 fn query_group(query: &Query) -> Value {

@@ -49,6 +49,18 @@ impl HourFigures {
         begins
     }
 
+    /// Adds other figures. The sum has a distribution only if both have one.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.read_queries += other.read_queries;
+        self.write_queries += other.write_queries;
+        self.rows_read = self.rows_read.saturating_add(other.rows_read);
+        self.rows_written = self.rows_written.saturating_add(other.rows_written);
+        self.answer_bytes = self.answer_bytes.saturating_add(other.answer_bytes);
+        self.duration = self.duration.saturating_add(other.duration);
+        let both = self.durations.take().zip(other.durations.as_ref());
+        self.durations = both.and_then(|(mut sum, other)| sum.add(other).ok().map(|()| sum));
+    }
+
     /// Returns whether there was a distribution.
     pub(super) fn drop_distribution(&mut self) -> bool {
         self.durations.take().is_some()

@@ -314,3 +314,47 @@ async fn restore_has_a_deadline_only_if_it_names_one() {
         assert!(time().as_secs() <= 50);
     }
 }
+
+#[tokio::test]
+async fn graphql_honours_each_argument_or_refuses_it() {
+    let server = Server::leading().await;
+    for sql in ["SELECT a FROM t", "SELECT b FROM t"] {
+        let path = format!("{DATABASES}/{KNOWN}/query");
+        server.post(&path, json!({ "sql": sql }).to_string()).await;
+    }
+    let ask = async |head: &str, field: &str| {
+        let query = format!("{head} {{ viewer {{ accounts {{ {field} {{ count }} }} }} }}");
+        let body = json!({ "query": query }).to_string();
+        server.post("/client/v4/graphql", body).await.json()
+    };
+    let field = "list: d1QueriesAdaptiveGroups(limit: $n, orderBy: [query_DESC])";
+    let got = ask("query ($n: Int = 1)", field).await;
+    let list = got["data"]["viewer"]["accounts"][0]["list"].as_array();
+    let texts = list.unwrap().iter().map(|it| &it["dimensions"]["query"]);
+    assert_eq!(texts.collect::<Vec<_>>(), ["SELECT b FROM t"]);
+    let long_ago = json!({ "databaseId": KNOWN, "date_leq": "2020-01-01" });
+    let sizes = figures(
+        &server,
+        "d1StorageAdaptiveGroups(filter: $filter)",
+        long_ago,
+    )
+    .await;
+    assert_eq!(sizes, json!([]));
+
+    for (rest, cause) in [
+        ("(orderBy: [colour_ASC])", "colour_ASC"),
+        ("(limit: -1)", "limit"),
+        ("(offset: 5)", "offset"),
+        ("(filter: 5)", "filter"),
+        (
+            r#"(filter: {AND: [{databaseId: "a"}, {databaseId: "b"}]})"#,
+            "one databaseId",
+        ),
+        (" @skip(if: true)", "directives"),
+        (" ... on Account", "fragments"),
+    ] {
+        let got = ask("", &format!("d1AnalyticsAdaptiveGroups{rest}")).await;
+        let error = got["errors"][0]["message"].as_str().unwrap_or_default();
+        assert!(error.contains(cause), "{rest}: {got}");
+    }
+}
