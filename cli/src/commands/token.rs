@@ -53,7 +53,8 @@ struct CreateArgs {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 
-    /// Database that may be read, by name, UUID, or a pattern such as 'shop-*' (repeat it, or separate by commas)
+    /// Database that may be read, with the past states in its history. Give a name, a UUID, or a pattern such as 'shop-*'
+    /// (repeat it, or separate by commas)
     #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
     read: Vec<String>,
 
@@ -68,6 +69,10 @@ struct CreateArgs {
     /// Database that may be created, configured, verified and deleted, named as for --read
     #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
     administer: Vec<String>,
+
+    /// Open only the present state: no past states, restores, branches, streams of changes or embedded replicas
+    #[arg(long, conflicts_with = "query")]
+    no_history: bool,
 
     /// How long the token counts, such as 30d [default: as long as the nodes have the key]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -165,6 +170,7 @@ fn create(args: CreateArgs) -> anyhow::Result<Created> {
         write,
         schema,
         administer,
+        no_history,
         expires,
         query,
     } = args;
@@ -197,6 +203,7 @@ fn create(args: CreateArgs) -> anyhow::Result<Created> {
     };
     let token = match &query {
         Some(query) => key.sign_query(&claims, query),
+        None if no_history => key.sign_without_history(&claims),
         None => key.sign(&claims),
     };
     Ok(Created { token, id })

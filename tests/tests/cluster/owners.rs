@@ -75,6 +75,45 @@ fn uuid(made: &Reply) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn token_without_history_gets_no_value_that_was_removed() {
+    let secured = Secured::start().await;
+    let leader = secured.cluster.primary.api();
+    let before = sql(&leader, "pay", "UPDATE t SET v = 'secret'").await;
+    let at = format!("at={}", before.bookmark());
+    sql(&leader, "pay", "UPDATE t SET v = 'removed'").await;
+    let token = secured.key.sign_without_history(&Claims {
+        tidemark: Some([(Read, vec!["pay".to_owned()])].into()),
+        ..Claims::default()
+    });
+    let ask = async |api: &Api, token: &str, route: &str, read: &str, body: Value| {
+        let bearer = format!("Bearer {token}");
+        let headers = [("authorization", &*bearer), ("tidemark-read", read)];
+        let path = Api::path(&format!("pay/{route}"));
+        let sent = api.send(Method::POST, &path, &headers, body.to_string());
+        sent.await.expect("the node answers")
+    };
+    let (select, now) = (json!({ "sql": "SELECT v FROM t" }), "linearizable");
+    for api in [&leader, &secured.cluster.replicas[0].api()] {
+        let present = ask(api, &token, "query", now, select.clone()).await;
+        assert_eq!(present.rows()[0]["v"], "removed", "{}", present.text);
+        let past = ask(api, &token, "query", &at, select.clone()).await;
+        assert_eq!(past.status, 403, "{}", past.text);
+    }
+
+    // Nor does it get the link to a past state that somebody else exports.
+    let begin = json!({ "output_format": "polling" });
+    let mut export = ask(&leader, ROOT, "export", &at, begin).await;
+    let job = &export.json["result"]["at_bookmark"];
+    let poll = json!({ "output_format": "polling", "current_bookmark": job });
+    while export.json["result"]["status"] == "active" {
+        export = ask(&leader, ROOT, "export", now, poll.clone()).await;
+    }
+    assert!(export.text.contains("signed_url"), "{}", export.text);
+    let polled = ask(&leader, &token, "export", now, poll).await;
+    assert_eq!(polled.status, 403, "{}", polled.text);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn undeleting_under_a_new_name_needs_the_right_to_read() {
     let secured = Secured::start().await;
     let leader = secured.cluster.primary.api();

@@ -92,13 +92,14 @@ impl Authenticator {
         if let Some(who) = token.and_then(|token| self.keyring.file_token(token)) {
             return (who, Ok(None));
         }
+        let token = token.ok_or_else(unauthenticated);
         match token.and_then(|token| self.keyring.signed(token)) {
-            Some(signed) => {
+            Ok(signed) => {
                 let (who, meant) = (signed.who(), self.keyring.check_audience(&signed));
                 let usable = meant.and_then(|()| signed.check_claims());
                 (who, usable.map(|()| Some(signed)))
             }
-            None => (Principal::Unauthenticated, Err(unauthenticated())),
+            Err(failure) => (Principal::Unauthenticated, Err(failure)),
         }
     }
 

@@ -6,6 +6,7 @@
 //! A client without rights to a database gets the same refusal whether the database exists or not. So `resolve` finds
 //! nothing and records the refusal, which then replaces the handler's answer.
 
+mod history;
 mod placement;
 
 use std::borrow::Cow;
@@ -288,6 +289,7 @@ impl AuthorizedNode {
         } else {
             Err(self.lacks(Right::Read, database))
         };
+        let allowed = allowed.and_then(|()| self.check_freshness(request.freshness));
         let run_max = self.sql_time_max;
         let done = if_allowed(allowed, move || {
             self.node.execute(Execute {
@@ -512,6 +514,8 @@ impl AuthorizedNode {
     /// audited.
     pub(crate) async fn pull(&self, pull: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
         self.check(pull.database, Right::Read)?;
+        // Pages keep the bytes of deleted rows.
+        self.check_history("an embedded replica")?;
         let work = self.leader()?.pull(pull, output);
         match pull.wanted {
             Wanted::File { .. } => self.audited("export", pull.database, work).await,
@@ -526,6 +530,7 @@ impl AuthorizedNode {
         deadline: Duration,
     ) -> Result<Bookmark, Failure> {
         self.check(database, Right::Read)?;
+        self.check_history("looking up a past state")?;
         let leader = self.leader()?;
         leader.bookmark_at(database, moment, deadline).await
     }
@@ -537,6 +542,7 @@ impl AuthorizedNode {
         deadline: Duration,
     ) -> Result<Vec<HistoryEntry>, Failure> {
         self.check(database, Right::Read)?;
+        self.check_history("listing the history")?;
         self.leader()?.history(database, query, deadline).await
     }
 
@@ -549,6 +555,7 @@ impl AuthorizedNode {
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
         self.check(database, Right::Read)?;
+        self.check_history("reading a past state")?;
         let work = self
             .leader()?
             .export_past(database, at, options, deadline, output);
@@ -597,6 +604,7 @@ impl AuthorizedNode {
     /// A restore changes rows and schema, so it needs the right to change the schema.
     pub(crate) async fn restore(&self, restore: Restore) -> Result<Restored, Failure> {
         self.check(restore.database, Right::Schema)?;
+        self.check_history("a restore")?;
         let work = self.leader()?.restore(restore);
         self.audited("restore", restore.database, work).await
     }
@@ -620,12 +628,14 @@ impl AuthorizedNode {
         deadline: Duration,
     ) -> Result<Preview, Failure> {
         self.check(database, Right::Read)?;
+        self.check_history("the preview of a restore")?;
         self.leader()?.preview(database, to, deadline).await
     }
 
     pub(crate) async fn undelete(&self, mut undelete: Undelete) -> Result<DatabaseInfo, Failure> {
         let (database, begun) = (undelete.database, Instant::now());
         self.check(database, Right::Administer)?;
+        self.check_history("an undeletion")?;
         if let Some(new_name) = &undelete.new_name {
             self.may_rename(&undelete, new_name).await?;
         }
@@ -637,6 +647,7 @@ impl AuthorizedNode {
     /// A branch reads one database and creates another.
     pub(crate) async fn branch(&self, branch: Branch) -> Result<DatabaseInfo, Failure> {
         self.check(branch.source, Right::Read)?;
+        self.check_history("a branch")?;
         self.may_create(&branch.name)?;
         let object = Object::named(&branch.name).out_of(self.node.name(branch.source));
         let work = self.leader()?.branch(branch);

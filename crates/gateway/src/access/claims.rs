@@ -1,7 +1,8 @@
 //! The claims of a signed token, and the rights that they grant.
 //!
 //! libSQL's own claims are understood, so that tokens for its server work here: `id` and `a`, or `p` instead of both.
-//! The claim `tidemark` overrides them all; it has patterns, and more kinds of rights.
+//! The claim `tidemark` overrides them all; it has patterns, and more kinds of rights. With `"history": false` in it,
+//! the token opens only the present state. A node that does not know a member of that claim refuses the token.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,6 +15,17 @@ use super::query_claim::QueryGrant;
 
 /// A pattern matches UUIDs only if it has this many hex digits. A shorter one, such as `*db*`, would match by chance.
 const UUID_DIGITS_MIN: usize = 8;
+
+/// The actions that Turso's fine-grained permissions allow on a table.
+const TURSO_ACTIONS: [&str; 7] = [
+    "data_read",
+    "data_add",
+    "data_update",
+    "data_delete",
+    "schema_add",
+    "schema_update",
+    "schema_delete",
+];
 
 /// The claims of a token that is made here. Times that are read with a fraction are rounded up.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -89,7 +101,7 @@ pub(crate) struct PresentedClaims {
     a: Option<Kind>,
     /// libSQL's claim that lists databases by access.
     p: Option<Scopes>,
-    /// All other claims. They only serve to tell tokens apart.
+    /// All other claims. They grant nothing, and serve to tell tokens apart.
     #[serde(flatten)]
     others: BTreeMap<String, serde_json::Value>,
 }
@@ -98,6 +110,7 @@ pub(crate) struct PresentedClaims {
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 struct OwnClaim {
     query: Option<serde_json::Value>,
+    history: Option<bool>,
     #[serde(flatten)]
     rights: BTreeMap<Right, Vec<String>>,
 }
@@ -131,7 +144,11 @@ struct Scope {
 
 /// What a token allows.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Grants(Vec<(Databases, Rights)>);
+pub(crate) struct Grants {
+    rights: Vec<(Databases, Rights)>,
+    /// Whether the rights reach past states too.
+    pub(super) opens_history: bool,
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Databases {
@@ -161,7 +178,7 @@ impl PresentedClaims {
 
     /// Returns the right `query`, or what is wrong with it.
     pub(super) fn query(&self) -> Option<Result<QueryGrant, String>> {
-        let OwnClaim { query, rights } = self.tidemark.as_ref()?;
+        let OwnClaim { query, rights, .. } = self.tidemark.as_ref()?;
         let query = query.as_ref()?;
         Some(match rights.keys().next() {
             Some(right) => Err(format!("the right '{right}' may not stand beside it")),
@@ -169,13 +186,32 @@ impl PresentedClaims {
         })
     }
 
+    /// Returns the name of a claim that limits the token to some tables or actions, as Turso's do. No right here is so narrow.
+    pub(super) fn fine_grained_claim(&self) -> Option<&str> {
+        let mut others = self.others.iter().filter(|_| self.tidemark.is_none());
+        let found = others.find(|(name, value)| match name.as_str() {
+            "perm" => !value.is_null(),
+            "permissions" => names_an_action(value),
+            _ => false,
+        });
+        found.map(|(name, _)| name.as_str())
+    }
+
     pub(crate) fn grants(&self) -> Grants {
+        let history = self.tidemark.as_ref().and_then(|own| own.history);
+        Grants {
+            rights: self.rights(),
+            opens_history: history.unwrap_or(true),
+        }
+    }
+
+    fn rights(&self) -> Vec<(Databases, Rights)> {
         if let Some(own) = &self.tidemark {
             let grants = own.rights.iter().flat_map(|(right, patterns)| {
                 let grant = |pattern: &String| (Databases::like(pattern), Rights::from(*right));
                 patterns.iter().map(grant)
             });
-            return Grants(grants.collect());
+            return grants.collect();
         }
         // libSQL lets a token that may write change the schema too.
         if let Some(scopes) = &self.p {
@@ -191,7 +227,7 @@ impl PresentedClaims {
                 let names = scope.iter().flat_map(|scope| scope.ns.iter().flatten());
                 names.map(move |name| (Databases::Named(name.clone()), right.into()))
             });
-            return Grants(grants.collect());
+            return grants.collect();
         }
         let databases = match &self.id {
             Some(name) => Databases::Named(name.clone()),
@@ -201,29 +237,36 @@ impl PresentedClaims {
             Some(Kind::Read | Kind::AttachRead) => Right::Read,
             Some(Kind::Write) | None => Right::Schema,
         };
-        Grants(vec![(databases, right.into())])
+        vec![(databases, right.into())]
     }
+}
+
+/// Other issuers have a claim `permissions` too, which is not about databases.
+fn names_an_action(claim: &serde_json::Value) -> bool {
+    let text = claim.to_string();
+    TURSO_ACTIONS.iter().any(|action| text.contains(action))
 }
 
 impl Grants {
     /// Returns the right to read one database.
     pub(super) fn read(database: DatabaseId) -> Self {
-        Self(vec![(
-            Databases::Named(database.to_string()),
-            Right::Read.into(),
-        )])
+        Self {
+            rights: vec![(Databases::Named(database.to_string()), Right::Read.into())],
+            // The answers that a node still keeps are open to it. The route refuses to rebuild others.
+            opens_history: true,
+        }
     }
 
     /// Returns the rights that apply to every database.
     pub(crate) fn everywhere(&self) -> Rights {
-        let grants = self.0.iter();
+        let grants = self.rights.iter();
         let meant = grants.filter(|(databases, _)| *databases == Databases::All);
         meant.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
     }
 
     /// Returns the names and UUIDs of the databases, or `None` if a grant has a pattern.
     pub(crate) fn names(&self) -> Option<Vec<&str>> {
-        let names = self.0.iter().map(|(databases, _)| match databases {
+        let names = self.rights.iter().map(|(databases, _)| match databases {
             Databases::Named(name) => Some(name.as_str()),
             Databases::All | Databases::Like(_) => None,
         });
@@ -237,7 +280,7 @@ impl Grants {
         database: DatabaseId,
         name: impl FnOnce() -> Cow<'a, str>,
     ) -> Rights {
-        let mut grants = self.0.iter();
+        let mut grants = self.rights.iter();
         if grants.all(|(databases, _)| *databases == Databases::All) {
             return self.everywhere();
         }
@@ -250,12 +293,14 @@ impl Grants {
 
     /// Whether a grant can match a UUID.
     pub(crate) fn may_have_ids(&self) -> bool {
-        self.0.iter().any(|(databases, _)| databases.may_be_id())
+        self.rights
+            .iter()
+            .any(|(databases, _)| databases.may_be_id())
     }
 
     /// Returns the rights on a database that has these names.
     pub(crate) fn on(&self, names: &[&str]) -> Rights {
-        let grants = self.0.iter();
+        let grants = self.rights.iter();
         let meant = grants.filter(|(databases, _)| names.iter().any(|name| databases.has(name)));
         meant.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
     }

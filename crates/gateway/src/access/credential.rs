@@ -69,6 +69,11 @@ impl Credential {
         }
     }
 
+    /// Whether the token's rights reach past states too.
+    pub(crate) fn opens_history(&self) -> bool {
+        !matches!(&self.signed, Ok(Some(signed)) if !signed.opens_history())
+    }
+
     /// Returns the claim of a token for one query, and its expiry in milliseconds since 1970.
     pub(crate) fn query(&self) -> Option<(&QueryClaim, u64)> {
         let signed = self.signed.as_ref().ok()?.as_ref()?;

@@ -16,6 +16,7 @@ use parking_lot::RwLock;
 use tidemark_protocol::{Failure, FailureKind};
 
 use super::audit::{Principal, Subject};
+use super::authenticator::unauthenticated;
 use super::claims::{Audience, NumericDate};
 use super::query_claim::QueryGrant;
 use super::{Grants, Owner, Permissions, PresentedClaims, TokenKeys};
@@ -56,6 +57,8 @@ pub(crate) struct Signed {
     grants: Arc<Grants>,
     /// The token's only query, or what is wrong with that claim.
     query: Option<Arc<Result<QueryGrant, String>>>,
+    /// The name of a claim with permissions that a node cannot enforce.
+    fine_grained_claim: Option<Arc<str>>,
     audience: Option<Arc<Audience>>,
     /// When it becomes valid and when it expires, in milliseconds since 1970.
     from_ms: u64,
@@ -127,15 +130,15 @@ impl Keyring {
     }
 
     /// Returns the token if one of the keys has signed it.
-    pub(crate) fn signed(&self, token: &[u8]) -> Option<Signed> {
+    pub(crate) fn signed(&self, token: &[u8]) -> Result<Signed, Failure> {
         let signatures = self.0.signatures.load();
         let Signatures { keys, checked } = &**signatures;
         if keys.is_empty() {
-            return None;
+            return Err(unauthenticated());
         }
         let known = checked.read();
         if let Some(signed) = known.get(token) {
-            return Some(signed.clone());
+            return Ok(signed.clone());
         }
         drop(known);
         let signed = Signed::new(&keys.check(token)?);
@@ -146,7 +149,7 @@ impl Keyring {
             }
             known.insert(token.into(), signed.clone());
         }
-        Some(signed)
+        Ok(signed)
     }
 }
 
@@ -176,6 +179,7 @@ impl Signed {
             )),
             grants: Arc::new(grants),
             query: query.map(Arc::new),
+            fine_grained_claim: presented.fine_grained_claim().map(Arc::from),
             audience: presented.aud.clone().map(Arc::new),
             from_ms: presented.nbf.map_or(0, NumericDate::unix_ms),
             until_ms: presented.exp.map_or(u64::MAX, NumericDate::unix_ms),
@@ -190,12 +194,22 @@ impl Signed {
         self.query.as_deref()?.as_ref().ok()
     }
 
-    /// Fails if the token has a right `query` that cannot be read.
+    pub(super) fn opens_history(&self) -> bool {
+        self.grants.opens_history
+    }
+
+    /// Fails if the token has a right `query` that cannot be read, or permissions that a node cannot enforce.
     pub(super) fn check_claims(&self) -> Result<(), Failure> {
-        let Some(Err(reason)) = self.query.as_deref() else {
+        let text = if let Some(Err(reason)) = self.query.as_deref() {
+            format!("The token's claim tidemark.query is invalid: {reason}")
+        } else if let Some(claim) = &self.fine_grained_claim {
+            format!(
+                "The token has Turso's permissions for single tables and actions (claim {claim}), which Tidemark cannot \
+                 enforce: use a token with rights on whole databases"
+            )
+        } else {
             return Ok(());
         };
-        let text = format!("The token's claim tidemark.query is invalid: {reason}");
         Err(Failure::new(FailureKind::Unauthenticated, text))
     }
 
@@ -257,7 +271,7 @@ mod tests {
         let (former, new) = (SigningKey::generate(), SigningKey::generate());
         let keyring = Keyring::default();
         let token = |key: &SigningKey| key.sign(&Claims::default()).into_bytes();
-        let opens = |key: &SigningKey| keyring.signed(&token(key)).is_some();
+        let opens = |key: &SigningKey| keyring.signed(&token(key)).is_ok();
         keyring.set_keys(TokenKeys::of(&[&former]));
         assert!(opens(&former) && !opens(&new));
         keyring.set_keys(TokenKeys::of(&[&former, &new]));

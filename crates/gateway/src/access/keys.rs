@@ -10,12 +10,14 @@ use base64::prelude::{BASE64_URL_SAFE, BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, Result as JwtResult};
 use jsonwebtoken::signature::{self, Signer, Verifier};
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, decode, encode};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, crypto, encode};
 use ring::rand::SystemRandom;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tidemark_protocol::{Failure, FailureKind};
 
+use super::authenticator::unauthenticated;
 use super::claims::{Claims, PresentedClaims};
 use super::query_claim::QueryClaim;
 
@@ -28,6 +30,8 @@ const PRIVATE_HEAD: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 const KEY_BYTES: usize = 32;
+/// The two names of the one algorithm. RFC 9864 has introduced the second, which jsonwebtoken does not know.
+const ALGORITHMS: [&str; 2] = ["EdDSA", "Ed25519"];
 const PUBLIC: &str = "PUBLIC KEY";
 const PRIVATE: &str = "PRIVATE KEY";
 
@@ -98,15 +102,39 @@ impl TokenKeys {
     }
 
     /// Returns the claims of a token that one of the keys has signed. The caller checks its times and its audience.
-    pub(crate) fn check(&self, token: &[u8]) -> Option<PresentedClaims> {
+    pub(crate) fn check(&self, token: &[u8]) -> Result<PresentedClaims, Failure> {
+        #[derive(Deserialize)]
+        struct Head {
+            alg: String,
+        }
+
+        let parts = || {
+            let (signed, signature) = str::from_utf8(token).ok()?.rsplit_once('.')?;
+            let (head, claims) = signed.split_once('.')?;
+            let [head, claims] =
+                [head, claims].map(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
+            let Head { alg } = serde_json::from_slice(&head?).ok()?;
+            Some((alg, claims?, signed.as_bytes(), signature))
+        };
+        let (algorithm, claims, signed, signature) = parts().ok_or_else(unauthenticated)?;
+        let refused = |text| Failure::new(FailureKind::Unauthenticated, text);
+        if !ALGORITHMS.contains(&algorithm.as_str()) {
+            let shown: String = algorithm.chars().take(20).collect();
+            return Err(refused(format!(
+                "Authentication error: the token names the algorithm {shown:?} (alg), but nodes verify only Ed25519 \
+                 signatures: sign it with an Ed25519 key, as \"EdDSA\" or \"Ed25519\""
+            )));
+        }
         install();
-        let mut validation = Validation::new(Algorithm::EdDSA);
-        validation.required_spec_claims.clear();
-        validation.validate_exp = false;
-        validation.validate_aud = false;
-        let keys = self.0.iter();
-        let mut claims = keys.filter_map(|key| decode(token, key, &validation).ok());
-        claims.next().map(|token| token.claims)
+        let has_signed = |key| crypto::verify(signature, signed, key, Algorithm::EdDSA);
+        if !self.0.iter().any(|key| has_signed(key).unwrap_or(false)) {
+            return Err(unauthenticated());
+        }
+        serde_json::from_slice(&claims).map_err(|error| {
+            refused(format!(
+                "Authentication error: this node cannot read the token's claims: {error}"
+            ))
+        })
     }
 }
 
@@ -166,6 +194,13 @@ impl SigningKey {
     /// Signs a token with these claims.
     pub fn sign(&self, claims: &Claims) -> String {
         self.sign_any(claims)
+    }
+
+    /// Signs a token whose rights in `claims` open only the present state.
+    pub fn sign_without_history(&self, claims: &Claims) -> String {
+        let mut claims = json!(claims);
+        claims["tidemark"]["history"] = false.into();
+        self.sign_any(&claims)
     }
 
     /// Signs a token for one query, which takes the place of the rights in `claims`.
@@ -282,9 +317,9 @@ mod tests {
         assert_eq!(presented.sub, claims.sub);
         assert_eq!(presented.exp.unwrap().unix_ms(), 1000);
         let stranger = keys(&other.public_pem()).unwrap();
-        assert_eq!(stranger.check(token.as_bytes()), None);
+        assert!(stranger.check(token.as_bytes()).is_err());
         let raw = keys(&BASE64_URL_SAFE.encode(&key.public)).unwrap();
-        assert!(raw.check(token.as_bytes()).is_some());
+        assert!(raw.check(token.as_bytes()).is_ok());
 
         // The claims of one under the signature of another, another algorithm, none, and half of one.
         let (head, rest) = token.split_once('.').unwrap();
@@ -298,7 +333,7 @@ mod tests {
             format!("{head}.{claims}"),
             String::new(),
         ] {
-            assert_eq!(both.check(forged.as_bytes()), None, "{forged}");
+            assert!(both.check(forged.as_bytes()).is_err(), "{forged}");
         }
     }
 

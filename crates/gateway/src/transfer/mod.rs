@@ -39,6 +39,8 @@ pub(crate) const RETRIED_MAX: Duration = Duration::from_secs(600);
 pub(crate) struct ExportFile {
     pub(crate) name: String,
     pub(crate) secret: Secret,
+    /// Whether it has a past state.
+    pub(crate) is_past: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]

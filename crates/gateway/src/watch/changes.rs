@@ -137,6 +137,7 @@ impl Consumer {
         request: ChangesRequest,
         credential: Credential,
     ) -> Result<Box<Self>, Failure> {
+        gateway.node.check_changes(&credential)?;
         request.validate()?;
         let (alarm, returns_at) = Default::default();
         Ok(Box::new(Self {

@@ -137,6 +137,7 @@ impl Routable for Get<'_> {
             None => return Ok(Attempt::UnknownDatabase),
         };
         trace::database(database);
+        gateway.node.check_freshness(options.freshness)?;
         gateway.node.check_rate(database)?;
         let queries = gateway.queries.as_ref();
         let queries =

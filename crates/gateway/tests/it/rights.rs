@@ -406,3 +406,38 @@ async fn lists_and_status_show_what_is_the_tokens_business() {
         assert_eq!(shown, usize::from(names == ["shop"]), "{databases}");
     }
 }
+
+#[tokio::test]
+async fn token_without_history_opens_the_present_and_no_past_state() {
+    let key = SigningKey::generate();
+    let rights = Right::ALL.map(|right| (right, vec!["*".to_owned()]));
+    let token = key.sign_without_history(&Claims {
+        tidemark: Some(rights.into()),
+        ..Claims::default()
+    });
+    let is_refused = async |request: TestRequest| {
+        let got = request.await;
+        got.status == 403 && got.text().contains("only the present state")
+    };
+    let of_the_past = [
+        "/restore",
+        "/preview",
+        "/history",
+        "/undelete",
+        "/branch",
+        "/info",
+        "/export/",
+        "/sync/",
+        "/changes",
+    ];
+    for (row, (method, of, _, needs)) in TABLE.iter().enumerate() {
+        let server = server(&key).await;
+        let ask = || ask(&server, Some(&token), row, KNOWN);
+        let is_past = *needs != Never && of_the_past.iter().any(|word| of.contains(word));
+        assert_eq!(is_refused(ask()).await, is_past, "{method} {of}");
+        if of.contains("/query") || of.ends_with("/raw") || of.ends_with("/export") {
+            let at = ask().header("tidemark-read", "at=2026-01-01T00:00:00Z");
+            assert!(is_refused(at).await, "{method} {of}");
+        }
+    }
+}

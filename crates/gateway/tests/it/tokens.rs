@@ -25,7 +25,12 @@ async fn start(audiences: &[&str]) -> Server {
 }
 
 fn query(server: &Server, claims: &str) -> TestRequest {
-    let parts = [r#"{"alg":"EdDSA"}"#, claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part));
+    query_as(server, "EdDSA", claims)
+}
+
+fn query_as(server: &Server, algorithm: &str, claims: &str) -> TestRequest {
+    let head = format!(r#"{{"alg":"{algorithm}"}}"#);
+    let parts = [&head, claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part));
     let signed = parts.join(".");
     let signature = BASE64_URL_SAFE_NO_PAD.encode(key().sign(signed.as_bytes()));
     let ask = server.query(r#"{"sql":"x"}"#);
@@ -99,4 +104,36 @@ async fn token_that_cannot_write_does_not_ask_for_a_remembered_answer() {
     let executed = server.node.executed();
     let named: Vec<_> = executed.iter().map(|ran| ran.request.is_some()).collect();
     assert_eq!(named, [false, true]);
+}
+
+#[tokio::test]
+async fn both_names_of_the_algorithm_pass_and_another_is_named() {
+    let server = start(&[]).await;
+    assert_eq!(query_as(&server, "Ed25519", "{}").await.status, 200);
+    for other in ["RS256", "HS256", "Ed448", "none"] {
+        let got = query_as(&server, other, "{}").await;
+        assert_eq!(got.status, 401);
+        let text = got.text();
+        assert!(text.contains(other) && text.contains("Ed25519"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn token_with_permissions_for_single_tables_is_refused() {
+    let server = start(&[]).await;
+    let refused = Some("single tables");
+    for (claims, refusal) in [
+        (r#"{"perm":[{"t":null,"a":["data_read"]}]}"#, refused),
+        (
+            r#"{"a":"rw","id":"shop","perm":[{"t":["a"],"a":["data_add"]}]}"#,
+            refused,
+        ),
+        (r#"{"p":{"rw":{"ns":["shop"]}},"perm":[]}"#, refused),
+        (r#"{"permissions":["all:data_read"]}"#, refused),
+        (r#"{"permissions":["read:invoices"]}"#, None),
+        (r#"{"a":"rw","perm":null}"#, None),
+        (r#"{"perm":["x"],"tidemark":{"read":["*"]}}"#, None),
+    ] {
+        check(&server, claims, refusal).await;
+    }
 }

@@ -26,6 +26,7 @@ use super::routing::{Routed, route_export};
 use super::{RUN_MAX, moved, spawn_job};
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
+use crate::http::envelope;
 use crate::http::paths::{DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
 use crate::route::forwarder::Effect;
@@ -151,11 +152,22 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
         let action = Action::parse(call.body())?;
         let mut past = None;
         if let Freshness::At(moment) = call.options.freshness {
+            gateway.node.check_freshness(call.options.freshness)?;
             // The job rebuilds that state. The request only has to reach the leader.
             (past, call.options.freshness) = (Some(moment), Freshness::Linearizable);
         }
         let (link, cell) = (LinkBase::back(&head.headers)?, gateway.directory.own());
-        let show = |status: Option<_>| {
+        let show = |status: Option<JobStatus<ExportFile>>| {
+            // Any reader of the database may poll any of its exports.
+            if let Some(JobStatus {
+                end: Some(Ok(file)),
+                ..
+            }) = &status
+                && file.is_past
+                && let Err(failure) = gateway.node.check_history("the export of a past state")
+            {
+                return envelope::failure(&failure);
+            }
             report::status(Kind::Export, status.map(|it| linked(it, &link, cell)))
         };
         if let Action::Poll { at } = &action
@@ -229,7 +241,7 @@ async fn run(
     let tables = options.tables.len();
     info!(%database, no_schema, no_data, tables, "export begins");
     let transfers = &gateway.transfers;
-    let format = output.format;
+    let (format, is_past) = (output.format, content.past.is_some());
     let conversion = Conversion::FromSql(output);
     let written = write(gateway, database, content, job, Arc::clone(&permit));
     let outcome = async {
@@ -264,7 +276,11 @@ async fn run(
             };
             transfers.state.lock().links.offer(secret, download);
             transfers.expire_later(expires);
-            Ok(ExportFile { name, secret })
+            Ok(ExportFile {
+                name,
+                secret,
+                is_past,
+            })
         }
         Err(failure) => {
             warn!(%database, kind = failure.kind.name(), %failure, "export failed");
@@ -376,7 +392,7 @@ async fn write(
 fn linked(status: JobStatus<ExportFile>, link: &LinkBase, cell: CellId) -> JobStatus<Exported> {
     let JobStatus { at, messages, end } = status;
     let end = end.map(|end| {
-        end.map(|ExportFile { name, secret }| Exported {
+        end.map(|ExportFile { name, secret, .. }| Exported {
             filename: name,
             signed_url: link.url(Purpose::Download, secret, cell),
         })
