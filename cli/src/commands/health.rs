@@ -56,8 +56,14 @@ impl Args {
 
 /// Runs the command. Fails if the node is not healthy.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    // A watchdog means the node on this machine, wherever its user has logged in.
-    let access = args.trust.anonymous()?;
+    // A watchdog means the node on this machine, wherever its user has logged in. The saved connection only gives the
+    // authority of a URL that is named.
+    let named = args.url.as_slice();
+    let access = match args.trust.nodes(named, None) {
+        Ok(nodes) if !named.is_empty() => nodes.access,
+        // A broken file of the user's must not make a node look ill.
+        Ok(_) | Err(_) => args.trust.anonymous()?,
+    };
     let builder = access.client(&args.base_url());
     let node = builder
         .connect_wait(args.deadline)

@@ -138,6 +138,18 @@ async fn commands_speak_tls_and_nobody_is_served_without() {
     }
     let refused = ask(&url, &["health"]);
     assert!(!refused.status.success(), "nobody vouches for the node");
+    for words in [
+        &["login", &url, "--tls-ca", &roots][..],
+        &["health", "--url", &url],
+    ] {
+        let mut command = Command::new(PROGRAM);
+        command.env(
+            "TIDEMARK_CONNECTION_FILE",
+            files.path().join("connection.toml"),
+        );
+        let answer = command.args(words).output().expect("the program runs");
+        assert!(answer.status.success(), "{words:?}: {answer:?}");
+    }
 
     // Links lead back by the way that the client came.
     let upload = r#"{"action":"init","etag":"0123456789abcdef0123456789abcdef"}"#;
