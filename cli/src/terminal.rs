@@ -1,10 +1,13 @@
 //! Prints text so that it cannot steer a terminal.
 //!
-//! Cells, names and error messages may hold control characters. All commands therefore print through [`stdout`] and
-//! [`note!`], which spell them out. Data that goes to a pipe or a file stays as it is.
+//! Cells, names and error messages may hold control characters, or characters that reorder a line. All commands
+//! therefore print through [`stdout`] and [`note!`], which spell them out. Data that goes to a pipe or a file stays as it is.
 
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal as _, Write};
+use std::sync::LazyLock;
+
+use tidemark_protocol::terminal::{reorders_text, steers_terminal};
 
 use crate::progress;
 
@@ -99,8 +102,7 @@ impl<W: Write> Write for Escaping<W> {
 }
 
 fn push_escaped(out: &mut String, mut text: &str) {
-    let is_unsafe = |it: char| it.is_control() && !matches!(it, '\n' | '\t');
-    while let Some((at, control)) = text.match_indices(is_unsafe).next() {
+    while let Some((at, control)) = text.match_indices(steers_terminal).next() {
         if let Some(rest) = skip_harmless(&text[at..]) {
             out.push_str(&text[..text.len() - rest.len()]);
             text = rest;
@@ -123,21 +125,30 @@ fn skip_harmless(text: &str) -> Option<&str> {
 }
 
 /// Spells out all control characters but line breaks. The cells of a table need this before they are measured.
+///
+/// Characters that reorder text are spelt out only if the table goes to a terminal. A document needs them.
 pub(crate) fn escape(text: &str) -> String {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    spell_out(text, |it| {
+        it.is_control() && it != '\n' || reorders_text(it) && *IS_TERMINAL
+    })
+}
+
+/// Spells out all that could steer a terminal, for a prompt or another text that must stay on one line.
+pub(crate) fn escape_line(text: &str) -> String {
+    spell_out(text, |it| it.is_control() || reorders_text(it))
+}
+
+fn spell_out(text: &str, is_unsafe: impl Fn(char) -> bool) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
-        if character.is_control() && character != '\n' {
+        if is_unsafe(character) {
             out.extend(character.escape_default());
         } else {
             out.push(character);
         }
     }
     out
-}
-
-/// Spells out all control characters, for a text that must stay on one line.
-pub(crate) fn escape_line(text: &str) -> String {
-    escape(text).replace('\n', "\\n")
 }
 
 #[cfg(test)]
@@ -162,6 +173,23 @@ mod tests {
             shown(b"\x1b]0;x\x07 a\rb \xc2\x9b \x9b \x1b[2mdim\n", 100),
             "\\u{1b}]0;x\\u{7} a\\rb \\u{9b} \\x9b \\u{1b}[2mdim\n"
         );
+    }
+
+    #[test]
+    fn changes_of_direction_are_spelt_out_and_scripts_stay_readable() {
+        let readable = "שלום مرحبا می\u{200c}خواهم 👩\u{200d}💻 ❤\u{fe0f}\n";
+        assert_eq!(shown(readable.as_bytes(), 1), readable);
+        let kinds = [
+            '\u{202a}'..='\u{202e}',
+            '\u{2066}'..='\u{2069}',
+            '\u{200e}'..='\u{200f}',
+        ];
+        for character in kinds.into_iter().flatten() {
+            let text = format!("a{character}b");
+            let spelt = format!("a\\u{{{:x}}}b", u32::from(character));
+            assert_eq!(shown(text.as_bytes(), 1), spelt);
+            assert_eq!(escape_line(&text), spelt);
+        }
     }
 
     #[test]

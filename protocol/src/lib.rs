@@ -35,6 +35,7 @@ pub mod regions;
 pub mod render;
 mod rights;
 pub mod sql;
+pub mod terminal;
 pub mod trace;
 pub mod transaction;
 pub mod value;

@@ -312,7 +312,7 @@ impl Databases {
             return Ok(());
         }
         let question = format!("{action} at {}?", self.nodes.resolve()?.urls[0]);
-        write!(io::stderr(), "{} [y/N] ", terminal::escape(&question))?;
+        write!(io::stderr(), "{} [y/N] ", terminal::escape_line(&question))?;
         let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await?;
         require_yes(&answer.transpose()?.unwrap_or_default())
     }

@@ -121,7 +121,7 @@ impl Completer for TabCompleter {
     ) -> rustyline::Result<(usize, Vec<Pair>)> {
         let (start, mut found) = self.find(line, at)?;
         // The editor writes candidates to the terminal as they are.
-        found.retain(|pair| !pair.replacement.contains(char::is_control));
+        found.retain(|pair| crate::terminal::escape_line(&pair.replacement) == pair.replacement);
         Ok((start, found))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use tidemark_protocol::terminal::steers_terminal;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
@@ -14,7 +15,7 @@ impl<'w> FormatFields<'w> for EscapedFields {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         text.chars().try_for_each(|character| {
-            if character.is_control() && !matches!(character, '\n' | '\t') {
+            if steers_terminal(character) {
                 write!(out, "{}", character.escape_default())
             } else {
                 out.write_char(character)
