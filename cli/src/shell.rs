@@ -24,11 +24,13 @@ mod render;
 mod statement;
 mod statement_kind;
 mod statement_queue;
+mod whole_exports;
 
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Write};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use tidemark_protocol::dump::{EndCheck, cut_off_warning};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -37,6 +39,7 @@ use self::completion::SharedNames;
 use self::editor::{LineEditor, Typed, Wanted};
 use self::interpreter::{Flow, Form, Interpreter};
 use self::mode::Mode;
+use self::whole_exports::WholeExports;
 use crate::access::hint;
 use crate::commands::transfer::Target;
 use crate::progress;
@@ -177,9 +180,11 @@ async fn run_script(interpreter: &mut Interpreter, commands: &[String]) -> anyho
     interpreter.expect_script();
     if commands.is_empty() {
         let pipe = BufReader::with_capacity(PIPE_BYTES, io::stdin());
+        let pipe = BufReader::with_capacity(PIPE_BYTES, WholeExports::new(pipe));
         return read_pipe(interpreter, Box::new(pipe), &mut out).await;
     }
     for command in commands {
+        EndCheck::text(command)?;
         if interpreter.submit(command, &mut out).await? == Flow::Quit {
             break;
         }
@@ -230,6 +235,9 @@ async fn read_pipe(
         }
         arrived.drain(..whole);
         if ended {
+            if let Some(warning) = cut_off_warning(&text) {
+                note!("{warning}");
+            }
             // The last statement needs no semicolon. Comments before the end are no statement.
             if !statement::skip_blank(&text).is_empty() {
                 interpreter.take(&text, out).await?;

@@ -75,7 +75,7 @@ impl Content {
             .unwrap_or(head)
             .trim_ascii_start()
             .to_ascii_lowercase();
-        let is_markup = ["<?xml", "<!doctype", "<html", "<table"]
+        let is_markup = ["<?xml", "<!doctype", "<html", "<table", "<tr>"]
             .iter()
             .any(|tag| text.starts_with(tag.as_bytes()));
         Self::Other(match head {

@@ -7,6 +7,7 @@
 //! Whatever is guessed or left out gets a note. A row with other cells than the header, or a word where numbers belong,
 //! ends the import.
 
+mod drawn;
 mod header;
 mod layout;
 mod quotes;
@@ -49,6 +50,9 @@ pub(super) fn write(
     known: Option<&Table>,
     options: &RowOptions,
 ) -> anyhow::Result<u64> {
+    if options.delimiter.is_none() && options.header_line.is_none() {
+        drawn::check(text)?;
+    }
     let Some(layout) = Layout::find(text, usual, known, options, script)? else {
         return known
             .map(|_| 0)
@@ -56,6 +60,12 @@ pub(super) fn write(
     };
     let sheet = Sheet::new(text, &layout, (name, known), options)?;
     let surveys = sheet.survey(script)?;
+    // Our export ends every line. Spreadsheets, which end lines in CRLF, often leave the last one open.
+    if text.contains('\n') && !text.ends_with('\n') && !text.contains('\r') {
+        let note =
+            "the last line has no line end: if the file was cut off, its last row is incomplete";
+        script.note(note.to_owned());
+    }
     let line = layout.first.line;
     let mut columns = header::columns(&sheet.names, &surveys, known, options, script)
         .with_context(|| format!("line {line} as the header (--header-line, or --no-header)"))?;
@@ -152,6 +162,7 @@ impl<'s> Sheet<'s> {
         let allows_null = |column: &Column| !column.is_required && !column.is_key;
         let keeps_empty_rows = match options.empty_rows {
             Some(what) => what == EmptyRows::Keep,
+            None if known.is_none() => layout.is_one_column_export,
             None => exported.is_some_and(|table| table.columns.iter().all(allows_null)),
         };
         Ok(Self {

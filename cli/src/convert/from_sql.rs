@@ -30,8 +30,9 @@ pub(crate) fn from_sql(
     let table = only_table(&mut file, &output.tables)?;
     let path = work.join("rows");
     let out = std::fs::File::create(&path).context("write the rows")?;
-    let mut rows =
-        RowWriter::new(BufWriter::new(out), form).escape_formulas(output.escape_formulas);
+    let mut rows = RowWriter::new(BufWriter::new(out), form)
+        .for_import()
+        .escape_formulas(output.escape_formulas);
     let read = file.read(&format!("SELECT * FROM {}", quoted(&table)), &mut rows);
     let notes = rows
         .formula_note()

@@ -39,6 +39,7 @@ pub(crate) struct RowWriter<W> {
     line: Vec<u8>,
     count: u64,
     escapes_formulas: bool,
+    is_for_import: bool,
     /// The number of cells that a spreadsheet would run.
     formulas: u64,
     has_bytes: bool,
@@ -57,6 +58,7 @@ impl<W: Write> RowWriter<W> {
             line: Vec::new(),
             count: 0,
             escapes_formulas: false,
+            is_for_import: false,
             formulas: 0,
             has_bytes: false,
             has_invalid_text: false,
@@ -69,6 +71,14 @@ impl<W: Write> RowWriter<W> {
     pub(crate) fn escape_formulas(self, escapes_formulas: bool) -> Self {
         Self {
             escapes_formulas,
+            ..self
+        }
+    }
+
+    /// Also quotes the cells of a single column that an import could take for several.
+    pub(super) fn for_import(self) -> Self {
+        Self {
+            is_for_import: true,
             ..self
         }
     }
@@ -165,16 +175,17 @@ impl<W: Write> RowWriter<W> {
     }
 
     fn write_cell(&mut self, value: &Value) {
+        let is_alone = self.is_for_import && self.names.len() == 1;
         self.has_bytes |= matches!(value, Value::Blob(_));
         if let Value::Text(text) = value
             && is_formula(text)
         {
             self.formulas += 1;
             if self.escapes_formulas {
-                return cell(&mut self.line, &Value::Text(format!("'{text}")));
+                return cell(&mut self.line, &Value::Text(format!("'{text}")), is_alone);
             }
         }
-        cell(&mut self.line, value);
+        cell(&mut self.line, value, is_alone);
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -206,8 +217,13 @@ pub(super) fn needs_quotes(text: &str) -> bool {
         || text.ends_with(' ')
 }
 
+/// Whether a text, alone on its line, looks like a line of a table in another form.
+pub(super) fn looks_like_a_table(text: &str) -> bool {
+    text.contains(['|', '─', '│']) || ["--", "  ", " = "].iter().any(|mark| text.contains(mark))
+}
+
 /// NULL is an empty cell, and an empty text or blob is `""`. Bytes are hexadecimal digits.
-fn cell(out: &mut Vec<u8>, value: &Value) {
+fn cell(out: &mut Vec<u8>, value: &Value, is_alone: bool) {
     match value {
         Value::Null => {}
         Value::Integer(integer) => out.extend_from_slice(integer.to_string().as_bytes()),
@@ -219,12 +235,12 @@ fn cell(out: &mut Vec<u8>, value: &Value) {
             }
         }
         Value::Text(text) => {
-            if !needs_quotes(text) {
-                out.extend_from_slice(text.as_bytes());
-            } else {
+            if needs_quotes(text) || is_alone && looks_like_a_table(text) {
                 out.push(b'"');
                 out.extend_from_slice(text.replace('"', "\"\"").as_bytes());
                 out.push(b'"');
+            } else {
+                out.extend_from_slice(text.as_bytes());
             }
         }
     }

@@ -1,5 +1,6 @@
-//! Passes a file of SQL on. It changes only line ends that SQLite would overlook.
+//! Passes a file of SQL on. It looks for signs that it was cut off, and changes only line ends that SQLite would overlook.
 
+use tidemark_protocol::dump::{EndCheck, cut_off_warning};
 use tidemark_protocol::sql::{TokenKind, first_token};
 
 use super::script::Script;
@@ -14,6 +15,10 @@ const OTHER_DUMPS: [&str; 4] = [
 ];
 
 pub(super) fn write(script: &mut Script, text: &str) -> anyhow::Result<()> {
+    EndCheck::text(text)?;
+    if let Some(warning) = cut_off_warning(text) {
+        script.note(warning.to_owned());
+    }
     let mut comments = text
         .lines()
         .take(HEAD_LINES)

@@ -5,8 +5,9 @@
 //! Tidemark:  PRAGMA defer_foreign_keys=TRUE; …
 //! ```
 //!
-//! Tidemark's has no last line. It ends with the input, or before the first statement that no dump has. A script may
-//! begin like a dump and be none, so the statements can also be read back and run like any others.
+//! Tidemark's ends with the input, or before the first statement that no dump has. One that was cut off does not get here,
+//! unless an earlier version wrote it. A script may begin like a dump and be none, so the statements can also be read back
+//! and run like any others.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};

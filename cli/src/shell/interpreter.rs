@@ -334,11 +334,7 @@ impl Interpreter {
             }
             DotCommand::Preview(to) => self.preview(self.pin(to).await?, out).await?,
             DotCommand::Quit => return Ok(Flow::Quit),
-            DotCommand::Read(path) => {
-                let sql = files::read(&path)?;
-                self.take(&sql, out).await?;
-                self.run_queued(out).await?;
-            }
+            DotCommand::Read(path) => self.read(&path, out).await?,
             DotCommand::Restore(to) => self.ask_to_restore(to, out).await?,
             DotCommand::Undo => self.undo(out).await?,
             DotCommand::Schema(table) => self.schema(table, out).await?,

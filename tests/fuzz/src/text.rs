@@ -8,6 +8,7 @@ use tidemark_gateway::fuzzing;
 use tidemark_protocol::changes::{Cursor, Since, Tables};
 use tidemark_protocol::contract::{Delivered, OnMiss, ReadContract, ReadWish};
 use tidemark_protocol::d1::check_name;
+use tidemark_protocol::dump::{EndCheck, cut_off_warning};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, FailureKind, Incarnation, Region, RequestId,
 };
@@ -38,6 +39,7 @@ fn texts(text: &str) {
     again::<Cursor>(text);
     again::<Tables>(text);
     let _ = text.parse::<Since>();
+    let _ = (EndCheck::text(text), cut_off_warning(text));
     again::<Region>(text);
     again::<DatabaseId>(text);
     again::<RequestId>(text);

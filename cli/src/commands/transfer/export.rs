@@ -1,7 +1,7 @@
 //! `tidemark export`: a database, or tables of it, as a file of one state.
 
 use std::ffi::OsStr;
-use std::io::{ErrorKind, Write as _};
+use std::io::{ErrorKind, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
@@ -21,6 +21,16 @@ use crate::progress::Progress;
 use crate::terminal::{self, note};
 
 const STDOUT: &str = "/dev/stdout";
+/// Endings of formats that an export does not write. Any other unknown ending gets SQL.
+const OTHER_FORMATS: [&str; 31] = [
+    "xlsx", "xls", "xlsm", "xlsb", "ods", "numbers", "parquet", "arrow", "feather", "avro", "orc",
+    "duckdb", "mdb", "accdb", "dbf", "xml", "html", "htm", "md", "markdown", "yaml", "yml", "toml",
+    "pdf", "docx", "psv", "geojson", "bson", "pkl", "sav", "dta",
+];
+/// Endings of archives and compressions that an export does not write.
+const OTHER_PACKINGS: [&str; 10] = [
+    "zip", "tar", "tgz", "7z", "rar", "xz", "bz2", "lz4", "lzma", "br",
+];
 
 /// What to export.
 #[derive(clap::Args, Debug)]
@@ -94,6 +104,29 @@ impl Destination {
         })
     }
 
+    /// Fails if the file's name promises something that an export does not write.
+    fn check_name(&self) -> anyhow::Result<()> {
+        let ending = self
+            .output
+            .as_deref()
+            .map(unpacked_name)
+            .and_then(Path::extension);
+        let ending = ending
+            .unwrap_or_default()
+            .to_string_lossy()
+            .to_ascii_lowercase();
+        if OTHER_PACKINGS.contains(&&*ending) {
+            bail!("an export cannot write .{ending}: to compress it, end the name in .gz or .zst");
+        }
+        if self.format.is_none() && OTHER_FORMATS.contains(&&*ending) {
+            bail!(
+                "an export cannot write .{ending}: end the name in .sql, .sqlite, .csv, .tsv, .json or .jsonl. Spreadsheets \
+                 open .csv"
+            );
+        }
+        Ok(())
+    }
+
     fn format(&self) -> FileFormat {
         let output = self.output.as_deref().map(unpacked_name);
         let ending = output
@@ -124,6 +157,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 
 /// Exports a database that was found.
 pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow::Result<()> {
+    args.check_name()?;
     let format = args.format();
     let file = args.output.as_deref().filter(|output| !is_stream(output));
     if let Some(output) = file.filter(|output| output.exists() && !args.force) {
@@ -262,7 +296,13 @@ fn deliver(made: &Path, output: Option<&Path>) -> anyhow::Result<()> {
         };
     };
     if is_stream(output) {
-        let copy = |mut out| std::io::copy(&mut std::fs::File::open(made)?, &mut out);
+        let copy = |mut out: std::fs::File| {
+            let mut file = std::fs::File::open(made)?;
+            match out.is_terminal() {
+                true => std::io::copy(&mut file, &mut terminal::Escaping::new(out)),
+                false => std::io::copy(&mut file, &mut out),
+            }
+        };
         let copied = std::fs::File::options()
             .write(true)
             .open(output)
@@ -281,6 +321,23 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+
+    #[test]
+    fn a_name_of_another_format_is_refused() {
+        for (words, is_taken) in [
+            ("x.xlsx", false),
+            ("x.Parquet.gz", false),
+            ("x.tar.gz", false),
+            ("x.csv.xz --format csv", false),
+            ("x.xls --format csv", true),
+            ("x.bak", true),
+            ("shop.2026-01-01", true),
+        ] {
+            let words: Vec<_> = words.split(' ').map(str::to_owned).collect();
+            let checked = Destination::parse_words(&words).unwrap().check_name();
+            assert_eq!(checked.is_ok(), is_taken, "{words:?}");
+        }
+    }
 
     #[test]
     fn the_name_gives_both_format_and_compression() {

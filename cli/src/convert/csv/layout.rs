@@ -6,9 +6,10 @@ use std::cmp::Reverse;
 
 use anyhow::bail;
 
-use super::quotes;
 use super::rows::{Cell, Dialect, QuoteError, Row, Rows};
+use super::{drawn, quotes};
 use crate::convert::options::RowOptions;
+use crate::convert::row_writer::{looks_like_a_table, needs_quotes};
 use crate::convert::script::Script;
 use crate::convert::shown;
 use crate::convert::table::Table;
@@ -27,6 +28,8 @@ pub(super) struct Layout<'t> {
     pub(super) first: Row<'t>,
     /// Whether each row begins with a name for which the header has no cell, as R writes it.
     pub(super) has_row_names: bool,
+    /// Whether it is written as our export writes one column. An empty line is NULL there.
+    pub(super) is_one_column_export: bool,
     body: Rows<'t>,
     last_line: u64,
 }
@@ -63,8 +66,10 @@ impl<'t> Layout<'t> {
             body.next();
         }
         body.dialect.is_spaced = is_spaced(&body);
-        if !options.quotes && !options.no_quotes {
-            body.dialect.has_quotes = quotes::enclose_cells(&body, script)?;
+        let is_one_column_export = body.line == 1 && is_one_column_export(&body);
+        if !options.quotes && !options.no_quotes && !is_one_column_export {
+            body.dialect.has_quotes =
+                !drawn::has_frame(text) && quotes::enclose_cells(&body, script)?;
         }
         let Some(first) = body.clone().next().transpose()? else {
             return Ok(None);
@@ -83,6 +88,7 @@ impl<'t> Layout<'t> {
         let mut layout = Self {
             first,
             has_row_names,
+            is_one_column_export,
             body,
             last_line,
         };
@@ -158,6 +164,27 @@ impl<'t> Layout<'t> {
             rest.len() <= FOOTER_ROWS_MAX && rest.iter().all(|row| is_short(row) && is_remark(row));
         rest.into_iter().next().filter(|_| is_footer)
     }
+}
+
+/// Whether each row has one cell and ends in LF, with quotes just where our export puts them.
+fn is_one_column_export(rows: &Rows<'_>) -> bool {
+    let mut rows = rows.clone();
+    while let (rest, Some(row)) = (rows.rest, rows.next()) {
+        let Ok(Row { cells, raw, .. }) = row else {
+            return false;
+        };
+        let [Cell { text, is_quoted }] = &cells[..] else {
+            return false;
+        };
+        let is_ours = match is_quoted {
+            true => needs_quotes(text) || looks_like_a_table(text),
+            false => text.is_empty() || !needs_quotes(text),
+        };
+        if !is_ours || !rest[raw.len()..].starts_with('\n') {
+            return false;
+        }
+    }
+    true
 }
 
 /// Reads a line such as `(2 rows)`.
@@ -431,11 +458,13 @@ fn header_below_title(rows: &[Row<'_>], delimiter: u8) -> Option<usize> {
         let figures = rows.filter(|row| row.cells[column].is_figure()).count();
         !header.cells[column].is_figure() && 2 * figures > fitting
     });
-    // Several single words are more likely the start of one column, in which later cells hold lists.
+    // Single words are more likely the start of one column, in which later cells hold lists. With bars one word is
+    // enough, because our shell and our earlier exports do not quote them.
     let is_word =
         |row: &Row<'_>| row.cells.len() == 1 && !row.raw.contains(' ') && !row.cells[0].is_figure();
-    if b";|".contains(&delimiter) && !heads_figures && above.len() > 1 && above.iter().all(is_word)
-    {
+    let may_be_list =
+        delimiter == b'|' && !header.raw.starts_with('|') || delimiter == b';' && above.len() > 1;
+    if may_be_list && !heads_figures && above.iter().all(is_word) {
         return None;
     }
     let last = above.last()?;

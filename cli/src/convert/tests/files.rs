@@ -526,3 +526,48 @@ fn bytes_in_an_answer_of_d1_stay_bytes() {
     reads("t.json", "v BLOB", answer, "v:{'base64:'AP8='}", "");
     reads("t.json", "v TEXT", answer, "v:'[0,255]'", "");
 }
+
+#[test]
+fn tables_that_sqlite3_draws_are_read_or_refused_by_name() {
+    let rule = "+---+-----+\n";
+    let table = |rows: &str| format!("{rule}| n |  v  |\n{rule}{rows}{rule}");
+    let markdown = |rows: &str| format!("| n |  v  |\n|---|-----|\n{rows}");
+    for (text, mode) in [
+        ("┌────┐\n│ id │\n├────┤\n│ 1  │\n└────┘\n".to_owned(), "box"),
+        ("id  name\n--  ----\n1   Ann \n".to_owned(), "column"),
+        ("n  v\n-  -\n1  a\n".to_owned(), "column"),
+        ("name\n----\nAnna\n".to_owned(), "column"),
+        ("1   Ann\n22  Bob\n".to_owned(), "column"),
+        ("   id = 1\n name = Berg, Ann\n".to_owned(), "line"),
+        ("    v = 1\n\n    v = 2\n".to_owned(), "line"),
+        (table("| 1 | a|b |\n"), "table"),
+        (
+            table(&format!("| 1 | a   |\n|   | b   |\n{rule}| 2 | c   |\n")),
+            "table",
+        ),
+        (table("| 1 | a   |\n|   | b   |\n"), "table"),
+        (markdown("| 1 | a|b |\n"), "markdown"),
+        (markdown("| 1 | a   |\n|   | b   |\n"), "markdown"),
+    ] {
+        refuses("t.txt", "", text, &format!("`.mode {mode}`"));
+    }
+    let rows = "| 1 | \"a\" |\n| 2 | b,c |\n";
+    for text in [table(rows), markdown(rows)] {
+        reads("t.txt", "", text, r#"n:1,v:'"a"' n:2,v:'b,c'"#, "");
+    }
+    reads("t.csv --delimiter comma", "", "v\n--\n", "v:'--'", "");
+}
+
+#[test]
+fn one_column_of_an_earlier_export_keeps_its_nulls_and_bars() {
+    let text = "genres\n\nAction|Drama\nCrime|War\n";
+    let rows = "genres:null genres:'Action|Drama' genres:'Crime|War'";
+    reads("t.csv", "", text, rows, "kept as NULLs");
+}
+
+#[test]
+fn a_file_that_may_be_cut_off_gets_a_warning() {
+    let sql = "CREATE TABLE t(a); INSERT INTO t VALUES(1),(2);\nDELETE FROM t WHERE a = 1";
+    reads("t.sql", "", sql, "a:2", "no semicolon");
+    reads("t.csv", "", "a,b\n1,2", "a:1,b:2", "no line end");
+}

@@ -6,7 +6,7 @@ use fastrand::Rng;
 use tidemark_protocol::convert::{FileFormat, OutputFile};
 use tidemark_protocol::{ValueRef, dump};
 
-use super::harness::{Database, import};
+use super::harness::{Database, import, refuses};
 use crate::convert::options::RowOptions;
 use crate::convert::script::Script;
 use crate::convert::{csv, from_sql, json, sql};
@@ -140,6 +140,48 @@ fn random_tables_come_back_from_every_format() {
                 "seed {seed}, {format:?}: {notes}"
             );
         }
+    }
+}
+
+#[test]
+fn one_column_comes_back_exactly_without_its_table() {
+    for seed in 0..150 {
+        let random = &mut Rng::with_seed(seed);
+        let name = random.choice(["v", "my v", "a|b", "a;b", "a = b"]).unwrap();
+        let mut values: Vec<_> = (0..random.usize(..6))
+            .map(|_| value(random, "TEXT"))
+            .collect();
+        let lists = [
+            "'a|b'", "'1|2'", "'a;b'", "'a\tb'", "'--'", "'c = d'", "''", "NULL",
+        ];
+        let list = random.choice(lists).unwrap();
+        values.extend(vec![list.to_owned(); random.usize(..4)]);
+        // CSV has no types, so a column of numbers alone would get a numeric one.
+        values.push("'x|y'".to_owned());
+        random.shuffle(&mut values);
+        let (name, values) = (dump::quoted(name), values.join("),("));
+        let sql = format!("CREATE TABLE t({name} TEXT); INSERT INTO t VALUES({values});");
+        let mut original = Database::new(&sql).unwrap();
+        let format = random.choice([FileFormat::Csv, FileFormat::Tsv]).unwrap();
+        let (file, _) = export(&mut original, format, false);
+        let copy = import(&format!("t.{}", format.ending()), "", &file);
+        let (mut copy, notes) = copy.unwrap_or_else(|error| panic!("seed {seed}: {error:#}"));
+        assert_eq!(copy.query(ALL), original.query(ALL), "seed {seed}: {notes}");
+    }
+}
+
+#[test]
+fn an_export_is_refused_without_its_last_lines() {
+    let sql = "CREATE TABLE t(a); INSERT INTO t VALUES(1),(2); CREATE INDEX i ON t(a);";
+    let dump = Database::new(sql).unwrap().dump();
+    let lines: Vec<_> = dump.split_inclusive(|byte| *byte == b'\n').collect();
+    for count in 2..lines.len() {
+        refuses(
+            "t.sql",
+            "",
+            lines[..count].concat(),
+            "the export is cut off",
+        );
     }
 }
 

@@ -7,10 +7,12 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use clap::error::ErrorKind;
 use tidemark_client::SessionStart;
+use tidemark_protocol::dump::{EndCheck, cut_off_warning};
 
 use super::{Form, Interpreter};
 use crate::commands::transfer::{self, Destination, Endpoint};
 use crate::convert::Source;
+use crate::terminal::note;
 
 /// The longest file that `.read` takes. It is held in memory.
 const TEXT_BYTES_MAX: u64 = 32 << 20;
@@ -34,6 +36,28 @@ impl Interpreter {
             .unless_interrupted(work, "stopped waiting; the import may still take effect")
             .await?;
         self.read_from(bookmark);
+        Ok(())
+    }
+
+    /// Runs a file of SQL as if it was typed.
+    pub(super) async fn read(
+        &mut self,
+        path: &Path,
+        out: &mut (dyn Write + Send),
+    ) -> anyhow::Result<()> {
+        let sql = text_of(path)?;
+        EndCheck::text(&sql).with_context(|| format!("read '{}'", path.display()))?;
+        if let Some(warning) = cut_off_warning(&sql) {
+            note!("{warning}");
+        }
+        let was_in_transaction = self.in_transaction();
+        self.take(&sql, out).await?;
+        self.run_queued(out).await?;
+        if self.in_transaction() && !was_in_transaction {
+            note!(
+                "warning: the file ends inside a transaction, so it may be cut off. ROLLBACK undoes it"
+            );
+        }
         Ok(())
     }
 
@@ -119,7 +143,7 @@ fn parsed_or_help<T>(
 }
 
 /// The SQL of a file, if it is not too long.
-pub(super) fn read(path: &Path) -> anyhow::Result<String> {
+fn text_of(path: &Path) -> anyhow::Result<String> {
     let shown = path.display();
     let size = std::fs::metadata(path)
         .with_context(|| format!("read '{shown}'"))?

@@ -81,6 +81,15 @@ impl Interpreter {
         if self.loading.take_if(|dump| !dump.may_end()).is_some() {
             bail!(UNFINISHED);
         }
+        if self
+            .loading
+            .as_ref()
+            .is_some_and(|dump| dump.statements == 0)
+        {
+            terminal::note!(
+                "warning: the input ends after the first line of a dump, so it may be cut off"
+            );
+        }
         self.end_dump(out).await?;
         self.run_queued(out).await?;
         if self.in_transaction() {

@@ -7,12 +7,14 @@
 //!
 //! ```text
 //! PRAGMA defer_foreign_keys=TRUE;
+//! /* Tidemark export. … */ PRAGMA …;            an import then demands the last line
 //! CREATE TABLE …;                               all, in the order in which they were made
 //! INSERT INTO "t" ("a","b") VALUES(1,'x');
 //! INSERT INTO "sqlite_sequence" …               the counters of AUTOINCREMENT, if there are any: none is lowered
 //! CREATE INDEX …; CREATE VIEW …; CREATE TRIGGER …
 //! PRAGMA double_quoted_strings=OFF;             if the database refuses them
 //! PRAGMA user_version=3;                        and `application_id`, each unless it is 0
+//! /* End of the Tidemark export. */ PRAGMA …;
 //! ```
 //!
 //! In D1's exports the rows follow their own table, so the text cannot be imported if they refer to a later table. Search

@@ -198,6 +198,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use bytes::Bytes;
+    use tidemark_protocol::dump::{LAST_LINE, SECOND_LINE};
 
     use super::*;
 
@@ -210,7 +211,9 @@ mod tests {
         };
         file.export(&DumpOptions::default(), Box::new(output))
             .unwrap();
-        String::from_utf8(std::mem::take(&mut *text.lock().unwrap())).unwrap()
+        let text = String::from_utf8(std::mem::take(&mut *text.lock().unwrap())).unwrap();
+        let text = text.strip_suffix(LAST_LINE).unwrap();
+        text.replacen(SECOND_LINE, "", 1)
     }
 
     #[test]

@@ -3,7 +3,9 @@
 use std::collections::HashSet;
 use std::fmt::Write as _;
 
-use tidemark_protocol::dump::{DumpOptions, FIRST_LINE, quote_text, quoted};
+use tidemark_protocol::dump::{
+    DumpOptions, FIRST_LINE, LAST_LINE, SECOND_LINE, quote_text, quoted,
+};
 
 use super::schema::{Object, Schema, Storage};
 use super::search_indexes::{Search, VectorIndexes};
@@ -72,7 +74,7 @@ impl Plan {
             vectors,
         };
         let mut exported = part.tables();
-        let mut text = FIRST_LINE.to_owned();
+        let mut text = [FIRST_LINE, SECOND_LINE].concat();
         // All of them before the first row, unlike D1: a row may refer to a table that was made later.
         let mut schema_is_writable = false;
         for object in exported.iter().filter(|_| part.has_schema()) {
@@ -151,6 +153,7 @@ impl Plan {
                 let _ = writeln!(text, "PRAGMA {pragma}={value};");
             }
         }
+        text.push_str(LAST_LINE);
         Ok(Self { tables, tail: text })
     }
 }

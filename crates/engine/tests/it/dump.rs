@@ -38,6 +38,13 @@ fn export(node: &Node) -> String {
     text
 }
 
+/// These statements between the lines that begin and end an export.
+fn framed(statements: &str) -> String {
+    use tidemark_protocol::dump::{FIRST_LINE, LAST_LINE, SECOND_LINE};
+
+    [FIRST_LINE, SECOND_LINE, statements, LAST_LINE].concat()
+}
+
 fn import(node: &mut Node, text: &str) {
     let mut rows = Rows::default();
     let made = node
@@ -368,7 +375,7 @@ fn parts_of_a_database_are_exported_as_asked() {
     assert_eq!(refused, "no such table: nope: SQLITE_ERROR");
 
     let empty = Node::new();
-    assert_eq!(export(&empty), "PRAGMA defer_foreign_keys=TRUE;\n");
+    assert_eq!(export(&empty), framed(""));
 }
 
 #[test]

@@ -10,6 +10,7 @@
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use md5::{Digest, Md5};
+use tidemark_protocol::dump::EndCheck;
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::node::{Answer, Execute, Executed, Rules};
 use tidemark_protocol::render::RowShape;
@@ -274,6 +275,9 @@ impl<'r> Stream<'r> {
             Ok(sql) => sql.to_owned(),
             Err(refusal) => return Ok(Err(refusal)),
         };
+        if let Err(cut) = EndCheck::text(&sql) {
+            return Ok(Err(refusal("SQL_PARSE_ERROR", cut.to_string())));
+        }
         if self.state.open.is_some() || self.is_interrupted() || statements_done(self).is_some() {
             return self.one_by_one(&sql).await;
         }

@@ -215,6 +215,15 @@ async fn own_dump_loads_whole_or_not_at_all() {
 
     let copy = Shell::create(&cluster.replicas[0], "copy").await;
     check_broken(&copy, &dump).await;
+    let folder = tempfile::tempdir().expect("make a directory");
+    let path = folder.path().join("part.sql");
+    let part = &dump[..dump.rfind("INSERT INTO").expect("the dump has rows")];
+    std::fs::write(&path, part).expect("write the part");
+    let by_command = [".read", ".import"].map(|word| format!("{word} {}", path.display()));
+    for input in [part, &by_command[0], &by_command[1]] {
+        copy.fails(input, "the export is cut off").await;
+    }
+    assert_eq!(copy.prints(OBJECTS).await, "0");
     let nearest = "SELECT id n FROM vector_top_k('near', vector('[0,1]'), 1);";
     let script = format!("{dump}{IN_LIBRARY}\n{nearest}");
     assert_eq!(copy.prints(&script).await, "2501 2502 2 7 2");

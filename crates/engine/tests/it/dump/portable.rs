@@ -97,12 +97,12 @@ fn a_file_with_an_unsupported_module_is_refused_by_table_and_module() {
 fn user_version_and_application_id_travel_with_the_whole_schema() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a)");
-    let plain = "PRAGMA defer_foreign_keys=TRUE;\nCREATE TABLE t(a);\n";
-    assert_eq!(export(&node), plain);
+    let plain = "CREATE TABLE t(a);\n";
+    assert_eq!(export(&node), super::framed(plain));
     let numbers = "PRAGMA user_version=3;\nPRAGMA application_id=-2147483648;\n";
     import(&mut node, numbers);
     let text = export(&node);
-    assert_eq!(text, format!("{plain}{numbers}"));
+    assert_eq!(text, super::framed(&format!("{plain}{numbers}")));
 
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("made.db");

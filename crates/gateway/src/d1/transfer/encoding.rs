@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16LE};
 use tidemark_protocol::convert::{Content, HEAD_BYTES};
-use tidemark_protocol::dump::{FIRST_LINE, TRANSACTION_BEGIN, TRANSACTION_END};
 use tidemark_protocol::{Failure, FailureKind};
 
 use crate::transfer::spool::{Spool, SpoolFile};
@@ -42,10 +41,6 @@ pub(super) fn in_utf_8(
     if let Some(what) = other {
         return Err(refused(format!("the file is {what}")));
     }
-    if is_cut_off(&opened, file.bytes()).map_err(|error| unreadable(&error))? {
-        let text = "the file is a dump that broke off before its COMMIT: make the dump again";
-        return Err(refused(text.to_owned()));
-    }
     let Some((encoding, _)) = Encoding::for_bom(&begin).filter(|(found, _)| *found != UTF_8) else {
         return Ok((file, opened));
     };
@@ -60,31 +55,6 @@ pub(super) fn in_utf_8(
     let written = to.finish();
     let opened = File::open(written.path()).map_err(|error| unreadable(&error))?;
     Ok((written, opened))
-}
-
-/// Whether the file begins as an answer to `GET dump` does, and lacks the line that ends a whole one.
-fn is_cut_off(file: &File, bytes: u64) -> io::Result<bool> {
-    let head = [TRANSACTION_BEGIN, FIRST_LINE].concat();
-    let read = |from: u64, length: usize| {
-        let length = usize::try_from(bytes - from).map_or(length, |left| left.min(length));
-        let mut piece = vec![0; length];
-        file.read_exact_at(&mut piece, from).map(|()| piece)
-    };
-    if read(0, head.len())? != head.as_bytes() {
-        return Ok(false);
-    }
-    // Search from the end, where that line is unless statements were added. Pieces overlap by its length.
-    let end = format!("\n{}", TRANSACTION_END.trim_end());
-    for number in (0..bytes.div_ceil(BUFFER_BYTES as u64)).rev() {
-        let piece = read(number * BUFFER_BYTES as u64, BUFFER_BYTES + end.len())?;
-        if piece
-            .windows(end.len())
-            .any(|found| found == end.as_bytes())
-        {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 /// Decodes a file of an even length that begins with a byte-order mark, and passes the text to `write` piece by piece.
@@ -126,7 +96,7 @@ fn decode_utf_16(
     }
 }
 
-fn refused(text: String) -> Failure {
+pub(super) fn refused(text: String) -> Failure {
     Failure::new(FailureKind::BadRequest, text)
 }
 

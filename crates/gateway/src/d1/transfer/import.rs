@@ -28,7 +28,7 @@ use super::conversion::{implied_source, to_sql};
 use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::{Routed, route_to_leader};
-use super::{RUN_MAX, encoding, file_name, moved, spawn_job};
+use super::{RUN_MAX, cut_off, encoding, file_name, moved, spawn_job};
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
@@ -285,7 +285,17 @@ async fn run(
         given => given,
     };
     let outcome = match source {
-        None => execute(gateway, database, file, request, deadline).await,
+        None => {
+            let warn = |text: &str| {
+                gateway
+                    .transfers
+                    .state
+                    .lock()
+                    .imports
+                    .add_message(job, text)
+            };
+            execute(gateway, database, file, request, deadline, warn).await
+        }
         Some(source) => {
             convert_and_execute(gateway, database, (file, source), request, deadline, job).await
         }
@@ -340,7 +350,8 @@ async fn convert_and_execute(
         state.imports.add_message(job, note);
     }
     let left = deadline.saturating_sub(begun.elapsed());
-    let imported = execute(gateway, database, sql, request, left).await;
+    // The notes have the warnings already.
+    let imported = execute(gateway, database, sql, request, left, |_| ()).await;
     imported.map_err(|failure| located(&converted, failure))
 }
 
@@ -350,10 +361,17 @@ async fn execute(
     file: Arc<SpoolFile>,
     request: RequestId,
     deadline: Duration,
+    warn: impl FnOnce(&str),
 ) -> Result<Imported, Failure> {
     let spool = Arc::clone(gateway.transfers.spool()?);
-    let read = spawn_blocking(move || encoding::in_utf_8(file, &spool));
-    let (spooled, file) = read.await.expect("reading a file does not panic")?;
+    let read = spawn_blocking(move || {
+        let (spooled, file) = encoding::in_utf_8(file, &spool)?;
+        cut_off::check(&file, spooled.bytes()).map(|warning| (spooled, file, warning))
+    });
+    let (spooled, file, warning) = read.await.expect("reading a file does not panic")?;
+    if let Some(warning) = warning {
+        warn(warning);
+    }
     let import = Import {
         database,
         file,

@@ -25,6 +25,7 @@
 //! Reads and other writes continue meanwhile. [`crate::transfer`] bounds the files, jobs and links.
 
 mod conversion;
+mod cut_off;
 pub(crate) mod download;
 mod encoding;
 pub(crate) mod export;

@@ -1,0 +1,148 @@
+//! Recognises tables that sqlite3 and other shells draw for people, and refuses those whose cells cannot be told apart.
+//!
+//! A table between bars is read, as long as each line is one row and no cell has a bar.
+
+use anyhow::bail;
+
+/// The number of lines that decide whether a text is in columns.
+const SAMPLE_LINES: usize = 100;
+/// A gap between columns is looked for within so many characters.
+const WIDTH_MAX: usize = 1000;
+const ADVICE: &str = "write the rows with `sqlite3 -csv -header`, or `--mode csv` of our shell";
+
+/// Fails if the text is drawn in a way that would be misread.
+pub(super) fn check(text: &str) -> anyhow::Result<()> {
+    let lines: Vec<_> = filled(text)
+        .map(|(_, line)| line)
+        .take(SAMPLE_LINES)
+        .collect();
+    let Some(first) = lines.first() else {
+        return Ok(());
+    };
+    let mode = if first.starts_with(['┌', '╭']) && first.contains('─') {
+        "box"
+    } else if has_frame(text) {
+        return check_frame(text);
+    } else if is_mode_line(&lines) {
+        "line"
+    } else if is_mode_column(&lines) {
+        "column"
+    } else {
+        return Ok(());
+    };
+    bail!(
+        "the file looks like the output of sqlite3's `.mode {mode}`, which an import does not read: {ADVICE}. If it is CSV, \
+         name its --delimiter"
+    )
+}
+
+/// Whether the text begins as `.mode table` or `.mode markdown` does. Quotation marks are text there.
+pub(super) fn has_frame(text: &str) -> bool {
+    let mut lines = filled(text).map(|(_, line)| line);
+    let (first, second) = (lines.next().unwrap_or(""), lines.next().unwrap_or(""));
+    first.starts_with('+') && is_rule(first) && second.starts_with('|')
+        || first.starts_with('|') && is_rule(second)
+}
+
+fn check_frame(text: &str) -> anyhow::Result<()> {
+    let rows = || filled(text).filter(|(_, line)| line.starts_with('|') && !is_border(line));
+    let mut rules = filled(text).filter(|(_, line)| is_border(line));
+    let is_table = text.trim_start().starts_with('+');
+    let mode = if is_table { "table" } else { "markdown" };
+    let bars = |line: &str| line.matches('|').count();
+    let header = rows().next().map_or(0, |(_, line)| bars(line));
+    let doubt = if let Some((number, _)) = rows().find(|(_, line)| bars(line) > header) {
+        format!("a cell on line {number} has a bar")
+    } else if is_table && rules.nth(3).is_some() {
+        // sqlite3 draws a rule below each row once any of them has several lines.
+        let mut pairs = rows().zip(rows().skip(1));
+        match pairs.find(|((one, _), (next, _))| one + 1 == *next) {
+            Some(((number, _), _)) => format!("the row on line {number} has several lines"),
+            None => return Ok(()),
+        }
+    } else if let Some(number) = continued_row(text, is_table) {
+        format!("line {number} may continue a cell of the line above")
+    } else {
+        return Ok(());
+    };
+    bail!(
+        "the file looks like the output of sqlite3's `.mode {mode}`, and {doubt}: {ADVICE}. `--delimiter bar` reads each \
+         line as a row"
+    )
+}
+
+/// Finds a line that has empty cells where the line above has values. It may be a row with NULLs, or the rest of a text with
+/// a line break. Without rules between the rows, nothing tells which.
+fn continued_row(text: &str, is_table: bool) -> Option<usize> {
+    let mut lines = filled(text).skip(usize::from(is_table));
+    let ((_, header), (_, rule)) = (lines.next()?, lines.next()?);
+    // Other programs, and people, write a row on one line.
+    if rule.contains([' ', ':']) || header.chars().count() != rule.len() {
+        return None;
+    }
+    let has_values = |line: &str| -> Vec<bool> {
+        let cells = line.trim_matches('|').split('|');
+        cells.map(|cell| !cell.trim().is_empty()).collect()
+    };
+    let rows = lines.filter(|(_, line)| line.starts_with('|'));
+    let mut rows = rows.map(|(number, line)| (number, has_values(line)));
+    let (_, mut above) = rows.next()?;
+    let mut found = None;
+    for (number, row) in rows {
+        let is_part = row.iter().zip(&above).all(|(has, above)| *above || !has);
+        // A table has no rules between its rows only if none has several lines, or if there is just one.
+        if is_table && !is_part {
+            return None;
+        }
+        // Few cells of a row have line breaks.
+        let values = row.iter().filter(|has| **has).count();
+        if is_part && row != above && (2 * values <= row.len() || row.first() == Some(&false)) {
+            found.get_or_insert(number);
+        }
+        above = row;
+    }
+    found
+}
+
+/// Whether lines have `name = value`, with the signs below each other.
+fn is_mode_line(lines: &[&str]) -> bool {
+    let sign = |line: &str| {
+        let (name, _) = line.split_once(" = ")?;
+        (!has_delimiter(name)).then(|| name.chars().count())
+    };
+    let first = sign(lines[0]);
+    first.is_some() && (lines.len() == 1 || lines[1..].iter().any(|line| sign(line) == first))
+}
+
+/// Whether the header is underlined, or else all lines have a gap at the same place.
+fn is_mode_column(lines: &[&str]) -> bool {
+    let [first, second, ..] = lines else {
+        return false;
+    };
+    if second.starts_with('-')
+        && second.len() > 1
+        && second.bytes().all(|byte| b"- ".contains(&byte))
+    {
+        return second.contains("-  -") || first.chars().count() == second.len();
+    }
+    let has_gap = |line: &str, at: usize| line.chars().skip(at).take(2).eq([' '; 2]);
+    let width = first.trim_end().chars().count().min(WIDTH_MAX);
+    !has_delimiter(first) && (1..width).any(|at| lines.iter().all(|line| has_gap(line, at)))
+}
+
+fn has_delimiter(text: &str) -> bool {
+    text.contains([',', ';', '\t', '|', '"'])
+}
+
+fn is_rule(line: &str) -> bool {
+    line.contains("---") && line.bytes().all(|byte| b"-+|: ".contains(&byte))
+}
+
+fn is_border(line: &str) -> bool {
+    line.starts_with('+') && is_rule(line)
+}
+
+/// Returns the lines that are not empty, with their numbers.
+fn filled(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    (1..).zip(text.lines()).filter(|(_, line)| !line.is_empty())
+}

@@ -1,0 +1,67 @@
+//! Looks for signs that an uploaded file of SQL, in UTF-8, was cut off.
+
+use std::fs::File;
+use std::io::{self, BufReader, Seek as _};
+use std::os::unix::fs::FileExt as _;
+
+use tidemark_protocol::Failure;
+use tidemark_protocol::dump::{
+    EndCheck, FIRST_LINE, TRANSACTION_BEGIN, TRANSACTION_END, cut_off_warning,
+};
+
+use super::encoding::{refused, unreadable};
+
+/// Bytes that are read at a time.
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// Fails if the file, of this length, is a part of one of our exports. Returns a warning if it may be a part of another file.
+pub(super) fn check(mut file: &File, bytes: u64) -> Result<Option<&'static str>, Failure> {
+    let unreadable = |error| unreadable(&error);
+    if lacks_commit(file, bytes).map_err(unreadable)? {
+        let text = "the file is a dump that broke off before its COMMIT: make the dump again";
+        return Err(refused(text.to_owned()));
+    }
+    let checked = EndCheck::file(BufReader::with_capacity(BUFFER_BYTES, file));
+    let checked = checked.and_then(|checked| file.rewind().map(|()| checked));
+    checked
+        .map_err(unreadable)?
+        .map_err(|cut| refused(cut.to_string()))?;
+    let from = bytes.saturating_sub(BUFFER_BYTES as u64);
+    let tail = read(file, bytes, from, BUFFER_BYTES).map_err(unreadable)?;
+    let tail = String::from_utf8_lossy(&tail);
+    if from == 0 {
+        return Ok(cut_off_warning(&tail));
+    }
+    // Only the whole text tells where its statements begin. For a warning, a semicolon at the end of a line will do.
+    let mut ends = tail.match_indices(';').map(|(at, _)| &tail[at + 1..]);
+    let last = ends.rfind(|rest| rest.trim().is_empty() || rest.starts_with(['\r', '\n', ' ']));
+    Ok(cut_off_warning(last.unwrap_or(&tail)))
+}
+
+/// Whether the file begins as an answer to `GET dump` does, and lacks the line that ends a whole one.
+fn lacks_commit(file: &File, bytes: u64) -> io::Result<bool> {
+    let head = [TRANSACTION_BEGIN, FIRST_LINE].concat();
+    if read(file, bytes, 0, head.len())? != head.as_bytes() {
+        return Ok(false);
+    }
+    // Search from the end, where that line is unless statements were added. Pieces overlap by its length.
+    let end = format!("\n{}", TRANSACTION_END.trim_end());
+    for number in (0..bytes.div_ceil(BUFFER_BYTES as u64)).rev() {
+        let from = number * BUFFER_BYTES as u64;
+        let piece = read(file, bytes, from, BUFFER_BYTES + end.len())?;
+        if piece
+            .windows(end.len())
+            .any(|found| found == end.as_bytes())
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Reads `length` bytes, or up to the end of a file that has `bytes`.
+fn read(file: &File, bytes: u64, from: u64, length: usize) -> io::Result<Vec<u8>> {
+    let length = usize::try_from(bytes - from).map_or(length, |left| left.min(length));
+    let mut piece = vec![0; length];
+    file.read_exact_at(&mut piece, from).map(|()| piece)
+}
