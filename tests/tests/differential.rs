@@ -3,11 +3,13 @@
 //! The paths are `query` and `raw` of D1's REST API, the `binding`, Hrana over `http` and over a `socket`, an open
 //! `transaction`, `import` and the piped `shell`. Each is used at the `leader` and at a `replica`, while another client writes
 //! to its own table between the steps. Rows, their order, column names, counts, error codes, error messages and the final
-//! content must be equal. An import reports no rows, so its queries store them in tables.
+//! content must be equal. An import reports no rows, so its queries store them in tables. After each change of the schema the
+//! database must pass `PRAGMA integrity_check`.
 //!
 //! | program | what it does |
 //! |---|---|
 //! | `random` | 120 generated steps: tables, writes, batches and queries |
+//! | `alterations` | 60 generated steps: `ALTER COLUMN`, `ADD COLUMN`, indexes and writes |
 //! | `functions`, `pragmas`, `modules` | uses everything in libSQL's `function_list`, `pragma_list` and `module_list` |
 //! | the files in `differential/scripts/` | a new file there is a new program |
 //! | `repeated` | runs several texts 520 times each, with new parameters |

@@ -2,14 +2,17 @@
 CREATE TABLE t (a)
 ATTACH ':memory:' AS more
 VACUUM INTO ':memory:'
-CREATE TEMP TABLE scratch (a)
-CREATE TEMP VIEW seen AS SELECT 1
-CREATE TABLE temp.scratch (a)
+CREATE TEMP TABLE near (e F32_BLOB(2))
++ CREATE INDEX temp.by_vector ON near (libsql_vector_idx(e))
+SELECT "no column"
+PRAGMA double_quoted_strings
 SELECT 'abc' REGEXP 'b+'
 SELECT length(uuid4())
 SELECT sqrt(4)
 CREATE VIRTUAL TABLE f USING fts5(a)
 DELETE FROM f_data
+CREATE TEMP TABLE f (a)
++ DROP TABLE temp.f
 CREATE TABLE page_content (a)
 CREATE VIRTUAL TABLE page USING fts5(a, content = page_content)
 INSERT INTO page_content VALUES (1)
@@ -24,3 +27,6 @@ SELECT * FROM t
 SELECT * FROM t
 + VACUUM
 PRAGMA journal_mode = DELETE
+CREATE TABLE liked (a, is_x AS (a LIKE 'x%') STORED)
+PRAGMA case_sensitive_like = ON
++ INSERT INTO liked VALUES ('X')

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::Context;
+use rusqlite::config::DbConfig;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error, params_from_iter};
 use tempfile::TempDir;
@@ -143,6 +144,9 @@ fn run(connection: &Connection, statements: &[Statement], atomic: bool) -> Expec
 
 /// Runs a statement, and avoids two faults by which libSQL's copy of the schema differs from the file.
 fn execute_on_true_schema(connection: &Connection, statement: &Statement) -> Result<Answer, Error> {
+    if let Some((table, column)) = statement.altered_column() {
+        return alter_column(connection, statement, table, column);
+    }
     if !statement.begins_with(&["CREATE", "DROP"]) {
         return execute(connection, statement);
     }
@@ -152,6 +156,35 @@ fn execute_on_true_schema(connection: &Connection, statement: &Statement) -> Res
     // A CREATE VIRTUAL TABLE that fails in a transaction stays in the copy, under the next version number. Once another
     // connection has given the file that number, libSQL takes the table for real.
     execute(connection, statement).or_else(|error| read_schema().and(Err(error)))
+}
+
+/// Runs an `ALTER COLUMN` with the updates that libSQL needs for the rows to fit. A node gets there in another way.
+fn alter_column(
+    connection: &Connection,
+    statement: &Statement,
+    table: &str,
+    column: &str,
+) -> Result<Answer, Error> {
+    let enable = |is_on| -> Result<(), Error> {
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, is_on)?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on)?;
+        Ok(())
+    };
+    let update = format!("UPDATE OR ABORT {table} SET {column} = {column}");
+    enable(false)?;
+    connection.execute_batch("SAVEPOINT altering")?;
+    // Rows from before an ADD COLUMN get the old default. If there is no such column, the statement itself says so.
+    let _ = connection.execute_batch(&update);
+    let altered = execute(connection, statement).and_then(|answer| {
+        connection.execute_batch(&format!("REINDEX {table}; {update}; REINDEX {table}"))?;
+        Ok(answer)
+    });
+    if altered.is_err() {
+        connection.execute_batch("ROLLBACK TO altering")?;
+    }
+    connection.execute_batch("RELEASE altering")?;
+    enable(true)?;
+    altered
 }
 
 fn execute(connection: &Connection, statement: &Statement) -> Result<Answer, Error> {

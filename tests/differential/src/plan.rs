@@ -67,6 +67,7 @@ pub(crate) fn round(seed: u64, extent: Extent) -> anyhow::Result<Vec<Job>> {
 
     let mut kinds = vec![
         Kind::Repeated,
+        Kind::Alterations,
         Kind::Functions,
         Kind::Pragmas,
         Kind::Modules,

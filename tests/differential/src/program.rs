@@ -61,6 +61,20 @@ impl Statement {
         self.sql.starts_with("/* several */")
     }
 
+    /// The table and the column of an `ALTER COLUMN`.
+    pub(crate) fn altered_column(&self) -> Option<(&str, &str)> {
+        let (table, rest) = self
+            .sql
+            .strip_prefix("ALTER TABLE ")?
+            .split_once(" ALTER COLUMN ")?;
+        Some((table, rest.split_once(' ')?.0))
+    }
+
+    /// Whether it may change the schema.
+    pub(crate) fn defines(&self) -> bool {
+        self.is_several() || self.begins_with(&["CREATE", "ALTER", "DROP", "REINDEX", "VACUUM"])
+    }
+
     /// Whether SQLite counts the rows that it changes.
     pub(crate) fn changes_rows(&self) -> bool {
         self.begins_with(&["INSERT", "REPLACE", "UPDATE", "DELETE"])

@@ -18,12 +18,15 @@ pub(crate) const OTHER_TABLE: &str = "CREATE TABLE others (id INTEGER PRIMARY KE
 
 /// Steps of a random program.
 const RANDOM_STEPS: usize = 120;
+const ALTERATION_STEPS: usize = 60;
 
 /// A kind of program: generated, read from a script, or built from a list that libSQL gives.
 #[derive(Clone)]
 pub(crate) enum Kind {
     /// Random tables, writes and queries.
     Random,
+    /// Random changes of columns and indexes, between writes.
+    Alterations,
     /// A file of `scripts/`.
     Script(Script),
     /// Calls of every function that libSQL lists.
@@ -44,6 +47,7 @@ impl Kind {
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Random => "random",
+            Self::Alterations => "alterations",
             Self::Script(script) => &script.name,
             Self::Functions => "functions",
             Self::Pragmas => "pragmas",
@@ -65,6 +69,11 @@ impl Kind {
             Self::Random => {
                 let mut generator = Generator::new(rng.fork());
                 let steps = (0..RANDOM_STEPS).map(|_| generator.step());
+                (steps.collect(), 8, false)
+            }
+            Self::Alterations => {
+                let mut generator = Generator::new(rng.fork());
+                let steps = (0..ALTERATION_STEPS).map(|_| generator.alteration());
                 (steps.collect(), 8, false)
             }
             Self::Script(script) => (script.steps(&mut rng), 12, true),

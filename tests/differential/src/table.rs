@@ -44,6 +44,7 @@ pub(crate) enum Rule {
     Changes,
     Codes,
     Undo,
+    AlteredRows,
 }
 
 impl Rule {
@@ -53,6 +54,7 @@ impl Rule {
             Self::Changes => "the count of changed rows",
             Self::Codes => "the code of a general error",
             Self::Undo => "a failure outside of a transaction",
+            Self::AlteredRows => "the rows after alter column",
         }
     }
 }

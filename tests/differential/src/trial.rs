@@ -115,6 +115,7 @@ impl Bench {
         let mut differences = Vec::new();
         write_elsewhere(&oracle, &mut other, &[Statement::new(OTHER_TABLE)]).await?;
         let mut will_move = self.moves;
+        let mut has_defined = false;
         for (at, step) in program.steps.iter().enumerate() {
             // A move would end an open transaction.
             if will_move && at >= program.steps.len() / 2 && oracle.is_autocommit() {
@@ -126,6 +127,14 @@ impl Bench {
                     let found = self.step(path, &mut oracle, &mut client, statements).await;
                     let found = found.with_context(|| format!("run step {at}:\n{step}"))?;
                     differences.extend(found.map(|found| Difference::new(at, statements, found)));
+                    // Another stream checks, so that the client's state stays as it is. It sees a change at its commit.
+                    has_defined |= statements.iter().any(Statement::defines);
+                    if oracle.is_autocommit() && std::mem::take(&mut has_defined) {
+                        let checked = check_integrity(&mut Client::reader(database).await?).await;
+                        checked.with_context(|| {
+                            format!("check the database after step {at}:\n{step}")
+                        })?;
+                    }
                 }
                 Step::Other(statements) if oracle.is_autocommit() => {
                     write_elsewhere(&oracle, &mut other, statements).await?;
@@ -186,6 +195,11 @@ impl Bench {
         let outcome = outcome.with_context(|| format!("no answer in {STEP_WAIT:?}"))??;
 
         let atomic = atomic || self.is_undone_whole(path, oracle, &statements[0], &outcome);
+        let alters = statements.iter().any(|it| it.altered_column().is_some());
+        ensure!(
+            !alters || self.table.applies(path, Rule::AlteredRows),
+            "the table does not say that ALTER COLUMN converts rows"
+        );
         let bound = as_bound(&self.table, path, statements);
         let judge = |expected: Expected| {
             self.count(statements, &expected);
@@ -244,15 +258,7 @@ impl Bench {
         at: usize,
     ) -> anyhow::Result<Option<Difference>> {
         let mut reader = Client::reader(database).await?;
-        // This is not compared, because libSQL's VACUUM damages the list of vector indexes.
-        let check = reader
-            .run(&[Statement::new("PRAGMA integrity_check")], false)
-            .await?;
-        let is_sound = |answers: &Vec<Answer>| answers[0].rows == [[Value::Text("ok".to_owned())]];
-        ensure!(
-            check.as_ref().is_ok_and(is_sound),
-            "the database is damaged: {check:?}"
-        );
+        check_integrity(&mut reader).await?;
         let tables = oracle.texts(CONTENT_QUERIES)?;
         for sql in OTHER_CONTENT.map(str::to_owned).into_iter().chain(tables) {
             let query = [Statement::new(sql)];
@@ -271,6 +277,19 @@ impl Bench {
         let count = statements.len();
         self.statements.fetch_add(count, Ordering::Relaxed);
     }
+}
+
+/// This is not compared, because libSQL's VACUUM damages the list of vector indexes.
+async fn check_integrity(reader: &mut Client) -> anyhow::Result<()> {
+    let check = reader
+        .run(&[Statement::new("PRAGMA integrity_check")], false)
+        .await?;
+    let is_sound = |answers: &Vec<Answer>| answers[0].rows == [[Value::Text("ok".to_owned())]];
+    ensure!(
+        check.as_ref().is_ok_and(is_sound),
+        "the database is damaged: {check:?}"
+    );
+    Ok(())
 }
 
 /// Runs a transaction of the other client on both sides. It must succeed.

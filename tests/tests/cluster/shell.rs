@@ -2,6 +2,7 @@
 
 mod connection;
 mod screen;
+mod sql;
 mod terminal;
 
 use std::path::Path;

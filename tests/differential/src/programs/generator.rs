@@ -74,6 +74,56 @@ impl Generator {
         })
     }
 
+    /// Returns the next step of a program that changes its tables. It never asks for `total_changes()`, which counts the
+    /// oracle's own updates after `ALTER COLUMN`.
+    pub(super) fn alteration(&mut self) -> Step {
+        let choice = self.rng.u8(..12);
+        if choice == 0 {
+            let table = self.rng.usize(..self.tables.len());
+            self.index(table);
+        }
+        Step::one(self.pending.pop().unwrap_or_else(|| match choice {
+            ..6 => self.alter_column(),
+            6 | 7 => self.alter(),
+            8 => self.insert(),
+            9 => self.update(),
+            _ => format!("SELECT * FROM {} ORDER BY k", self.any().name),
+        }))
+    }
+
+    /// Gives a column that is no key another type, collation, default or constraint.
+    fn alter_column(&mut self) -> String {
+        let table = self.any();
+        let rng = &mut self.rng;
+        let names = table.columns.iter().map(|column| &*column.name);
+        let names: Vec<&str> = names
+            .filter(|name| !["k", "g", "p"].contains(name))
+            .collect();
+        let name = one(rng, &names);
+        let kind = one(
+            rng,
+            &[
+                "INT",
+                "REAL",
+                "TEXT",
+                "TEXT COLLATE NOCASE",
+                "NUMERIC",
+                "BLOB",
+            ],
+        );
+        let constraint = match rng.u8(..6) {
+            0 => " UNIQUE".to_owned(),
+            1 => " NOT NULL".to_owned(),
+            2 => format!(" CHECK ({name} <> 12)"),
+            3 | 4 => format!(" DEFAULT {}", value(rng, Class::Any)),
+            _ => String::new(),
+        };
+        format!(
+            "ALTER TABLE {} ALTER COLUMN {name} TO {name} {kind}{constraint}",
+            table.name
+        )
+    }
+
     fn name(&mut self, prefix: &str) -> String {
         self.number += 1;
         format!("{prefix}{}", self.number)
