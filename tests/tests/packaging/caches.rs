@@ -92,6 +92,7 @@ async fn check(sample: &str, base: &str, prepare: fn(&str, &Path, u16) -> Comman
     cache.session_reads_its_own_write().await;
     cache.many_long_polls_reach_the_node_as_one().await;
     cache.stale_answers_are_revalidated().await;
+    cache.kept_answer_shows_its_age().await;
     let streams = check_streams(&cache.base, &cache.roots, "chat", QueryTokens::TOKEN);
     timeout(wait::SOON, streams).await.expect("events in time");
     for log in logs {
@@ -219,6 +220,19 @@ impl Cache {
             (is_new && self.answered(304).await > 0).then_some(())
         })
         .await;
+    }
+
+    /// Otherwise a browser would keep it for its whole lifetime once more, beyond the expiry of its token.
+    async fn kept_answer_shows_its_age(&self) {
+        let path = self.room("attic", &[]);
+        let date = async |path: &str| self.get(path, &[]).await.header("date").map(str::to_owned);
+        let first = date(&path).await;
+        assert!(first.is_some());
+        wait::soon("the next second begins", async || {
+            (date("/health").await != first).then_some(())
+        })
+        .await;
+        assert_eq!(date(&path).await, first);
     }
 
     fn node(&self) -> &Node {

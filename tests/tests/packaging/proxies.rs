@@ -62,6 +62,27 @@ async fn node_works_behind_caddy() {
     .await;
 }
 
+/// Checks the answers of a proxy whose node is down.
+async fn check_outage(base: &str, roots: &Path) {
+    let api = Api::believing(base, roots).undescribed();
+    for route in ["changes", "live?sql=SELECT+1"] {
+        let path = format!("/tidemark/v1/databases/shop/{route}");
+        let ask = async |accept| {
+            let headers = [("accept", accept)];
+            api.send(Method::GET, &path, &headers, "")
+                .await
+                .expect("an answer")
+        };
+        let events = ask("text/event-stream").await;
+        assert_eq!(
+            (events.status, events.header("content-type")),
+            (200, Some("text/event-stream"))
+        );
+        assert_eq!(events.header("access-control-allow-origin"), Some("*"));
+        assert_eq!(ask("application/x-ndjson").await.status, 502);
+    }
+}
+
 /// `prepare` adapts the sample to a folder and a port, and returns the command that runs it.
 async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
     let home = tempfile::tempdir().expect("make a temporary directory");
@@ -71,6 +92,7 @@ async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
     let at_root = sample
         .replace("redir /sql /sql/ 308", "")
         .replace("/sql", "");
+    let mut proxies = Vec::new();
     for (sample, prefix, database) in [(sample, "/sql", "below"), (at_root, "", "root")] {
         let port = free_ports(1);
         let mut command = prepare(&sample, home.path(), port);
@@ -94,8 +116,12 @@ async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
         timeout(wait::SOON, check_streams(&base, &roots, database, ""))
             .await
             .expect("events in time");
+        proxies.push((proxy, base));
     }
     cluster.stop().await;
+    for (_proxy, base) in proxies {
+        check_outage(&base, &roots).await;
+    }
 }
 
 async fn check_transfers(base: &str, roots: &Path, database: &str) {

@@ -36,7 +36,8 @@ use self::stream::{Stream, StreamBody};
 use super::write_timeout::WriteTimeout;
 use super::{ServeConfig, Service, StopSignals};
 use crate::http::admission::discard;
-use crate::http::envelope;
+use crate::http::{cors, envelope};
+use crate::watch::response::invite_retry;
 
 /// A client holds further requests back, or opens another connection.
 const STREAMS_MAX: u32 = 256;
@@ -128,7 +129,13 @@ async fn answer(
     } else {
         let text =
             "This node has too many HTTP/2 streams open: try again later, or use another node";
-        envelope::failure(&Failure::new(FailureKind::Overloaded, text))
+        let failure = Failure::new(FailureKind::Overloaded, text);
+        let mut response = envelope::failure(&failure);
+        response.extensions_mut().insert(failure);
+        if invite_retry(request.headers(), &mut response) {
+            cors::allow_any(&mut response);
+        }
+        response
     };
     if let Some(permit) = response.extensions().get() {
         stream.stay_open(permit);

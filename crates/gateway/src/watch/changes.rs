@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::message::{Message, Messages};
-use super::response::{Framing, last_event_id, refusal, stay_open, streaming};
+use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
 use super::search::{Found, Open, Search, handed_back};
 use super::tokens::{Registration, Throttle};
 use crate::access::Credential;
@@ -61,9 +61,11 @@ pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -
         );
         Ok(stay_open(response, permit, uuid))
     };
-    gateway
+    let mut response = gateway
         .answer_with(&credential, refusal, Route::Changes, &head, work)
-        .await
+        .await;
+    invite_retry(&head.headers, &mut response);
+    response
 }
 
 /// Returns what the request asks for, and whether it wants Debezium's rows without the messages around them.

@@ -19,7 +19,7 @@ use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
 use self::watches::Watches;
 use self::wire::Upgrade;
 use super::message::Message;
-use super::response::{Framing, last_event_id, refusal, stay_open, streaming};
+use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
 use super::search::as_reader;
 use crate::access::Credential;
 use crate::gateway::{Gateway, Shared};
@@ -54,6 +54,7 @@ pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> R
     let mut response = gateway
         .answer_with(&finder, refusal, Route::Live, &head, work)
         .await;
+    invite_retry(&head.headers, &mut response);
     if credential.query().is_some() {
         cors::allow_any(&mut response);
     }

@@ -14,7 +14,7 @@ pub(crate) mod get;
 pub(crate) mod live;
 mod message;
 mod relay;
-mod response;
+pub(crate) mod response;
 mod search;
 pub(crate) mod tokens;
 

@@ -3,10 +3,12 @@
 //! The server asks for more only when the client has taken the last, and cuts off a client that takes nothing.
 
 use std::task::Poll;
+use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
-use axum::http::header::{ACCEPT, CACHE_CONTROL, CONNECTION, CONTENT_TYPE};
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use axum::http::header::{ACCEPT, CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
@@ -23,6 +25,8 @@ use crate::http::{envelope, header};
 
 const EVENTS: &str = "text/event-stream";
 const LINES: &str = "application/x-ndjson";
+/// An `EventSource` that is refused waits at least this long before it tries again.
+const RETRY_WAIT_MIN: Duration = Duration::from_secs(1);
 /// Messages that are ready leave together, up to this size.
 const WRITE_BYTES: usize = 64 << 10;
 
@@ -182,9 +186,36 @@ pub(super) fn refusal(failure: &Failure) -> Response {
     (
         [(CACHE_CONTROL, "no-store")],
         close,
+        Extension(failure.clone()),
         envelope::failure(failure),
     )
         .into_response()
+}
+
+/// Turns a [`refusal`] that may pass into a stream with only that error, if the request asks for server-sent events. An
+/// `EventSource` reconnects after the end of a stream, but gives up for good after any status other than 200.
+///
+/// Returns whether it has changed the response.
+pub(crate) fn invite_retry(request: &HeaderMap, response: &mut Response) -> bool {
+    let status = response.status();
+    let may_pass = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
+    if !may_pass || Framing::accepted(request) != Some(Framing::Events) {
+        return false;
+    }
+    let Some(failure) = response.extensions_mut().remove::<Failure>() else {
+        return false;
+    };
+    let wait = failure.retry_after.unwrap_or_default().max(RETRY_WAIT_MIN);
+    let mut out = format!("retry: {}\n", wait.as_millis()).into_bytes();
+    // By the standard, an event without an id on a new connection makes the client forget its last one.
+    let cursor = last_event_id(request).ok().flatten();
+    Framing::Events.write(&mut out, cursor, &Message::from(failure).into_json());
+    *response.status_mut() = StatusCode::OK;
+    *response.body_mut() = out.into();
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENTS));
+    headers.remove(CONTENT_LENGTH);
+    true
 }
 
 /// Marks a response as one that stays open, and names its database.

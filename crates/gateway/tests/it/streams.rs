@@ -160,6 +160,36 @@ async fn events_resume_at_their_id_and_pass_no_buffer() {
 }
 
 #[tokio::test]
+async fn event_source_is_told_to_come_back_unless_the_refusal_is_final() {
+    let (full, _) = leader(ServeConfig::default(), |config| {
+        config.limits.sockets_max = 1
+    })
+    .await;
+    let _open = open(&full, "", &[]).await;
+    let id = cursor(1).to_string();
+    let headers = [("accept", "text/event-stream"), ("last-event-id", &id)];
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    for path in [CHANGES, "/tidemark/v1/databases/shop/live?sql=SELECT+1"] {
+        let request = client.get(format!("{}{path}", full.base));
+        let request = headers
+            .iter()
+            .fold(request, |it, (name, value)| it.header(*name, *value));
+        let response = in_time(request.send()).await.unwrap();
+        assert_eq!(response.status(), 200);
+        assert_eq!(response.headers()["content-type"], "text/event-stream");
+        let text = in_time(response.text()).await.unwrap();
+        let (fields, error) = text.split_once("data: ").unwrap();
+        assert!(
+            fields.starts_with("retry: ") && fields.ends_with(&format!("\nid: {id}\n")),
+            "{text}"
+        );
+        assert_eq!(error.parse::<Value>().unwrap()["status"], 429);
+    }
+    assert_eq!(open(&full, "", &[]).await.status(), 429);
+    assert_eq!(open(&full, "?format=xml", &headers).await.status(), 400);
+}
+
+#[tokio::test]
 async fn debezium_has_a_line_for_each_row_also_through_a_relay() {
     let (server, script) = leader(ServeConfig::default(), |_| {}).await;
     let replica = Server::replica_of(&server.base).await;
