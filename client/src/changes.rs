@@ -105,6 +105,12 @@ impl<C> Changes<C> {
         self
     }
 
+    /// Asks for messages whose JSON has at most this size. A larger change comes alone. Nodes before 0.3.0 ignore it.
+    pub fn part_bytes(mut self, bytes: u64) -> Self {
+        self.request.part_bytes = Some(bytes);
+        self
+    }
+
     /// Asks for this format, and reads the JSON of each change as a `T`, such as `serde_json::Value`.
     pub fn format<T>(self, format: Format) -> Changes<T> {
         Changes {
@@ -283,6 +289,7 @@ fn call(target: &Target, path: &str, request: &ChangesRequest) -> Call {
         net,
         tables,
         format,
+        part_bytes,
     } = request;
     // Only the query of this URL is used.
     let mut url = Url::parse("query:").expect("a scheme is a URL");
@@ -293,7 +300,8 @@ fn call(target: &Target, path: &str, request: &ChangesRequest) -> Call {
         .extend_pairs((*format == Format::Debezium).then_some(("unwrap", "false")))
         .extend_pairs(tables.as_ref().map(|names| ("tables", names.to_string())))
         .extend_pairs(until.map(|bookmark| ("until", bookmark.to_string())))
-        .extend_pairs(net.then_some(("net", "true")));
+        .extend_pairs(net.then_some(("net", "true")))
+        .extend_pairs(part_bytes.map(|bytes| ("part_bytes", bytes.to_string())));
     let path = format!("{path}?{}", url.query().unwrap_or_default());
     let mut call = target.client().plain(Method::GET, path, Effect::None);
     let lines = HeaderValue::from_static("application/x-ndjson");

@@ -30,7 +30,7 @@ pub enum Change<'a> {
         from: &'a Table,
         to: &'a Table,
     },
-    /// All rows are gone, because they do not fit the new definition. That follows, and then all new rows.
+    /// All rows are gone, because they do not fit the new definition or name. The definition follows, and then all new rows.
     Truncate(&'a Table),
     /// The table is new, or has a new definition. Rows that it has keep their values by position. The last `added` columns are
     /// new, and have their `default` in those rows.

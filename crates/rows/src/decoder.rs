@@ -11,6 +11,7 @@ use crate::error::{Error, Result};
 use crate::node::FILE_HEADER_BYTES;
 use crate::pages::{Pager, Pages};
 use crate::pairing::report_rows;
+use crate::renames;
 use crate::sabotage::{Fault, is_planted};
 use crate::schema::{Layouts, Object, SCHEMA_ROOT, Schema, vector_tables};
 use crate::table_pair::{States, TablePair};
@@ -31,6 +32,8 @@ pub struct Options {
     pub rows_only: bool,
     /// The memory for pairing rows whose key is not the rowid. Less makes huge changes slower, with the same result.
     pub key_bytes_max: usize,
+    /// Take whatever may be a rename for one, as 0.2.0 did. It serves the cursors that have counted those changes.
+    pub guesses_renames: bool,
 }
 
 impl Default for Options {
@@ -39,6 +42,7 @@ impl Default for Options {
             tables: None,
             rows_only: false,
             key_bytes_max: KEY_BYTES_MAX,
+            guesses_renames: false,
         }
     }
 }
@@ -50,6 +54,7 @@ pub struct Decoder {
     options: Options,
     map: PageMap,
     schema: Schema,
+    corrected: Vec<(String, String)>,
 }
 
 impl Decoder {
@@ -108,6 +113,12 @@ impl Decoder {
         self.schema.tables.iter().map(|stored| &*stored.table)
     }
 
+    /// Returns the old and the new name of each table for which the last step would have reported something else with
+    /// [`Options::guesses_renames`].
+    pub fn corrected(&self) -> &[(String, String)] {
+        &self.corrected
+    }
+
     /// Returns the memory that grows with the database.
     pub fn bytes(&self) -> usize {
         self.map.bytes()
@@ -124,6 +135,7 @@ impl Decoder {
             options,
             map: PageMap::default(),
             schema: Schema::default(),
+            corrected: Vec::new(),
         };
         let nothing = Vec::new();
         let (old, new) = (Pager::new(&nothing), Pager::new(pages));
@@ -142,29 +154,48 @@ impl Decoder {
             options,
             map,
             schema,
+            corrected,
         } = self;
-        let mut walk = Walk::new(map, states.old.count.max(states.new.count));
+        corrected.clear();
+        let page_count = states.old.count.max(states.new.count);
+        let mut walk = Walk::new(map, page_count);
         let roots = walk.mark(written);
         let is_schema_written = roots.contains(&SCHEMA_ROOT);
-        let mut next = None;
-        let mut pairs = if is_schema_written || states.old.count == 0 {
+        let next = if is_schema_written || states.old.count == 0 {
             let runs = walk.new_tree(&states.new, SCHEMA_ROOT, None)?;
-            let next = next.insert(read_schema(
+            Some(read_schema(
                 &states.new,
                 &runs,
                 options,
                 schema,
                 &**layouts,
-            )?);
-            let mut pairs = TablePair::all(schema, next, !options.rows_only);
-            for pair in &mut pairs {
-                pair.keeps_rows &= !options.rows_only || pair.reads_alike_by_name();
-            }
-            pairs
+            )?)
         } else {
-            written_tables(schema, &roots)
+            None
         };
+        let mut pairs = match &next {
+            Some(next) => TablePair::all(schema, next, !options.rows_only),
+            None => written_tables(schema, &roots),
+        };
+        if next.is_some() && options.rows_only {
+            for pair in &mut pairs {
+                pair.keeps_rows &= pair.reads_alike_by_name();
+            }
+        }
         TablePair::walk_all(&mut pairs, &mut walk, states)?;
+        if let Some(next) = next.as_ref().filter(|_| !options.guesses_renames) {
+            let schemas = (&*schema, next);
+            *corrected =
+                renames::correct(&mut pairs, schemas, states, &walk, options.key_bytes_max)?;
+        }
+        if !corrected.is_empty() {
+            // The first walk has skipped the pages that the corrected tables share.
+            drop(walk);
+            walk = Walk::new(map, page_count);
+            walk.mark(written);
+            walk.new_tree(&states.new, SCHEMA_ROOT, None)?;
+            TablePair::walk_all(&mut pairs, &mut walk, states)?;
+        }
         if is_schema_written {
             walk.old_tree(&states.old, SCHEMA_ROOT)?;
         }
@@ -259,7 +290,7 @@ fn report_tables(pairs: &[TablePair<'_>], states: &States<'_>, report: Report<'_
                     .len()
                     .saturating_sub(before.layout.columns.len());
             }
-            Some(before) => report(Change::Truncate(before))?,
+            Some(_) => report(Change::Truncate(after))?,
             None => {}
         }
         if before.is_none_or(|before| before.sql != after.sql) {

@@ -18,9 +18,9 @@
 //!
 //! # Modules
 //!
-//! `decoder` has the main path. `schema` reads the tables, and `table_pair` matches those of two states. `walk` finds the cells that
-//! may differ, and `pairing` matches their rows. `node` and `record` know SQLite's file format. `comparison` uses the same parts to
-//! count rows.
+//! `decoder` has the main path. `schema` reads the tables, and `table_pair` matches those of two states, which `renames` checks.
+//! `walk` finds the cells that may differ, and `pairing` matches their rows. `node` and `record` know SQLite's file format.
+//! `comparison` uses the same parts to count rows.
 
 mod change;
 mod comparison;
@@ -31,6 +31,7 @@ mod node;
 mod pages;
 mod pairing;
 mod record;
+mod renames;
 mod sabotage;
 mod schema;
 mod table_pair;

@@ -31,6 +31,8 @@ impl<F: Fn(&str, &str) -> std::result::Result<Layout, String> + Send + Sync> Lay
 
 /// A row of `sqlite_schema`.
 pub(crate) struct Object {
+    /// A rename keeps it.
+    pub(crate) rowid: i64,
     pub(crate) kind: String,
     pub(crate) name: String,
     /// 0 for views, triggers and virtual tables.
@@ -67,6 +69,7 @@ impl Object {
             let root =
                 u32::try_from(root).map_err(|_| corrupt(SCHEMA_ROOT, "a root is no page"))?;
             objects.push(Self {
+                rowid: row.rowid.unwrap_or_default(),
                 kind,
                 name,
                 root,
@@ -124,6 +127,8 @@ pub(crate) struct Stored {
     pub(crate) table: Arc<Table>,
     /// The root of the tree with its rows. If it has no such tree, the roots of all its shadow tables.
     pub(crate) roots: Vec<u32>,
+    /// That of its row in `sqlite_schema`.
+    pub(crate) rowid: i64,
 }
 
 #[derive(Clone, Default)]
@@ -132,6 +137,16 @@ pub(crate) struct Schema {
     pub(crate) tables: Vec<Stored>,
     /// Indexes into `tables`.
     pub(crate) by_root: HashMap<u32, usize>,
+    /// The objects that statements have created, wanted or not.
+    names: Vec<Name>,
+}
+
+/// What [`Schema::statements_since`] needs of an [`Object`].
+#[derive(Clone)]
+struct Name {
+    rowid: i64,
+    name: String,
+    is_table: bool,
 }
 
 impl Schema {
@@ -166,13 +181,18 @@ impl Schema {
                 }
             }
             if is_wanted(object) {
-                tables.push(Stored { table, roots });
+                tables.push(Stored {
+                    table,
+                    roots,
+                    rowid: object.rowid,
+                });
             }
         }
         for object in ordinary.into_values().filter(|object| is_wanted(object)) {
             tables.push(Stored {
                 table: table_of(object)?,
                 roots: vec![object.root],
+                rowid: object.rowid,
             });
         }
         tables.sort_by(|one, other| one.table.name.cmp(&other.table.name));
@@ -180,7 +200,30 @@ impl Schema {
         let by_root = numbered
             .flat_map(|(at, it)| it.roots.iter().map(move |root| (*root, at)))
             .collect();
-        Ok(Self { tables, by_root })
+        let names = objects.iter().filter(|it| !it.is_of_sqlite());
+        let names = names.map(|it| Name {
+            rowid: it.rowid,
+            name: it.name.clone(),
+            is_table: it.kind == "table",
+        });
+        Ok(Self {
+            tables,
+            by_root,
+            names: names.collect(),
+        })
+    }
+
+    /// Returns the fewest statements that can lead from `old` to this schema: one for each new name, and one for each table that is
+    /// gone and cannot have been renamed.
+    pub(crate) fn statements_since(&self, old: &Self) -> usize {
+        let [olds, news] =
+            [old, self].map(|it| -> HashSet<_> { it.names.iter().map(|it| &it.name).collect() });
+        let added = self.names.iter().filter(|it| !olds.contains(&it.name));
+        let renamed = added.clone().filter(|it| it.is_table);
+        let renamed: HashSet<_> = renamed.map(|it| it.rowid).collect();
+        let is_dropped =
+            |it: &&Name| it.is_table && !news.contains(&it.name) && !renamed.contains(&it.rowid);
+        added.count() + old.names.iter().filter(is_dropped).count()
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Stored> {

@@ -28,7 +28,7 @@ pub(crate) struct TablePair<'a> {
     pub(crate) table: &'a Table,
     /// Whether a cell that both have is the same row. If not, the walk gives all rows of both.
     pub(crate) keeps_rows: bool,
-    /// What the walk found, for each root.
+    /// What the last walk found, for each root.
     old_runs: Vec<Runs>,
     new_runs: Vec<Runs>,
 }
@@ -45,8 +45,15 @@ impl<'a> TablePair<'a> {
         }
     }
 
+    pub(crate) fn dropped(old: &'a Stored) -> Self {
+        Self {
+            new: None,
+            ..Self::new(Some(old), old, false)
+        }
+    }
+
     /// Pairs the tables of two schemas, sorted by name. A table is known by its name. With `finds_renames`, a new name continues one
-    /// that is gone if it has the same root and columns.
+    /// that is gone if it has the same root and columns. That is a guess, which [`crate::renames`] checks.
     pub(crate) fn all(old: &'a Schema, new: &'a Schema, finds_renames: bool) -> Vec<Self> {
         let mut continued = HashSet::new();
         let mut pairs = Vec::new();
@@ -75,10 +82,7 @@ impl<'a> TablePair<'a> {
             .tables
             .iter()
             .filter(|it| !continued.contains(&it.table.name));
-        pairs.extend(dropped.map(|it| Self {
-            new: None,
-            ..Self::new(Some(it), it, false)
-        }));
+        pairs.extend(dropped.map(Self::dropped));
         pairs.sort_by_key(|pair| &pair.table.name);
         pairs
     }
@@ -105,6 +109,8 @@ impl<'a> TablePair<'a> {
         let roots =
             |stored: Option<&'a Stored>| stored.into_iter().flat_map(|it| &it.roots).copied();
         for pair in &mut *pairs {
+            pair.old_runs.clear();
+            pair.new_runs.clear();
             let mut old_roots = roots(pair.old.filter(|_| pair.keeps_rows));
             for root in roots(pair.new) {
                 pair.new_runs

@@ -23,7 +23,7 @@ pub use self::choices::{
     Copies, LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCompression,
 };
 pub use self::jurisdiction_store::JurisdictionStore;
-pub use self::quantity::Period;
+pub use self::quantity::{Period, Size};
 pub use self::secret::{Secret, SecretFileError};
 pub use self::settings::Settings;
 pub use self::validation::{Problems, is_base_url};

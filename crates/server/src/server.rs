@@ -326,7 +326,8 @@ impl Setup<'_> {
             .map_or(usize::MAX, |resources| resources.bodies_bytes);
         let (changes, queries) = config.watch();
         let threads = || Arc::clone(&environment.threads);
-        let changes = Changes::new(node.clone(), past, changes, threads(), &mut registry);
+        let clock = Arc::clone(&environment.clock);
+        let changes = Changes::new(node.clone(), past, changes, threads(), clock, &mut registry);
         let queries = Queries::new(node.clone(), threads(), queries, &mut registry);
         let mut gateway = GatewayConfig {
             changes: Some(Arc::new(changes)),

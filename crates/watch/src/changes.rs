@@ -41,6 +41,7 @@ use futures_util::stream::{self, BoxStream, StreamExt as _};
 use prometheus_client::registry::Registry;
 use tidemark_host::Threads;
 use tidemark_protocol::changes::{ChangeSource, ChangeStream, ChangesRequest, Item, Opened};
+use tidemark_protocol::env::Clock;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 
 pub use self::config::ChangesConfig;
@@ -62,9 +63,10 @@ impl Changes {
         past: Option<Arc<dyn Past>>,
         config: ChangesConfig,
         threads: Arc<dyn Threads>,
+        clock: Arc<dyn Clock>,
         registry: &mut Registry,
     ) -> Self {
-        let context = Arc::new(Context::new(copies, past, config, threads));
+        let context = Arc::new(Context::new(copies, past, config, threads, clock));
         context.metrics.register(registry);
         Self { context }
     }

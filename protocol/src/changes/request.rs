@@ -29,6 +29,9 @@ pub struct ChangesRequest {
     pub tables: Option<Tables>,
     /// The form of the changes.
     pub format: Format,
+    /// Asks for messages of at most this size, if that is below the node's own limit. A larger change comes alone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part_bytes: Option<u64>,
 }
 
 impl ChangesRequest {

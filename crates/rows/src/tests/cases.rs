@@ -76,6 +76,88 @@ fn a_table_is_reset_only_if_its_rows_do_not_fit() {
     );
 }
 
+/// Runs each transaction on a database of its own with [`LOGIN`], and compares its changes.
+fn check_each(cases: &[(&str, &str)]) {
+    let snapshot = "schema empty, schema login, r login id=1, r login id=2";
+    for case in cases {
+        check(Options::default(), &[(LOGIN, snapshot), *case]);
+    }
+}
+
+const LOGIN: &str = r#"CREATE TABLE "empty"(x); CREATE TABLE "login"(id INTEGER PRIMARY KEY, name);
+    INSERT INTO login VALUES (1, 'Ada'), (2, 'Bob')"#;
+
+#[test]
+fn a_drop_and_a_creation_are_no_rename() {
+    check_each(&[
+        (
+            "DROP TABLE login; CREATE TABLE colour(id INTEGER PRIMARY KEY, name)",
+            "drop login, schema colour",
+        ),
+        (
+            r#"DROP TABLE login; CREATE TABLE "colour"(id INTEGER PRIMARY KEY, name); INSERT INTO colour VALUES (1, 'red'), (2, 'Bob')"#,
+            "drop login, schema colour, c colour id=1, c colour id=2",
+        ),
+        (
+            "DROP TABLE login; CREATE TABLE colour(id INTEGER PRIMARY KEY, name); INSERT INTO colour VALUES (1, 'red')",
+            "drop login, schema colour, c colour id=1",
+        ),
+        (
+            r#"DROP TABLE empty; CREATE TABLE "other"(x)"#,
+            "drop empty, schema other",
+        ),
+    ]);
+}
+
+#[test]
+fn no_old_value_comes_under_a_new_name() {
+    let again = "truncate login, schema login, c login id=1, c login id=2";
+    check_each(&[
+        (
+            "ALTER TABLE login DROP name; ALTER TABLE login ADD nickname",
+            again,
+        ),
+        (
+            "ALTER TABLE login DROP name; ALTER TABLE login ADD nickname; UPDATE login SET nickname = 'A'",
+            again,
+        ),
+        (
+            "UPDATE login SET name = NULL WHERE id = 1; ALTER TABLE login RENAME name TO nickname",
+            again,
+        ),
+        (
+            "DROP TABLE login; CREATE TABLE login(id INTEGER PRIMARY KEY, nickname)",
+            "truncate login, schema login",
+        ),
+        (
+            "DELETE FROM login WHERE id = 1; ALTER TABLE login RENAME TO person",
+            "rename login person, truncate person, schema person, c person id=2",
+        ),
+    ]);
+}
+
+#[test]
+fn a_rename_that_can_be_told_stays_one() {
+    check_each(&[
+        (
+            "ALTER TABLE empty RENAME TO other",
+            "rename empty other, schema other",
+        ),
+        (
+            "ALTER TABLE empty RENAME TO other; CREATE INDEX by_x ON other(x); DROP TABLE login",
+            "drop login, rename empty other, schema other",
+        ),
+        (
+            "ALTER TABLE login RENAME TO person; ALTER TABLE person ADD age; INSERT INTO person VALUES (3, 'Cy', 9)",
+            "rename login person, schema person+, c person id=3",
+        ),
+        (
+            "ALTER TABLE login RENAME name TO nickname; INSERT INTO login VALUES (3, 'Cy')",
+            "schema login, c login id=3",
+        ),
+    ]);
+}
+
 #[test]
 fn rows_only_turns_changes_of_tables_into_deletes() {
     check(

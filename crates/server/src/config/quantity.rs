@@ -14,7 +14,7 @@ pub struct Period(pub Duration);
 /// A number of bytes: `512`, `64KiB`, `32MiB`, `1GiB`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct Size(pub(crate) u64);
+pub struct Size(pub u64);
 
 /// The text is not a length of time.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -27,7 +27,7 @@ pub struct PeriodError {
 /// The text is not a number of bytes.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is not a number of bytes such as 4096, 64KiB, 32MiB or 1GiB")]
-pub(crate) struct SizeError {
+pub struct SizeError {
     text: String,
 }
 

@@ -107,7 +107,8 @@ impl Producer {
             .await
     }
 
-    pub(super) async fn net(self, header: Header) -> Result<(), Failure> {
+    /// Compares two states. With `guesses_renames` it finds the changes that 0.2.0 found.
+    pub(super) async fn net(self, header: Header, guesses_renames: bool) -> Result<(), Failure> {
         let (past, _turn) = self.past(header.base, self.context.config.wait_max).await?;
         self.context.metrics.replays.inc();
         let old = past.state(self.selection.database, header.base).await?;
@@ -117,7 +118,10 @@ impl Producer {
             let differing = differing_pages(old.hashes(), new.hashes());
             let (old, new) = (pages::of_past(job, &*old), pages::of_past(job, &*new));
             let ChangesRequest { format, tables, .. } = &selection.request;
-            let mut encoder = Encoder::open(&old, *format, tables.as_ref())?;
+            let mut encoder = match guesses_renames {
+                true => Encoder::guessing_renames(&old, *format, tables.as_ref())?,
+                false => Encoder::open(&old, *format, tables.as_ref())?,
+            };
             encoder.advance(&job.context, header, (&old, &new), differing)
         })
         .await

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::buffer::{Buffer, Found};
-use super::catch_up::CatchUp;
+use super::catch_up::{CatchUp, Producer};
 use super::context::{Context, Stop, interrupted};
 use super::entry::{Entry, Header};
 use super::metrics::Share;
@@ -142,6 +142,12 @@ impl Consumer {
         {
             return Err(lost(until.into()));
         }
+        if self.selection.counts_guessed_renames(&entry, self.cursor) {
+            let work = |task: Producer| task.net(entry.header, true);
+            self.catch_up = Some(CatchUp::spawn(&self.context, &self.selection, work));
+            self.made.clear();
+            return Ok(None);
+        }
         self.selection.begin(entry, self.cursor).map(Some)
     }
 
@@ -158,7 +164,7 @@ impl Consumer {
             CatchUp::spawn(context, selection, |task| task.past_snapshot(at))
         } else if let Some(until) = net_until {
             let header = Header::between(at, until.claimed());
-            CatchUp::spawn(context, selection, |task| task.net(header))
+            CatchUp::spawn(context, selection, |task| task.net(header, false))
         } else {
             match buffer.borrow().after(at) {
                 Found::Entry(entry) if selection.can_share(entry) => {

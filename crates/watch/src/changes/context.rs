@@ -8,6 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tidemark_engine::View;
 use tidemark_host::{Threads, on_thread};
 use tidemark_protocol::changes::Forward;
+use tidemark_protocol::env::Clock;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, with_causes};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -32,6 +33,7 @@ pub(super) struct Context {
     pub(super) replays: Turns,
     pub(super) snapshots: Turns,
     pub(super) heartbeats: Heartbeats,
+    pub(super) clock: Arc<dyn Clock>,
     threads: Arc<dyn Threads>,
 }
 
@@ -41,6 +43,7 @@ impl Context {
         past: Option<Arc<dyn Past>>,
         config: ChangesConfig,
         threads: Arc<dyn Threads>,
+        clock: Arc<dyn Clock>,
     ) -> Self {
         let metrics = Metrics::default();
         Self {
@@ -60,6 +63,7 @@ impl Context {
             metrics,
             heartbeats: Heartbeats::every(config.heartbeat),
             config,
+            clock,
             threads,
         }
     }

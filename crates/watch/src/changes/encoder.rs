@@ -24,7 +24,24 @@ impl Encoder {
         format: Format,
         tables: Option<&Tables>,
     ) -> Result<Self, Failure> {
-        let walk = Decoder::open(state, layouts(), options(format, tables));
+        Self::with(state, format, options(format, tables))
+    }
+
+    /// Like [`Self::open`], but gives the changes that 0.2.0 gave.
+    pub(super) fn guessing_renames(
+        state: &dyn Pages,
+        format: Format,
+        tables: Option<&Tables>,
+    ) -> Result<Self, Failure> {
+        let options = Options {
+            guesses_renames: true,
+            ..options(format, tables)
+        };
+        Self::with(state, format, options)
+    }
+
+    fn with(state: &dyn Pages, format: Format, options: Options) -> Result<Self, Failure> {
+        let walk = Decoder::open(state, layouts(), options);
         let walk = walk.map_err(|error| failure(&error))?;
         Ok(Self { walk, format })
     }
@@ -37,9 +54,11 @@ impl Encoder {
         (old, new): (&dyn Pages, &dyn Pages),
         written: impl IntoIterator<Item = PageNo>,
     ) -> Result<Entry, Failure> {
-        encode(context, header, self.format, |sink| {
+        let mut entry = encode(context, header, self.format, |sink| {
             self.walk.advance(old, new, written, sink)
-        })
+        })?;
+        entry.corrected = self.walk.corrected().to_vec();
+        Ok(entry)
     }
 
     /// Moves on to `new` without an entry.
@@ -96,10 +115,14 @@ fn failure(error: &Error) -> Failure {
 
 fn encode(
     context: &Context,
-    header: Header,
+    mut header: Header,
     format: Format,
     walk: impl FnOnce(&mut dyn Sink) -> Result<(), Error>,
 ) -> Result<Entry, Failure> {
+    if format == Format::Debezium {
+        // Debezium requires a time. Rows that no single commit wrote have the time at which they are read.
+        header.ts_ms.get_or_insert_with(|| context.clock.unix_ms());
+    }
     let mut entry = EntryBuilder::new(context, header);
     let mut pushed = Ok(());
     let walked = walk(&mut |change: Change<'_>| {

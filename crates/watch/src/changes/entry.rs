@@ -11,7 +11,7 @@ use tidemark_protocol::{Failure, FailureKind, Position, RequestId};
 use super::context::{Context, overloaded, unwritable};
 use super::metrics::Share;
 
-/// A message consists of whole runs, so it is nearly full with this many.
+/// A run is read and checked as a whole, so it has only this fraction of a part.
 const RUNS_PER_PART: usize = 16;
 /// A file takes about this many parts, which keeps it below the limit of a [`Spill`].
 const PARTS_PER_FILE: usize = 1024;
@@ -47,6 +47,8 @@ pub(super) struct Entry {
     pub(super) runs: Vec<Run>,
     /// The old and the new name of each renamed table.
     pub(super) renames: Vec<(String, String)>,
+    /// The same for each table whose changes differ from those of 0.2.0, which guessed renames.
+    pub(super) corrected: Vec<(String, String)>,
     /// What it counts for in memory. A spooled entry counts as one part, which bounds the open files.
     pub(super) bytes: usize,
     /// One piece of memory, or mapped files.
@@ -97,6 +99,7 @@ impl<'c> EntryBuilder<'c> {
                 header,
                 runs: Vec::with_capacity(1),
                 renames: Vec::new(),
+                corrected: Vec::new(),
                 bytes: 0,
                 bodies: Vec::with_capacity(1),
                 spooled: None,

@@ -44,12 +44,29 @@ impl Selection {
         renames.all(|(from, to)| self.has(from) == self.has(to))
     }
 
+    /// Whether a node of 0.2.0 has sent the beginning of this entry, and found other changes in it. The rest must be those too.
+    pub(super) fn counts_guessed_renames(&self, entry: &Entry, cursor: Cursor) -> bool {
+        let plain = Inside::check_of(entry.header.next);
+        cursor.inside.is_some_and(|it| it.state_check == plain) && self.state_check(entry) != plain
+    }
+
+    /// Returns the check of the state that an entry leads to. It is inverted if the changes differ from those of 0.2.0, so that a
+    /// count of one kind is never taken for one of the other.
+    fn state_check(&self, entry: &Entry) -> u32 {
+        let check = Inside::check_of(entry.header.next);
+        let mut corrected = entry.corrected.iter();
+        match corrected.any(|(from, to)| self.has(from) && self.has(to)) {
+            true => !check,
+            false => check,
+        }
+    }
+
     /// Begins to read the entry that follows a cursor.
     pub(super) fn begin(&self, entry: Arc<Entry>, cursor: Cursor) -> Result<Reading, Failure> {
         let total = self.runs(&entry).map(|run| run.count).sum();
         let mut sent = 0;
         if let Some(inside) = cursor.inside {
-            if inside.state_check != Inside::check_of(entry.header.next) {
+            if inside.state_check != self.state_check(&entry) {
                 return Err(lost(cursor));
             }
             sent = inside.count.try_into().unwrap_or(usize::MAX);
@@ -64,14 +81,14 @@ impl Selection {
     }
 
     /// Returns the cursor after `count` changes of an entry that has more.
-    pub(super) fn inside(&self, header: &Header, count: usize) -> Cursor {
+    pub(super) fn inside(&self, header: &Header, count: usize, state_check: u32) -> Cursor {
         Cursor {
             bookmark: self.bookmark(header.base),
             inside: Some(Inside {
                 is_snapshot: header.is_snapshot(),
                 count: count as u64,
                 request_check: self.request.check(),
-                state_check: Inside::check_of(header.next),
+                state_check,
             }),
         }
     }
@@ -80,12 +97,12 @@ impl Selection {
     pub(super) fn part(&self, reading: &Reading) -> Result<(Cursor, usize, Vec<u8>), Failure> {
         let Reading { entry, total, sent } = reading;
         let header = &entry.header;
-        let (runs, bytes) = self.next_runs(reading);
-        let count = runs.iter().map(|(run, skipped)| run.count - skipped).sum();
+        let (lines, bytes) = self.next_lines(reading)?;
+        let (count, state_check) = (lines.len(), self.state_check(entry));
         let bookmark = self.bookmark(header.next);
         let cursor_after = |count| match count == *total {
             true => Cursor::from(bookmark),
-            false => self.inside(header, count),
+            false => self.inside(header, count, state_check),
         };
         let cursor = cursor_after(sent + count);
         let mut out = Vec::with_capacity(bytes);
@@ -97,20 +114,14 @@ impl Selection {
             cursor.inside.is_none(),
         );
         let envelope = self.envelope(header);
-        let mut order = *sent;
-        for (run, skipped) in runs {
-            let all = entry.read(run)?;
-            let lines = all.split_inclusive(|byte| *byte == b'\n');
-            if let Some((source, rest)) = &envelope {
-                for line in lines.skip(skipped) {
-                    order += 1;
+        for (order, line) in (sent + 1..).zip(lines) {
+            out.extend_from_slice(line);
+            match &envelope {
+                Some((source, rest)) => {
                     let cursor = cursor_after(order);
-                    out.extend_from_slice(&line[..line.len() - 1]);
                     put(&mut out, format_args!("{source}{cursor}{rest}{order}}}}},"));
                 }
-            } else {
-                let rest = &all[lines.take(skipped).map(<[u8]>::len).sum()..];
-                out.extend(rest.iter().map(|&it| if it == b'\n' { b',' } else { it }));
+                None => out.push(b','),
             }
         }
         out.pop_if(|last| *last == b',');
@@ -118,27 +129,33 @@ impl Selection {
         Ok((cursor, count, out))
     }
 
-    /// Returns the runs of the next message, each with the number of its changes that were sent before, and the message's size.
-    fn next_runs<'e>(&self, reading: &'e Reading) -> (Vec<(&'e Run, usize)>, usize) {
+    /// Returns the changes of the next message, and a bound of its size. They depend only on the first of them and on the size
+    /// that is allowed, so a consumer that resumes gets the same message again.
+    fn next_lines<'e>(&self, reading: &'e Reading) -> Result<(Vec<&'e [u8]>, usize), Failure> {
         let added_bytes = match self.request.format {
-            Format::Tidemark => 0,
+            Format::Tidemark => ",".len(),
             Format::Debezium => ENVELOPE_BYTES + self.name.len(),
         };
-        let (mut runs, mut bytes) = (Vec::new(), FRAME_BYTES);
+        let asked = self.request.part_bytes.and_then(|it| it.try_into().ok());
+        let bytes_max = self.part_bytes.min(asked.unwrap_or(usize::MAX));
+        let (mut lines, mut bytes) = (Vec::new(), FRAME_BYTES);
         let mut skipped = reading.sent;
         for run in self.runs(&reading.entry) {
             if skipped >= run.count {
                 skipped -= run.count;
                 continue;
             }
-            let more = run.range.len() + run.count * added_bytes;
-            if bytes + more > self.part_bytes && !runs.is_empty() {
-                break;
+            let all = reading.entry.read(run)?.split(|byte| *byte == b'\n');
+            for line in all.take(run.count).skip(std::mem::take(&mut skipped)) {
+                let more = line.len() + added_bytes;
+                if bytes + more > bytes_max && !lines.is_empty() {
+                    return Ok((lines, bytes));
+                }
+                bytes += more;
+                lines.push(line);
             }
-            bytes += more;
-            runs.push((run, std::mem::take(&mut skipped)));
         }
-        (runs, bytes)
+        Ok((lines, bytes))
     }
 
     /// Returns the text of Debezium's envelope before a row's cursor, and between that and its number.

@@ -16,6 +16,7 @@ use tidemark_checker::Mirror;
 use tidemark_engine::Stamp;
 use tidemark_host::Threads;
 use tidemark_protocol::changes::{ChangeSource as _, ChangeStream, Cursor, Forward, Item, Opened};
+use tidemark_protocol::env::Clock;
 use tidemark_protocol::render::{Renderer, RowShape, ServedBy};
 use tidemark_protocol::{Bookmark, Failure, FailureKind, Position, RequestId, Seq};
 use tokio::time::sleep;
@@ -31,6 +32,17 @@ struct Inline;
 impl Threads for Inline {
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         job();
+    }
+}
+
+/// The time on every node's clock. It is after all commits.
+const NOW_MS: u64 = 1_797_000_060_000;
+
+struct StoppedClock;
+
+impl Clock for StoppedClock {
+    fn unix_ms(&self) -> u64 {
+        NOW_MS
     }
 }
 
@@ -81,7 +93,8 @@ impl Fixture {
         config.part_bytes = 4096;
         adjust(&mut config);
         let (node, past) = (self.node.clone(), past.map(|past| past.clone() as _));
-        let changes = Changes::new(node.clone(), past, config, threads, &mut Default::default());
+        let (clock, registry) = (Arc::new(StoppedClock), &mut Default::default());
+        let changes = Changes::new(node.clone(), past, config, threads, clock, registry);
         Server { changes, node }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use tidemark_protocol::changes::{ChangesRequest, Cursor, Forward, Since};
+use tidemark_protocol::changes::{ChangesRequest, Cursor, Forward, Inside, Since};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Freshness, OnMiss, Position, ReadContract,
 };
@@ -119,7 +119,7 @@ impl Consumer {
 }
 
 fn before_snapshot(selection: &Selection, at: Position) -> Cursor {
-    selection.inside(&Header::between(at, at), 0)
+    selection.inside(&Header::between(at, at), 0, Inside::check_of(at))
 }
 
 /// Verifies a bookmark, and waits for it as a read does. That does not compare the checksum of an older state.

@@ -4,6 +4,8 @@ use futures_util::FutureExt as _;
 use tidemark_protocol::{BookmarkKey, DatabaseId};
 use tokio::time::Instant;
 
+use tidemark_protocol::changes::Inside;
+
 use super::*;
 use crate::changes::buffer::{Buffer, Found};
 use crate::changes::entry::{EntryBuilder, Header};
@@ -42,6 +44,52 @@ async fn table_that_is_renamed_into_the_selection_comes_with_its_rows() {
         Vec::from_iter(changes.iter().map(|it| &it["op"])),
         ["schema", "c", "c", "drop"]
     );
+}
+
+/// 0.2.0 took the dropped column for a renamed one, and sent `schema` and an update for each row.
+#[tokio::test(start_paused = true)]
+async fn cursor_of_0_2_0_inside_a_guessed_rename_gets_the_rest_of_those_changes() {
+    let fixture = Fixture::with_table();
+    let server = fixture.voter(|config| config.part_bytes = 1);
+    let since = fixture.insert(2);
+    let mut live = server.open(json!({"since": since})).await;
+    let migrated = fixture.write("ALTER TABLE t DROP v; ALTER TABLE t ADD w");
+    let end = fixture.write("DELETE FROM t WHERE k = 1");
+    let ops =
+        |messages: &[String]| Vec::from_iter(changes(messages).iter().map(|it| it["op"].clone()));
+    let messages = live.read_to(end).await;
+    assert_eq!(ops(&messages), ["truncate", "schema", "c", "c", "d"]);
+
+    let first: Json = messages[0].parse().unwrap();
+    let new: Cursor = first["cursor"].as_str().unwrap().parse().unwrap();
+    let mut old = new;
+    old.inside.as_mut().unwrap().state_check = Inside::check_of(migrated.claimed());
+    for server in [server, fixture.voter(|_| ())] {
+        for (cursor, rest) in [
+            (new, &["schema", "c", "c", "d"][..]),
+            (old, &["u", "u", "d"]),
+        ] {
+            let mut client = server.open(json!({"since": cursor})).await;
+            assert_eq!(ops(&client.read_to(end).await), rest);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_have_the_size_that_is_asked_for_and_are_cut_alike_after_resuming() {
+    let fixture = Fixture::with_table();
+    let server = fixture.voter(|config| config.part_bytes = 1 << 20);
+    let since = fixture.node.bookmark();
+    let end = fixture.insert(40);
+    for format in ["tidemark", "debezium"] {
+        let request = |since: &Json| json!({"since": since, "format": format, "part_bytes": 2000});
+        let messages = server.open(request(&json!(since))).await.read_to(end).await;
+        assert_eq!(changes(&messages).len(), 40);
+        assert!(messages.iter().all(|it| it.len() <= 2000), "{messages:?}");
+        let first: Json = messages[0].parse().unwrap();
+        let mut resumed = server.open(request(&first["cursor"])).await;
+        assert_eq!(resumed.read_to(end).await, messages[1..]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

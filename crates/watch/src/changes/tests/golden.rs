@@ -56,3 +56,19 @@ async fn debezium_has_booleans_where_a_column_is_declared_so() {
         assert!(text.contains(row), "{text}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn every_row_of_debezium_has_a_time() {
+    let fixture = Fixture::with_table();
+    let server = fixture.voter(|_| ());
+    let (first, end) = (fixture.insert(1), fixture.insert(1));
+    for (mut request, ts_ms) in [
+        (json!({"since": "snapshot"}), NOW_MS),
+        (json!({"since": first, "until": end, "net": true}), NOW_MS),
+        (json!({"since": first}), 1_797_000_000_000),
+    ] {
+        request["format"] = "debezium".into();
+        let rows = changes(&server.open(request).await.read_to(end).await);
+        assert_eq!([&rows[0]["ts_ms"], &rows[0]["source"]["ts_ms"]], [ts_ms; 2]);
+    }
+}

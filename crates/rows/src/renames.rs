@@ -1,0 +1,114 @@
+//! Checks the guess that a table or a column with a new name was renamed.
+//!
+//! A table that is created after a drop gets the old one's root page, and a column that is added after a drop gets the old one's
+//! place. Two states also do not show whether a row changed before a rename or after it. So:
+//!
+//! - Old rows continue under a new name only if all of them are still there, unchanged. Otherwise the table is sent again. No
+//!   `before` can then show a row or a value under a name that it never had.
+//! - A table is reported as renamed only if that can be told: it has kept its rows, or the schema's version has grown too little for a
+//!   drop and a creation. Otherwise the old table is dropped and the new one created, which gives the same state in both cases.
+
+use tidemark_protocol::sql::tokens;
+
+use crate::change::Change;
+use crate::error::{Error, Result};
+use crate::node::Node;
+use crate::pages::u32_at;
+use crate::pairing::report_rows;
+use crate::schema::{SCHEMA_ROOT, Schema, Stored};
+use crate::table_pair::{States, TablePair};
+use crate::walk::Walk;
+
+/// Where page 1 has the schema's version. Each statement that changes the schema adds one.
+const SCHEMA_VERSION_AT: usize = 40;
+
+/// Corrects the pairs, which must then be walked again. Returns the old and the new name of each table that it has corrected.
+pub(crate) fn correct(
+    pairs: &mut Vec<TablePair<'_>>,
+    (old_schema, new_schema): (&Schema, &Schema),
+    states: &States<'_>,
+    walk: &Walk<'_>,
+    key_bytes_max: usize,
+) -> Result<Vec<(String, String)>> {
+    let (mut corrected, mut dropped) = (Vec::new(), Vec::new());
+    let mut is_shortest = None;
+    for pair in pairs.iter_mut().filter(|pair| pair.keeps_rows) {
+        let (Some(old), Some(new)) = (pair.old, pair.new) else {
+            continue;
+        };
+        let has_new_name = old.table.name != new.table.name;
+        let mut columns = (old.table.layout.columns.iter()).zip(&new.table.layout.columns);
+        if !has_new_name && columns.all(|(old, new)| old.name == new.name) {
+            continue;
+        }
+        let has_all_rows = has_all_old_rows(pair, states, walk, key_bytes_max)?;
+        let is_same_table = if !has_new_name {
+            true
+        } else if old.rowid != new.rowid {
+            false
+        } else if has_all_rows && !is_empty(old, states)? {
+            // A restore may undo a rename.
+            has_quoted_name(new) || has_quoted_name(old)
+        } else {
+            if is_shortest.is_none() {
+                is_shortest = Some(statements(states)? == new_schema.statements_since(old_schema));
+            }
+            has_quoted_name(new) && is_shortest == Some(true)
+        };
+        if !is_same_table {
+            dropped.push(TablePair::dropped(old));
+            *pair = TablePair::new(None, new, false);
+        } else if !has_all_rows && new.table.has_rows() {
+            pair.keeps_rows = false;
+        } else {
+            continue;
+        }
+        corrected.push((old.table.name.clone(), new.table.name.clone()));
+    }
+    pairs.append(&mut dropped);
+    pairs.sort_by_key(|pair| &pair.table.name);
+    Ok(corrected)
+}
+
+fn has_all_old_rows(
+    pair: &TablePair<'_>,
+    states: &States<'_>,
+    walk: &Walk<'_>,
+    key_bytes_max: usize,
+) -> Result<bool> {
+    if !pair.table.has_rows() {
+        return Ok(!pair.is_touched(states)?);
+    }
+    let (old, new) = pair.rows(states);
+    let mut stop_at_old_row = |change: Change<'_>| match matches!(change, Change::Create(_)) {
+        true => Ok(()),
+        false => Err(Error::Stopped),
+    };
+    match report_rows(old, new, Some(walk), key_bytes_max, &mut stop_at_old_row) {
+        Err(Error::Stopped) => Ok(false),
+        outcome => outcome.map(|()| true),
+    }
+}
+
+fn is_empty(old: &Stored, states: &States<'_>) -> Result<bool> {
+    for root in &old.roots {
+        let node = Node::read(&states.old, *root)?;
+        if !node.is_leaf || node.cell_count > 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// `RENAME TO` always writes the name in double quotes.
+fn has_quoted_name(stored: &Stored) -> bool {
+    let mut words = tokens(&stored.table.sql).skip_while(|word| !word.is("TABLE"));
+    words.nth(1).is_some_and(|name| name.text.starts_with('"'))
+}
+
+/// Returns how many statements have changed the schema between the states.
+fn statements(states: &States<'_>) -> Result<usize> {
+    let old = u32_at(&*states.old.get(SCHEMA_ROOT)?, SCHEMA_VERSION_AT);
+    let new = u32_at(&*states.new.get(SCHEMA_ROOT)?, SCHEMA_VERSION_AT);
+    Ok(new.wrapping_sub(old) as usize)
+}
