@@ -5,6 +5,8 @@
 
 mod cursor_file;
 mod lines;
+mod message_id;
+mod source;
 mod webhook;
 
 use std::io::ErrorKind;
@@ -13,22 +15,20 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::value::RawValue;
-use tidemark_client::{
-    ChangeEvent, ChangeStream, Cursor, Database, Error, FailureKind, Moment, SessionStart, Since,
-};
+use tidemark_client::{ChangeEvent, ChangeSet, Cursor, Moment, Since};
 use tidemark_protocol::Bookmark;
 use tidemark_protocol::changes::{Format, Message, Tables};
+use tidemark_server::config::Size;
 use tokio::time::{Instant, sleep_until};
 
 use self::cursor_file::CursorFile;
-use self::webhook::Webhook;
+use self::message_id::message_id;
+use self::source::{Range, Source};
+use self::webhook::{Posted, Webhook};
 use super::transfer::Target;
 use crate::moment;
-use crate::output::named;
 use crate::terminal::note;
 
-/// The command fails if no node answers at first for this long. Later it waits without end.
-const CONNECT_WAIT: Duration = Duration::from_secs(10);
 /// The shortest time between two saves of the cursor of printed lines. A sync for each line could not keep up with a database.
 const SAVE_EVERY: Duration = Duration::from_millis(200);
 
@@ -64,6 +64,9 @@ pub(crate) struct Args {
     /// File with the secret that signs posts [default: the variable TIDEMARK_WEBHOOK_SECRET]
     #[arg(long, value_name = "FILE", requires = "post")]
     secret_file: Option<PathBuf>,
+    /// Post a larger transaction in parts of at most this size; it is halved if the receiver answers 413
+    #[arg(long, value_name = "BYTES", requires = "post", default_value = "64KiB")]
+    post_size: Size,
 }
 
 fn parse_since(text: &str) -> anyhow::Result<Since> {
@@ -75,6 +78,9 @@ fn parse_since(text: &str) -> anyhow::Result<Since> {
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    let names = args.tables.iter().flat_map(Tables::names);
+    let tables = (!args.tables.is_empty()).then(|| Tables::new(names));
+    let tables = tables.transpose().context("--tables")?;
     let webhook = |url| Webhook::new(url, args.secret_file.as_deref());
     let mut consumer = Consumer {
         webhook: args.post.clone().map(webhook).transpose()?,
@@ -82,6 +88,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         unsaved: None,
         net_end: None,
         save_at: Instant::now(),
+        part_bytes: args.post.is_some().then_some(args.post_size.0),
     };
     let stop = tidemark_server::stop_token().context("listen for signals")?;
     let outcome = tokio::select! {
@@ -91,7 +98,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             None => Ok(()),
         },
         error = lines::closed(), if args.post.is_none() => Err(error.into()),
-        outcome = consumer.run(&args) => outcome,
+        outcome = consumer.run(&args, tables) => outcome,
     };
     let cause = outcome.as_ref().err().and_then(|it| it.downcast_ref());
     if cause.map(std::io::Error::kind) == Some(ErrorKind::BrokenPipe) {
@@ -113,25 +120,31 @@ struct Consumer {
     /// The end of the net change whose last part is still to come.
     net_end: Option<Bookmark>,
     save_at: Instant,
+    /// The size of a post.
+    part_bytes: Option<u64>,
 }
 
 impl Consumer {
-    async fn run(&mut self, args: &Args) -> anyhow::Result<()> {
+    async fn run(&mut self, args: &Args, tables: Option<Tables>) -> anyhow::Result<()> {
         if self.file.is_some() && self.webhook.is_none() {
             lines::end_cut_line().context("write to standard output")?;
         }
+        let source = Source::connect(args).await?;
         // An interrupted net change must reach its own end first. `--until now` is a later one by now.
         self.net_end = self.file.as_ref().and_then(CursorFile::net_end);
-        if self.net_end.is_some() {
-            self.follow(args).await?;
+        if let (Some(end), Some(cursor)) = (self.net_end, self.saved()) {
+            let range = Range {
+                since: cursor.into(),
+                until: Some(end),
+                net: true,
+                tables: tables.clone(),
+                adds_tables: false,
+            };
+            self.follow(&source, range).await?;
             self.save()?;
         }
-        self.follow(args).await
-    }
-
-    async fn follow(&mut self, args: &Args) -> anyhow::Result<()> {
-        let saved = self.file.as_ref().and_then(CursorFile::cursor);
-        if let (None, Some(path)) = (saved, &args.cursor_file)
+        self.add_tables(&source, tables.as_ref()).await?;
+        if let (None, Some(path)) = (self.saved(), &args.cursor_file)
             && path.exists()
         {
             note!(
@@ -140,8 +153,63 @@ impl Consumer {
                 args.since
             );
         }
-        let mut stream = open(args, saved.map_or(args.since, Since::from), self.net_end).await?;
-        let is_net = args.net || self.net_end.is_some();
+        let since = self.saved().map_or(args.since, Since::from);
+        let range = source.range(since, tables).await?;
+        self.follow(&source, range).await
+    }
+
+    fn saved(&self) -> Option<Cursor> {
+        self.file.as_ref()?.cursor()
+    }
+
+    /// Sends a snapshot of the tables that the saved cursor has not followed, in the cursor's state.
+    async fn add_tables(
+        &mut self,
+        source: &Source<'_>,
+        wanted: Option<&Tables>,
+    ) -> anyhow::Result<()> {
+        let had = self.file.as_ref().and_then(CursorFile::tables);
+        let (Some(cursor), Some(had)) = (self.saved(), had) else {
+            return Ok(());
+        };
+        let mut names = match wanted {
+            Some(wanted) => wanted.names().map(str::to_owned).collect(),
+            None => source.tables_at(cursor.bookmark).await?,
+        };
+        names.retain(|name| !had.contains(name));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let added = Tables::new(names).context("the added tables: add fewer at a time")?;
+        // Another count than that of an interrupted snapshot of these tables cannot be continued.
+        ensure!(
+            cursor.inside.is_none() || source.is_in_snapshot_of(cursor, &added),
+            "cannot add the tables {added} while the saved cursor is inside a transaction or a snapshot: \
+             run the command with the flags of its last run and --until now first"
+        );
+        note!("sending the rows of the added tables first: {added}");
+        let range = Range {
+            since: cursor.inside.map_or(Since::Snapshot, |_| cursor.into()),
+            until: Some(cursor.bookmark),
+            net: false,
+            tables: Some(added),
+            adds_tables: true,
+        };
+        if let Some(file) = &mut self.file {
+            file.expect_tables(wanted.cloned());
+        }
+        self.follow(source, range).await?;
+        self.save()
+    }
+
+    async fn follow(&mut self, source: &Source<'_>, mut range: Range) -> anyhow::Result<()> {
+        let mut stream = source.open(&range, self.part_bytes).await?;
+        if !range.adds_tables {
+            source.warn_of_missing(range.tables.as_ref()).await;
+            if let Some(file) = &mut self.file {
+                file.save_tables(range.tables.clone())?;
+            }
+        }
         let mut is_stale = false;
         loop {
             if self.webhook.is_some() || self.save_at <= Instant::now() {
@@ -155,7 +223,7 @@ impl Consumer {
             };
             let stays_stale =
                 matches!(&event, Some(Ok(ChangeEvent::Changes(it))) if it.stale.is_some());
-            let cursor = match event.transpose().map_err(|error| explain(error, args))? {
+            let cursor = match event.transpose().map_err(|error| source.explain(error))? {
                 None => return Ok(()),
                 Some(ChangeEvent::Stale(reason)) => {
                     note!("changes are delayed: {reason}");
@@ -163,22 +231,24 @@ impl Consumer {
                     continue;
                 }
                 Some(ChangeEvent::Heartbeat(cursor)) => cursor,
+                // The added tables do not exist yet.
+                Some(ChangeEvent::Changes(it)) if range.adds_tables && it.changes.is_empty() => {
+                    it.cursor
+                }
                 Some(ChangeEvent::Changes(event)) => {
                     let cursor = event.cursor;
                     let net_end =
-                        (is_net && !event.last && !event.snapshot).then_some(event.bookmark);
-                    match (&self.webhook, args.format) {
-                        (Some(webhook), _) => {
-                            let body = serde_json::to_vec(&Message::Changes(event))?;
-                            webhook.post(&cursor.to_string(), body.into()).await?;
-                        }
-                        (None, Format::Tidemark) => lines::print(&[Message::Changes(event)])?,
-                        (None, Format::Debezium) => lines::print(&event.changes)?,
+                        (range.net && !event.last && !event.snapshot).then_some(event.bookmark);
+                    if !self.deliver(event, &range, source.format()).await? {
+                        drop(stream);
+                        stream = source.open(&range, self.part_bytes).await?;
+                        continue;
                     }
                     self.net_end = net_end;
                     cursor
                 }
             };
+            range.since = cursor.into();
             self.unsaved = Some(cursor);
             if !stays_stale && std::mem::take(&mut is_stale) {
                 note!("the stream continues");
@@ -186,9 +256,50 @@ impl Consumer {
         }
     }
 
+    /// Prints or posts the message that follows `range.since`. Returns false if it must be asked for again, in smaller parts.
+    async fn deliver(
+        &mut self,
+        event: ChangeSet<RawChange>,
+        range: &Range,
+        format: Format,
+    ) -> anyhow::Result<bool> {
+        let (Some(webhook), Some(part_bytes)) = (&self.webhook, self.part_bytes) else {
+            match format {
+                Format::Tidemark => lines::print(&[Message::Changes(event)])?,
+                Format::Debezium => lines::print(&event.changes)?,
+            }
+            return Ok(true);
+        };
+        let id = message_id(&event, range, format)?;
+        let (cursor, count) = (event.cursor, event.changes.len());
+        let body = serde_json::to_vec(&Message::Changes(event))?;
+        let bytes = body.len() as u64;
+        if webhook.post(&id, body.into()).await? == Posted::Accepted {
+            return Ok(true);
+        }
+        if count <= 1 {
+            bail!(
+                "the webhook answered 413 to a post of {bytes} bytes with a single change, which cannot be split: \
+                 raise the receiver's limit and run the command again. To skip that change instead, \
+                 put {cursor} into the cursor file or --since"
+            );
+        }
+        ensure!(
+            bytes <= part_bytes,
+            "the webhook answered 413 to a post of {bytes} bytes, and the node does not send smaller parts: \
+             upgrade the nodes to 0.3.0, or raise the receiver's limit"
+        );
+        let half = bytes / 2;
+        note!(
+            "the webhook answered 413 to a post of {bytes} bytes; continuing with --post-size {half}"
+        );
+        self.part_bytes = Some(half);
+        Ok(false)
+    }
+
     fn save(&mut self) -> anyhow::Result<()> {
         if let (Some(cursor), Some(file)) = (self.unsaved.take(), &mut self.file)
-            && file.cursor() != Some(cursor)
+            && !file.has_saved(cursor)
         {
             if self.webhook.is_none() {
                 lines::sync().context("sync standard output")?;
@@ -197,81 +308,5 @@ impl Consumer {
             self.save_at = Instant::now() + SAVE_EVERY;
         }
         Ok(())
-    }
-}
-
-async fn open(
-    args: &Args,
-    since: Since,
-    net_end: Option<Bookmark>,
-) -> anyhow::Result<ChangeStream<RawChange>> {
-    let client = args.target.client(CONNECT_WAIT)?;
-    let name = match args.target.database() {
-        Some(name) => name.to_owned(),
-        None => match &client.list_databases().await.context("list databases")?[..] {
-            [] => bail!("there is no database yet"),
-            [only] => only.name.clone(),
-            several => bail!("say which database with --database: {}", named(several)),
-        },
-    };
-    let mut changes = client.database(&name).changes(since).format(args.format);
-    if let Some(end) = net_end {
-        changes = changes.until(end).net();
-    } else if let Some(until) = args.until {
-        let bookmark = match until == Moment::Ago(Duration::ZERO) {
-            true => client.current_bookmark(&name).await,
-            false => client.find_bookmark(&name, until).await,
-        };
-        let bookmark = bookmark.context("find the state of --until")?;
-        if since == Since::Now && until == Moment::Ago(Duration::ZERO) {
-            // The two must be the same state, also under writes.
-            changes = client.database(&name).changes(bookmark).format(args.format);
-        }
-        changes = changes.until(bookmark);
-    }
-    if args.net {
-        changes = changes.net();
-    }
-    if !args.tables.is_empty() {
-        changes = changes.tables(args.tables.iter().flat_map(Tables::names));
-    }
-    let is_inside = matches!(since, Since::Cursor(cursor) if cursor.inside.is_some());
-    let stream = changes.await.map_err(|error| match error.kind() {
-        Some(FailureKind::LostCursor) if args.net && is_inside && net_end.is_none() => {
-            anyhow!("{error}\nto finish a net change, give --until the bookmark of its first part")
-        }
-        _ => explain(error, args),
-    })?;
-    warn_of_missing(&client.database(&name), &args.tables).await;
-    Ok(stream)
-}
-
-/// A mistyped name would look like a table without changes. It is no error, because the table may come later.
-async fn warn_of_missing(database: &Database, tables: &[Tables]) {
-    let session = database.session(SessionStart::Unconstrained);
-    let query = session.prepare("SELECT lower(name) FROM sqlite_schema WHERE type = 'table'");
-    if !tables.is_empty()
-        && let Ok(existing) = query.all::<String>().await
-    {
-        for name in tables.iter().flat_map(Tables::names) {
-            if !existing.rows.iter().any(|it| it == name) {
-                note!(
-                    "warning: {} has no table '{name}' at present",
-                    database.name()
-                );
-            }
-        }
-    }
-}
-
-/// Adds what to do if the saved cursor cannot be served.
-fn explain(error: Error, args: &Args) -> anyhow::Error {
-    use FailureKind::{BadBookmark, Gone, LostCursor};
-    match (&args.cursor_file, error.kind()) {
-        (Some(path), Some(BadBookmark | Gone | LostCursor)) if path.exists() => anyhow!(
-            "{error}\nto start over, delete '{}' and use --since snapshot",
-            path.display()
-        ),
-        _ => error.into(),
     }
 }

@@ -305,6 +305,144 @@ async fn webhook_gets_each_transaction_in_order_until_it_accepts() {
     assert_eq!(saved(folder.path()), cursors[2]);
 }
 
+/// The id and the body of each post that a receiver has accepted.
+type Accepted = mpsc::UnboundedReceiver<(String, Json)>;
+
+/// Starts a receiver that answers 413 above `bytes_max`, and returns its URL.
+async fn receiver(bytes_max: usize) -> (String, Accepted) {
+    let (sender, accepted) = mpsc::unbounded_channel();
+    let receive = move |headers: HeaderMap, body: String| async move {
+        if body.len() > bytes_max {
+            return StatusCode::PAYLOAD_TOO_LARGE;
+        }
+        let id = headers["webhook-id"].to_str().expect("text").to_owned();
+        let body = serde_json::from_str(&body).expect("JSON");
+        sender.send((id, body)).expect("the test");
+        StatusCode::NO_CONTENT
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
+    let listener = listener.expect("a port");
+    let url = format!("http://{}", listener.local_addr().expect("its address"));
+    tokio::spawn(axum::serve(listener, Router::new().fallback(receive)).into_future());
+    (url, accepted)
+}
+
+fn drain(accepted: &mut Accepted) -> Vec<(String, Json)> {
+    std::iter::from_fn(|| accepted.try_recv().ok()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn webhook_id_is_shared_only_by_repeats() {
+    let (cluster, database, folder) = shop().await;
+    let since = write(&database, "INSERT INTO other VALUES (0)").await;
+    write(
+        &database,
+        "INSERT INTO t VALUES (1, 1), (2, 2); INSERT INTO other VALUES (3)",
+    )
+    .await;
+    let (url, mut accepted) = receiver(usize::MAX).await;
+    let mut known = std::collections::BTreeSet::new();
+    for flags in [
+        format!("--since {since}"),
+        format!("--since {since} --tables t"),
+        format!("--since {since} --tables other"),
+        format!("--since {since} --format debezium"),
+        format!("--since {since} --format debezium --net"),
+        format!("--since {since} --post-size 1"),
+        "--since snapshot".to_owned(),
+        "--since snapshot --format debezium".to_owned(),
+    ] {
+        let words = format!("changes --until now --post {url} {flags}");
+        let mut ids = async || {
+            let running = Running::start(&cluster.primary, folder.path(), words.split(' '));
+            assert_eq!(running.end().await, Some(0));
+            Vec::from_iter(drain(&mut accepted).into_iter().map(|(id, _)| id))
+        };
+        let first = ids().await;
+        assert_eq!(ids().await, first, "{flags}");
+        assert!(!first.is_empty(), "{flags}");
+        for id in first {
+            assert!(!id.contains('.') && known.insert(id), "{flags}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn webhook_gets_parts_that_it_can_take_and_no_row_is_skipped() {
+    let (cluster, database, folder) = shop().await;
+    let rows = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1000) INSERT INTO t SELECT i, zeroblob(150) FROM n";
+    write(&database, rows).await;
+    let post = async |url: &str| {
+        let words =
+            format!("changes --since snapshot --until now --cursor-file cursor --post {url}");
+        Running::start(&cluster.primary, folder.path(), words.split(' '))
+            .end()
+            .await
+    };
+    let keys = |accepted: &mut Accepted| -> Vec<i64> {
+        let bodies = drain(accepted).into_iter();
+        let changes =
+            bodies.flat_map(|(_, body)| body["changes"].as_array().cloned().expect("changes"));
+        changes.filter_map(|it| it["key"]["id"].as_i64()).collect()
+    };
+    let (small, mut accepted) = receiver(10_000).await;
+    assert_eq!(post(&small).await, Some(0));
+    assert_eq!(keys(&mut accepted), Vec::from_iter(1..=1000));
+
+    write(
+        &database,
+        "INSERT INTO t VALUES (1001, 0), (1002, zeroblob(60000)), (1003, 0)",
+    )
+    .await;
+    assert_eq!(post(&small).await, Some(1));
+    assert_eq!(keys(&mut accepted), [1001]);
+    let (large, mut accepted) = receiver(100_000).await;
+    assert_eq!(post(&large).await, Some(0));
+    assert_eq!(keys(&mut accepted), [1002, 1003]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn table_that_is_added_to_a_cursor_file_gets_its_rows_once() {
+    let (cluster, database, folder) = shop().await;
+    let follow = async |tables: &str| {
+        let words = format!("changes --since snapshot --until now --cursor-file cursor {tables}");
+        let words = Vec::from_iter(words.split_whitespace());
+        let output = cluster.primary.command(folder.path(), &words).await;
+        assert!(output.status.success(), "{output:?}");
+        let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Json>();
+        let changes = messages.flat_map(|it| {
+            it.expect("JSON")["changes"]
+                .as_array()
+                .cloned()
+                .expect("changes")
+        });
+        let words = changes.map(|it| format!("{} {}", it["op"], it["table"]).replace('"', ""));
+        Vec::from_iter(words).join(", ")
+    };
+    write(
+        &database,
+        "INSERT INTO other VALUES (1); CREATE TABLE third AS SELECT 1 AS x",
+    )
+    .await;
+    assert_eq!(follow("--tables t").await, "schema t");
+    write(
+        &database,
+        "INSERT INTO t VALUES (1, 1); UPDATE other SET x = 2",
+    )
+    .await;
+    assert_eq!(
+        follow("--tables t,other").await,
+        "schema other, r other, u other, c t"
+    );
+    assert_eq!(follow("--tables OTHER,t,later").await, "");
+    assert_eq!(follow("--tables t").await, "");
+    assert_eq!(
+        follow("").await,
+        "schema other, schema third, r other, r third"
+    );
+    assert_eq!(follow("").await, "");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn shell_watches_across_a_migration_and_refuses_a_wrong_query() {
     let (cluster, database, folder) = shop().await;

@@ -1,4 +1,6 @@
 //! The file that keeps a consumer's cursor. Inside a net change, ` until BOOKMARK` follows it.
+//!
+//! If the consumer follows only some tables, `<name>.tables` has them. The cursor's own file stays what `--since` takes.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -7,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use tidemark_client::Cursor;
 use tidemark_protocol::Bookmark;
+use tidemark_protocol::changes::Tables;
 
 /// A longer file was named by mistake.
 const BYTES_MAX: u64 = 4096;
@@ -15,9 +18,16 @@ const BYTES_MAX: u64 = 4096;
 type Saved = (Cursor, Option<Bookmark>);
 
 #[derive(Debug)]
+struct Expected(Option<Tables>);
+
+#[derive(Debug)]
 pub(super) struct CursorFile {
     path: PathBuf,
     saved: Option<Saved>,
+    /// The tables that the cursor has followed. `None` means all.
+    tables: Option<Tables>,
+    /// The tables that it has once the snapshot of the added ones is complete.
+    expected: Option<Expected>,
     /// The lock is on `<name>.lock`, because each save replaces the file itself.
     _lock: File,
 }
@@ -44,6 +54,8 @@ impl CursorFile {
         Ok(Self {
             // The last holder of the lock may have saved meanwhile.
             saved: read(&path)?,
+            tables: read_tables(&tables_path(&path))?,
+            expected: None,
             path,
             _lock: lock,
         })
@@ -57,6 +69,35 @@ impl CursorFile {
         self.saved?.1
     }
 
+    pub(super) fn tables(&self) -> Option<&Tables> {
+        self.tables.as_ref()
+    }
+
+    /// Whether saving this cursor would change nothing.
+    pub(super) fn has_saved(&self, cursor: Cursor) -> bool {
+        self.cursor() == Some(cursor) && self.expected.is_none()
+    }
+
+    /// Saves these tables after the next cursor that is not inside a snapshot.
+    pub(super) fn expect_tables(&mut self, tables: Option<Tables>) {
+        self.expected = Some(Expected(tables));
+    }
+
+    pub(super) fn save_tables(&mut self, tables: Option<Tables>) -> anyhow::Result<()> {
+        let path = tables_path(&self.path);
+        let saved = match &tables {
+            _ if tables == self.tables => Ok(()),
+            Some(names) => {
+                let json = serde_json::to_string(&Vec::from_iter(names.names()))?;
+                tidemark_host::replace_file(&path, format!("{json}\n").as_bytes())
+            }
+            None => fs::remove_file(&path),
+        };
+        saved.with_context(|| format!("save the cursor's tables in '{}'", path.display()))?;
+        self.tables = tables;
+        Ok(())
+    }
+
     pub(super) fn save(&mut self, cursor: Cursor, net_end: Option<Bookmark>) -> anyhow::Result<()> {
         let end = net_end
             .map(|end| format!(" until {end}"))
@@ -64,8 +105,29 @@ impl CursorFile {
         tidemark_host::replace_file(&self.path, format!("{cursor}{end}\n").as_bytes())
             .with_context(|| format!("save the cursor {cursor} in '{}'", self.path.display()))?;
         self.saved = Some((cursor, net_end));
-        Ok(())
+        match self.expected.take_if(|_| cursor.inside.is_none()) {
+            Some(Expected(tables)) => self.save_tables(tables),
+            None => Ok(()),
+        }
     }
+}
+
+fn tables_path(cursor_path: &Path) -> PathBuf {
+    cursor_path.with_added_extension("tables")
+}
+
+fn read_tables(path: &Path) -> anyhow::Result<Option<Tables>> {
+    let read = || -> anyhow::Result<_> {
+        let bytes = match fs::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            bytes => bytes?,
+        };
+        Ok(Some(encoding_rs::UTF_8.decode(&bytes).0.trim().parse()?))
+    };
+    read().with_context(|| {
+        let path = path.display();
+        format!("'{path}' must name the tables that the cursor has followed")
+    })
 }
 
 /// Accepts what editors, PowerShell and `jq` add: a byte order mark, UTF-16, white space and quotes.

@@ -1,6 +1,7 @@
 //! Posts messages one at a time, with the headers of Standard Webhooks.
 //!
-//! A message is never skipped: it is posted until the receiver accepts it. Errors leave out the URL, which may hold a secret.
+//! A message is never skipped: it is posted until the receiver accepts it, or says that it is too large. Errors leave out the
+//! URL, which may hold a secret.
 
 use std::path::Path;
 use std::time::Duration;
@@ -33,6 +34,13 @@ pub(super) struct Webhook {
     keys: Vec<hmac::Key>,
 }
 
+/// How a receiver has answered for good.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Posted {
+    Accepted,
+    TooLarge,
+}
+
 impl Webhook {
     pub(super) fn new(url: Url, secret_file: Option<&Path>) -> anyhow::Result<Self> {
         let http = reqwest::Client::builder()
@@ -61,15 +69,18 @@ impl Webhook {
         Ok(Self { http, url, keys })
     }
 
-    /// Posts until the receiver answers 2xx. Fails if it answers 410, which asks the sender to stop.
-    pub(super) async fn post(&self, id: &str, body: Bytes) -> anyhow::Result<()> {
+    /// Posts until the receiver answers 2xx or 413. Fails if it answers 410, which asks the sender to stop.
+    pub(super) async fn post(&self, id: &str, body: Bytes) -> anyhow::Result<Posted> {
         let mut pauses = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let (reason, asked) = match self.send(id, body.clone()).await {
                 Ok(mut answer) if answer.status().is_success() => {
                     // Only a connection whose body was read is used again.
                     while let Ok(Some(_)) = answer.chunk().await {}
-                    return Ok(());
+                    return Ok(Posted::Accepted);
+                }
+                Ok(answer) if answer.status() == StatusCode::PAYLOAD_TOO_LARGE => {
+                    return Ok(Posted::TooLarge);
                 }
                 Ok(answer) if answer.status() == StatusCode::GONE => {
                     bail!("the webhook answered 410 Gone, so {id} was not delivered")

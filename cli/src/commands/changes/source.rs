@@ -1,0 +1,166 @@
+//! The database that the command follows, and the streams that it asks for.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use tidemark_client::{
+    ChangeStream, Client, Cursor, Database, Error, FailureKind, Moment, Past, SessionStart, Since,
+};
+use tidemark_protocol::Bookmark;
+use tidemark_protocol::changes::{ChangesRequest, Format, Tables};
+
+use super::{Args, RawChange};
+use crate::output::named;
+use crate::terminal::note;
+
+/// The command fails if no node answers at first for this long. Later it waits without end.
+const CONNECT_WAIT: Duration = Duration::from_secs(10);
+const TABLE_NAMES: &str = "SELECT lower(name) FROM sqlite_schema WHERE type = 'table'";
+
+pub(super) struct Source<'a> {
+    args: &'a Args,
+    client: Client,
+    database: Database,
+}
+
+/// The changes that are still to come in one stream.
+pub(super) struct Range {
+    pub(super) since: Since,
+    pub(super) until: Option<Bookmark>,
+    pub(super) net: bool,
+    pub(super) tables: Option<Tables>,
+    /// Whether it is the snapshot of the tables that were added to a cursor.
+    pub(super) adds_tables: bool,
+}
+
+impl<'a> Source<'a> {
+    pub(super) async fn connect(args: &'a Args) -> anyhow::Result<Self> {
+        let client = args.target.client(CONNECT_WAIT)?;
+        let name = match args.target.database() {
+            Some(name) => name.to_owned(),
+            None => match &client.list_databases().await.context("list databases")?[..] {
+                [] => bail!("there is no database yet"),
+                [only] => only.name.clone(),
+                several => bail!("say which database with --database: {}", named(several)),
+            },
+        };
+        let database = client.database(&name);
+        Ok(Self {
+            args,
+            client,
+            database,
+        })
+    }
+
+    pub(super) fn format(&self) -> Format {
+        self.args.format
+    }
+
+    /// Returns the range from `since` to the state that `--until` names now.
+    pub(super) async fn range(
+        &self,
+        mut since: Since,
+        tables: Option<Tables>,
+    ) -> anyhow::Result<Range> {
+        let name = self.database.name();
+        let ends_now = self.args.until == Some(Moment::Ago(Duration::ZERO));
+        let until = match self.args.until {
+            None => None,
+            Some(_) if ends_now => Some(self.client.current_bookmark(name).await),
+            Some(until) => Some(self.client.find_bookmark(name, until).await),
+        };
+        let until = until.transpose().context("find the state of --until")?;
+        if let (Since::Now, Some(until), true) = (since, until, ends_now) {
+            // The two must be the same state, also under writes.
+            since = until.into();
+        }
+        Ok(Range {
+            since,
+            until,
+            net: self.args.net,
+            tables,
+            adds_tables: false,
+        })
+    }
+
+    pub(super) async fn open(
+        &self,
+        range: &Range,
+        part_bytes: Option<u64>,
+    ) -> anyhow::Result<ChangeStream<RawChange>> {
+        let mut changes = self.database.changes(range.since).format(self.format());
+        if let Some(until) = range.until {
+            changes = changes.until(until);
+        }
+        if range.net {
+            changes = changes.net();
+        }
+        if let Some(tables) = &range.tables {
+            changes = changes.tables(tables.names());
+        }
+        if let Some(bytes) = part_bytes {
+            changes = changes.part_bytes(bytes);
+        }
+        // The end of a net change is in the cursor file, but not in a cursor that was given by hand.
+        let lacks_end = range.net
+            && range.since == self.args.since
+            && matches!(range.since, Since::Cursor(cursor) if cursor.inside.is_some());
+        changes.await.map_err(|error| match error.kind() {
+            Some(FailureKind::LostCursor) if lacks_end => {
+                anyhow!(
+                    "{error}\nto finish a net change, give --until the bookmark of its first part"
+                )
+            }
+            _ => self.explain(error),
+        })
+    }
+
+    /// Whether a cursor is inside a snapshot of exactly these tables.
+    pub(super) fn is_in_snapshot_of(&self, cursor: Cursor, tables: &Tables) -> bool {
+        let request = ChangesRequest {
+            since: cursor.into(),
+            tables: Some(tables.clone()),
+            format: self.format(),
+            ..ChangesRequest::default()
+        };
+        cursor.is_in_snapshot() && request.validate().is_ok()
+    }
+
+    /// Returns the names of the user's tables in a past state.
+    pub(super) async fn tables_at(&self, state: Bookmark) -> anyhow::Result<Vec<String>> {
+        let sql = format!("{TABLE_NAMES} AND name NOT GLOB 'sqlite_*'");
+        let query = self.database.prepare(sql).at(Past::Bookmark(state));
+        let names = query
+            .all::<String>()
+            .await
+            .map_err(|error| self.explain(error));
+        Ok(names.context("list the tables at the saved cursor")?.rows)
+    }
+
+    /// A mistyped name would look like a table without changes. It is no error, because the table may come later.
+    pub(super) async fn warn_of_missing(&self, tables: Option<&Tables>) {
+        let session = self.database.session(SessionStart::Unconstrained);
+        if let Some(tables) = tables
+            && let Ok(existing) = session.prepare(TABLE_NAMES).all::<String>().await
+        {
+            for name in tables.names() {
+                if !existing.rows.iter().any(|it| it == name) {
+                    let database = self.database.name();
+                    note!("warning: {database} has no table '{name}' at present");
+                }
+            }
+        }
+    }
+
+    /// Adds what to do if the saved cursor cannot be served.
+    pub(super) fn explain(&self, error: Error) -> anyhow::Error {
+        use FailureKind::{BadBookmark, Gone, LostCursor};
+        match (&self.args.cursor_file, error.kind()) {
+            (Some(path), Some(BadBookmark | Gone | LostCursor)) if path.exists() => anyhow!(
+                "{error}\nto start over, delete '{}' and use --since snapshot",
+                path.display()
+            ),
+            _ => error.into(),
+        }
+    }
+}
