@@ -29,7 +29,7 @@ pub(super) async fn cursors_resume(examiner: &Examiner, expected: &Value) {
 
     let lost = json!({ "since": expected["lost"], "until": expected["bookmarks"]["native"] });
     let refused = stream("native", &lost).await;
-    assert!(refused.text.contains("7901"), "{}", refused.text);
+    assert_eq!(refused.status, 409, "{}", refused.text);
     let read = json!({ "database": "native", "sql": "SELECT 1", "rows": 400 });
     let session = [("x-d1-bookmark", word(&expected["lost"]))];
     assert_eq!(examiner.query(&read, &session).await.error().0, 7901);
