@@ -23,6 +23,7 @@ mod like_guard;
 mod request_texts;
 mod run;
 mod statement_kind;
+mod table_drops;
 mod temporary;
 mod vectors;
 mod view_depth;
@@ -315,6 +316,9 @@ impl Sql {
                 count => Ok(count),
             })
             .and_then(|count| {
+                if let Some(check) = run.drop_check.take() {
+                    check.finish(&self.connection, count - 1)?;
+                }
                 let unchecked = options.access == Access::Write
                     && run.skipped_foreign_keys
                     && !is_connected

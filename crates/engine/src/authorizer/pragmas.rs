@@ -35,6 +35,8 @@ pub(crate) enum Pragma {
     Guarded(&'static str),
     /// It is refused, for this reason.
     Refused(&'static str),
+    /// `check_drops`, our own, which acts only in a file: see `sql/table_drops.rs`. Its row shows that a node knows it.
+    CheckDrops,
     /// It is part of the state of the client's connection.
     Setting(&'static Setting),
     /// It does nothing, and this query is its answer.
@@ -249,6 +251,7 @@ pub(crate) fn find(name: &str) -> Pragma {
         | "module_list" | "page_count" | "pragma_list" => Pragma::Question,
         "application_id" | "user_version" => Pragma::Header,
         "auto_vacuum" | "encoding" | "page_size" => Pragma::Fixed,
+        "check_drops" => Pragma::CheckDrops,
         "max_page_count" => Pragma::Guarded(
             "the bound would hold for every client of the database; watch its size with PRAGMA page_count",
         ),
@@ -297,6 +300,7 @@ pub(super) fn judge(
             Ok(Verdict::Allow)
         }
         (Pragma::Setting(setting), None) if setting.is_switch => Ok(Verdict::Allow),
+        (Pragma::CheckDrops, _) => Ok(Verdict::Ignore),
         // Dumps turn it on for their virtual tables, which `owner/script.rs` makes in another way.
         (Pragma::Guarded(_), Some(value))
             if name.eq_ignore_ascii_case("writable_schema") && (is_file || !is_on(value)) =>

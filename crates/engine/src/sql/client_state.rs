@@ -126,6 +126,12 @@ impl Sql {
                 }
             }
             Pragma::Constant(answer) => (*answer).to_owned(),
+            Pragma::CheckDrops => {
+                if run.options.rules == Rules::Script {
+                    run.drop_check.get_or_insert_default();
+                }
+                c"SELECT 1 AS check_drops".to_owned()
+            }
             Pragma::DataVersion => {
                 self.read_schema();
                 // SQLite begins at 1.

@@ -147,7 +147,14 @@ impl Sql {
             prepared = answer.map_err(RunError::Storage)?;
         }
         run.has_begun = prepared.facts().begins.unwrap_or(run.has_begun);
+        let (check, statement) = (run.drop_check.as_ref(), run.statement);
+        let own_sql = &text.sql[run.start..next];
+        let watched = check.map(|check| check.before(&self.connection, own_sql, statement));
+        let watched = watched.transpose()?;
         let result = self.run_one(&mut prepared, params, is_last, run, sink);
+        if let (Ok(()), Some(check), Some(watched)) = (&result, &mut run.drop_check, watched) {
+            check.after(&self.connection, watched, statement)?;
+        }
         // The others may do their work when they are compiled, or are judged by the circumstances of that moment.
         let is_plain = head.verb == Verb::Other
             && !head.is_explained

@@ -39,6 +39,8 @@ pub(super) struct Run<'a> {
     pub(super) is_void: bool,
     /// All statements so far were PRAGMAs, which end no transaction.
     pub(super) has_only_pragmas: bool,
+    /// `PRAGMA check_drops` has run.
+    pub(super) drop_check: Option<super::table_drops::DropCheck>,
     /// A file is between its own BEGIN and COMMIT.
     pub(super) has_begun: bool,
     /// A PRAGMA has turned foreign keys off.
@@ -61,6 +63,7 @@ impl<'a> Run<'a> {
             describes,
             is_void: true,
             has_only_pragmas: true,
+            drop_check: None,
             has_begun: false,
             skipped_foreign_keys: false,
             had_temporary: false,

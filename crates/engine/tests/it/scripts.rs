@@ -1,5 +1,6 @@
 //! Files of SQL: as requests, but for what files say around their statements.
 
+mod drops;
 mod virtual_tables;
 
 use tidemark_engine::{ExecuteError, Options};

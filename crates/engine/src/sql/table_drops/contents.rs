@@ -1,0 +1,223 @@
+//! A summary of a table's rows, of bounded size, which shows whether they are still there or are there twice.
+
+use std::ffi::{CStr, CString};
+
+use tidemark_protocol::dump::quoted;
+use tidemark_protocol::{Value, ValueRef};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::ffi::{Code, Connection, Prepared, Step};
+
+/// Of a table with more rows, a sample of about this size is compared. All rows are counted.
+const SAMPLE_ROWS: u64 = 1 << 17;
+
+/// For each column of an ordinary table: its name, whether SQLite invents its values, and what a key's action sets it to.
+const COLUMNS: &CStr = c"
+    SELECT lower(c.name),
+        c.pk > 0 AND count(k.id) = 0 AND (upper(c.type) = 'INTEGER' OR c.dflt_value IS NOT NULL)
+            AND NOT EXISTS (SELECT 1 FROM pragma_table_info(t.name, 'main') WHERE pk > 1),
+        max(CASE k.on_delete WHEN 'SET NULL' THEN 'NULL' WHEN 'SET DEFAULT' THEN coalesce(c.dflt_value, 'NULL') END)
+    FROM sqlite_schema t, pragma_table_info(t.name, 'main') c
+        LEFT JOIN pragma_foreign_key_list(t.name, 'main') k ON lower(k.\"from\") = lower(c.name)
+    WHERE t.type = 'table' AND t.rootpage > 0 AND lower(t.name) = ?1
+    GROUP BY c.cid ORDER BY c.cid";
+
+#[derive(Clone, Debug)]
+pub(super) struct Contents {
+    pub(super) count: u64,
+    columns: Vec<Column>,
+    /// The sample has the rows whose hash is a multiple of this.
+    stride: u64,
+    /// The sorted hashes of the rows.
+    sample: Vec<u64>,
+}
+
+#[derive(Clone, Debug)]
+struct Column {
+    name: String,
+    /// It is a key that SQLite fills in. A copy of a row may differ in it, so the row's hash leaves it out.
+    is_automatic: bool,
+    /// The expression that `ON DELETE SET NULL` or `SET DEFAULT` writes here.
+    cleared: Option<String>,
+    /// Rows that have another value than that, or than NULL.
+    filled: u64,
+    /// The sum of the hashes of its values.
+    checksum: u64,
+}
+
+impl Contents {
+    /// Returns `None` unless there is an ordinary table of this name.
+    pub(super) fn read(connection: &Connection, table: &str) -> Result<Option<Self>, Code> {
+        let columns = columns(connection, table)?;
+        if columns.is_empty() {
+            return Ok(None);
+        }
+        let mut count = select(connection, "count(*)", table)?;
+        count.step()?;
+        let stride = 1 + count.integer(0).unsigned_abs() / SAMPLE_ROWS;
+        Self::scan(connection, table, columns, stride).map(Some)
+    }
+
+    /// Reads the table for a comparison with `self`, and so only the columns that both have.
+    pub(super) fn read_again(
+        &self,
+        connection: &Connection,
+        table: &str,
+    ) -> Result<Option<Self>, Code> {
+        let present = columns(connection, table)?;
+        if present.is_empty() {
+            return Ok(None);
+        }
+        let mut kept = self.columns.clone();
+        kept.retain(|column| present.iter().any(|it| it.name == column.name));
+        Self::scan(connection, table, kept, self.stride).map(Some)
+    }
+
+    fn scan(
+        connection: &Connection,
+        table: &str,
+        mut columns: Vec<Column>,
+        stride: u64,
+    ) -> Result<Self, Code> {
+        let mut list = Vec::new();
+        for column in &mut columns {
+            (column.filled, column.checksum) = (0, 0);
+            let name = quoted(&column.name);
+            list.push(match &column.cleared {
+                Some(cleared) => format!("iif({name} IS ({cleared}), NULL, {name})"),
+                None => name,
+            });
+        }
+        if list.is_empty() {
+            list.push("NULL".to_owned());
+        }
+        let mut rows = select(connection, &list.join(", "), table)?;
+        let (mut count, mut sample) = (0, Vec::new());
+        while rows.step()? == Step::Row {
+            count += 1;
+            let mut row = 0;
+            for (index, column) in columns.iter_mut().enumerate() {
+                let value = hash(rows.column(index));
+                column.filled += u64::from(value.is_some());
+                let value = value.unwrap_or(0);
+                column.checksum = column.checksum.wrapping_add(value);
+                if !column.is_automatic {
+                    row = xxh3_64_with_seed(&value.to_le_bytes(), row);
+                }
+            }
+            // Equal rows have one hash, so only this bounds the sample of a table that has grown or has many of them.
+            if row % stride == 0 && (sample.len() as u64) < 4 * SAMPLE_ROWS {
+                sample.push(row);
+            }
+        }
+        sample.sort_unstable();
+        Ok(Self {
+            count,
+            columns,
+            stride,
+            sample,
+        })
+    }
+
+    pub(super) fn rename_column(&mut self, from: &str, to: &str) {
+        for column in self.columns.iter_mut().filter(|it| it.name == from) {
+            to.clone_into(&mut column.name);
+        }
+    }
+
+    /// Whether `now` has every one of these rows.
+    pub(super) fn is_within(&self, now: &Self) -> bool {
+        now.count >= self.count && self.occurrences(now).all(|(had, has)| has >= had)
+    }
+
+    /// Whether `now` has as many rows, and at least half of its columns have the same values.
+    pub(super) fn resembles(&self, now: &Self) -> bool {
+        let (alike, all) = self.columns_alike(now, 1);
+        now.count == self.count && 2 * alike >= all
+    }
+
+    /// Returns a foreign key's column that has fewer references in `now`, with both counts.
+    pub(super) fn cleared_in(&self, now: &Self) -> Option<(&str, u64, u64)> {
+        let mut pairs = self.pairs(now);
+        let (had, has) =
+            pairs.find(|(had, has)| had.cleared.is_some() && has.filled < had.filled)?;
+        Some((&had.name, had.filled, has.filled))
+    }
+
+    /// Whether at least half of the rows that `now` has in addition are copies of these.
+    pub(super) fn is_doubled_in(&self, now: &Self) -> bool {
+        let known: usize = self.occurrences(now).map(|(_, has)| has).sum();
+        let new = now.sample.len() - known;
+        self.copies(now) >= new.max(1) || self.is_twice_in(now)
+    }
+
+    pub(super) fn has_copies_in(&self, now: &Self) -> bool {
+        self.copies(now) > 0 || self.is_twice_in(now)
+    }
+
+    fn copies(&self, now: &Self) -> usize {
+        let copies = |(had, has): (usize, usize)| has.saturating_sub(had);
+        self.occurrences(now).map(copies).sum()
+    }
+
+    /// Whether `now` has twice the rows, and most columns have each value twice. This finds copies that were converted.
+    fn is_twice_in(&self, now: &Self) -> bool {
+        let (alike, all) = self.columns_alike(now, 2);
+        now.count == 2 * self.count && 2 * alike > all
+    }
+
+    /// For each different row of the sample: how often it was there, and how often it is in `now`.
+    fn occurrences(&self, now: &Self) -> impl Iterator<Item = (usize, usize)> {
+        self.sample.chunk_by(u64::eq).map(|equal| {
+            let start = now.sample.partition_point(|row| *row < equal[0]);
+            let end = now.sample.partition_point(|row| *row <= equal[0]);
+            (equal.len(), end - start)
+        })
+    }
+
+    /// Counts the columns that have their values so many `times` in `now`, and all that had values.
+    fn columns_alike(&self, now: &Self, times: u64) -> (usize, usize) {
+        // An automatic key never has a value twice.
+        let tells = |column: &Column| column.filled > 0 && !(column.is_automatic && times > 1);
+        let pairs = || self.pairs(now).filter(|(had, _)| tells(had));
+        let alike = pairs().filter(|(had, has)| has.checksum == had.checksum.wrapping_mul(times));
+        (alike.count(), pairs().count())
+    }
+
+    fn pairs<'s, 'n>(&'s self, now: &'n Self) -> impl Iterator<Item = (&'s Column, &'n Column)> {
+        let columns = self.columns.iter();
+        columns.filter_map(|had| Some((had, now.columns.iter().find(|it| it.name == had.name)?)))
+    }
+}
+
+fn columns(connection: &Connection, table: &str) -> Result<Vec<Column>, Code> {
+    let mut query = connection.prepare_internal(COLUMNS)?;
+    let table = [Value::Text(table.to_owned())];
+    let mut rows = query.bind(&table)?;
+    let mut columns = Vec::new();
+    while rows.step()? == Step::Row {
+        columns.push(Column {
+            name: rows.text(0).unwrap_or_default(),
+            is_automatic: rows.integer(1) != 0,
+            cleared: rows.text(2),
+            filled: 0,
+            checksum: 0,
+        });
+    }
+    Ok(columns)
+}
+
+/// The query runs within the request's deadline.
+fn select(connection: &Connection, list: &str, table: &str) -> Result<Prepared, Code> {
+    let sql = CString::new(format!("SELECT {list} FROM main.{}", quoted(table)));
+    connection.prepare_internal(&sql.map_err(|_| Code(Code::MISUSE))?)
+}
+
+fn hash(value: ValueRef<'_>) -> Option<u64> {
+    match value {
+        ValueRef::Null => None,
+        ValueRef::Integer(number) => Some(xxh3_64_with_seed(&number.to_le_bytes(), 1)),
+        ValueRef::Real(number) => Some(xxh3_64_with_seed(&number.to_le_bytes(), 2)),
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => Some(xxh3_64_with_seed(bytes, 3)),
+    }
+}
