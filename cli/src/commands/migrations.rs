@@ -1,9 +1,15 @@
 //! `tidemark migrations`: numbered SQL files that each run once. The folder and the table are those of wrangler.
 
 mod apply;
+mod dotenv;
+mod file_name;
 mod folder;
+mod layout;
 mod ledger;
+mod other_tools;
+mod plan;
 mod script;
+mod sections;
 mod trial;
 mod wrangler;
 
@@ -11,13 +17,16 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use serde_json::json;
 
 use self::folder::Folder;
 use self::ledger::Ledger;
+use self::plan::Plan;
 use self::wrangler::Binding;
 use super::db::find_database;
 use super::transfer::Target;
+use crate::terminal::note;
 use crate::{output, progress, terminal};
 
 const TABLE_DEFAULT: &str = "d1_migrations";
@@ -42,8 +51,28 @@ enum Command {
         #[arg(long = "try")]
         is_trial: bool,
         #[command(flatten)]
+        checks: Checks,
+        #[command(flatten)]
         args: DatabaseArgs,
     },
+    /// Record migrations as applied without running them, because another tool has
+    Baseline {
+        /// The last migration to record
+        #[arg(long, value_name = "MIGRATION")]
+        to: String,
+        #[command(flatten)]
+        args: DatabaseArgs,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+struct Checks {
+    /// Commit this migration even if dropping a table costs or doubles rows of another
+    #[arg(long, value_name = "MIGRATION")]
+    skip_row_check: Vec<String>,
+    /// Apply migrations even if another tool's table lists them as applied
+    #[arg(long)]
+    ignore_other_tools: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -86,6 +115,9 @@ struct ProjectArgs {
     #[arg(long, env = "CLOUDFLARE_ENV", value_name = "NAME")]
     #[arg(help_heading = "wrangler")]
     env: Option<String>,
+    /// File that may set CLOUDFLARE_ENV [default: .env and .env.local]
+    #[arg(long, value_name = "FILE", help_heading = "wrangler")]
+    env_file: Vec<PathBuf>,
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
@@ -95,50 +127,119 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             let path = folder.create(&args.description)?;
             Ok(writeln!(terminal::stdout(), "{}", path.display())?)
         }
-        Command::List(args) => list(&args).await,
-        Command::Apply { is_trial, args } if is_trial => trial::run(&args).await,
-        Command::Apply { args, .. } => apply::run(&args).await,
+        Command::List(args) => args.run(async |plan, _| list(&args, plan)).await,
+        Command::Apply {
+            is_trial,
+            checks,
+            args,
+        } => {
+            let apply = async |plan: &Plan, ledger: &Ledger| match is_trial {
+                true => trial::run(&args, &checks, plan, ledger).await,
+                false => apply::run(&args, &checks, plan, ledger).await,
+            };
+            args.run(apply).await
+        }
+        Command::Baseline { to, args } => {
+            args.run(async |plan, ledger| baseline(&args, &to, plan, ledger).await)
+                .await
+        }
     }
 }
 
 impl ProjectArgs {
     fn find(&self, database: Option<&str>) -> anyhow::Result<(Folder, Binding)> {
-        let binding = wrangler::binding(self.config.as_deref(), self.env.as_deref(), database)?;
-        let folder = match &self.dir {
+        // An empty `--env` means the top level, but an empty variable leaves the choice to the files.
+        let is_variable_empty = std::env::var_os(dotenv::VARIABLE).is_some_and(|it| it.is_empty());
+        let environment = self.env.as_deref();
+        let environment = environment.filter(|name| !(name.is_empty() && is_variable_empty));
+        let config = self.config.as_deref();
+        let binding = wrangler::binding(config, environment, &self.env_file, database)?;
+        let mut folder = match &self.dir {
             Some(path) => Folder::new(path.clone(), None)?,
             None => binding.folder()?,
         };
+        folder.is_wranglers = binding.is_configured();
         Ok((folder, binding))
     }
 }
 
 impl DatabaseArgs {
-    async fn open(&self) -> anyhow::Result<(Folder, Ledger)> {
+    /// Finds the database and runs a command on it. It names the database first, and in any error.
+    async fn run(
+        &self,
+        command: impl AsyncFnOnce(&Plan, &Ledger) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let named = self.name.as_deref().or(self.target.database());
         let (folder, binding) = self.project.find(named)?;
+        let environment = binding.environment.as_deref().unwrap_or_default();
+        let describe = |name: &str| format!("database {name}{environment}");
         let client = self.target.client(ANSWER_WAIT)?;
-        let found = find_database(&client, binding.database(named));
-        let database = progress::during("connecting", found).await?;
+        let wanted = binding.database(named);
+        let found = progress::during("connecting", find_database(&client, wanted)).await;
+        let database = found.map_err(|error| match wanted {
+            Some(name) => error.context(describe(name)),
+            None => error,
+        })?;
+        let described = describe(&database.name);
+        if !self.json {
+            note!("{described}, migrations in '{}'", folder.path.display());
+        }
         let table = self.table.clone().or(binding.migrations_table);
         let ledger = Ledger {
             client,
             database,
             table: table.unwrap_or_else(|| TABLE_DEFAULT.to_owned()),
         };
-        Ok((folder, ledger))
+        let outcome = async { command(&Plan::read(folder, &ledger).await?, &ledger).await };
+        outcome.await.context(described)
     }
 }
 
-async fn list(args: &DatabaseArgs) -> anyhow::Result<()> {
-    let (folder, ledger) = args.open().await?;
-    let mut files = folder.names()?;
-    let mut rows = Vec::new();
-    for entry in ledger.read().await?.unwrap_or_default() {
-        let has_file = files.contains(&entry.name);
-        files.retain(|name| *name != entry.name);
-        rows.push((entry.name, Some(entry.applied_at), has_file));
+async fn baseline(
+    args: &DatabaseArgs,
+    last: &str,
+    plan: &Plan,
+    ledger: &Ledger,
+) -> anyhow::Result<()> {
+    let mut migrations = Vec::from_iter(&plan.layout.migrations[..=plan.find(last)?]);
+    migrations.retain(|it| plan.is_pending(it));
+    if !migrations.is_empty() {
+        let create = plan.entries.is_none().then(|| ledger.create_statement());
+        let records = migrations.iter().map(|it| ledger.record_statements(it));
+        let sql = String::from_iter(create.into_iter().chain(records));
+        let database = ledger.client.database(&ledger.database.uuid);
+        let recorded = progress::during("recording", database.exec(sql).into_future()).await;
+        recorded.context("record the migrations")?;
     }
-    rows.extend(files.into_iter().map(|name| (name, None, true)));
+    let names = Vec::from_iter(migrations.iter().map(|it| &it.file.path));
+    let (mut out, database) = (terminal::stdout(), &ledger.database.name);
+    if args.json {
+        return Ok(writeln!(
+            out,
+            "{}",
+            json!({ "database": database, "recorded": names })
+        )?);
+    }
+    if names.is_empty() {
+        writeln!(out, "{database} has no pending migrations up to {last}")?;
+    }
+    for name in names {
+        writeln!(out, "recorded {name}")?;
+    }
+    Ok(())
+}
+
+fn list(args: &DatabaseArgs, plan: &Plan) -> anyhow::Result<()> {
+    let entries = plan.entries.iter().flatten();
+    let applied = entries.map(|it| {
+        (
+            it.name.clone(),
+            Some(&it.applied_at),
+            plan.has_file(&it.name),
+        )
+    });
+    let pending = plan.pending().map(|it| (it.file.path.clone(), None, true));
+    let rows: Vec<_> = applied.chain(pending).collect();
 
     let mut out = terminal::stdout();
     if args.json {

@@ -5,20 +5,29 @@
 
 use std::io::Write as _;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
 use serde_json::json;
 
-use super::folder::Folder;
+use super::file_name::Kind;
+use super::layout::Member;
 use super::ledger::Ledger;
-use super::{DatabaseArgs, script};
+use super::plan::Plan;
+use super::{Checks, DatabaseArgs, script, sections};
 use crate::commands::transfer::{Refused, Target};
 use crate::progress;
 use crate::terminal::{self, note};
 
-/// A migration that is ready to run. Its SQL includes its record.
+const CHECK_DROPS: &str = "PRAGMA check_drops;";
+/// The node's error for that check has these words.
+const CHECK_FAILED: &str = "check_drops failed: ";
+
+/// A migration that is ready to run.
 pub(super) struct Migration {
+    /// The path of its file.
     pub(super) name: String,
-    sql: String,
+    recorded_as: String,
+    /// It includes the record. A migration in a programming language has none.
+    sql: Option<String>,
 }
 
 pub(super) enum Applied {
@@ -27,12 +36,16 @@ pub(super) enum Applied {
     ByAnother,
 }
 
-pub(super) async fn run(args: &DatabaseArgs) -> anyhow::Result<()> {
-    let (folder, ledger) = args.open().await?;
+pub(super) async fn run(
+    args: &DatabaseArgs,
+    checks: &Checks,
+    plan: &Plan,
+    ledger: &Ledger,
+) -> anyhow::Result<()> {
     let database = &ledger.database;
     let mut out = terminal::stdout();
     let (mut applied, mut previous, mut newest) = (Vec::new(), None, None);
-    let migrations = pending(&folder, &ledger).await?;
+    let migrations = pending(plan, ledger, checks).await?;
     let outcome = async {
         for migration in &migrations {
             if applied.is_empty() {
@@ -40,7 +53,7 @@ pub(super) async fn run(args: &DatabaseArgs) -> anyhow::Result<()> {
                 previous = Some(bookmark.to_string());
             }
             let name = &migration.name;
-            match migration.apply(&ledger, &args.target).await? {
+            match migration.apply(ledger, &args.target).await? {
                 Applied::ByAnother => note!("another client has just applied {name}"),
                 Applied::Now(bookmark) => {
                     applied.push(name);
@@ -60,6 +73,8 @@ pub(super) async fn run(args: &DatabaseArgs) -> anyhow::Result<()> {
         let report = json!({
             "database": database.name,
             "applied": applied,
+            "left_out": Vec::from_iter(plan.layout.left_out.values().flatten()),
+            "missing": Vec::from_iter(plan.missing()),
             "previous_bookmark": previous,
             "bookmark": newest,
             "error": outcome.as_ref().err().map(|error| format!("{error:#}")),
@@ -76,29 +91,65 @@ pub(super) async fn run(args: &DatabaseArgs) -> anyhow::Result<()> {
 }
 
 /// Reads the files of all pending migrations, so that an unreadable one is found before any runs.
-pub(super) async fn pending(folder: &Folder, ledger: &Ledger) -> anyhow::Result<Vec<Migration>> {
-    let mut names = folder.names()?;
-    let entries = ledger.read().await?;
-    names.retain(|name| entries.iter().flatten().all(|entry| entry.name != *name));
+pub(super) async fn pending(
+    plan: &Plan,
+    ledger: &Ledger,
+    checks: &Checks,
+) -> anyhow::Result<Vec<Migration>> {
+    if !checks.ignore_other_tools {
+        plan.refuse_applied_by_others(ledger).await?;
+    }
+    plan.refuse_renamed(ledger)?;
+    let mut unchecked = Vec::new();
+    for name in &checks.skip_row_check {
+        unchecked.push(&plan.layout.migrations[plan.find(name)?].name);
+    }
     // Even with IF NOT EXISTS, this needs a right that a migration of rows does not need.
-    let create = entries.is_none().then(|| ledger.create_statement());
+    let create = plan.entries.is_none().then(|| ledger.create_statement());
     let create = create.unwrap_or_default();
-    let read = |name: String| {
-        let body = script::prepare(&folder.read(&name)?).with_context(|| name.clone())?;
+    let mut has_checks = false;
+    let mut prepare = |migration: &Member| {
+        if let Some(objection) = &migration.objection {
+            bail!("{objection}");
+        }
+        let body = script::prepare(&sections::up(&plan.folder.read(&migration.file.path)?)?)?;
+        let is_checked = script::drops_table(&body) && !unchecked.contains(&&migration.name);
+        has_checks |= is_checked;
+        let check = if is_checked { CHECK_DROPS } else { "" };
         // A node treats identical files as one import. The comment keeps those of two clients apart.
         let unique = ledger.client.new_request_id();
-        let record = ledger.record_statement(&name);
-        let sql = format!("{create}{body}\n-- {unique}\n{record}\n");
-        Ok(Migration { name, sql })
+        let record = ledger.record_statements(migration);
+        Ok(format!("{create}{check}{body}\n-- {unique}\n{record}\n"))
     };
-    names.into_iter().map(read).collect()
+    let mut migrations = Vec::new();
+    for migration in plan.pending() {
+        let name = migration.file.path.clone();
+        let sql = (migration.file.kind != Kind::Program).then(|| prepare(migration));
+        migrations.push(Migration {
+            sql: sql.transpose().with_context(|| name.clone())?,
+            recorded_as: migration.name.clone(),
+            name,
+        });
+    }
+    if has_checks && ledger.cannot_check_drops().await {
+        note!(
+            "warning: nodes before 0.3.0 do not check whether dropping a table costs or doubles rows of another"
+        );
+    }
+    Ok(migrations)
 }
 
 impl Migration {
     pub(super) async fn apply(&self, ledger: &Ledger, target: &Target) -> anyhow::Result<Applied> {
         let name = &self.name;
+        let Some(sql) = &self.sql else {
+            bail!(
+                "{name} is a program, which only its own tool can run: replace it with SQL, or do its work yourself and \
+                 record it with `tidemark migrations baseline --to {name}`"
+            );
+        };
         let endpoint = target.endpoint(&ledger.client, &ledger.database.uuid)?;
-        let running = endpoint.run_sql(&self.sql);
+        let running = endpoint.run_sql(sql);
         let error = match progress::during(format!("applying {name}"), running).await {
             Ok(bookmark) => return Ok(Applied::Now(bookmark)),
             Err(error) => error,
@@ -107,23 +158,29 @@ impl Migration {
             return Err(error.context(format!("apply {name} (it is safe to try again)")));
         }
         if let Ok(Some(entries)) = ledger.read().await
-            && entries.iter().any(|entry| entry.name == *name)
+            && entries.iter().any(|entry| entry.name == self.recorded_as)
         {
             return Ok(Applied::ByAnother);
         }
-        Err(self.locate(&error.to_string()))
+        Err(self.locate(sql, &error.to_string()))
     }
 
     /// Names the place of an error by its line. The node's statement number also counts the statements that were added.
-    fn locate(&self, refusal: &str) -> anyhow::Error {
+    fn locate(&self, sql: &str, refusal: &str) -> anyhow::Error {
         let name = &self.name;
+        if let Some((_, harm)) = refusal.split_once(CHECK_FAILED) {
+            return anyhow!(
+                "{name} was rolled back: {harm}. To keep the rows that refer to a rebuilt table, begin the file with \
+                 `PRAGMA foreign_keys=OFF;` and copy none of them back. To apply it as it is, give --skip-row-check {name}"
+            );
+        }
         let (message, place) = refusal
             .split_once(", in statement ")
             .unwrap_or((refusal, ""));
         let place = place.split_once(" on line ");
         match place.and_then(|(_, rest)| rest.split_once(": ")) {
             // The last line is the record. Foreign keys are checked there.
-            Some((line, statement)) if line.parse() != Ok(self.sql.lines().count()) => {
+            Some((line, statement)) if line.parse() != Ok(sql.lines().count()) => {
                 anyhow!("{name}, line {line}: {message}, in {statement}")
             }
             Some(_) | None => anyhow!("{name}: {message}"),

@@ -1,4 +1,4 @@
-//! The folder of migration files. Their names, numbers and order are those of wrangler.
+//! Lists, reads and creates the files in the folder of migrations.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -9,9 +9,10 @@ use glob::{MatchOptions, Pattern};
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 
-const FLAT: &str = "*.sql";
-/// Prisma and newer versions of drizzle-kit make a folder for each migration.
-const NESTED: &str = "*/migration.sql";
+use super::file_name::{FileName, Kind};
+
+/// Subfolders are searched to this depth, which also ends a loop of links.
+const DEPTH_MAX: usize = 8;
 const MATCHING: MatchOptions = MatchOptions {
     case_sensitive: true,
     require_literal_separator: true,
@@ -20,56 +21,59 @@ const MATCHING: MatchOptions = MatchOptions {
 
 #[derive(Debug)]
 pub(super) struct Folder {
-    path: PathBuf,
+    pub(super) path: PathBuf,
+    /// wrangler's configuration has the database, so wrangler may apply these files too.
+    pub(super) is_wranglers: bool,
     /// The pattern is relative to `path`.
-    pattern: Pattern,
+    pattern: Option<Pattern>,
 }
 
 impl Folder {
-    /// Without a pattern, the migrations are the SQL files at the top, or else the nested ones.
     pub(super) fn new(path: PathBuf, pattern: Option<&str>) -> anyhow::Result<Self> {
-        let Some(pattern) = pattern else {
-            let flat = Self::new(path.clone(), Some(FLAT))?;
-            let nested = Self::new(path, Some(NESTED))?;
-            let is_nested = flat.find()?.is_empty() && !nested.find()?.is_empty();
-            return Ok(if is_nested { nested } else { flat });
+        let parse = |pattern: &str| {
+            let context = || format!("the pattern '{pattern}' may use only *, **, ? and […]");
+            ensure!(!pattern.contains(['{', '(']), context());
+            Pattern::new(pattern).with_context(context)
         };
-        let context = || format!("the pattern '{pattern}' may use only *, **, ? and […]");
-        ensure!(!pattern.contains(['{', '(']), context());
-        let pattern = Pattern::new(pattern).with_context(context)?;
-        Ok(Self { path, pattern })
+        Ok(Self {
+            path,
+            is_wranglers: false,
+            pattern: pattern.map(parse).transpose()?,
+        })
     }
 
-    /// Returns the names of the migrations, in the order in which they are applied.
-    pub(super) fn names(&self) -> anyhow::Result<Vec<String>> {
-        ensure!(
-            self.path.is_dir(),
-            "there is no folder '{}': create it with `tidemark migrations new`, or name another with --dir",
-            self.path.display()
-        );
-        let mut names = self.find()?;
-        // Names without a number come last.
-        let key = |part: &str| (number(part).unwrap_or(u128::MAX), part.to_owned());
-        names.sort_by_cached_key(|name| name.split('/').map(key).collect::<Vec<_>>());
-        Ok(names)
+    /// Whether a file matches the pattern, if there is one.
+    pub(super) fn matches(&self, name: &str) -> Option<bool> {
+        Some(self.pattern.as_ref()?.matches_with(name, MATCHING))
     }
 
-    fn find(&self) -> anyhow::Result<Vec<String>> {
-        let context = || format!("read the folder '{}'", self.path.display());
-        if !self.path.try_exists().with_context(context)? {
-            return Ok(Vec::new());
-        }
-        let root = self.path.canonicalize().with_context(context)?;
-        let escaped = Pattern::escape(root.to_str().with_context(context)?);
-        let mut names = Vec::new();
-        for path in glob::glob(&format!("{escaped}/{}", self.pattern))? {
-            let path = path.with_context(context)?;
-            let name = path.strip_prefix(&root)?.to_string_lossy();
-            if !path.is_dir() && self.pattern.matches_with(&name, MATCHING) {
-                names.push(name.into_owned());
+    /// Returns all files that could be migrations, in the order of their versions.
+    pub(super) fn files(&self) -> anyhow::Result<Vec<FileName>> {
+        let mut files = Vec::new();
+        let mut folders = Vec::from_iter(self.path.exists().then(String::new));
+        while let Some(folder) = folders.pop() {
+            let path = self.path.join(&folder);
+            let context = || format!("read the folder '{}'", path.display());
+            for entry in fs::read_dir(&path).with_context(context)? {
+                let entry = entry.with_context(context)?;
+                let own = entry.file_name().to_string_lossy().into_owned();
+                let name = format!("{folder}{own}");
+                if !entry.path().is_dir() {
+                    // A pattern may choose files that do not end in `.sql`.
+                    let is_chosen = self.matches(&name) == Some(true);
+                    let chosen = || FileName::of(&format!("{name}.sql")).filter(|_| is_chosen);
+                    let file = FileName::of(&name).or_else(chosen);
+                    files.extend(file.map(|file| FileName { path: name, ..file }));
+                } else if !own.starts_with('.')
+                    && own != "node_modules"
+                    && folder.matches('/').count() < DEPTH_MAX
+                {
+                    folders.push(name + "/");
+                }
             }
         }
-        Ok(names)
+        files.sort_by_cached_key(FileName::order);
+        Ok(files)
     }
 
     pub(super) fn read(&self, name: &str) -> anyhow::Result<String> {
@@ -93,16 +97,24 @@ impl Folder {
             !description.is_empty() && !description.contains(is_unfit),
             "'{description}' cannot be part of a file name: use a few words without slashes"
         );
-        let last = self.find()?.iter().filter_map(|name| number(name)).max();
-        let next = last.unwrap_or(0).saturating_add(1);
+        let mut files = self.files()?;
+        files.retain(|it| !it.version.is_empty() && self.matches(&it.path) != Some(false));
+        files.retain(|it| {
+            it.kind != Kind::Down && (it.kind != Kind::Elsewhere || self.pattern.is_some())
+        });
+        let next = files.last().map_or(0, |it| it.version[0]).saturating_add(1);
         let stem = format!("{next:04}_{description}");
-        let mut names = [FLAT, NESTED].into_iter().map(|it| it.replace('*', &stem));
-        let name = names.find(|name| self.pattern.matches_with(name, MATCHING));
+        let like_last = files.last().and_then(|last| match last.kind {
+            Kind::Up => Some(format!("{stem}.up.sql")),
+            Kind::Nested => Some(format!("{stem}/{}", last.path.rsplit('/').next()?)),
+            Kind::Flyway(_) => Some(format!("V{next}__{description}.sql")),
+            Kind::Plain | Kind::Down | Kind::Program | Kind::Elsewhere => None,
+        });
+        let usual = [format!("{stem}.sql"), format!("{stem}/migration.sql")];
+        let mut names = like_last.into_iter().chain(usual);
+        let name = names.find(|name| self.matches(name) != Some(false));
         let name = name.with_context(|| {
-            let pattern = &self.pattern;
-            format!(
-                "'{stem}.sql' would not match the pattern '{pattern}': create the file yourself"
-            )
+            format!("'{stem}.sql' would not match migrations_pattern: create the file yourself")
         })?;
         let path = self.path.join(name);
         let now = jiff::Timestamp::from_millisecond(SystemClock.unix_ms().try_into()?)?;
@@ -111,45 +123,5 @@ impl Folder {
             .and_then(|mut file| writeln!(file, "-- Migration {next:04}, created {now:.0}"))
             .with_context(|| format!("create '{}'", path.display()))?;
         Ok(path)
-    }
-}
-
-/// Returns the number that a name begins with.
-fn number(name: &str) -> Option<u128> {
-    let digits = name.split(|it: char| !it.is_ascii_digit()).next()?;
-    digits.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    /// Makes these files and a new migration, and returns the names of all migrations.
-    fn names_with_a_new_one(files: &str) -> String {
-        let directory = tempfile::tempdir().unwrap();
-        let root = directory.path().join("[db]");
-        for path in files.split_whitespace().map(|name| root.join(name)) {
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, "").unwrap();
-        }
-        let folder = Folder::new(root, None).unwrap();
-        assert!(folder.create("../outside").is_err());
-        folder.create("add it").unwrap();
-        folder.names().unwrap().join(" ")
-    }
-
-    #[test]
-    fn migrations_are_ordered_by_number_and_a_new_one_gets_the_next() {
-        assert_eq!(names_with_a_new_one(""), "0001_add_it.sql");
-        assert_eq!(
-            names_with_a_new_one("seed.sql 10_c.sql 9_b.sql 9_a.sql ._9_a.sql 12.md meta/20.sql"),
-            "9_a.sql 9_b.sql 10_c.sql 0011_add_it.sql seed.sql"
-        );
-        assert_eq!(
-            names_with_a_new_one("20260101120000_init/migration.sql migration_lock.toml"),
-            "20260101120000_init/migration.sql 20260101120001_add_it/migration.sql"
-        );
     }
 }

@@ -5,6 +5,7 @@ use serde::Deserialize;
 use tidemark_client::{Client, DatabaseInfo};
 use tidemark_protocol::dump::quoted;
 
+use super::layout::{CHECKSUM_SIGN, Member};
 use crate::progress::Progress;
 
 #[derive(Clone, Debug)]
@@ -47,9 +48,24 @@ impl Ledger {
         )
     }
 
-    /// Returns the statement that records a migration. It fails if the migration is recorded already.
-    pub(super) fn record_statement(&self, name: &str) -> String {
-        let (table, name) = (quoted(&self.table), name.replace('\'', "''"));
-        format!("INSERT INTO {table} (name) VALUES ('{name}');")
+    /// Returns the statements that record a migration, on one line. They fail if it is recorded already.
+    pub(super) fn record_statements(&self, migration: &Member) -> String {
+        let table = quoted(&self.table);
+        let [name, path] = [&migration.name, &migration.file.path].map(|it| it.replace('\'', "''"));
+        let insert = format!("INSERT INTO {table} (name) VALUES ('{name}');");
+        if name == path {
+            return insert;
+        }
+        // Only the newest checksum of a repeatable migration stays, so that a return to an older text runs too.
+        format!(
+            "{insert} DELETE FROM {table} WHERE instr(name, '{path}{CHECKSUM_SIGN}') = 1 AND name <> '{name}';"
+        )
+    }
+
+    /// Whether the node is of a release that ignores `PRAGMA check_drops`.
+    pub(super) async fn cannot_check_drops(&self) -> bool {
+        let database = self.client.database(&self.database.uuid);
+        let answer = database.prepare("PRAGMA check_drops").first::<i64>().await;
+        matches!(answer, Ok(None))
     }
 }

@@ -3,6 +3,9 @@
 //! With foreign keys on, `DROP TABLE` deletes those rows through `ON DELETE CASCADE`. Many files do not prevent that:
 //! drizzle-kit turns the keys off only for the first table that it rebuilds, and `defer_foreign_keys` stops no cascade.
 //! Such a `DROP TABLE` therefore runs with the keys off. The node checks all keys before it commits.
+//!
+//! The text only suggests which drops those are. Whether rows were lost or doubled is for the node to say, by
+//! `PRAGMA check_drops`.
 
 use anyhow::ensure;
 use tidemark_protocol::connection_state::{FOREIGN_KEYS, is_on};
@@ -65,6 +68,11 @@ pub(super) fn prepare(text: &str) -> anyhow::Result<String> {
     Ok(sql)
 }
 
+pub(super) fn drops_table(sql: &str) -> bool {
+    let mut pairs = tokens(sql).zip(tokens(sql).skip(1));
+    pairs.any(|(first, second)| first.is("drop") && second.is("table"))
+}
+
 /// Whether a step drops a table, and the rows that refer to it are meant to stay.
 fn must_not_cascade(statements: &[&str], steps: &[Step], index: usize) -> bool {
     let Step::Drop(table) = &steps[index] else {
@@ -111,7 +119,9 @@ impl Step {
             ["begin", ..] => Self::Begin,
             ["commit" | "end", ..] => Self::Commit,
             ["pragma", FOREIGN_KEYS, "=" | "(", value, ..] => Self::ForeignKeys(is_on(value)),
-            ["create", "table", name, ..] => Self::Create(name.to_owned()),
+            ["create", "table", name, ..] | ["create", "temp" | "temporary", "table", name, ..] => {
+                Self::Create(name.to_owned())
+            }
             ["alter", "table", _, "rename", "to", name, ..] => Self::RenameTo(name.to_owned()),
             ["drop", "table", name, ..] => Self::Drop(name.to_owned()),
             ["insert" | "replace", "into", name, ..] | ["insert", "or", _, "into", name, ..]

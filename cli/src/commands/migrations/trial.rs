@@ -8,9 +8,10 @@ use serde_json::json;
 use tidemark_client::{FailureKind, Past};
 use tidemark_protocol::node::{Difference, SchemaChange};
 
-use super::DatabaseArgs;
 use super::apply::{Migration, pending};
 use super::ledger::Ledger;
+use super::plan::Plan;
+use super::{Checks, DatabaseArgs};
 use crate::commands::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
@@ -30,13 +31,17 @@ struct Change {
     rows_changed: u64,
 }
 
-pub(super) async fn run(args: &DatabaseArgs) -> anyhow::Result<()> {
-    let (folder, ledger) = args.open().await?;
+pub(super) async fn run(
+    args: &DatabaseArgs,
+    checks: &Checks,
+    plan: &Plan,
+    ledger: &Ledger,
+) -> anyhow::Result<()> {
     let database = &ledger.database.name;
-    let migrations = pending(&folder, &ledger).await?;
+    let migrations = pending(plan, ledger, checks).await?;
     let mut changes = Vec::new();
     if !migrations.is_empty() {
-        let tried = on_branch(&migrations, &ledger, &args.target).await;
+        let tried = on_branch(&migrations, ledger, &args.target).await;
         changes =
             tried.with_context(|| format!("the trial failed, and {database} is unchanged"))?;
     }

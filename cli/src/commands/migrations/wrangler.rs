@@ -6,6 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
 
+use super::dotenv;
 use super::folder::Folder;
 
 /// wrangler looks for each of these files up to the root, before it looks for the next.
@@ -34,30 +35,45 @@ pub(super) struct Binding {
     /// The configuration has several entries, and none is for the database.
     #[serde(skip)]
     is_ambiguous: bool,
+    /// The environment of the entry, in words for the user.
+    #[serde(skip)]
+    pub(super) environment: Option<String>,
 }
 
-/// Finds the entry that applies to a database.
+/// Finds the entry that applies to a database. Without an `environment`, the `.env` files may name one.
 pub(super) fn binding(
     file: Option<&Path>,
     environment: Option<&str>,
+    env_files: &[PathBuf],
     database: Option<&str>,
 ) -> anyhow::Result<Binding> {
     let here = std::env::current_dir().context("find the current directory")?;
     let above = |name| here.ancestors().map(move |folder| folder.join(name));
     let nearest = || FILES.iter().flat_map(above).find(|path| path.is_file());
-    let environment = environment.filter(|name| !name.is_empty());
     let Some(path) = file.map(Path::to_owned).or_else(nearest) else {
         ensure!(
-            environment.is_none(),
+            environment.is_none_or(str::is_empty),
             "--env needs wrangler's configuration: name the file with --config"
         );
         return Ok(Binding::default());
     };
     let path = path.strip_prefix(&here).unwrap_or(&path);
-    let binding = Config::read(path).and_then(|config| config.choose(environment, database));
+    let config = Config::read(path).with_context(|| path.display().to_string())?;
+    let (name, source) = match environment {
+        Some(name) => (name.to_owned(), String::new()),
+        // In a configuration without environments, wrangler too uses the top level whatever the variable says.
+        None if config.env.is_empty() => Default::default(),
+        None => dotenv::environment(env_files)?
+            .map(|(name, file)| (name, format!(", from {}", file.display())))
+            .unwrap_or_default(),
+    };
+    let name = Some(name.as_str()).filter(|name| !name.is_empty());
+    let environment = name.map(|name| format!(" (environment {name}{source})"));
+    let context = format!("{}{}", path.display(), environment.as_deref().unwrap_or(""));
     Ok(Binding {
         root: path.parent().map(Path::to_owned).unwrap_or_default(),
-        ..binding.with_context(|| path.display().to_string())?
+        environment,
+        ..config.choose(name, database).context(context)?
     })
 }
 
@@ -121,6 +137,10 @@ impl Binding {
         own.map(String::as_str).or(named)
     }
 
+    pub(super) fn is_configured(&self) -> bool {
+        self.database(None).is_some() || self.binding.is_some()
+    }
+
     pub(super) fn folder(&self) -> anyhow::Result<Folder> {
         ensure!(
             !self.is_ambiguous,
@@ -179,14 +199,10 @@ mod tests {
     fn a_database_is_found_by_name_binding_and_environment() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
-        std::fs::create_dir_all(root.join("sql/1")).unwrap();
-        for name in ["sql/1/up.sql", "sql/1/down.sql"] {
-            std::fs::write(root.join(name), "").unwrap();
-        }
         for (name, text) in [("wrangler.jsonc", JSONC), ("wrangler.toml", TOML)] {
             let path = root.join(name);
             std::fs::write(&path, text).unwrap();
-            let find = |environment, named| binding(Some(&path), environment, named);
+            let find = |environment, named| binding(Some(&path), environment, &[], named);
             for (environment, named, database, table) in [
                 (None, Some("DB"), "shop", "a"),
                 (None, Some("log"), "log", "b"),
@@ -200,7 +216,8 @@ mod tests {
                 assert_eq!(found.migrations_table.unwrap(), table);
             }
             let folder = find(None, Some("LOG")).unwrap().folder().unwrap();
-            assert_eq!(folder.names().unwrap(), ["1/up.sql"]);
+            let matches = ["1/up.sql", "1/down.sql"].map(|name| folder.matches(name));
+            assert_eq!(matches, [Some(true), Some(false)]);
             assert!(find(None, None).is_err());
             assert!(find(Some("typo"), Some("DB")).is_err());
             assert!(find(None, Some("branch")).unwrap().folder().is_err());

@@ -44,6 +44,19 @@ impl Project<'_> {
         std::fs::write(self.folder.join(path.trim_end()), sql).expect("write");
     }
 
+    /// Returns all that a command printed that must fail.
+    async fn fails(&self, line: &str) -> String {
+        let (has_succeeded, text) = self.run(line).await;
+        assert!(!has_succeeded, "{line}: {text}");
+        text
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        let path = self.folder.join(name);
+        std::fs::create_dir_all(path.parent().expect("a folder")).expect("make a folder");
+        std::fs::write(path, text).expect("write");
+    }
+
     async fn count(&self, table: &str) -> Value {
         let sql = format!("SELECT count(*) AS n FROM {table}");
         self.node.api().query("shop", &sql).ok().await.rows()[0]["n"].clone()
@@ -141,4 +154,125 @@ async fn a_failure_keeps_earlier_files_which_can_be_undone(project: &Project<'_>
         .await;
     assert_eq!(project.count("likes").await, 1);
     assert_eq!(project.count("d1_migrations").await, 8);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_migration_loses_repeats_or_skips_anything_in_silence() {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    cluster.primary.api().create("shop").await;
+    let folder = tempfile::tempdir().expect("a directory");
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    only_the_way_up_runs_and_other_files_are_named(&project).await;
+    a_drop_that_costs_rows_needs_consent(&project).await;
+    what_another_tool_has_applied_does_not_run_again(&project).await;
+    a_repeatable_migration_runs_after_each_change(&project).await;
+    the_environment_comes_from_env_files(&project).await;
+}
+
+async fn only_the_way_up_runs_and_other_files_are_named(project: &Project<'_>) {
+    let goose = format!("-- +goose Up\r{INIT}\r-- +goose Down\rDROP TABLE likes;");
+    project.write("migrations/9_init.sql", &goose);
+    project.write("migrations/10_more/up.sql", "INSERT INTO users VALUES (3);");
+    project.write("migrations/10_more/down.sql", "DELETE FROM users;");
+    project.write("migrations/seed.sql", "DELETE FROM users;");
+    let text = project.ok("migrations apply").await;
+    for named in ["database shop", "10_more/down.sql", "seed.sql"] {
+        assert!(text.contains(named), "{text}");
+    }
+    assert_eq!(project.count("users").await, 3);
+    assert_eq!(project.count("likes").await, 2);
+
+    let folder = project.folder.join("migrations");
+    std::fs::rename(folder.join("10_more"), folder.join("11_more")).expect("rename");
+    let text = project.fails("migrations apply").await;
+    assert!(
+        text.contains("11_more/up.sql seems to be 10_more/up.sql"),
+        "{text}"
+    );
+    std::fs::remove_dir_all(folder.join("11_more")).expect("remove");
+    let text = project.ok("migrations apply").await;
+    let missing = "10_more/up.sql is recorded as applied, but its file is missing";
+    assert!(text.contains(missing), "{text}");
+}
+
+async fn a_drop_that_costs_rows_needs_consent(project: &Project<'_>) {
+    project.write("migrations/12_drop.sql", "DROP TABLE posts;");
+    for line in ["migrations apply", "migrations apply --try"] {
+        let text = project.fails(line).await;
+        let harm = r#"dropping "posts" deletes rows of "likes" (2 before, 0 after)"#;
+        assert!(
+            text.contains(harm) && text.contains("tidemark: database shop: "),
+            "{text}"
+        );
+    }
+    assert_eq!(project.count("likes").await, 2);
+    project
+        .ok("migrations apply --skip-row-check 12_drop.sql")
+        .await;
+    assert_eq!(project.count("likes").await, 0);
+}
+
+async fn what_another_tool_has_applied_does_not_run_again(project: &Project<'_>) {
+    let goose = "CREATE TABLE goose_db_version (version_id, is_applied);
+        INSERT INTO goose_db_version VALUES (0, 1), (1, 1), (2, 1);";
+    project.node.api().query("shop", goose).ok().await;
+    project.write("goose/001_wipe.sql", "-- +goose Up\nDELETE FROM users;");
+    project.write("goose/002_convert.go", "package migrations");
+    project.write(
+        "goose/003_add.sql",
+        "-- +goose Up\nINSERT INTO users VALUES (4);",
+    );
+    project.write("goose/004_program.go", "package migrations");
+    let apply = "migrations apply --dir goose --table of_goose";
+    let baseline = "migrations baseline --to 002_convert.go";
+    let text = project.fails(apply).await;
+    assert!(
+        text.contains("goose_db_version") && text.contains(baseline),
+        "{text}"
+    );
+    project
+        .ok(&format!("{baseline} --dir goose --table of_goose"))
+        .await;
+    let text = project.fails(apply).await;
+    assert!(text.contains("004_program.go is a program"), "{text}");
+    assert_eq!(project.count("users").await, 4);
+    project
+        .node
+        .api()
+        .query("shop", "DROP TABLE goose_db_version")
+        .ok()
+        .await;
+}
+
+async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
+    project.write("flyway/V1__runs.sql", "CREATE TABLE runs (a);");
+    for (value, runs) in [(1, 1), (1, 1), (2, 2), (1, 3)] {
+        project.write(
+            "flyway/R__run.sql",
+            &format!("INSERT INTO runs VALUES ({value});"),
+        );
+        project
+            .ok("migrations apply --dir flyway --table of_flyway")
+            .await;
+        assert_eq!(project.count("runs").await, runs);
+    }
+}
+
+async fn the_environment_comes_from_env_files(project: &Project<'_>) {
+    project.node.api().create("staging").await;
+    let entry = |name| json!([{ "binding": "DB", "database_name": name, "migrations_dir": "d1" }]);
+    let environments = json!({ "test": { "d1_databases": entry("staging") } });
+    let config = json!({ "d1_databases": entry("shop"), "env": environments });
+    project.write("wrangler.json", &config.to_string());
+    project.write("d1/1_wrong.sql", "DELETE FROM nope;");
+    project.write(".env", "CLOUDFLARE_ENV=other\n");
+    project.write(".env.local", "CLOUDFLARE_ENV=test\n");
+    let text = project.fails("migrations apply DB").await;
+    let error = "database staging (environment test, from .env.local): 1_wrong.sql";
+    assert!(text.contains(error), "{text}");
+    let text = project.fails("migrations apply DB --env=").await;
+    assert!(text.contains("database shop: 1_wrong.sql"), "{text}");
 }

@@ -1,0 +1,150 @@
+//! What the name of a file in the folder of migrations says: its kind and its place in the order.
+
+/// A file whose name has one of these words may undo a migration.
+const DOWN: [&str; 4] = ["down", "undo", "rollback", "revert"];
+const UP: [&str; 2] = ["up", "do"];
+/// Several tools run migrations in these languages between those in SQL.
+const PROGRAMS: [&str; 11] = [
+    "cjs", "fizz", "go", "java", "js", "kt", "mjs", "py", "rb", "rs", "ts",
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    /// `1_name.sql` or `name.sql`, as wrangler, goose and most other tools have it.
+    Plain,
+    /// `1_name.up.sql`, or `1.do.name.sql`.
+    Up,
+    /// `1_name.down.sql`, `1_name/down.sql`, `1.name.rollback.sql` and the like.
+    Down,
+    /// `1_name/migration.sql` or `1_name/up.sql`.
+    Nested,
+    /// One of Flyway's `V1__name.sql`, `U1__name.sql`, `B1__name.sql` and `R__name.sql`, by its letter.
+    Flyway(char),
+    /// A numbered file in a programming language.
+    Program,
+    /// Any other SQL file in a subfolder.
+    Elsewhere,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct FileName {
+    /// The path within the folder, with slashes.
+    pub(super) path: String,
+    pub(super) kind: Kind,
+    /// It is empty if the name has no number.
+    pub(super) version: Vec<u128>,
+    /// The words after the version, in lower case, without those for the direction.
+    pub(super) words: Vec<String>,
+    /// How many words such as "down" it begins and ends with. They alone do not make it a file that undoes.
+    pub(super) down_words: usize,
+}
+
+impl FileName {
+    /// Returns `None` for a file that cannot be a migration.
+    pub(super) fn of(path: &str) -> Option<Self> {
+        let (folders, file) = path.rsplit_once('/').unwrap_or(("", path));
+        let (stem, extension) = file.rsplit_once('.')?;
+        let lower = stem.to_ascii_lowercase();
+        let has_part = |words: &[&str]| lower.split('.').skip(1).any(|it| words.contains(&it));
+        let flyway = flyway_letter(stem);
+        let (kind, name) = if !extension.eq_ignore_ascii_case("sql") {
+            let is_numbered = flyway.is_some() || stem.starts_with(|it: char| it.is_ascii_digit());
+            let is_test = lower.ends_with("_test") || has_part(&["test", "spec", "d"]);
+            let is_program = PROGRAMS.contains(&extension) && folders.is_empty();
+            (is_program && is_numbered && !is_test).then_some((Kind::Program, stem))?
+        } else if DOWN.contains(&&*lower)
+            || has_part(&DOWN)
+            || folders.split('/').any(|it| DOWN.contains(&it))
+        {
+            (Kind::Down, stem)
+        } else if let Some(letter) = flyway {
+            (Kind::Flyway(letter), stem)
+        } else if folders.is_empty() {
+            (if has_part(&UP) { Kind::Up } else { Kind::Plain }, stem)
+        } else if ["migration", "up"].contains(&&*lower) && !folders.contains('/') {
+            (Kind::Nested, folders)
+        } else {
+            (Kind::Elsewhere, &path[..path.len() - ".sql".len()])
+        };
+        let (version, rest) = split_version(name, kind == Kind::Nested);
+        let rest = rest.to_lowercase();
+        let words = rest.split(|it: char| !it.is_alphanumeric());
+        let words = words.filter(|word| !word.is_empty());
+        let is_down = |word: &&str| DOWN.contains(word);
+        let tells = |word: &&str| !UP.contains(word) && !is_down(word);
+        Some(Self {
+            path: path.to_owned(),
+            kind,
+            version,
+            down_words: words.clone().take_while(is_down).count()
+                + words.clone().rev().take_while(is_down).count(),
+            words: words.filter(tells).map(str::to_owned).collect(),
+        })
+    }
+
+    /// Sorts by the version, and then by the name with its numbers. Names without a version come last.
+    pub(super) fn order(&self) -> impl Ord + use<> {
+        let is_digit = |byte: &u8| byte.is_ascii_digit();
+        let runs = self
+            .path
+            .as_bytes()
+            .chunk_by(|a, b| is_digit(a) && is_digit(b));
+        let runs = runs.map(|run| match number(&String::from_utf8_lossy(run)) {
+            Some(number) => (b'0', number),
+            None => (run[0], 0),
+        });
+        (
+            self.kind == Kind::Flyway('R'),
+            self.version.is_empty(),
+            self.version.clone(),
+            runs.collect::<Vec<_>>(),
+            self.path.clone(),
+        )
+    }
+
+    pub(super) fn is_at_top(&self) -> bool {
+        !self.path.contains('/')
+    }
+}
+
+fn flyway_letter(stem: &str) -> Option<char> {
+    let (prefix, _) = stem.split_once("__")?;
+    let version = prefix.strip_prefix(['V', 'U', 'B']).unwrap_or_default();
+    let is_version = version.split(['.', '_']).all(|part| number(part).is_some());
+    prefix
+        .chars()
+        .next()
+        .filter(|_| is_version || prefix == "R")
+}
+
+/// Returns the version that a name begins with, and the rest of the name.
+pub(super) fn split_version(name: &str, is_folder: bool) -> (Vec<u128>, &str) {
+    let (version, rest) = match name.split_once("__") {
+        Some((prefix, rest)) if flyway_letter(name).is_some() => (&prefix[1..], rest),
+        Some(_) | None => {
+            let is_part = |it: char| it.is_ascii_digit() || it == '.' || (is_folder && it == '-');
+            name.split_at(name.find(|it| !is_part(it)).unwrap_or(name.len()))
+        }
+    };
+    // Diesel names its folders by the time, with dashes or without, and perhaps with a counter.
+    let digits = version.replace('-', "");
+    let is_time = version.find('-') == Some(4) && digits.len() >= 8 && !digits.contains('.');
+    let mut parts: Vec<u128> = if is_time {
+        let time = format!("{digits:0<14}");
+        [&time[..14], &time[14..]]
+            .into_iter()
+            .map_while(number)
+            .collect()
+    } else {
+        version.split(['.', '_', '-']).map_while(number).collect()
+    };
+    while parts.len() > 1 && parts.last() == Some(&0) {
+        parts.pop();
+    }
+    (parts, rest)
+}
+
+fn number(digits: &str) -> Option<u128> {
+    let is_number = !digits.is_empty() && digits.bytes().all(|it| it.is_ascii_digit());
+    is_number.then(|| digits.parse().unwrap_or(u128::MAX))
+}

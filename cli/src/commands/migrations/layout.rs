@@ -1,0 +1,418 @@
+//! Decides which files of the folder are migrations, in which order they run, and why the others are left out.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, ensure};
+use md5::{Digest as _, Md5};
+use serde::Deserialize;
+
+use super::file_name::{FileName, Kind};
+use super::folder::Folder;
+use super::sections;
+
+/// drizzle-kit before 1.0 lists its migrations in this file.
+const JOURNAL: &str = "meta/_journal.json";
+/// In the record of a repeatable migration, this stands between the file's name and its checksum.
+pub(super) const CHECKSUM_SIGN: &str = " #";
+
+#[derive(Debug)]
+pub(super) struct Layout {
+    /// The migrations in their order.
+    pub(super) migrations: Vec<Member>,
+    /// The other SQL files, by the reason.
+    pub(super) left_out: BTreeMap<&'static str, Vec<String>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) file: FileName,
+    /// The name under which it is recorded.
+    pub(super) name: String,
+    /// Why it cannot be applied, and what to do.
+    pub(super) objection: Option<String>,
+}
+
+/// The folder's files, and what they show together.
+struct Survey<'a> {
+    folder: &'a Folder,
+    recorded: &'a [&'a str],
+    files: Vec<FileName>,
+    /// The files are those of a tool that, unlike wrangler, runs only numbered ones.
+    is_of_other_tool: bool,
+    /// The file of Flyway that replaces all migrations up to its version in this database.
+    baseline: Option<FileName>,
+}
+
+impl Layout {
+    pub(super) fn of(folder: &Folder, recorded: &[&str]) -> anyhow::Result<Self> {
+        let survey = Survey::new(folder, recorded)?;
+        let (mut files, mut left_out) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for file in &survey.files {
+            match survey.reason_to_leave_out(file) {
+                Some(reason) => left_out.entry(reason).or_default().push(file.path.clone()),
+                None => files.push(file),
+            }
+        }
+        ensure!(
+            !files.is_empty() || left_out.is_empty(),
+            "no file in '{}' is a migration: name the folder that has them with --dir. It has {}",
+            folder.path.display(),
+            left_out
+                .into_values()
+                .flatten()
+                .collect::<Vec<_>>()
+                .join(", ")
+        );
+        let journal = survey.journal()?;
+        let place = |file: &FileName| journal.iter().position(|path| *path == file.path);
+        if files.iter().all(|file| place(file).is_some()) {
+            files.sort_by_key(|file| place(file));
+        }
+        let mut migrations = Vec::new();
+        for (index, file) in files.iter().copied().enumerate() {
+            migrations.push(Member {
+                name: survey.recorded_name(file)?,
+                objection: survey.objection(file, &files[..index], &files, &journal),
+                file: file.clone(),
+            });
+        }
+        Ok(Self {
+            migrations,
+            left_out,
+        })
+    }
+}
+
+impl<'a> Survey<'a> {
+    fn new(folder: &'a Folder, recorded: &'a [&'a str]) -> anyhow::Result<Self> {
+        let files = folder.files()?;
+        let is_numbered_plain = |it: &FileName| it.kind == Kind::Plain && !it.version.is_empty();
+        let has_plain = files.iter().any(is_numbered_plain);
+        let is_of_other_tool = files.iter().any(|file| match file.kind {
+            Kind::Plain if file.version.is_empty() => false,
+            Kind::Plain => (folder.read(&file.path)).is_ok_and(|it| sections::are_marked(&it)),
+            Kind::Up | Kind::Nested | Kind::Flyway(_) => !has_plain,
+            Kind::Down | Kind::Program | Kind::Elsewhere => false,
+        });
+        let is_ours = |file: &&FileName| recorded.is_empty() || recorded.contains(&&*file.path);
+        let baselines = files.iter().filter(|file| file.kind == Kind::Flyway('B'));
+        Ok(Self {
+            baseline: baselines.rev().find(is_ours).cloned(),
+            folder,
+            recorded,
+            files,
+            is_of_other_tool,
+        })
+    }
+
+    fn reason_to_leave_out(&self, file: &FileName) -> Option<&'static str> {
+        if self.undoes(file) {
+            return Some("it undoes a migration");
+        }
+        if let Some(is_match) = self.folder.matches(&file.path) {
+            return (!is_match).then_some("it does not match migrations_pattern");
+        }
+        if self.recorded.contains(&&*file.path) {
+            return None;
+        }
+        let is_numbered_at_top = |it: &FileName| it.is_at_top() && !it.version.is_empty();
+        let has_numbered_at_top = self.files.iter().any(is_numbered_at_top);
+        let baseline = self.baseline.as_ref();
+        let is_replaced = baseline.is_some_and(|it| file.version <= it.version);
+        match file.kind {
+            _ if file.path.split('/').any(|part| part.starts_with('.')) => Some("it is hidden"),
+            Kind::Program if !self.is_of_other_tool => Some("it is not SQL"),
+            Kind::Elsewhere => Some("it is in a subfolder"),
+            Kind::Flyway(_) if !file.is_at_top() && !self.is_of_other_tool => {
+                Some("it is in a subfolder")
+            }
+            Kind::Flyway('B') if baseline.is_none_or(|it| it.path != file.path) => {
+                Some("only a new database begins with a baseline, the newest")
+            }
+            Kind::Flyway('V') if is_replaced => Some("a baseline replaces it"),
+            Kind::Plain if file.version.is_empty() && self.is_of_other_tool => {
+                Some("it has no number")
+            }
+            Kind::Nested if file.version.is_empty() && has_numbered_at_top => {
+                Some("it has no number")
+            }
+            Kind::Nested if self.has_copy_at_top(file) => Some("a file at the top has its SQL"),
+            Kind::Plain
+            | Kind::Up
+            | Kind::Down
+            | Kind::Nested
+            | Kind::Flyway(_)
+            | Kind::Program => None,
+        }
+    }
+
+    fn undoes(&self, file: &FileName) -> bool {
+        let mut peers = self.files.iter().filter(|it| it.version == file.version);
+        match file.kind {
+            Kind::Down => true,
+            // refinery's U is a migration like V, and so has a version of its own.
+            Kind::Flyway('U') => peers.any(|it| it.kind == Kind::Flyway('V')),
+            _ if file.down_words == 0 => false,
+            Kind::Plain if file.version.is_empty() => true,
+            // `5_scale_down.sql` is a migration, unless it is the counterpart of `5_scale.sql` or `5_scale_up.sql`.
+            Kind::Plain | Kind::Elsewhere => peers.any(|it| {
+                it.down_words < file.down_words && (it.words == file.words || file.words.is_empty())
+            }),
+            Kind::Up | Kind::Nested | Kind::Flyway(_) | Kind::Program => false,
+        }
+    }
+
+    /// Projects that use Prisma with wrangler keep each migration in both forms.
+    fn has_copy_at_top(&self, nested: &FileName) -> bool {
+        let text = |file: &FileName| self.folder.read(&file.path).ok();
+        let own = text(nested).unwrap_or_default();
+        let is_copy = |other: String| other.split_whitespace().eq(own.split_whitespace());
+        let at_top = self.files.iter().filter(|it| it.kind == Kind::Plain);
+        at_top.filter_map(text).any(is_copy)
+    }
+
+    /// Returns the files that drizzle-kit would run. wrangler does not heed them, so they do not count in its projects.
+    fn journal(&self) -> anyhow::Result<Vec<String>> {
+        #[derive(Deserialize)]
+        struct Journal {
+            entries: Vec<Entry>,
+        }
+        #[derive(Deserialize)]
+        struct Entry {
+            tag: String,
+        }
+        if self.folder.is_wranglers || !self.folder.path.join(JOURNAL).is_file() {
+            return Ok(Vec::new());
+        }
+        let journal = serde_json::from_str::<Journal>(&self.folder.read(JOURNAL)?);
+        let entries = journal.with_context(|| format!("read {JOURNAL}"))?.entries;
+        let paths = Vec::from_iter(entries.into_iter().map(|it| it.tag + ".sql"));
+        for path in &paths {
+            ensure!(
+                self.recorded.contains(&&**path) || self.files.iter().any(|it| it.path == *path),
+                "{JOURNAL} lists {path}, but there is no such file: restore it, or remove the entry"
+            );
+        }
+        Ok(paths)
+    }
+
+    fn recorded_name(&self, file: &FileName) -> anyhow::Result<String> {
+        let path = &file.path;
+        // wrangler records a repeatable migration by its name alone, and runs it once.
+        if file.kind != Kind::Flyway('R') || self.recorded.contains(&&**path) {
+            return Ok(path.clone());
+        }
+        let checksum = Md5::digest(self.folder.read(path)?.replace("\r\n", "\n"));
+        let checksum = u128::from_be_bytes(checksum.into());
+        Ok(format!("{path}{CHECKSUM_SIGN}{checksum:032x}"))
+    }
+
+    fn objection(
+        &self,
+        file: &FileName,
+        earlier: &[&FileName],
+        all: &[&FileName],
+        journal: &[String],
+    ) -> Option<String> {
+        let others = || all.iter().filter(|it| it.path != file.path);
+        let mut peers = others().filter(|it| !it.version.is_empty() && it.version == file.version);
+        let text = self.folder.read(&file.path).unwrap_or_default();
+        let is_earlier = |stem: &&str| {
+            let path = format!("{stem}.sql");
+            self.recorded.contains(&&*path) || earlier.iter().any(|it| it.path == path)
+        };
+        match file.kind {
+            Kind::Flyway('U') if others().any(|it| it.kind == Kind::Flyway('V')) => Some(
+                "Flyway would take it for the undoing of a migration, and refinery for a migration: remove it, or begin its name with V"
+                    .to_owned(),
+            ),
+            Kind::Flyway(_) if sections::has_placeholder(&text) => {
+                Some("it has a placeholder of Flyway, ${…}: write its value into the file".to_owned())
+            }
+            Kind::Up | Kind::Flyway(_) => {
+                let twin = &peers.find(|it| it.kind == file.kind)?.path;
+                Some(format!("{twin} has the same version: remove one of them, or give it another"))
+            }
+            Kind::Nested => {
+                let is_twin = |it: &&&FileName| it.kind == Kind::Plain && it.words == file.words;
+                let twin = &others().find(is_twin)?.path;
+                Some(format!("{twin} seems to be the same migration: remove one of them, or rename it"))
+            }
+            Kind::Plain if !journal.is_empty() && !journal.contains(&file.path) => {
+                let twin = &peers.find(|it| journal.contains(&it.path))?.path;
+                Some(format!(
+                    "{JOURNAL} lists {twin} for this number, so drizzle-kit would not run the file: remove it, or give it a number of its own"
+                ))
+            }
+            Kind::Plain => {
+                let needed = sections::dependencies(&text).find(|stem| !is_earlier(stem))?;
+                let is_later = others().any(|it| it.path == format!("{needed}.sql"));
+                is_later.then(|| format!("it depends on {needed}, which comes later: number the files in their order"))
+            }
+            Kind::Down | Kind::Program | Kind::Elsewhere => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::fs;
+
+    use super::*;
+
+    /// Makes files from lines of `name` or `name=text`.
+    fn folder(files: &[&str]) -> (tempfile::TempDir, Folder) {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("[db]");
+        for file in files {
+            let (name, text) = file.split_once('=').unwrap_or((file, file));
+            fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
+            fs::write(root.join(name), text).unwrap();
+        }
+        (directory, Folder::new(root, None).unwrap())
+    }
+
+    /// `wanted` has the migrations in order. One that is refused begins with `!`. All other SQL files must be named.
+    #[track_caller]
+    fn check_after(recorded: &[&str], files: &[&str], wanted: &str) {
+        let (_directory, folder) = folder(files);
+        let layout = Layout::of(&folder, recorded).unwrap();
+        let shown = layout.migrations.iter().map(|it| {
+            let sign = if it.objection.is_some() { "!" } else { "" };
+            format!("{sign}{}", it.file.path)
+        });
+        assert_eq!(shown.collect::<Vec<_>>().join(" "), wanted);
+        let left_out: Vec<_> = layout.left_out.into_values().flatten().collect();
+        for name in files.iter().filter_map(|it| it.split('=').next()) {
+            let is_named = wanted.contains(name) || left_out.iter().any(|it| it == name);
+            assert!(is_named || !name.ends_with(".sql"), "{name}");
+        }
+    }
+
+    #[track_caller]
+    fn check(files: &str, wanted: &str) {
+        check_after(&[], &Vec::from_iter(files.split(' ')), wanted);
+    }
+
+    #[test]
+    fn versions_are_compared_as_numbers() {
+        check(
+            "seed.sql 10_c.SQL 9_b.sql 9_a.sql ._9_a.sql 12.md 13_data.ts meta/20.sql",
+            "9_a.sql 9_b.sql 10_c.SQL seed.sql",
+        );
+        check("step10.sql step9.sql", "step9.sql step10.sql");
+        check(
+            "1.10_c.sql 1.9_b.sql 1_a.sql",
+            "1_a.sql 1.9_b.sql 1.10_c.sql",
+        );
+        check(
+            "R__view.sql V10__d.sql old/V9__c.sql V1_10__b.sql V1.9__a.sql afterMigrate.sql",
+            "V1.9__a.sql V1_10__b.sql old/V9__c.sql V10__d.sql R__view.sql",
+        );
+        check(
+            "2019-01-01-000000-0000_c/up.sql 20180601120000_b/up.sql 2018-01-14-171611_a/up.sql",
+            "2018-01-14-171611_a/up.sql 20180601120000_b/up.sql 2019-01-01-000000-0000_c/up.sql",
+        );
+    }
+
+    #[test]
+    fn files_that_undo_are_left_out() {
+        for (up, down) in [
+            ("1_a.up.sql", "1_a.down.sql"),
+            ("1_a/up.sql", "1_a/down.sql"),
+            ("1_a/migration.sql", "1_a/down.sql"),
+            ("1.a.sql", "1.a.rollback.sql"),
+            ("1.do.a.sql", "1.undo.a.sql"),
+            ("1-a-up.sql", "1-a-down.sql"),
+            ("1_a.sql", "1_a_rollback.sql"),
+            ("1_scale_down.sql", "1_scale_down_rollback.sql"),
+            ("add_down_votes.sql", "rollback_1.sql"),
+            ("V1__a.sql", "U1.0__a.sql"),
+        ] {
+            check(&format!("{up} {down}"), up);
+        }
+        for migrations in ["1_scale_up.sql 2_scale_down.sql", "U1__a.sql U2__b.sql"] {
+            check(migrations, migrations);
+        }
+    }
+
+    #[test]
+    fn files_and_folders_may_be_mixed() {
+        check("seed.sql 2_a/migration.sql", "2_a/migration.sql");
+        check(
+            "3_c.sql 2_b/migration.sql 1_a.sql",
+            "1_a.sql 2_b/migration.sql 3_c.sql",
+        );
+        check("1_a.sql=same 2026_b/migration.sql=same", "1_a.sql");
+        check(
+            "1_a.sql 2026_a/migration.sql",
+            "1_a.sql !2026_a/migration.sql",
+        );
+        let goose = [
+            "1_a.sql=-- +goose Up",
+            "2_b.go",
+            "2_b_test.go",
+            "schema.sql",
+        ];
+        check_after(&[], &goose, "1_a.sql 2_b.go");
+        let (_directory, folder) = folder(&["sqlite/1_a.sql"]);
+        let error = Layout::of(&folder, &[]).unwrap_err();
+        assert!(error.to_string().contains("sqlite/1_a.sql"), "{error}");
+    }
+
+    #[test]
+    fn a_baseline_is_for_new_databases() {
+        let files = ["V1__a.sql", "V2__b.sql", "B2__all.sql", "V3__c.sql"];
+        check_after(&[], &files, "B2__all.sql V3__c.sql");
+        check_after(&["B2__all.sql"], &files, "B2__all.sql V3__c.sql");
+        check_after(&["V1__a.sql"], &files, "V1__a.sql V2__b.sql V3__c.sql");
+    }
+
+    #[test]
+    fn what_is_in_doubt_is_refused() {
+        check("V1__a.sql U2__b.sql", "V1__a.sql !U2__b.sql");
+        check("V1__a.sql=${user}", "!V1__a.sql");
+        check(
+            "1_a.mysql.up.sql 1_a.up.sql",
+            "!1_a.mysql.up.sql !1_a.up.sql",
+        );
+        check_after(
+            &[],
+            &["1.a.sql=-- depends: 2.b", "2.b.sql"],
+            "!1.a.sql 2.b.sql",
+        );
+        let journal = r#"meta/_journal.json={"entries": [{"tag": "1_b"}, {"tag": "1_a"}]}"#;
+        check_after(&[], &[journal, "1_a.sql", "1_b.sql"], "1_b.sql 1_a.sql");
+        let files = [journal, "1_a.sql", "1_b.sql", "1_c.sql"];
+        check_after(&[], &files, "1_a.sql 1_b.sql !1_c.sql");
+    }
+
+    #[test]
+    fn a_new_migration_is_named_like_the_last() {
+        for (files, new) in [
+            (&[][..], "0001_add_it.sql"),
+            (&["10_c.sql", "seed.sql", "meta/20.sql"], "0011_add_it.sql"),
+            (&["2026_a/migration.sql"], "2027_add_it/migration.sql"),
+            (&["1_a/up.sql", "1_a/down.sql"], "0002_add_it/up.sql"),
+            (&["1_a.up.sql"], "0002_add_it.up.sql"),
+            (&["V1.5__a.sql", "R__b.sql"], "V2__add_it.sql"),
+        ] {
+            let (_directory, folder) = folder(files);
+            assert!(folder.create("../outside").is_err());
+            assert_eq!(folder.create("add it").unwrap(), folder.path.join(new));
+        }
+    }
+
+    #[test]
+    fn any_name_can_be_read_and_ordered() {
+        let pieces = ["V", "R", "__", "1", "2026", "-", ".", "/", "é", "up", "_"];
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..3000 {
+            let stem: String = (0..7).map(|_| random.choice(pieces).unwrap()).collect();
+            let file = FileName::of(&format!("{stem}.sql")).unwrap();
+            assert!(file.order() == file.clone().order(), "{stem}");
+        }
+    }
+}

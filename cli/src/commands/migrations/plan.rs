@@ -1,0 +1,126 @@
+//! Compares the folder with the database's record, to find what is pending and what the user must know of.
+
+use anyhow::{bail, ensure};
+
+use super::file_name::{FileName, Kind};
+use super::folder::Folder;
+use super::layout::{CHECKSUM_SIGN, Layout, Member};
+use super::ledger::{Entry, Ledger};
+use super::other_tools;
+use crate::terminal::note;
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) folder: Folder,
+    pub(super) layout: Layout,
+    /// It is `None` if the table does not exist yet.
+    pub(super) entries: Option<Vec<Entry>>,
+}
+
+impl Plan {
+    /// Reads both, and names each file that is left out or missing.
+    pub(super) async fn read(folder: Folder, ledger: &Ledger) -> anyhow::Result<Self> {
+        ensure!(
+            folder.path.is_dir(),
+            "there is no folder '{}': create it with `tidemark migrations new`, or name another with --dir",
+            folder.path.display()
+        );
+        let entries = ledger.read().await?;
+        let recorded: Vec<&str> = entries.iter().flatten().map(|it| &*it.name).collect();
+        let plan = Self {
+            layout: Layout::of(&folder, &recorded)?,
+            folder,
+            entries,
+        };
+        for (reason, files) in &plan.layout.left_out {
+            note!("left out ({reason}): {}", files.join(", "));
+        }
+        for name in plan.missing() {
+            note!("{name} is recorded as applied, but its file is missing");
+        }
+        for Member { file, name, .. } in &plan.layout.migrations {
+            if file.kind == Kind::Flyway('R') && *name == file.path {
+                note!(
+                    "{name} is recorded without a checksum, so it does not run again when it changes"
+                );
+            }
+        }
+        Ok(plan)
+    }
+
+    pub(super) fn is_pending(&self, migration: &Member) -> bool {
+        let mut entries = self.entries.iter().flatten();
+        entries.all(|entry| entry.name != migration.name)
+    }
+
+    pub(super) fn pending(&self) -> impl Iterator<Item = &Member> {
+        self.layout
+            .migrations
+            .iter()
+            .filter(|it| self.is_pending(it))
+    }
+
+    pub(super) fn has_file(&self, recorded: &str) -> bool {
+        let repeatable = recorded.rsplit_once(CHECKSUM_SIGN).map(|(path, _)| path);
+        let is_it = |path: &String| path == recorded || Some(&**path) == repeatable;
+        let migrations = self.layout.migrations.iter().map(|it| &it.file.path);
+        let left_out = self.layout.left_out.values().flatten();
+        migrations.chain(left_out).any(is_it)
+    }
+
+    pub(super) fn missing(&self) -> impl Iterator<Item = &str> {
+        let recorded = self.entries.iter().flatten().map(|it| it.name.as_str());
+        recorded.filter(|name| !self.has_file(name))
+    }
+
+    /// Finds a migration by its path, or by the name of its folder.
+    pub(super) fn find(&self, name: &str) -> anyhow::Result<usize> {
+        let is_named = |it: &Member| {
+            let rest = it.file.path.strip_prefix(name.trim_end_matches('/'));
+            rest.is_some_and(|it| it.is_empty() || it == ".sql" || it.starts_with('/'))
+        };
+        match self.layout.migrations.iter().position(is_named) {
+            Some(index) => Ok(index),
+            None => {
+                bail!("there is no migration {name}: `tidemark migrations list` shows their names")
+            }
+        }
+    }
+
+    /// Fails if a pending migration seems to be one that is recorded under an earlier name.
+    pub(super) fn refuse_renamed(&self, ledger: &Ledger) -> anyhow::Result<()> {
+        let missing = self.missing().filter_map(FileName::of);
+        for old in missing.filter(|old| old.kind != Kind::Down) {
+            let is_same = |it: &&Member| {
+                it.file.words == old.words
+                    && (!old.words.is_empty() || it.file.version == old.version)
+            };
+            if let Some(new) = self.pending().find(is_same) {
+                let (old, new, table) = (&old.path, &new.name, &ledger.table);
+                bail!(
+                    "{new} seems to be {old}, which is applied already. If it is, change the name in the table {table}; \
+                     if not, give the new file another description"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if another tool has applied a pending migration.
+    pub(super) async fn refuse_applied_by_others(&self, ledger: &Ledger) -> anyhow::Result<()> {
+        if self.pending().next().is_none() {
+            return Ok(());
+        }
+        let is_pending = |it: &Member| self.is_pending(it);
+        let found = other_tools::last_applied(ledger, &self.layout.migrations, is_pending).await?;
+        if let Some((last, table)) = found {
+            let last = &last.file.path;
+            bail!(
+                "the table {table} says that another tool has applied migrations up to {last}. To record them without \
+                 running them, use `tidemark migrations baseline --to {last}`; if that table is about other files, \
+                 give --ignore-other-tools"
+            );
+        }
+        Ok(())
+    }
+}

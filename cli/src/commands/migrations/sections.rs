@@ -1,0 +1,312 @@
+//! Reads the comments by which other tools direct a migration, and keeps only the part that migrates up.
+
+use anyhow::{bail, ensure};
+use tidemark_protocol::sql::{TokenKind, first_token, tokens};
+
+/// What a comment that begins with `--` says.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Mark {
+    /// A tool's own mark, such as `+goose Up` or `migrate:up`.
+    Up,
+    Down,
+    /// `Up`, which is a mark for node-sqlite and others, but may be an ordinary comment too.
+    PlainUp,
+    PlainDown,
+    /// `Down:` with more words.
+    DescribedDown,
+    /// `Rollback` or the like, which no tool reads. What follows may still be meant to undo the migration.
+    Rollback,
+    /// A statement ends here, with or without a semicolon.
+    End,
+    /// The file needs this feature of its tool.
+    Needs(&'static str),
+}
+
+/// A comment that begins with `--`, or the text between two of them.
+struct Piece<'t> {
+    text: &'t str,
+    is_comment: bool,
+    has_sql: bool,
+    mark: Option<Mark>,
+}
+
+/// Returns the SQL that migrates up. Every statement stays on its line.
+pub(super) fn up(text: &str) -> anyhow::Result<String> {
+    let text = with_line_feeds(text);
+    let pieces = pieces(&text);
+    let has_marks = pieces.iter().any(Piece::is_tools_mark);
+    let mut sql = String::with_capacity(text.len());
+    let (mut is_up, mut has_begun, mut has_sql) = (true, false, false);
+    // The line, and where in `sql` the statements begin that no mark has ended yet.
+    let (mut line, mut start) = (1, 0);
+    for (index, piece) in pieces.iter().enumerate() {
+        let rest = &pieces[index + 1..];
+        let was_up = is_up;
+        match piece.mark {
+            Some(Mark::Needs(feature)) => {
+                bail!("line {line} needs {feature}: rewrite the file as plain SQL")
+            }
+            Some(Mark::Up) => {
+                ensure!(
+                    has_begun || !has_sql,
+                    "there is SQL before the Up section on line {line}: move it into a section"
+                );
+                (is_up, has_begun) = (true, true);
+            }
+            Some(Mark::Down) => is_up = false,
+            Some(Mark::End) | None => {}
+            Some(_) if has_marks => {}
+            Some(Mark::PlainUp) => (is_up, has_begun) = (true, true),
+            Some(Mark::PlainDown | Mark::DescribedDown) if has_begun && has_sql => is_up = false,
+            Some(Mark::DescribedDown) => {}
+            Some(Mark::Rollback) if !has_sql => {}
+            Some(Mark::PlainDown | Mark::Rollback) => ensure!(
+                !is_up || !heads_sql(rest),
+                "the SQL below line {line} seems to undo the migration: mark the parts with `-- migrate:up` and \
+                 `-- migrate:down`, or reword the comment"
+            ),
+        }
+        if was_up && (!is_up || piece.mark == Some(Mark::End)) {
+            let last = &sql[start..];
+            let is_open = tokens(last).last().is_some_and(|token| !token.is(";"));
+            if is_open {
+                sql.push(';');
+            }
+            start = sql.len();
+        }
+        let line_ends = piece.text.matches('\n').count();
+        line += line_ends;
+        if is_up {
+            has_sql |= piece.has_sql;
+            sql.push_str(piece.text);
+        } else {
+            sql.extend(std::iter::repeat_n('\n', line_ends));
+        }
+    }
+    Ok(sql)
+}
+
+/// Whether a file has the marks of a tool such as goose or dbmate.
+pub(super) fn are_marked(text: &str) -> bool {
+    let text = with_line_feeds(text);
+    pieces(&text).iter().any(Piece::is_tools_mark) || dependencies(&text).next().is_some()
+}
+
+/// Returns the migrations that a file of yoyo says it depends on.
+pub(super) fn dependencies(text: &str) -> impl Iterator<Item = &str> {
+    let lists = text.lines().filter_map(|it| it.strip_prefix("-- depends:"));
+    lists.flat_map(str::split_whitespace)
+}
+
+/// Whether the SQL has a `${name}`, which Flyway replaces even in a string.
+pub(super) fn has_placeholder(text: &str) -> bool {
+    let mut sql = pieces(text).into_iter().filter(|piece| !piece.is_comment);
+    sql.any(|piece| piece.text.contains("${"))
+}
+
+/// Whether statements follow a heading, other than below SQL that is commented out.
+fn heads_sql(rest: &[Piece<'_>]) -> bool {
+    let decides = |piece: &&Piece<'_>| piece.has_sql || piece.text.contains(';');
+    rest.iter().find(decides).is_some_and(|piece| piece.has_sql)
+}
+
+/// SQLite ends a comment only at LF, so a comment would swallow all lines that end in CR alone. Strings keep their CR.
+fn with_line_feeds(text: &str) -> String {
+    let mut changed = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((kind, mut bytes)) = token(rest) {
+        if kind == TokenKind::Blank && rest.starts_with("\r\n") {
+            bytes = 2;
+        }
+        let (token, after) = rest.split_at(bytes);
+        match kind {
+            TokenKind::Blank if !token.ends_with("\r\n") => {
+                changed += &token.replace("\r\n", "\n").replace('\r', "\n")
+            }
+            _ => changed += token,
+        }
+        rest = after;
+    }
+    changed
+}
+
+/// Like [`first_token`], but a comment that begins with `--` ends before CR or LF.
+fn token(text: &str) -> Option<(TokenKind, usize)> {
+    if text.starts_with("--") {
+        let bytes = text.find(['\r', '\n']).unwrap_or(text.len());
+        return Some((TokenKind::Blank, bytes));
+    }
+    first_token(text.as_bytes())
+}
+
+fn pieces(text: &str) -> Vec<Piece<'_>> {
+    let mut pieces = Vec::new();
+    let (mut start, mut at, mut has_sql, mut depth) = (0, 0, false, 0);
+    let between = |text, has_sql| Piece {
+        text,
+        is_comment: false,
+        has_sql,
+        mark: None,
+    };
+    while let Some((kind, bytes)) = token(&text[at..]) {
+        let token = &text[at..at + bytes];
+        if token.starts_with("--") {
+            pieces.push(between(&text[start..at], std::mem::take(&mut has_sql)));
+            let before = text[..at].trim_end_matches([' ', '\t', '\u{feff}']);
+            let begins_line = before.is_empty() || before.ends_with('\n');
+            pieces.push(Piece {
+                text: token,
+                is_comment: true,
+                has_sql: false,
+                mark: Mark::of(token, begins_line && depth == 0),
+            });
+            start = at + bytes;
+        }
+        depth += i32::from(token == "(") - i32::from(token == ")");
+        has_sql |= kind != TokenKind::Blank;
+        at += bytes;
+    }
+    pieces.push(between(&text[start..], has_sql));
+    pieces
+}
+
+impl Piece<'_> {
+    fn is_tools_mark(&self) -> bool {
+        matches!(self.mark, Some(Mark::Up | Mark::Down))
+    }
+}
+
+impl Mark {
+    fn of(comment: &str, may_be_heading: bool) -> Option<Self> {
+        let text = comment.to_lowercase();
+        let text = text.trim_matches(|it: char| it.is_whitespace() || "-=#*/>".contains(it));
+        let words = text.split(|it: char| !it.is_alphanumeric());
+        let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+        let has_sign = text.starts_with(['+', '@', '!']);
+        let first = text.split_whitespace().next().unwrap_or_default();
+        let is_tools = ["+goose", "+migrate", "migrate:up", "migrate:down"].contains(&first)
+            || (words.len() == 2
+                && (first == "migrate:" || (first.starts_with('+') && first != "+")));
+        Some(match words[..] {
+            ["statement", "breakpoint"] | ["goose" | "migrate", "statementend"] => Self::End,
+            ["goose", "envsub", "on"] => Self::Needs("goose's substitution of variables"),
+            ["liquibase", "formatted", "sql", ..] => Self::Needs("Liquibase's changesets"),
+            ["atlas", "txtar" | "checkpoint" | "delimiter", ..] if text.starts_with("atlas:") => {
+                Self::Needs("a directive of Atlas")
+            }
+            [_, "up", ..] if is_tools => Self::Up,
+            [_, "down", ..] if is_tools => Self::Down,
+            ["up" | "ups"] if has_sign => Self::Up,
+            ["down" | "downs" | "undo"] if has_sign => Self::Down,
+            ["create", "above", "drop", "below"] => Self::Down,
+            _ if !may_be_heading || text.contains(';') => return None,
+            ["up"] | ["up", "migration"] | ["migrate" | "migration" | "goose", "up"] => {
+                Self::PlainUp
+            }
+            ["down"] | ["down", "migration"] | ["migrate" | "migration" | "goose", "down"] => {
+                Self::PlainDown
+            }
+            ["up", ..] if is_described(text, "up") => Self::PlainUp,
+            ["down", ..] if is_described(text, "down") => Self::DescribedDown,
+            ["rollback" | "undo" | "revert"] | ["rollback", "migration" | "sql"] => Self::Rollback,
+            _ => return None,
+        })
+    }
+}
+
+/// Whether a comment is a heading such as `Down: drop it`, and not a sentence that begins with that word.
+fn is_described(text: &str, heading: &str) -> bool {
+    let rest = text.strip_prefix(heading).unwrap_or_default().trim_start();
+    let rest = rest.strip_prefix("migration").unwrap_or(rest).trim_start();
+    rest.starts_with([':', '(']) || rest.starts_with("- ")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn statements(text: &str) -> String {
+        let sql = up(text).unwrap();
+        tokens(&sql).map(|token| token.text).collect()
+    }
+
+    #[test]
+    fn the_down_section_of_each_tool_is_removed() {
+        for (up, down) in [
+            ("-- +goose NO TRANSACTION\n-- +goose Up", "--+goose down"),
+            ("-- +migrate Up notransaction", "-- +migrate Down"),
+            ("-- migrate:up transaction:false", "-- migrate:down"),
+            ("-----\n-- Up\n-----", "-----\n-- Down\n-----"),
+            ("-- Up Migration", "-- DOWN: drops it"),
+            ("-- !Ups", "-- !Downs"),
+            ("", "-- //@UNDO"),
+            ("", "---- create above / drop below ----"),
+        ] {
+            for line_end in ["\n", "\r\n", "\r"] {
+                let text =
+                    format!("{up}\nA; -- It's first.\nB\n{down}\nC;").replace('\n', line_end);
+                assert_eq!(statements(&text), "A;B;", "{text:?}");
+            }
+        }
+        let twice =
+            "-- migrate:down\nA;\n-- migrate:up\nB;\n-- migrate:down\nC;\n-- migrate:up\nD;";
+        assert_eq!(statements(twice), "B;D;");
+        assert_eq!(up(twice).unwrap().lines().nth(7), Some("D;"));
+    }
+
+    #[test]
+    fn ordinary_comments_and_strings_are_no_marks() {
+        for between in [
+            "-- down the line we need it",
+            "-- Down: drop it",
+            "-- migrate: down votes too",
+            "-- + vote down",
+            "-- Rollback:\n--   DROP TABLE a;",
+            "/*\n-- +goose Down\n*/",
+        ] {
+            assert_eq!(statements(&format!("A;\n{between}\nB;")), "A;B;");
+        }
+        assert_eq!(statements("-- +goose Up\nA;\n-- Down\nB;"), "A;B;");
+        assert_eq!(statements("A, -- down\nB;"), "A,B;");
+        assert_eq!(statements("(\n-- up\nA,\n-- down\nB);"), "(A,B);");
+        let string = "'a\r\n-- +goose Down\rb';";
+        assert_eq!(statements(string), string);
+    }
+
+    #[test]
+    fn a_mark_ends_a_statement_that_has_no_semicolon() {
+        let text =
+            "A--> statement-breakpoint\nB;--> statement-breakpoint\nC\n-- +goose StatementEnd\nD";
+        assert_eq!(statements(text), "A;B;C;D");
+    }
+
+    #[test]
+    fn what_cannot_be_followed_is_refused_with_its_line() {
+        for second in [
+            "-- Down",
+            "-- Rollback",
+            "-- +goose Up",
+            "-- +goose ENVSUB ON",
+            "--liquibase formatted sql",
+            "-- atlas:txtar",
+        ] {
+            let error = up(&format!("A;\n{second}\nB;")).unwrap_err();
+            assert!(error.to_string().contains("line 2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn no_text_lets_the_down_section_through() {
+        let pieces = [
+            "A", ";", "--", "\r", "\n", " ", "é", "'b'", "/**/", "Up", "-",
+        ];
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..3000 {
+            let mut some = || String::from_iter((0..5).map(|_| random.choice(pieces).unwrap()));
+            let text = format!("{}\n-- +goose Down\n{}\nDROP", some(), some());
+            assert!(!up(&text).unwrap().contains("DROP"), "{text:?}");
+        }
+    }
+}
