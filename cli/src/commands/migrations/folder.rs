@@ -10,6 +10,7 @@ use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 
 use super::file_name::{FileName, Kind};
+use crate::terminal::note;
 
 /// Subfolders are searched to this depth, which also ends a loop of links.
 const DEPTH_MAX: usize = 8;
@@ -54,7 +55,15 @@ impl Folder {
         while let Some(folder) = folders.pop() {
             let path = self.path.join(&folder);
             let context = || format!("read the folder '{}'", path.display());
-            for entry in fs::read_dir(&path).with_context(context)? {
+            let entries = fs::read_dir(&path);
+            // A subfolder without a number is no migration, so it need not be readable.
+            if let Err(error) = &entries
+                && folder.starts_with(|it: char| !it.is_ascii_digit())
+            {
+                note!("left out ({error}): {folder}");
+                continue;
+            }
+            for entry in entries.with_context(context)? {
                 let entry = entry.with_context(context)?;
                 let own = entry.file_name().to_string_lossy().into_owned();
                 let name = format!("{folder}{own}");

@@ -64,6 +64,13 @@ pub(super) fn prepare(text: &str) -> anyhow::Result<String> {
             sql.push_str(statement);
         }
     }
+    // A file for sqlx may commit the transaction that its tool has begun, and begin another for the tool to commit.
+    let mut frame = steps
+        .iter()
+        .filter(|step| [Step::Begin, Step::Commit].contains(step));
+    if has_begun && frame.next() == Some(&Step::Commit) {
+        return Ok(sql + "COMMIT;");
+    }
     ensure!(!has_begun, "the file has a BEGIN without a COMMIT");
     Ok(sql)
 }
@@ -176,6 +183,13 @@ mod tests {
             prepare(&format!("{drop}{rename}")).unwrap(),
             format!("PRAGMA foreign_keys=OFF;{drop}PRAGMA foreign_keys=ON;{rename}")
         );
+    }
+
+    #[test]
+    fn only_a_file_that_ends_its_tools_transaction_may_leave_one_open() {
+        let text = "COMMIT; BEGIN; DELETE FROM t; COMMIT; BEGIN;";
+        assert_eq!(prepare(text).unwrap(), format!("{text}COMMIT;"));
+        assert!(prepare("BEGIN; DELETE FROM t; COMMIT; BEGIN;").is_err());
     }
 
     /// A file that swallowed its record would be applied again and again.

@@ -119,11 +119,10 @@ fn with_line_feeds(text: &str) -> String {
             bytes = 2;
         }
         let (token, after) = rest.split_at(bytes);
-        match kind {
-            TokenKind::Blank if !token.ends_with("\r\n") => {
-                changed += &token.replace("\r\n", "\n").replace('\r', "\n")
-            }
-            _ => changed += token,
+        if kind == TokenKind::Blank && !token.ends_with("\r\n") {
+            changed += &token.replace("\r\n", "\n").replace('\r', "\n");
+        } else {
+            changed += token;
         }
         rest = after;
     }
