@@ -122,6 +122,8 @@ pub struct PrimaryConfig {
     pub backup: Option<BackupStore>,
     /// See [`BACKUP_TEST_BYTES`]. Zero: the copy is not tested.
     pub backup_test_bytes: u64,
+    /// Whether the cell is the rehearsal of a recovery. The voter sets this when it starts, from a mark in `directory`.
+    pub is_rehearsal: bool,
 }
 
 impl PrimaryConfig {
@@ -167,6 +169,7 @@ impl PrimaryConfig {
             archive: None,
             backup: None,
             backup_test_bytes: BACKUP_TEST_BYTES,
+            is_rehearsal: false,
         }
     }
 

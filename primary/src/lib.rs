@@ -6,7 +6,7 @@
 //! - `cells` connects the leader to the crates for cells and moves.
 //! - `leader` has what only the leader does. Its `query` is the path of a request.
 //! - `membership` begins the cell, and adds and removes members.
-//! - `history` finds past states, and `recovered_cell` begins a cell from them.
+//! - `history` finds past states, and `recovered_cell` begins a cell from them. `rehearsal` keeps such a cell apart.
 //! - `catalogue` is the voter's view of the list of databases.
 //! - `state_machine` passes the committed log to the databases, and `replication_source` connects them to replicas.
 //! - `databases` opens, closes, removes, installs and repairs the copies.
@@ -28,6 +28,7 @@ mod membership;
 mod metrics;
 mod pipeline;
 mod recovered_cell;
+mod rehearsal;
 mod replication_source;
 mod sabotage;
 mod standstill;
@@ -43,4 +44,5 @@ pub use config::{
 pub use databases::DatabasesError;
 pub use error::{MembershipError, PrimaryError};
 pub use recovered_cell::{begin_restore, end_restore, inherit_history, restore_is_unfinished};
+pub use rehearsal::{is_rehearsal, mark_rehearsal};
 pub use voter::Primary;

@@ -13,6 +13,7 @@ use tidemark_replication::{OpenDatabase, Source, Withheld};
 use tokio::sync::watch;
 
 use crate::databases::Databases;
+use crate::leader_tracker::LeaderTracker;
 use crate::pipeline::DatabaseHandle;
 
 /// The time for confirming that this node leads.
@@ -21,8 +22,7 @@ const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 /// The parts of a voter that shipping needs.
 #[derive(Debug)]
 pub(crate) struct VoterSource {
-    /// The term in which this node serves as leader.
-    pub(crate) serving: watch::Receiver<Option<Term>>,
+    pub(crate) tracker: Arc<LeaderTracker>,
     pub(crate) consensus: Consensus,
     pub(crate) databases: Arc<Databases>,
     pub(crate) archive: Option<Arc<Archive>>,
@@ -31,11 +31,14 @@ pub(crate) struct VoterSource {
 #[async_trait]
 impl Source for VoterSource {
     fn term(&self) -> watch::Receiver<Option<Term>> {
-        self.serving.clone()
+        self.tracker.serving.subscribe()
     }
 
     fn confirm(&self, term: Term, _is_urgent: bool) -> BoxFuture<'_, bool> {
         Box::pin(async move {
+            if !self.tracker.passes_check(term).await {
+                return false;
+            }
             let confirmed = self.consensus.confirm_by_lease(CONFIRM_WAIT).await;
             confirmed.is_ok() && self.consensus.fence().holds(term)
         })

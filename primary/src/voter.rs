@@ -40,6 +40,7 @@ use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::pipeline::PipelineContext;
 use crate::recovered_cell::seed_cell;
+use crate::rehearsal::confine_rehearsal;
 use crate::replication_source::VoterSource;
 use crate::state_machine::StateMachine;
 
@@ -76,6 +77,7 @@ impl Primary {
         registry: &mut Registry,
     ) -> BoxFuture<'_, Result<Arc<Self>, PrimaryError>> {
         Box::pin(async move {
+            let config = confine_rehearsal(config)?;
             let primary = Arc::new(Self::assemble(Arc::new(config), environment, registry).await?);
             primary.spawn_tasks();
             if let Err(error) = primary.membership.start(&primary.tasks).await {
@@ -132,7 +134,7 @@ impl Primary {
         let stop = CancellationToken::new();
         let tracker = LeaderTracker::new(Arc::clone(&config), consensus.clone(), stop.clone());
         let source = Box::new(VoterSource {
-            serving: tracker.serving.subscribe(),
+            tracker: Arc::clone(&tracker),
             consensus: consensus.clone(),
             databases: Arc::clone(&databases),
             archive: archive.clone(),

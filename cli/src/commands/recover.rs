@@ -58,6 +58,9 @@ pub(crate) struct Options {
     /// Continue with the newest states that can be proved, although later writes are missing or may be
     #[arg(long)]
     pub(crate) accept_loss: bool,
+    /// Make a cell that can run beside the living cluster: it is a cluster of its own, has no backup, and can never rejoin
+    #[arg(long, requires = "data")]
+    pub(crate) rehearsal: bool,
     /// Use only the sources of this cluster, if they are of several
     #[arg(long, value_name = "ID")]
     cluster_id: Option<ClusterId>,

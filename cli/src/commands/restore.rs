@@ -64,6 +64,10 @@ fn restore(args: &Args) -> anyhow::Result<()> {
     if args.database.is_empty() {
         return make_cell(recovery, data);
     }
+    ensure!(
+        !options.rehearsal,
+        "--rehearsal makes a cell, and --database writes files: leave out one of them"
+    );
     std::fs::create_dir_all(data).with_context(|| format!("make '{}'", data.display()))?;
     recovery.open(data, |remains| write_files(args, remains, goal))
 }

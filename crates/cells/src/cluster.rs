@@ -1,8 +1,8 @@
 //! A voter's part in its cluster: what it asks the home, and what its leader does in the background.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -21,6 +21,7 @@ use tokio::sync::{RwLock, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::home::{HOME_PATH, Message, Question};
+use crate::replaced::ReplacementCheck;
 use crate::untold::Progress;
 use crate::voter::Voter;
 
@@ -57,6 +58,8 @@ pub struct ClusterConfig {
     /// How long this cell can undelete a database.
     pub history: Duration,
     pub secret: ClusterSecret,
+    /// Whether this cell is the rehearsal of a recovery.
+    pub is_rehearsal: bool,
 }
 
 /// The cluster, as one voter takes part in it. With one cell it only answers questions about settings and names.
@@ -75,8 +78,9 @@ pub struct Cluster {
     pub(crate) settings_at: Mutex<Option<Instant>>,
     /// The term in which this node leads a recovered cell that has yet to rejoin.
     pub(crate) rejoining: watch::Sender<Option<Term>>,
-    /// Whether this cell was recovered on other nodes.
-    pub(crate) is_replaced: AtomicBool,
+    pub(crate) check: Arc<ReplacementCheck>,
+    /// The newest state of each other cell's catalogue that this process has heard of.
+    pub(crate) seen: Mutex<BTreeMap<CellId, Position>>,
     pub(crate) stopping: watch::Sender<bool>,
 }
 
@@ -87,6 +91,7 @@ impl Cluster {
         cell: Arc<dyn OwnCell>,
         directory: Arc<Directory>,
         clock: Arc<dyn Clock>,
+        check: Arc<ReplacementCheck>,
     ) -> Arc<Self> {
         Arc::new(Self {
             config,
@@ -99,19 +104,27 @@ impl Cluster {
             naming: RwLock::default(),
             settings_at: Mutex::default(),
             rejoining: watch::Sender::default(),
-            is_replaced: AtomicBool::new(false),
+            check,
+            seen: Mutex::default(),
             stopping: watch::Sender::default(),
         })
     }
 
-    /// Does this voter's background work, once the cluster has cells.
-    pub async fn run(self: Arc<Self>) {
-        let mut changes = self.voter.catalogue_position();
-        while !self.directory.has_cells() && changes.changed().await.is_ok() {}
+    /// Does this voter's background work, once the cluster has cells. Returns when the cell must never serve again.
+    pub async fn run(&self) {
+        let work = async {
+            let mut changes = self.voter.catalogue_position();
+            while !self.directory.has_cells() && changes.changed().await.is_ok() {}
+            tokio::join!(
+                repeat("read this cell's state", || self.watch_replaced()),
+                self.keep_checking(),
+                self.lead(),
+            );
+        };
         tokio::select! {
             biased;
-            () = repeat("read this cell's state", || self.watch_replaced()) => {}
-            () = self.lead() => {}
+            () = self.check.failed() => {}
+            () = work => {}
         }
     }
 
@@ -121,7 +134,9 @@ impl Cluster {
         loop {
             let term = *terms.borrow_and_update();
             let lead = async {
-                if let Some(term) = term {
+                if let Some(term) = term
+                    && self.check.ended(Some(term)).await
+                {
                     tokio::join!(
                         repeat("copy the home's settings", || self.follow_home(term)),
                         repeat("report this cell's voters", || self.keep_reported(term)),
@@ -226,7 +241,10 @@ impl Debug for Cluster {
 }
 
 /// Runs `step` for ever. It pauses after a failure, and logs the first of each series.
-async fn repeat<F: Future<Output = Result<(), Failure>>>(work: &str, step: impl Fn() -> F) {
+pub(crate) async fn repeat<F: Future<Output = Result<(), Failure>>>(
+    work: &str,
+    step: impl Fn() -> F,
+) {
     let mut failing = None;
     loop {
         let Err(error) = step().await else {

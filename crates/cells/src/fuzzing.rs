@@ -9,6 +9,7 @@ use crate::drain::DrainProgress;
 use crate::home::Message;
 use crate::join::{JoinCell, Joined};
 use crate::operations::{CellSummary, Description, Operation, Step};
+use crate::replaced::evidence::{Evidence, Inquiry};
 use crate::settings::Reported;
 
 /// The messages of version 1. Each line is `{"KIND": MESSAGE}`.
@@ -28,6 +29,8 @@ enum Line {
     Progress(DrainProgress),
     Description(Description),
     Step(ClusterId, Step),
+    Inquiry(Inquiry),
+    Evidence(Evidence),
 }
 
 fn encoded_again(line: &[u8]) -> Option<String> {

@@ -146,6 +146,9 @@ impl Cluster {
 
     fn check_voters(&self, voters: &[CellVoter]) -> Result<(), Failure> {
         let refuse = |text: &str| Err(Failure::new(FailureKind::BadRequest, text));
+        if self.config.is_rehearsal {
+            return refuse(crate::REHEARSAL);
+        }
         if self.own() != CellId::HOME || voters.is_empty() {
             return refuse("a cell needs voters, and joins at the home");
         }
@@ -170,15 +173,20 @@ impl Cluster {
     }
 
     fn home_schema(&self) -> Result<Vec<Statement>, Failure> {
-        let sql = "INSERT INTO databases(uuid, name, created_at, replicated) VALUES (?, ?, ?, 0)";
+        let mut statements = cell_schema(CellId::HOME);
+        statements.extend([self.list_registry(), set_cell(&self.own_entry()?)]);
+        Ok(statements)
+    }
+
+    /// Returns the statement that adds the registry to the catalogue, unless it is there.
+    pub(crate) fn list_registry(&self) -> Statement {
+        let sql = "INSERT INTO databases(uuid, name, created_at, replicated) VALUES (?, ?, ?, 0) ON CONFLICT DO NOTHING";
         let registry = [
             text(DatabaseId::REGISTRY),
             text(Hidden::Registry.name(DatabaseId::REGISTRY, "registry")),
             text(timestamp(self.clock.unix_ms())),
         ];
-        let mut statements = cell_schema(CellId::HOME);
-        statements.extend([statement(sql, registry), set_cell(&self.own_entry()?)]);
-        Ok(statements)
+        statement(sql, registry)
     }
 }
 

@@ -14,6 +14,7 @@ pub mod moves_table;
 mod names;
 mod operations;
 mod registry;
+mod rehearsal;
 mod rejoin;
 mod remove;
 mod replaced;
@@ -29,7 +30,9 @@ pub use drain::{Drain, DrainProgress};
 pub use generations::GenerationRange;
 pub use names::Names;
 pub use operations::{CellSummary, OPERATIONS_PATH, Operation, Operations, OwnDatabases};
+pub use rehearsal::REHEARSAL;
 pub use rejoin::not_rejoined;
+pub use replaced::ReplacementCheck;
 pub use settings::set_revoked;
 pub use statements::{
     SET_SETTING, integer, is_unmet, remove_setting, require, require_owned, set_setting, statement,

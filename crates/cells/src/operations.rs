@@ -25,12 +25,13 @@ use crate::cluster::{Cluster, HOME_WAIT, malformed};
 use crate::drain::Drain;
 use crate::moves_table;
 use crate::registry::read_json;
+use crate::rehearsal::REHEARSAL;
 use crate::rejoin::{Change, Rejoin};
 use crate::settings::{set_cell, set_revoked};
 
 /// The path to which an [`Operation`] is posted, with the cluster secret.
 pub const OPERATIONS_PATH: &str = "/tidemark/v1/cells";
-const STEP_PATH: &str = "/tidemark/v1/cells/step";
+pub(crate) const STEP_PATH: &str = "/tidemark/v1/cells/step";
 /// The time for a step that does work, at a cell that has just answered.
 const STEP_WAIT: Duration = Duration::from_secs(60);
 /// The time for a step whose work grows with the number of databases.
@@ -162,6 +163,9 @@ impl Operations {
     }
 
     async fn operate(&self, operation: Operation) -> Result<serde_json::Value, Failure> {
+        if self.cluster.config.is_rehearsal && operation != Operation::List {
+            return Err(refused(REHEARSAL));
+        }
         let step = match operation {
             Operation::List => return Ok(json!(self.list().await?)),
             Operation::Drain(drain) => Step::Drain(drain),
@@ -182,10 +186,11 @@ impl Operations {
     }
 
     async fn list(&self) -> Result<Vec<CellSummary>, Failure> {
+        let rehearsal = self.cluster.config.is_rehearsal.then_some(REHEARSAL);
         let summary = |it: Description| CellSummary {
-            problem: it
+            problem: rehearsal.map(str::to_owned).or(it
                 .awaits_rejoin
-                .then(|| crate::not_rejoined(it.entry.id).message),
+                .then(|| crate::not_rejoined(it.entry.id).message)),
             entry: it.entry,
             databases: Some(it.databases),
             moves: Some(it.moves),

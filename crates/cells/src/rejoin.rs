@@ -24,7 +24,6 @@ mod gather;
 mod stays;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 
 use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
@@ -85,10 +84,10 @@ impl Cluster {
         self.rejoining.borrow().is_some()
     }
 
-    /// A replaced cell does not count, so that other nodes try its successor.
+    /// A cell that may be replaced does not count, so that other nodes try its successor.
     pub(crate) fn serving(&self) -> Option<Term> {
         let term = *self.voter.term().borrow();
-        term.filter(|_| !self.is_replaced.load(Ordering::Acquire))
+        term.filter(|_| self.check.has_passed(term))
     }
 
     /// Returns the term in which this node serves, or waits to rejoin.
@@ -351,8 +350,12 @@ impl Operations {
         }
         cluster.rejoining.send_replace(None);
         let mut term = cluster.voter.term();
-        let serves = timeout(HOME_WAIT, term.wait_for(Option::is_some)).await;
-        serves.map(drop).map_err(|_| not_serving())
+        let _ = timeout(HOME_WAIT, term.wait_for(Option::is_some)).await;
+        let begun = *term.borrow();
+        match begun.is_some() && cluster.check.passes(begun).await {
+            true => Ok(()),
+            false => Err(cluster.check.failure().unwrap_or_else(not_serving)),
+        }
     }
 
     async fn read_registry<T: DeserializeOwned>(

@@ -1,70 +1,171 @@
-//! Stops the voters of a cell that was given up, if they come back.
+//! Stops a cell that was removed, was recovered on other nodes, or runs on old copies of its disks.
 //!
-//! A removed cell finds that in the list of cells. A cell that was recovered on other nodes finds their URLs there, so it
-//! reports its own. The home answers that it is replaced, and the leader commits that for all its voters.
+//! 1. Every voter asks the other cells what they know of its cell ([`rounds`], [`evidence`]).
+//! 2. The leader compares the answers with its catalogue. It answers clients only after that ([`ReplacementCheck`]).
+//! 3. If they show that the cell was replaced, the leader commits that. Each voter reads it, and never serves again.
+//!
+//! Followers ask too, so a new leader has the answers already, and an election waits for no other cell.
 
-use std::sync::atomic::Ordering;
+pub(crate) mod check;
+pub(crate) mod evidence;
+mod older_voters;
+mod rounds;
 
-use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Epoch, Failure, Term};
+use tidemark_host::Deadline;
+use tidemark_protocol::placement::{CellEntry, CellId, CellState};
+use tidemark_protocol::{DatabaseId, Epoch, Failure, Statement, Term};
+use tokio::sync::watch;
 
-use crate::cluster::{Cluster, not_serving};
+pub use self::check::ReplacementCheck;
+use self::rounds::Answers;
+use crate::cluster::{Cluster, HOME_WAIT, not_serving, repeat};
 use crate::operations::unavailable;
 use crate::registry::read_json;
-use crate::statements::{SET_SETTING, statement, text};
+use crate::settings::set_cell;
+use crate::statements::{SET_SETTING, set_setting, statement, text};
 
 /// The prefix of the settings that have the newest epoch in which a cell is known to have reported.
 pub(crate) const REPORTED: &str = "reported/";
 /// The prefix of the settings that have the epoch of a cell's last rejoin.
 pub(crate) const FENCED: &str = "fenced/";
+/// The prefix of the setting that says how this cell found that its disks are old. The rest is the epoch in which it did.
+const OUTDATED: &str = "outdated/";
 
 impl Cluster {
-    /// Fails if this voter knows that its cell was removed, or recovered on other nodes.
+    /// Fails if this voter knows that its cell must not serve.
     pub fn check_in_cluster(&self) -> Result<(), Failure> {
-        if !self.directory.has_cells() {
-            return Ok(());
-        }
-        let own = self.directory.own();
-        if self.directory.is_removed(own) {
-            return Err(removed(own));
-        }
-        match self.is_replaced.load(Ordering::Acquire) {
-            true => Err(replaced(own)),
-            false => Ok(()),
-        }
+        self.check.failure().map_or(Ok(()), Err)
     }
 
-    /// Reads from the catalogue whether this cell is replaced. A leader does so before it serves.
+    /// Reads from the catalogue whether this cell must not serve. A leader does so before it serves.
     pub async fn read_replaced(&self) -> Result<(), Failure> {
-        if self.own() != CellId::HOME
-            && self
-                .later_epoch(self.own(), self.position()?.epoch)
-                .await?
-                .is_some()
-        {
-            self.is_replaced.store(true, Ordering::Release);
+        let (own, epoch) = (self.own(), self.position()?.epoch);
+        if self.config.is_rehearsal {
+            return Ok(());
+        }
+        if self.directory.is_removed(own) {
+            self.check.fail(removed(own));
+        } else if self.later_epoch(own, epoch).await?.is_some() {
+            let sql = "SELECT json_quote(value) FROM settings WHERE key = ?";
+            let reason = statement(sql, [text(format!("{OUTDATED}{epoch}"))]);
+            let mut reason: Vec<String> =
+                read_json(&*self.voter, DatabaseId::CATALOGUE, reason).await?;
+            self.check.fail(match reason.pop() {
+                Some(reason) => outdated(own, &reason),
+                None => replaced(own),
+            });
         }
         Ok(())
     }
 
-    /// Like [`Self::check_in_cluster`] for the newest catalogue, and then waits for its next change.
+    /// Reads that from the newest catalogue, and then waits for its next change.
     pub(crate) async fn watch_replaced(&self) -> Result<(), Failure> {
         let mut changes = self.voter.catalogue_position();
         if changes.borrow().is_some() {
             self.read_replaced().await?;
         }
-        if let Err(failure) = self.check_in_cluster() {
-            tracing::error!("{failure}");
-            return std::future::pending().await;
-        }
         changes.changed().await.map_err(|_| not_serving())
     }
 
-    /// Records that this cell has a successor, which is in `epoch`.
-    pub(crate) async fn record_replaced(&self, term: Term, epoch: Epoch) -> Result<(), Failure> {
-        let row = [text(format!("{REPORTED}{}", self.own())), epoch.0.into()];
-        self.write_catalogue(term, vec![statement(SET_SETTING, row)])
-            .await
+    /// Runs steps 1 and 2 for ever. They begin anew after each pause of the process.
+    pub(crate) async fn keep_checking(&self) {
+        loop {
+            self.check.begin();
+            let answers = watch::Sender::default();
+            tokio::select! {
+                biased;
+                () = self.check.paused() => {}
+                () = self.keep_asking(&answers) => {}
+                () = repeat("compare this cell with what the others know of it", || self.compare(&answers)) => {}
+            }
+        }
+    }
+
+    /// Runs step 2, and then waits for another answer or another term.
+    async fn compare(&self, answers: &watch::Sender<Answers>) -> Result<(), Failure> {
+        let (mut changes, mut terms) = (answers.subscribe(), self.voter.term());
+        let (answers, term) = (changes.borrow().clone(), *terms.borrow());
+        let mut record = self.given_up(&answers).await?;
+        if let Some(term) = term
+            && record.is_none()
+            && self.why_outdated(&answers).await?.is_some()
+        {
+            // Only the newest catalogue counts. That of a deposed leader is old too, and the one in memory may lag.
+            self.confirm(term, Deadline::after(HOME_WAIT)).await?;
+            self.await_writes(term).await?;
+            let reason = self.why_outdated(&answers).await?;
+            record = reason.map(|it| self.note_outdated(&it)).transpose()?;
+        }
+        if let Some(statements) = record {
+            self.check.begin();
+            if let Some(term) = term {
+                self.write_catalogue(term, statements).await?;
+            }
+        } else if answers.is_first_round_over {
+            self.check.pass(term);
+        }
+        let changed = tokio::select! {
+            biased;
+            changed = changes.changed() => changed,
+            changed = terms.changed() => changed,
+        };
+        changed.map_err(|_| not_serving())
+    }
+
+    /// Returns the statements that stop this cell, if another one knows that it was removed or recovered.
+    async fn given_up(&self, answers: &Answers) -> Result<Option<Vec<Statement>>, Failure> {
+        let (own, epoch) = (self.own(), self.position()?.epoch);
+        for evidence in answers.all() {
+            let successor = evidence.epoch.filter(|known| *known > epoch);
+            if (evidence.is_removed || successor.is_some()) && self.is_current(evidence).await? {
+                // The removal of a lost cell also counts as its last epoch.
+                return Ok(Some(match successor.filter(|_| !evidence.is_removed) {
+                    Some(successor) => vec![self.note_successor(successor)],
+                    None => vec![set_cell(&CellEntry {
+                        state: CellState::Removed,
+                        ..self.cells()?.all.get(&own).ok_or_else(not_serving)?.clone()
+                    })],
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Says what shows that this voter's catalogue lacks something that its cell has committed.
+    async fn why_outdated(&self, answers: &Answers) -> Result<Option<String>, Failure> {
+        for evidence in answers.all() {
+            let reason = evidence.missing_from(&*self.catalogue()?, self.position()?);
+            if reason.is_some() && self.is_current(evidence).await? {
+                return Ok(reason);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the statement that records that this cell has a successor, which is in `epoch`.
+    pub(crate) fn note_successor(&self, epoch: Epoch) -> Statement {
+        let key = text(format!("{REPORTED}{}", self.own()));
+        statement(SET_SETTING, [key, epoch.0.into()])
+    }
+
+    /// Returns the statements that record that this cell runs on old disks. They count until it is recovered.
+    fn note_outdated(&self, reason: &str) -> Result<Vec<Statement>, Failure> {
+        let epoch = self.position()?.epoch;
+        Ok(vec![
+            set_setting(OUTDATED, epoch, reason),
+            self.note_successor(Epoch(epoch.0.saturating_add(1))),
+        ])
+    }
+
+    /// Stops a home that is asked by `cell`, although its catalogue is from before any cell joined.
+    async fn stop_before_cells(&self, term: Term, cell: CellId) -> Result<(), Failure> {
+        self.confirm(term, Deadline::after(HOME_WAIT)).await?;
+        self.await_writes(term).await?;
+        if self.catalogue()?.cells().is_none() {
+            let statements = self.note_outdated(&format!("cell {cell} has joined since"))?;
+            self.write_catalogue(term, statements).await?;
+        }
+        self.read_replaced().await
     }
 
     /// Returns the epoch of a recovery of `cell` after `epoch`, if this cell knows of one.
@@ -91,6 +192,13 @@ pub(crate) fn removed(cell: CellId) -> Failure {
 
 pub(crate) fn replaced(cell: CellId) -> Failure {
     unavailable(format!(
-        "cell {cell} was recovered on other nodes: stop its old voters"
+        "cell {cell} was recovered on other nodes: stop its old voters, and send their clients and replicas to the new ones"
+    ))
+}
+
+fn outdated(cell: CellId, reason: &str) -> Failure {
+    unavailable(format!(
+        "cell {cell} runs on an old copy of its data ({reason}): stop its voters and start them on their newest disks. If \
+         those are lost, use `tidemark recover` and then `tidemark cells rejoin`"
     ))
 }

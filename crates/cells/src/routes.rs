@@ -1,4 +1,5 @@
-//! The routes for other cells and for replicas. Only the leader answers, after it has confirmed its term.
+//! The routes for other cells and for replicas. Only the leader answers, after it has confirmed its term. The one
+//! exception is the route for evidence.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use tokio::time::timeout;
 use crate::cluster::Cluster;
 use crate::home::HOME_PATH;
 use crate::join::JOIN_PATH;
+use crate::replaced::evidence::EVIDENCE_PATH;
 
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The time for a request to arrive whole.
@@ -51,6 +53,7 @@ impl Cluster {
             .route(CELL_MAP_PATH, get(map))
             .route(HOME_PATH, post(home))
             .route(JOIN_PATH, post(join))
+            .route(EVIDENCE_PATH, post(evidence))
             .with_state((Arc::clone(self), node))
     }
 
@@ -201,6 +204,14 @@ async fn map(State((cluster, node)): Shared, headers: HeaderMap) -> Response {
 async fn home(State((cluster, _)): Shared, request: Request) -> Response {
     let answer = |term, message| cluster.answer(term, message);
     cluster.serve(Cluster::leading, request, answer).await
+}
+
+async fn evidence(State((cluster, _)): Shared, request: Request) -> Response {
+    match cluster.question(request).await {
+        Ok(_) if cluster.position().is_err() => not_leader(None),
+        Ok(inquiry) => reply(cluster.evidence(inquiry).await),
+        Err(response) => *response,
+    }
 }
 
 async fn join(State((cluster, _)): Shared, request: Request) -> Response {

@@ -177,7 +177,8 @@ impl Cluster {
             .ask_home(term, report, Deadline::after(HOME_WAIT))
             .await?;
         if let Some(epoch) = answer.replaced_in {
-            self.record_replaced(term, epoch).await?;
+            let statements = vec![self.note_successor(epoch)];
+            self.write_catalogue(term, statements).await?;
             return Err(replaced(self.own()));
         }
         Ok(())

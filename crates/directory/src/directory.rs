@@ -2,10 +2,11 @@
 
 pub(crate) mod lookup;
 pub(crate) mod probe;
+pub(crate) mod voter;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Method, Response, StatusCode};
@@ -37,6 +38,8 @@ pub struct Directory {
     via: HashMap<NodeId, String>,
     has_cells: AtomicBool,
     is_needed: AtomicBool,
+    /// The only URL that an isolated node calls, which is its own.
+    only_url: OnceLock<String>,
     cells: RwLock<Option<Arc<Cells>>>,
     hints: Mutex<BTreeMap<CellId, Hints>>,
     cache: Mutex<Cache>,
@@ -67,6 +70,7 @@ impl Directory {
             cells: RwLock::default(),
             hints: Mutex::default(),
             is_needed: AtomicBool::new(false),
+            only_url: OnceLock::new(),
             cache: Mutex::default(),
             lookups: Semaphore::new(lookup::LOOKUPS_MAX),
         })
@@ -111,6 +115,11 @@ impl Directory {
         state() == Some(CellState::Removed)
     }
 
+    /// Makes this node take itself for the home and know no other voter, whatever the list says.
+    pub fn isolate(&self, own_url: String) {
+        self.only_url.get_or_init(|| own_url);
+    }
+
     /// Sets the URLs that are tried for a cell beside those in the list, such as `--home` or `--upstream`.
     pub fn seed(&self, cell: CellId, urls: Vec<String>) {
         self.hints.lock().entry(cell).or_default().seeds = urls;
@@ -131,6 +140,9 @@ impl Directory {
 
     /// Returns the URLs under which this node reaches the voters of a cell.
     pub fn urls(&self, cell: CellId) -> Vec<String> {
+        if let Some(url) = self.only_url.get() {
+            return Vec::from_iter((cell == CellId::HOME).then(|| url.clone()));
+        }
         let cells = self.cells();
         let entry = cells.as_ref().and_then(|cells| cells.all.get(&cell));
         let voters = entry.iter().flat_map(|entry| &entry.voters);

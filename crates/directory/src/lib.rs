@@ -11,5 +11,6 @@ pub use crc::{check_crc, with_crc};
 pub use directory::Directory;
 pub use directory::lookup::HOPS_UNPAUSED;
 pub use directory::probe::PROBE_INTERVAL;
+pub use directory::voter::VoterError;
 pub use messages::{ClusterSettings, Listing, NAMES_PATH, SETTINGS_PATH, Whereabouts};
 pub use reply::{not_leader, refusal, reply};

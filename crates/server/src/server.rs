@@ -196,6 +196,7 @@ impl Setup<'_> {
         let Self {
             config, identity, ..
         } = self;
+        let is_rehearsal = tidemark_primary::is_rehearsal(&config.data)?;
         let advertise = self.own_urls().next();
         let advertise = advertise.unwrap_or_else(|| config.url_of(self.address));
         let voters = config.voters.iter().map(|voter| Voter {
@@ -208,6 +209,8 @@ impl Setup<'_> {
         });
         // `archive` names either the folder of the history, or the store of its backup.
         let (archive, backup) = match &config.archive {
+            // Opening a store may already create its folder.
+            _ if is_rehearsal => (None, None),
             Some(store) if BackupStore::is_url(store) => {
                 let jurisdictions = &config.archive_jurisdictions;
                 let jurisdictions = jurisdictions.iter().map(JurisdictionStore::parts);
@@ -376,11 +379,14 @@ impl Setup<'_> {
 
     /// Returns this node's URL in the list of voters, then the one that it advertises.
     fn own_urls(&self) -> impl Iterator<Item = String> {
+        // A rehearsal may have been given the URLs of a living voter.
+        let is_rehearsal = tidemark_primary::is_rehearsal(&self.config.data).unwrap_or(false);
         let listed = self.config.voters.iter();
         let listed = listed.filter(|voter| voter.node == self.identity.node);
         listed
             .map(|voter| &voter.url)
             .chain(&self.config.advertise)
+            .filter(move |_| !is_rehearsal)
             .cloned()
     }
 }

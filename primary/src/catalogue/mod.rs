@@ -176,6 +176,7 @@ impl CatalogueView {
         let Adopted { new, gone, listed } = self.adopt(reading);
         *read_at = Some(position);
         if let Some(cells) = new.cells() {
+            self.tracker.check.require();
             self.directory.set_cells(Arc::clone(cells));
             self.databases.close_given(&new);
         }

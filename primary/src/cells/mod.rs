@@ -26,14 +26,19 @@ pub(crate) fn cluster(
 ) -> Arc<Cluster> {
     let (config, directory) = (&catalogue.tracker.config, Arc::clone(&catalogue.directory));
     directory.seed(CellId::HOME, Vec::from_iter(config.home.clone()));
+    if config.is_rehearsal {
+        directory.isolate(config.advertise.clone());
+    }
     let config = ClusterConfig {
         region: config.region.clone(),
         lead_in: config.lead_in.clone(),
         history: config.history,
         secret: config.cluster_secret.clone(),
+        is_rehearsal: config.is_rehearsal,
     };
     let clock = Arc::clone(&catalogue.databases.context.environment.clock);
-    let cluster = Cluster::new(config, catalogue.clone(), cell, directory, clock);
+    let check = Arc::clone(&catalogue.tracker.check);
+    let cluster = Cluster::new(config, catalogue.clone(), cell, directory, clock, check);
     cluster.register_metrics(registry);
     cluster
 }

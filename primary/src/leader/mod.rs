@@ -25,6 +25,7 @@ use std::collections::HashSet;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_cells::Cluster;
@@ -34,6 +35,7 @@ use tidemark_protocol::{Catalogue, DatabaseId, Failure, RequestId, Statement, Te
 use tidemark_replication::Shipper;
 use tidemark_replication::embedded::EmbeddedReplicas;
 use tokio::sync::{Notify, Semaphore};
+use tokio::time::timeout;
 
 use self::create::COPIES_MAX;
 use crate::catalogue::CatalogueView;
@@ -137,6 +139,15 @@ impl Leader<'_> {
     /// Whether this node still serves the term, as far as it knows.
     pub(crate) fn is_current(&self) -> bool {
         self.tracker.term() == Some(self.term)
+    }
+
+    /// Waits until this leader has checked that its cell was not replaced. The wait leaves a quarter of the deadline.
+    pub(crate) async fn passes_check(&self, deadline: Option<Deadline>) -> bool {
+        if self.tracker.check.has_passed(Some(self.term)) {
+            return true;
+        }
+        let limit = deadline.map_or(Duration::MAX, |deadline| deadline.remaining() / 4 * 3);
+        Box::pin(timeout(limit, self.tracker.passes_check(self.term))).await == Ok(true)
     }
 
     /// Asks a majority whether this term still lasts. If it does, no other node has committed anything newer.

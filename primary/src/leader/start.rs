@@ -3,6 +3,7 @@
 //! 1. It waits until every writer has applied what earlier leaders committed. A read before that could miss a write.
 //! 2. It writes the catalogue if the cell is new, and reads it. A new cell with a home joins that cluster first.
 //! 3. If the cell was restored, it records that ([`crate::recovered_cell`]). One cell of several then waits until it has rejoined.
+//!    A rehearsal becomes a cluster of its own instead.
 //! 4. It removes the files of databases that were deleted while it was down.
 
 use std::sync::atomic::Ordering;
@@ -14,6 +15,7 @@ use tidemark_protocol::{BookmarkKey, DatabaseId, Failure, Seq, Statement, Term, 
 use super::{Leader, LeaderResources};
 use crate::catalogue::{statement, text};
 use crate::error::PrimaryError;
+use crate::failures::not_leading;
 use crate::recovered_cell::{ENDS_FILE, RESTORED_FILE, read_ends, record_ends};
 
 impl LeaderResources {
@@ -23,17 +25,18 @@ impl LeaderResources {
             return self.cluster.check_in_cluster();
         }
         match self.catalogue.require()?.cells() {
+            _ if self.config.is_rehearsal => Err(not_leading()),
             Some(cells) => Err(tidemark_cells::not_rejoined(cells.own)),
             None => Ok(()),
         }
     }
 
-    /// Begins to serve in `term`, unless this node is stopping.
+    /// Begins to serve in `term`, unless this node is stopping or its cell was replaced.
     pub(crate) async fn begin_term(&self, term: Term) -> Result<(), PrimaryError> {
         let resources = self;
         Leader { resources, term }.prepare().await?;
         self.tracker.serving.send_if_modified(|serving| {
-            let begins = !self.membership.is_retiring();
+            let begins = !self.membership.is_retiring() && self.cluster.check_in_cluster().is_ok();
             if begins {
                 *serving = Some(term);
             }
@@ -116,7 +119,12 @@ impl Leader<'_> {
         if !catalogue.is_some_and(|known| self.membership.is_member_in(&known)) {
             self.record(self.membership.record_alone()).await?;
         }
-        if self.check_rejoined().is_err() {
+        if self.config.is_rehearsal {
+            let key = BookmarkKey::new(self.context.environment.random.bytes16());
+            let statements = self.cluster.begin_rehearsal(key);
+            self.record(statements.map_err(PrimaryError::catalogue)?)
+                .await?;
+        } else if self.check_rejoined().is_err() {
             // No voter can join before this one serves, so the term lasts.
             self.cluster.wait_for_rejoin(self.term).await;
         }

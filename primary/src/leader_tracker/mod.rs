@@ -5,6 +5,7 @@ mod quorum_contact;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_cells::ReplacementCheck;
 use tidemark_consensus::{Consensus, LeaderInfo};
 use tidemark_protocol::{Failure, FailureKind, Term, Why};
 use tokio::sync::watch;
@@ -25,6 +26,8 @@ pub(crate) struct LeaderTracker {
     /// The term in which this node serves: it leads, and has applied all that earlier leaders committed.
     pub(crate) serving: watch::Sender<Option<Term>>,
     pub(crate) contact: QuorumContact,
+    /// In a cluster of several cells, a leader that serves answers clients only once this has passed.
+    pub(crate) check: Arc<ReplacementCheck>,
     stop: CancellationToken,
 }
 
@@ -39,6 +42,7 @@ impl LeaderTracker {
             consensus,
             serving: watch::Sender::new(None),
             contact: QuorumContact::new(),
+            check: Arc::default(),
             stop,
         })
     }
@@ -54,7 +58,18 @@ impl LeaderTracker {
 
     /// Whether this node serves, and has heard from a majority so recently that it cannot have been replaced.
     pub(crate) fn serves_with_quorum(&self) -> bool {
-        self.serves() && self.contact.is_fresh()
+        let term = self.term();
+        term.is_some() && self.contact.is_fresh() && self.check.has_passed(term)
+    }
+
+    /// Waits until the leader of `term` has checked that its cell was not replaced. Fails if the term ends first.
+    pub(crate) async fn passes_check(&self, term: Term) -> bool {
+        let mut serving = self.serving.subscribe();
+        tokio::select! {
+            biased;
+            passes = self.check.passes(Some(term)) => passes,
+            _ = serving.wait_for(|serving| *serving != Some(term)) => false,
+        }
     }
 
     /// The leader, if it is another node, with the address that the cell knows.
@@ -85,6 +100,9 @@ impl LeaderTracker {
 
     /// The failure of a request that needs a leader: an election is running, or none can succeed.
     pub(crate) fn no_leader(&self) -> Failure {
+        if let Some(failure) = self.check.failure() {
+            return failure;
+        }
         if !self.contact.election_wait().is_zero() {
             return not_leading();
         }

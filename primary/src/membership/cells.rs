@@ -1,7 +1,7 @@
 //! This cell among others: its members as the home lists them, and the checks before a cell or a voter joins.
 
 use async_trait::async_trait;
-use tidemark_cells::{Cluster, OwnCell};
+use tidemark_cells::{Cluster, OwnCell, REHEARSAL};
 use tidemark_directory::Listing;
 use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::cell::{CellMember, CellRefusal, CellRefusalCode, JoinRequest};
@@ -48,8 +48,11 @@ impl Membership {
         Err(PrimaryError::Members(error.into()))
     }
 
-    /// In a cluster with cells, refuses an older voter, and one whose id another cell has.
+    /// In a cluster with cells, refuses an older voter, and one whose id another cell has. A rehearsal refuses all.
     pub(super) fn check_joiner_among_cells(&self, join: &JoinRequest) -> Result<(), CellRefusal> {
+        if self.config.is_rehearsal {
+            return Err(CellRefusal::new(CellRefusalCode::BadRequest, REHEARSAL));
+        }
         let (Some(cells), node) = (self.catalogue.directory.cells(), join.node) else {
             return Ok(());
         };

@@ -66,7 +66,7 @@ impl Node for Primary {
             return read.await?.map(Executed::Answer).map_err(by_uuid);
         }
         match leader.execute(request, deadline).await {
-            Ok(Some(answer)) => Ok(Executed::Answer(answer)),
+            Ok(Some(answer)) => self.acknowledge(Executed::Answer(answer)).await,
             Ok(None) => forward(),
             // The log refused it for lack of a majority, and would refuse a quick retry too.
             Err(failure)
@@ -270,7 +270,8 @@ impl tidemark_protocol::Leader for Primary {
     async fn import(&self, mut import: Import) -> Result<Answer, Failure> {
         let by_uuid = self.to_local(&mut import.database);
         let (leader, deadline) = self.leader_within(import.deadline).await?;
-        leader.import(import, deadline).await.map_err(by_uuid)
+        let answer = leader.import(import, deadline).await.map_err(by_uuid)?;
+        self.acknowledge(answer).await
     }
 
     async fn step(&self, mut step: Step) -> Result<StepResult, Failure> {
@@ -278,7 +279,10 @@ impl tidemark_protocol::Leader for Primary {
         let by_uuid = self.to_local(&mut step.database);
         let deadline = Deadline::after(step.deadline);
         match self.leader_soon(Some(deadline)).await {
-            Some(leader) => leader.step(step, deadline).await.map_err(by_uuid),
+            Some(leader) => {
+                let result = leader.step(step, deadline).await.map_err(by_uuid)?;
+                self.acknowledge(result).await
+            }
             None => self.tracker.forward().map(StepResult::Forward),
         }
     }
@@ -395,7 +399,8 @@ impl tidemark_protocol::Leader for Primary {
     async fn restore(&self, mut restore: Restore) -> Result<Restored, Failure> {
         let by_uuid = self.to_local(&mut restore.database);
         let (leader, deadline) = self.leader_within(restore.deadline).await?;
-        leader.restore(restore, deadline).await.map_err(by_uuid)
+        let restored = leader.restore(restore, deadline).await.map_err(by_uuid)?;
+        self.acknowledge(restored).await
     }
 
     async fn suggest_indexes(
@@ -499,11 +504,26 @@ impl Primary {
             Box::pin(self.tracker.wait_for_leader(limit)).await;
             leader = self.resources.leader();
         }
+        if !leader?.passes_check(deadline).await {
+            return None;
+        }
         // Without a majority nothing commits, and a request would only queue behind the writes in flight.
         let (leader, contact) = (leader?, &self.tracker.contact);
         let has_quorum = contact.is_certainly_fresh(&self.consensus).await;
         // The contact is also fresh if another leader has just been heard.
         (has_quorum && leader.is_current()).then_some(leader)
+    }
+
+    /// Lets an answer leave, unless the cell was replaced while the request ran. That takes a pause of this process.
+    async fn acknowledge<T>(&self, answer: T) -> Result<T, Failure> {
+        let check = &self.tracker.check;
+        if check.passes(None).await {
+            return Ok(answer);
+        }
+        let why = check.failure().map(|failure| failure.message);
+        let why = why.unwrap_or_else(|| "this cell may have been replaced".to_owned());
+        let text = format!("the outcome is unknown, because {why}");
+        Err(Failure::new(FailureKind::Unknown, text))
     }
 
     async fn require_leader(&self) -> Result<Leader<'_>, Failure> {

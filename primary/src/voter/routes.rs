@@ -65,6 +65,11 @@ async fn stream(
     let Some(cluster) = primary.catalogue.get().map(|catalogue| catalogue.cluster()) else {
         return refuse_replica(&primary);
     };
+    if let Some(term) = primary.tracker.term()
+        && !primary.tracker.passes_check(term).await
+    {
+        return refuse_replica(&primary);
+    }
     let accepted = Arc::clone(&primary.shipper).accept_stream(cluster, admitted, &headers, upgrade);
     accepted.await.unwrap_or_else(|| refuse_replica(&primary))
 }

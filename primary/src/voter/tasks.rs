@@ -32,8 +32,11 @@ impl Primary {
         let fill = async move { voter.resources.fill_branches().await };
         tasks.spawn("fill branches", fill);
         tasks.spawn("move databases", Arc::clone(&self.moves).run());
-        let cluster = Arc::clone(&self.resources.cluster);
-        tasks.spawn("work with the other cells", cluster.run());
+        let voter = this();
+        tasks.spawn("work with the other cells", async move {
+            voter.resources.cluster.run().await;
+            voter.stop_serving();
+        });
         tasks.spawn("purge the log", this().persist_as_the_log_grows());
         let repairer = Repairer {
             node: config.node,
@@ -76,10 +79,7 @@ impl Primary {
             let now = leadership.borrow_and_update().clone();
             let served = self.tracker.term();
             if served.is_some_and(|term| !now.leading || now.term != term) {
-                self.tracker.serving.send_replace(None);
-                for handle in self.databases.all() {
-                    handle.step_down();
-                }
+                self.stop_serving();
             }
             if now.leading && self.membership.is_retiring() {
                 self.membership.decline().await;
@@ -93,12 +93,22 @@ impl Primary {
                     sleep(PERSIST_CHECK).await;
                     continue;
                 }
-                tracing::info!(term = %now.term, "serving as primary");
+                if self.tracker.serves() {
+                    tracing::info!(term = %now.term, "serving as primary");
+                }
             }
             if leadership.changed().await.is_err() {
                 self.tracker.serving.send_replace(None);
                 return;
             }
+        }
+    }
+
+    /// Ends the streams of replicas, the moves and the open transactions too.
+    fn stop_serving(&self) {
+        self.tracker.serving.send_replace(None);
+        for handle in self.databases.all() {
+            handle.step_down();
         }
     }
 

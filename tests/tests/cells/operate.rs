@@ -2,6 +2,8 @@
 
 mod coverage;
 mod lost;
+mod old_voters;
+mod rehearsal;
 
 use std::collections::BTreeMap;
 

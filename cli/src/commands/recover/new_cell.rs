@@ -84,6 +84,9 @@ pub(crate) fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<(
         data.display()
     );
     tidemark_primary::begin_restore(data).with_context(in_data)?;
+    if recovery.options.rehearsal {
+        tidemark_primary::mark_rehearsal(data).with_context(in_data)?;
+    }
     let filled = recovery.open(data, |remains| fill(remains, recovery, data));
     let verdict = filled.inspect_err(|_| {
         if let Err(error) = empty(data) {
@@ -91,6 +94,13 @@ pub(crate) fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<(
         }
     })?;
     let data = data.display();
+    if recovery.options.rehearsal {
+        return Ok(writeln!(
+            terminal::stdout(),
+            "'{data}' {verdict}. It is a rehearsal: `tidemark primary --data {data}` serves it as a cluster of its own, \
+             which reaches no other node and has no backup. Delete it afterwards"
+        )?);
+    }
     writeln!(
         terminal::stdout(),
         "'{data}' {verdict}: `tidemark primary --data {data}` begins the cluster again, and other nodes join it"
@@ -262,7 +272,9 @@ fn find_all(
          --accept-loss",
         some_of(&lacking)
     );
-    if let Some(cell) = catalogue.cells().map(|cells| cells.own) {
+    if let Some(cell) = catalogue.cells().map(|cells| cells.own)
+        && !options.rehearsal
+    {
         writeln!(
             out,
             "this is cell {cell} of several. Its new voter serves nothing until you run `tidemark cells rejoin --url URL`, which \

@@ -119,6 +119,12 @@ impl Source {
         if let Some(folder) = local_folder(given) {
             // Opening a store would create its folder.
             std::fs::read_dir(folder)?;
+            let folder = folder.canonicalize()?;
+            let above = folder.parent().filter(|_| folder.ends_with(HISTORY));
+            ensure!(
+                !tidemark_primary::is_rehearsal(above.unwrap_or(&folder))?,
+                "it belongs to a rehearsal, whose writes are not the cluster's: name the sources of that rehearsal instead"
+            );
         }
         if BackupStore::is_url(given) {
             return Self::backups(given, options, workspace);

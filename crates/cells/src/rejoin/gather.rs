@@ -1,24 +1,23 @@
 //! Step 1: the home finds all cells, and corrects its list of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{Epoch, Failure, Term};
 
 use crate::operations::{Description, Operations, Step, refused};
+use crate::replaced::check::PAUSE_NOTICED;
 use crate::settings::set_cell;
 use crate::statements::statement;
 
-/// How long the old voters of a recovered cell have to show that they still serve.
-const OLD_VOTERS_WAIT: Duration = Duration::from_secs(1);
-
 impl Operations {
     /// Catches a backup that was recovered beside its living cell. It cannot see a cell that is only cut off.
+    ///
+    /// Old voters that are only paused stay silent for so long that they ask the other cells before they serve again.
     pub(super) async fn check_is_lost(&self, cell: CellId, epoch: Epoch) -> Result<(), Failure> {
         match self
-            .send::<Description>(cell, Step::Describe, OLD_VOTERS_WAIT)
+            .send::<Description>(cell, Step::Describe, PAUSE_NOTICED)
             .await
         {
             Ok(other) if other.epoch() != epoch => Err(still_runs(cell)),

@@ -10,10 +10,10 @@ use tidemark_tests::{Cells, Node, wait};
 use super::{assert_says, at_rest, cells, check, create, delete, interrupt, send, tidemark, write};
 use crate::PROGRAM;
 
-const CELLS: [(&str, usize); 3] = [("ENAM", 1), ("WEUR", 1), ("APAC", 1)];
+pub(super) const CELLS: [(&str, usize); 3] = [("ENAM", 1), ("WEUR", 1), ("APAC", 1)];
 
 /// Copies the disk of a cell's voter, which then continues.
-async fn back_up(cluster: &mut Cells, cell: usize) -> PathBuf {
+pub(super) async fn back_up(cluster: &mut Cells, cell: usize) -> PathBuf {
     let copy = cluster.directory().join(format!("backup-{cell}"));
     cluster.kill_cell(cell);
     let mut cp = tokio::process::Command::new("cp");
@@ -27,7 +27,7 @@ async fn back_up(cluster: &mut Cells, cell: usize) -> PathBuf {
 }
 
 /// Starts a recovered voter, and makes it the first in the cell's list. The old one is left as it is.
-async fn recover(cluster: &mut Cells, cell: usize, sources: &[&Path]) -> String {
+pub(super) async fn recover(cluster: &mut Cells, cell: usize, sources: &[&Path]) -> String {
     let mut voter = cluster.node(
         &format!("recovered-{cell}"),
         &["primary", "--region", CELLS[cell].0],
@@ -57,7 +57,7 @@ async fn waits_to_rejoin(cluster: &Cells, cell: usize) {
     .await;
 }
 
-async fn rejoin(cluster: &Cells, cell: usize) -> String {
+pub(super) async fn rejoin(cluster: &Cells, cell: usize) -> String {
     cells(&cluster.voters[cell][0], "rejoin")
         .await
         .expect("rejoin the cell")

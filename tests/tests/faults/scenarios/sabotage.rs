@@ -13,7 +13,7 @@ use crate::PROGRAM;
 
 /// What can be broken. `sabotage::term` needs a source that was deposed and ships what was never committed, which no
 /// primary does: `replica/tests/saboteur.rs`. The points of parents and children are in that file too. The simulation finds
-/// `sabotage::snapshot`, `sabotage::name` and the points of moves.
+/// `sabotage::snapshot`, `sabotage::name`, `sabotage::old_voters` and the points of moves.
 pub(super) const POINTS: &[&str] = &[
     "sabotage::bookmark",
     "sabotage::fsync",
@@ -28,6 +28,7 @@ pub(super) const POINTS: &[&str] = &[
     "sabotage::move_requests",
     "sabotage::move_writer",
     "sabotage::name",
+    "sabotage::old_voters",
     "sabotage::retry",
     "sabotage::snapshot",
     "sabotage::term",

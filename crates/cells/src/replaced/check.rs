@@ -1,0 +1,167 @@
+//! Holds back a leader's answers until it has compared its cell with what the other cells know of it.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tidemark_protocol::{Failure, Term};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::rounds::ROUND_WAIT;
+
+/// A process that did not run for this long may have been replaced meanwhile. A rejoin waits as long for the old voters.
+pub(crate) const PAUSE_NOTICED: Duration = Duration::from_secs(1);
+/// How often the process notes that it runs.
+const TICK: Duration = Duration::from_millis(100);
+/// The longest wait for the check: a round of questions, and the comparison.
+const WAIT_MAX: Duration = ROUND_WAIT.saturating_add(Duration::from_secs(1));
+
+/// Whether this voter has checked that its cell was not replaced. A cluster of one cell always passes.
+#[derive(Debug)]
+pub struct ReplacementCheck {
+    is_required: AtomicBool,
+    state: watch::Sender<State>,
+    /// Why this cell must never serve again.
+    failure: OnceLock<Failure>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct State {
+    /// Whether the other cells were asked since the start or the last pause, and no answer speaks against this cell.
+    has_asked: bool,
+    /// The last term in which this voter has also compared those answers with the newest catalogue.
+    compared: Option<Term>,
+    ran_at: Instant,
+}
+
+impl State {
+    fn unchecked() -> Self {
+        Self {
+            has_asked: false,
+            compared: None,
+            ran_at: Instant::now(),
+        }
+    }
+
+    fn passes(&self, term: Option<Term>) -> bool {
+        self.has_asked && self.compared >= term && self.ran_at.elapsed() < PAUSE_NOTICED
+    }
+}
+
+impl Default for ReplacementCheck {
+    fn default() -> Self {
+        Self {
+            is_required: AtomicBool::new(false),
+            state: watch::Sender::new(State::unchecked()),
+            failure: OnceLock::new(),
+        }
+    }
+}
+
+impl ReplacementCheck {
+    /// Notes that the cluster has several cells.
+    pub fn require(&self) {
+        self.is_required.store(true, Ordering::Release);
+    }
+
+    /// Whether the leader of `term` may take requests. Without a term: whether it may answer those that it has taken.
+    pub fn has_passed(&self, term: Option<Term>) -> bool {
+        self.failure.get().is_none()
+            && (!self.is_required.load(Ordering::Acquire) || self.state.borrow().passes(term))
+    }
+
+    /// Like [`Self::has_passed`], but waits for a check that is running.
+    pub async fn passes(&self, term: Option<Term>) -> bool {
+        if self.has_passed(term) {
+            return true;
+        }
+        // The box keeps this future out of that of every request.
+        Box::pin(timeout(WAIT_MAX, self.ended(term))).await == Ok(true)
+    }
+
+    /// Waits for the end of the check, and returns whether it has passed.
+    pub(crate) async fn ended(&self, term: Option<Term>) -> bool {
+        let mut changes = self.state.subscribe();
+        while !self.has_passed(term) {
+            if self.failure.get().is_some() || changes.changed().await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns why this cell must never serve again, if it is known.
+    pub fn failure(&self) -> Option<Failure> {
+        self.failure.get().cloned()
+    }
+
+    /// Resolves once that is known.
+    pub(crate) async fn failed(&self) {
+        let mut changes = self.state.subscribe();
+        while self.failure.get().is_none() && changes.changed().await.is_ok() {}
+    }
+
+    pub(super) fn begin(&self) {
+        self.state.send_replace(State::unchecked());
+    }
+
+    pub(super) fn pass(&self, term: Option<Term>) {
+        self.state.send_modify(|state| {
+            (state.has_asked, state.compared) = (true, term.max(state.compared));
+        });
+    }
+
+    pub(super) fn fail(&self, failure: Failure) {
+        let message = failure.to_string();
+        if self.failure.set(failure).is_ok() {
+            tracing::error!("{message}");
+            self.state.send_modify(|_| {});
+        }
+    }
+
+    /// Resolves when the process runs again after a pause. Requests notice the pause by themselves, as they may run first.
+    pub(super) async fn paused(&self) {
+        let mut has_run = true;
+        while has_run {
+            sleep(TICK).await;
+            self.state.send_if_modified(|state| {
+                let now = Instant::now();
+                has_run = now - state.ran_at < PAUSE_NOTICED;
+                if has_run {
+                    state.ran_at = now;
+                }
+                false
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replaced::replaced;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_term_and_each_pause_need_a_new_check_once_there_are_cells() {
+        let (check, first, second) = (ReplacementCheck::default(), Some(Term(1)), Some(Term(2)));
+        assert!(check.has_passed(first));
+        check.require();
+        assert!(!check.has_passed(None));
+        check.pass(first);
+        assert!(check.has_passed(first));
+        assert!(!check.has_passed(second));
+
+        assert!(timeout(10 * PAUSE_NOTICED, check.paused()).await.is_err());
+        assert!(check.has_passed(first));
+        tokio::time::advance(PAUSE_NOTICED).await;
+        assert!(!check.has_passed(None));
+        check.paused().await;
+        assert!(!check.passes(first).await);
+
+        check.begin();
+        check.pass(second);
+        check.fail(replaced(tidemark_protocol::CellId::HOME));
+        assert!(!check.ended(second).await);
+    }
+}

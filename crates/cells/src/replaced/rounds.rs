@@ -1,0 +1,159 @@
+//! Asks the other cells for [`Evidence`], in rounds.
+//!
+//! The first round asks all cells. Later rounds ask those that have not answered yet, and the home. The home keeps asking
+//! all, and so does a voter that cannot reach the home.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use tidemark_directory::VoterError;
+use tidemark_protocol::Epoch;
+use tidemark_protocol::placement::CellId;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::evidence::{EVIDENCE_PATH, Evidence, Inquiry};
+use crate::cluster::{Cluster, PAUSE_MAX};
+
+/// How long a round waits for a cell that is silent or elects a leader. It does not wait for one that refuses connections.
+pub(super) const ROUND_WAIT: Duration = Duration::from_secs(3);
+/// How long the voter that led last has to answer, before the others are asked.
+const LEADER_WAIT: Duration = Duration::from_secs(1);
+/// The time between two questions to a voter that does not lead.
+const ELECTION_PAUSE: Duration = Duration::from_millis(100);
+
+/// What the other cells have said since this voter started, or since its last pause.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Answers {
+    /// The facts from all voters of a cell in one epoch.
+    by_cell: BTreeMap<(CellId, Epoch), Evidence>,
+    pub(super) is_first_round_over: bool,
+}
+
+impl Answers {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Evidence> {
+        self.by_cell.values()
+    }
+
+    /// Returns whether the answer has anything new.
+    fn add(&mut self, new: Evidence) -> bool {
+        let key = (new.from, new.catalogue.epoch);
+        let Some(known) = self.by_cell.get_mut(&key) else {
+            self.by_cell.insert(key, new);
+            return true;
+        };
+        let before = (known.epoch, known.is_removed, known.seen);
+        known.epoch = known.epoch.max(new.epoch);
+        known.is_removed |= new.is_removed;
+        let seen = known.seen.into_iter().chain(new.seen);
+        known.seen = seen.max_by_key(|it| (it.epoch, it.seq));
+        let has_arrivals = !new.arrivals.is_empty() && (new.leads || known.arrivals.is_empty());
+        if has_arrivals {
+            known.arrivals = new.arrivals;
+        }
+        has_arrivals || before != (known.epoch, known.is_removed, known.seen)
+    }
+}
+
+impl Cluster {
+    /// Runs one round after another.
+    pub(super) async fn keep_asking(&self, answers: &watch::Sender<Answers>) {
+        // The URL of the voter that last answered as the leader of each cell.
+        let mut leaders: BTreeMap<CellId, String> = BTreeMap::new();
+        let mut asks_all = true;
+        loop {
+            let cells = self.directory.cells();
+            let living = cells.iter().flat_map(|cells| cells.living());
+            let others = living.map(|it| it.id).filter(|cell| *cell != self.own());
+            let asked: Vec<_> = others
+                .filter(|cell| asks_all || *cell == CellId::HOME || !leaders.contains_key(cell))
+                .collect();
+            let ask = |cell: &CellId| {
+                timeout(ROUND_WAIT, self.ask_cell(*cell, leaders.get(cell), answers))
+            };
+            let found = join_all(asked.iter().map(ask)).await;
+            asks_all = true;
+            for (cell, leader) in asked.into_iter().zip(found) {
+                if let Ok(Some(url)) = leader {
+                    asks_all &= cell != CellId::HOME;
+                    leaders.insert(cell, url);
+                }
+            }
+            answers.send_if_modified(|it| !std::mem::replace(&mut it.is_first_round_over, true));
+            sleep(PAUSE_MAX).await;
+        }
+    }
+
+    /// Asks until the leader of a cell has answered, and returns its URL. Gives up if no voter of the cell can be asked.
+    async fn ask_cell(
+        &self,
+        cell: CellId,
+        last_leader: Option<&String>,
+        answers: &watch::Sender<Answers>,
+    ) -> Option<String> {
+        let wants_arrivals = last_leader.is_none();
+        if let Some(url) = last_leader {
+            let asked = self.ask_voter(cell, url, wants_arrivals, answers);
+            if matches!(timeout(LEADER_WAIT, asked).await, Ok(Ok(()))) {
+                return Some(url.clone());
+            }
+        }
+        let until_it_leads = |url: String| async move {
+            loop {
+                match self.ask_voter(cell, &url, wants_arrivals, answers).await {
+                    Ok(()) => return Some(url),
+                    Err(VoterError::NotLeader) => sleep(ELECTION_PAUSE).await,
+                    Err(VoterError::UnknownRoute | VoterError::Failed(_)) => return None,
+                }
+            }
+        };
+        let urls = self.directory.urls(cell).into_iter();
+        let mut voters: FuturesUnordered<_> = urls.map(until_it_leads).collect();
+        loop {
+            if let Some(url) = voters.next().await? {
+                return Some(url);
+            }
+        }
+    }
+
+    /// Adds the answer of one voter to `answers`. Succeeds if that voter leads the cell.
+    async fn ask_voter(
+        &self,
+        cell: CellId,
+        url: &str,
+        wants_arrivals: bool,
+        answers: &watch::Sender<Answers>,
+    ) -> Result<(), VoterError> {
+        // A deliberate bug, which the simulation must find: a voter asks no other cell.
+        fail::fail_point!("sabotage::old_voters", |_| Ok(()));
+        let seen = self.seen.lock().get(&cell).map(|it| it.epoch);
+        let rejoined = self.later_epoch(cell, Epoch::FIRST).await?;
+        let inquiry = Inquiry {
+            cluster: self.catalogue()?.cluster(),
+            cell: self.own(),
+            asked_epoch: seen.max(rejoined).unwrap_or(Epoch::FIRST),
+            wants_arrivals,
+        };
+        let asked = self
+            .directory
+            .call_voter(cell, url, EVIDENCE_PATH, Some(&inquiry), ROUND_WAIT);
+        let evidence: Evidence = match asked.await {
+            Err(VoterError::UnknownRoute) => self.ask_older_voter(cell, url, &inquiry).await?,
+            answer => answer?,
+        };
+        if evidence.from != cell || rejoined > Some(evidence.catalogue.epoch) {
+            let text = format!("{url} is no longer a voter of cell {cell}");
+            return Err(crate::operations::unavailable(text).into());
+        }
+        let (leads, position) = (evidence.leads, evidence.catalogue);
+        answers.send_if_modified(|answers| answers.add(evidence));
+        let mut seen = self.seen.lock();
+        if !seen.get(&cell).is_some_and(|it| it.reached(&position)) {
+            seen.insert(cell, position);
+        }
+        leads.then_some(()).ok_or(VoterError::NotLeader)
+    }
+}

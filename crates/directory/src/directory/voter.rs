@@ -1,0 +1,69 @@
+//! Asks one voter of a cell, whether or not it leads.
+
+use std::time::Duration;
+
+use axum::http::{Method, StatusCode};
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tidemark_host::Deadline;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{Failure, headers};
+
+use super::{Directory, failure_of, is_not_leader, read_json, unreachable};
+use crate::crc::with_crc;
+use crate::reply::to_json;
+
+/// Why a voter gave no answer.
+#[derive(Debug)]
+pub enum VoterError {
+    /// It runs, and does not lead its cell.
+    NotLeader,
+    /// It runs an older version, or is a replica.
+    UnknownRoute,
+    /// It was not reached, or it refused.
+    Failed(Failure),
+}
+
+impl From<Failure> for VoterError {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl Directory {
+    /// Sends one request to the voter at `url`: a POST of the question as JSON, or a GET if there is none.
+    pub async fn call_voter<A: DeserializeOwned>(
+        &self,
+        cell: CellId,
+        url: &str,
+        path: &str,
+        question: Option<&(impl Serialize + Sync)>,
+        limit: Duration,
+    ) -> Result<A, VoterError> {
+        let (method, body) = match question {
+            Some(question) => (Method::POST, to_json(question)?.into()),
+            None => (Method::GET, Bytes::new()),
+        };
+        let (target, deadline) = (
+            format!("{}{path}", url.trim_end_matches('/')),
+            Deadline::after(limit),
+        );
+        let request = self.client.request(method, &target);
+        let request = with_crc(request.header(headers::CELL, cell.0), &body);
+        let sent = deadline.timeout(self.client.send(request, body)).await;
+        let answer = sent
+            .map_err(|_| unreachable(cell, &format!("{url} did not answer in time")))?
+            .map_err(|error| unreachable(cell, &format!("{url}: {error}")))?;
+        if answer.status().is_success() {
+            return Ok(read_json(cell, answer, deadline).await?);
+        }
+        let error = match answer.status() {
+            StatusCode::NOT_FOUND => Some(VoterError::UnknownRoute),
+            _ => is_not_leader(&answer).then_some(VoterError::NotLeader),
+        };
+        // The connection is only kept if its answer was read.
+        let failure = failure_of(cell, url, answer, deadline).await;
+        Err(error.unwrap_or(VoterError::Failed(failure)))
+    }
+}

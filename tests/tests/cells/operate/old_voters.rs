@@ -1,0 +1,196 @@
+//! Voters that were replaced, or that start on old disks, acknowledge no write while they can reach a cell that knows better.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use tidemark_tests::{Cells, Node, wait};
+
+use super::lost::{CELLS, back_up, recover, rejoin};
+use super::{assert_says, at_rest, cells, check, create, delete, write};
+use crate::PROGRAM;
+
+const WRITE: &str = "UPDATE t SET n = n + 1";
+const REPLACED: &str = "was recovered on other nodes";
+const OUTDATED: &str = "runs on an old copy of its data";
+/// Long enough for a write to overtake a question to another cell.
+const FAR: Duration = Duration::from_millis(200);
+
+/// Sends writes and strong reads from the first moment on, until the voter gives this reason. It may run none itself,
+/// but it may pass them on to a cell that owns the database now.
+async fn refuses_all(voter: &Node, database: &str, reason: &str) {
+    let (api, mut servers) = (voter.api(), BTreeSet::new());
+    wait::soon(reason, async || {
+        let (write, read) = tokio::join!(
+            api.query(database, WRITE).send(),
+            api.query(database, "SELECT n FROM t").send()
+        );
+        for reply in write.iter().chain(&read).filter(|it| it.status == 200) {
+            let server = reply.header("tidemark-served-by").expect("it is named");
+            servers.insert(server.to_owned());
+        }
+        let ready = api.get("/ready").await.ok()?;
+        ready.text.contains(reason).then_some(())
+    })
+    .await;
+    let own = api.status().await.expect("its status").region.to_string();
+    servers.retain(|server| server.starts_with(&own));
+    assert!(servers.is_empty(), "{servers:?} answered in the old cell");
+}
+
+async fn stops(voter: &Node, reason: &str) {
+    wait::soon(reason, async || {
+        let ready = voter.api().get("/ready").await.ok()?;
+        ready.text.contains(reason).then_some(())
+    })
+    .await;
+}
+
+/// Kills a voter, and gives it the disk at `other`. Its own is there afterwards.
+fn swap_disk(voter: &mut Node, other: &Path) {
+    voter.kill();
+    let (own, between) = (voter.data(), other.with_extension("between"));
+    for (from, to) in [(&*own, &*between), (other, &own), (&between, other)] {
+        std::fs::rename(from, to).expect("rename a folder");
+    }
+}
+
+/// Recovers a cell from its first voter, on a node to which no other has a relay.
+async fn replace(cluster: &mut Cells, cell: usize, disk: &Path) {
+    recover(cluster, cell, &[disk]).await;
+    rejoin(cluster, cell).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_voter_asks_before_its_first_write_and_remembers_the_answer() {
+    let runs = [0, 1].map(async |cell| {
+        let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], FAR).await;
+        create(&cluster, "shop", cell).await;
+        cluster.kill_cell(cell);
+        let disk = cluster.voters[cell][0].data();
+        replace(&mut cluster, cell, &disk).await;
+        cluster.voters[cell][1].start();
+        refuses_all(&cluster.voters[cell][1], "shop", REPLACED).await;
+        assert_eq!(write(&cluster.api(1 - cell).await, "shop").await, 2);
+
+        (0..2).for_each(|cell| cluster.kill_cell(cell));
+        cluster.voters[cell][1].start();
+        refuses_all(&cluster.voters[cell][1], "shop", REPLACED).await;
+    });
+    futures_util::future::join_all(runs).await;
+}
+
+#[tokio::test]
+async fn old_voters_of_three_learn_from_a_third_cell_and_drop_their_replica() {
+    let mut cluster = Cells::start(PROGRAM, &[CELLS[0], (CELLS[1].0, 3), CELLS[2]]).await;
+    create(&cluster, "shop", 1).await;
+    cluster.add_replica("OC", 1, &[]).await;
+    cluster.kill_cell(1);
+    let disks: Vec<_> = cluster.voters[1].iter().map(Node::data).collect();
+    let disks: Vec<_> = disks.iter().map(AsRef::as_ref).collect();
+    recover(&mut cluster, 1, &disks).await;
+    rejoin(&cluster, 1).await;
+    cluster.kill_cell(0);
+
+    cluster.voters[1][1..].iter_mut().for_each(Node::start);
+    let old = cluster.voters[1][1..].iter();
+    futures_util::future::join_all(old.map(|voter| refuses_all(voter, "shop", REPLACED))).await;
+    let read = cluster.replicas[0].api().query("shop", "SELECT n FROM t");
+    let read = read.header("tidemark-read", "linearizable");
+    let read = read.header("tidemark-deadline", "1s").send().await;
+    let read = read.expect("the replica answers");
+    assert_ne!(read.status, 200, "{}", read.text);
+}
+
+#[tokio::test]
+async fn paused_voter_asks_before_it_answers_the_requests_that_waited() {
+    let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], FAR).await;
+    create(&cluster, "shop", 1).await;
+    let backup = back_up(&mut cluster, 1).await;
+    cluster.voters[1][0].freeze();
+    replace(&mut cluster, 1, &backup).await;
+    cluster.voters[1][1].thaw();
+    refuses_all(&cluster.voters[1][1], "shop", REPLACED).await;
+}
+
+#[tokio::test]
+async fn cell_that_is_cut_off_starts_and_keeps_asking() {
+    let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], Duration::ZERO).await;
+    create(&cluster, "shop", 0).await;
+    cluster.relays.iter().flatten().for_each(|it| it.cut_both());
+    let backup = back_up(&mut cluster, 0).await;
+    assert_eq!(write(&cluster.api(0).await, "shop").await, 2);
+
+    cluster.voters[0][0].freeze();
+    replace(&mut cluster, 0, &backup).await;
+    cluster.voters[0][1].thaw();
+    assert_eq!(write(&cluster.voters[0][1].api(), "shop").await, 3);
+    cluster.relays[1][0].heal_both();
+    stops(&cluster.voters[0][1], REPLACED).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disk_from_before_a_move_makes_no_second_owner() {
+    let runs = [0, 1].map(async |cell| {
+        let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+        create(&cluster, "shop", cell).await;
+        create(&cluster, "kept", cell).await;
+        let other = back_up(&mut cluster, cell).await;
+        cluster.move_to("shop", 1 - cell).await;
+        at_rest(&cluster).await;
+        // Only what the target has on its disk can tell.
+        swap_disk(&mut cluster.voters[cell][0], &other);
+        cluster.kill_cell(1 - cell);
+        cluster.start_cell(1 - cell).await;
+        cluster.voters[cell][0].start();
+        refuses_all(&cluster.voters[cell][0], "shop", "'shop' has moved").await;
+
+        // The message names two ways out.
+        swap_disk(&mut cluster.voters[cell][0], &other);
+        cluster.start_cell(cell).await;
+        check(&cluster, &[("shop", 1 - cell, 1), ("kept", cell, 1)]).await;
+        cluster.kill_cell(cell);
+        replace(&mut cluster, cell, &other).await;
+        check(&cluster, &[("shop", 1 - cell, 3), ("kept", cell, 1)]).await;
+    });
+    futures_util::future::join_all(runs).await;
+}
+
+#[tokio::test]
+async fn disk_from_before_a_deletion_is_found_by_the_position_of_its_catalogue() {
+    let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+    create(&cluster, "shop", 1).await;
+    let old = back_up(&mut cluster, 1).await;
+    delete(&cluster.api(1).await, "shop").await;
+    // A voter that is ready has asked the other cells.
+    cluster.kill_cell(0);
+    cluster.start_cell(0).await;
+    create(&cluster, "shop", 0).await;
+    swap_disk(&mut cluster.voters[1][0], &old);
+    cluster.voters[1][0].start();
+    refuses_all(&cluster.voters[1][0], "shop", OUTDATED).await;
+}
+
+#[tokio::test]
+async fn home_on_a_disk_from_before_the_second_cell_stops() {
+    let mut cluster = Cells::start(PROGRAM, &CELLS[..1]).await;
+    create(&cluster, "shop", 0).await;
+    let old = back_up(&mut cluster, 0).await;
+    cluster.add_cell("WEUR", 1, &[]).await;
+    cluster.move_to("shop", 1).await;
+    swap_disk(&mut cluster.voters[0][0], &old);
+    cluster.voters[0][0].start();
+    stops(&cluster.voters[0][0], "cell 1 has joined since").await;
+    refuses_all(&cluster.voters[0][0], "shop", OUTDATED).await;
+}
+
+#[tokio::test]
+async fn removed_cell_asks_before_its_first_write() {
+    let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], FAR).await;
+    create(&cluster, "shop", 1).await;
+    cluster.kill_cell(1);
+    let report = cells(&cluster.voters[0][0], "remove 1 --lost").await;
+    assert_says(&report.expect("give up the cell"), &["shop: LOST"]);
+    cluster.voters[1][0].start();
+    refuses_all(&cluster.voters[1][0], "shop", "was removed").await;
+}
