@@ -13,6 +13,7 @@ use tidemark_protocol::CellId;
 use turmoil::Sim;
 
 use crate::layout::{Tuning, cell_of};
+use crate::machines::{Machines, Power};
 use crate::node::Site;
 use crate::world::scheduler::Scheduler;
 
@@ -156,6 +157,25 @@ impl Faults {
         if now_ms >= self.next_ms {
             self.next_ms = now_ms + self.random.u64(PAUSE_MS);
             self.strike(sim, now_ms);
+        }
+    }
+
+    /// Injects faults only while the operator of `machines` allows it, and takes down the voters that have stopped.
+    pub(crate) fn step_beside(&mut self, machines: &Machines, sim: &mut Sim<'_>, now_ms: u64) {
+        if !self.sites.iter().any(|it| it.node == machines.spare.node) {
+            self.sites.push(Arc::clone(&machines.spare));
+            self.set_latencies(sim);
+        }
+        match machines.has_faults.load(Ordering::Relaxed) {
+            true => self.step(sim, now_ms),
+            false => self.heal(sim),
+        }
+        for (at, site) in self.sites.iter().enumerate() {
+            if *site.power.borrow() == Power::Stopped {
+                self.crash(sim, at);
+                site.power.send_replace(Power::Off);
+                sim.bounce(self.name(at));
+            }
         }
     }
 

@@ -92,6 +92,12 @@ impl Layout {
         ids.map(|id| (NodeId(id), format!("voter-{id:x}")))
     }
 
+    /// The voter on which a cell is recovered, and its host.
+    pub(crate) fn spare(cell: u64) -> (NodeId, String) {
+        let id = (cell + 1) * IDS_PER_CELL - 1;
+        (NodeId(id), format!("voter-{id:x}"))
+    }
+
     /// The replicas and their hosts. The second one follows the last cell.
     pub fn replicas(self) -> impl Iterator<Item = (NodeId, String)> {
         (1..=self.replicas).map(move |at| {

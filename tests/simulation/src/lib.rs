@@ -9,6 +9,7 @@
 //! 3. A monitor checks invariants on the status of each node (`monitor`).
 //! 4. All faults are undone, and the cluster must make progress within a minute.
 //! 5. All nodes must agree, and `tidemark-checker` checks the history.
+//! 6. If there are several cells, one is drained, started on old disks, and recovered (`clients::recovery`).
 //!
 //! The program `tidemark-sim` runs each seed in its own process, because hash maps and the runtime take their randomness from
 //! the process.
@@ -16,6 +17,7 @@
 mod clients;
 mod faults;
 mod layout;
+mod machines;
 mod monitor;
 mod node;
 mod run;

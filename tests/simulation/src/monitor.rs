@@ -2,6 +2,7 @@
 //!
 //! - A term of a cell has one leader.
 //! - No two cells serve one database, or one name ([`owners`]).
+//! - A voter that was replaced, or runs on an old disk, does not serve.
 //! - One sequence number of a database has one checksum on all nodes.
 //! - A node has applied no more than it knows to be committed.
 //! - Until a node restarts, neither the state that its readers see nor its term goes back.
@@ -10,7 +11,7 @@
 
 mod owners;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidemark_cells::Names;
@@ -46,6 +47,8 @@ struct Seen {
     /// The highest cell that has joined.
     joined: u32,
     owners: Owners,
+    /// The hosts of old voters. Their terms and states are not the cell's.
+    old: BTreeSet<String>,
     /// Whether the clients have ended.
     is_resting: bool,
     /// The content of each state.
@@ -74,6 +77,12 @@ impl Monitor {
         seen.looks += 1;
         let line = format!("{} {host} {status:?}\n", self.time.ms());
         seen.trace(&line);
+        if seen.old.contains(host) {
+            if status.leading {
+                seen.violate(format!("{} ms: the old {host} serves", self.time.ms()));
+            }
+            return;
+        }
         if let Err(violation) = seen.check(host, &status) {
             seen.violate(format!("{} ms: {host}: {violation}", self.time.ms()));
         }
@@ -82,6 +91,13 @@ impl Monitor {
         if let Err(violation) = owners.check(last, self.time.ms()) {
             seen.violate(format!("{} ms: {violation}", self.time.ms()));
         }
+    }
+
+    pub(crate) fn set_old(&self, host: &str, is_old: bool) {
+        match is_old {
+            true => self.lock().old.insert(host.to_owned()),
+            false => self.lock().old.remove(host),
+        };
     }
 
     pub(crate) fn saw_cell(&self, cell: CellId) {

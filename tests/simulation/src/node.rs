@@ -13,10 +13,12 @@ use tidemark_server::config::{Config, Copies, LogBounds, Voter};
 use tidemark_server::{Identity, Secrets, Server, Setup};
 use tidemark_watch::{ChangesConfig, QueriesConfig};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::layout::{Layout, Tuning, cell_of};
+use crate::machines::Power;
 use crate::monitor::Monitor;
 use crate::world::disk::{Folders, SimDisk, Speed};
 use crate::world::net::{PORT, SimConnector, SimListener};
@@ -26,7 +28,7 @@ use crate::world::time::{SeededRandom, SkewedClock, Time};
 /// How often a node is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// What the nodes show each other.
-const SECRET: &str = "simulated";
+pub(crate) const SECRET: &str = "simulated";
 
 /// A host and what lasts longer than one life of its node.
 #[derive(Debug)]
@@ -38,6 +40,7 @@ pub(crate) struct Site {
     pub(crate) region: Region,
     pub(crate) incarnation: Incarnation,
     pub(crate) folders: Mutex<Folders>,
+    pub(crate) power: watch::Sender<Power>,
     pub(crate) connector: SimConnector,
     pub(crate) speed: Arc<Speed>,
     pub(crate) ahead_ms: Arc<AtomicI64>,
@@ -62,6 +65,12 @@ impl Site {
         (self.role == Role::Primary).then(|| cell_of(self.node))
     }
 
+    /// The folder that is its disk now.
+    pub(crate) fn disk(&self) -> std::path::PathBuf {
+        let folders = self.folders.lock();
+        folders.unwrap_or_else(PoisonError::into_inner).now()
+    }
+
     fn draw(&self) -> fastrand::Rng {
         let mut random = self.random.lock().unwrap_or_else(PoisonError::into_inner);
         random.fork()
@@ -69,6 +78,8 @@ impl Site {
 
     /// Begins with the files that are there and goes on until the host crashes, or the node cannot go on.
     pub(crate) async fn live(self: Arc<Self>) -> anyhow::Result<()> {
+        let mut power = self.power.subscribe();
+        power.wait_for(|power| *power != Power::Off).await?;
         // The order of joining decides the cells' numbers.
         while !self.monitor.may_join(cell_of(self.node)) {
             sleep(LOOK_EVERY).await;
@@ -94,10 +105,21 @@ impl Site {
         };
         let server = Server::start(setup).await?;
         let (node, voter) = (server.node(), server.voter());
+        let stop = CancellationToken::new();
+        let stop_when_told = async {
+            let _ = power.wait_for(|power| *power == Power::Stopping).await;
+            stop.cancel();
+        };
+        let beside = async { tokio::join!(self.look(&*node, voter), stop_when_told) };
         tokio::select! {
-            ended = server.serve(listener, CancellationToken::new()) => ended,
-            () = self.look(&*node, voter) => unreachable!("looks for ever"),
+            ended = server.serve(listener, stop.clone()) => ended?,
+            _ = beside => unreachable!("looks for ever"),
         }
+        if stop.is_cancelled() {
+            self.power.send_replace(Power::Stopped);
+            std::future::pending::<()>().await;
+        }
+        Ok(())
     }
 
     /// Small tables come in parts and fall out of the buffer. The sizes differ between nodes, because no cursor may depend on them.
@@ -152,6 +174,9 @@ impl Site {
             url: url(&name),
         });
         match self.role {
+            Role::Primary if self.node == Layout::spare(cell.0.into()).0 => {
+                config.advertise = Some(url(&self.name));
+            }
             Role::Primary => {
                 config.voters = voters.collect();
                 config.home = (cell != CellId::HOME).then(|| url("voter-1"));

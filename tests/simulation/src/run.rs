@@ -10,11 +10,13 @@ use serde::{Deserialize, Serialize};
 use tidemark_checker::Recorder;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Incarnation, NodeId, Region};
+use tokio::sync::watch;
 use turmoil::{Builder, Sim};
 
 use crate::clients::{Phase, Table};
 use crate::faults::Faults;
 use crate::layout::{Layout, Tuning, cell_of};
+use crate::machines::{Machines, Power};
 use crate::monitor::Monitor;
 use crate::node::Site;
 use crate::world::disk::{Folders, Speed};
@@ -99,8 +101,9 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let monitor = Arc::new(Monitor::new(Arc::clone(&time), options.cells));
     monitor.note(&format!("{layout:?} {tuning:?}"));
     let scheduler = Arc::new(Scheduler::default());
-    let sites = sites(
-        layout,
+    let replaced = options.cells.then(|| seed % layout.cells);
+    let mut sites = sites(
+        (layout, replaced),
         tuning,
         root.path(),
         &mut random,
@@ -132,7 +135,17 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
             }
         });
     }
+    let machines = replaced.and_then(|_| sites.pop()).map(|spare| {
+        spare.power.send_replace(Power::Off);
+        let voters = sites.iter().filter(|it| it.votes_in() == spare.votes_in());
+        Machines {
+            voters: voters.cloned().collect(),
+            spare,
+            has_faults: AtomicBool::new(false),
+        }
+    });
     let table = Arc::new(Table {
+        machines,
         layout,
         rest: tuning.rest,
         forgetful: options.forgetful,
@@ -201,7 +214,12 @@ impl Runner<'_> {
             let now_ms = millis(self.sim.elapsed());
             self.time.set_ms(now_ms);
             match self.table.phase() {
-                Phase::Beginning | Phase::Healed => {}
+                Phase::Beginning => {}
+                Phase::Healed => {
+                    if let Some(machines) = &self.table.machines {
+                        self.faults.step_beside(machines, &mut self.sim, now_ms);
+                    }
+                }
                 Phase::Working => {
                     let until = *self.work_until.get_or_insert(now_ms + millis(work));
                     if now_ms < until {
@@ -227,8 +245,9 @@ impl Runner<'_> {
     }
 }
 
+/// Makes all sites. The last one is the spare machine of the cell that is `replaced`, if there is one.
 fn sites(
-    layout: Layout,
+    (layout, replaced): (Layout, Option<u64>),
     tuning: Tuning,
     root: &Path,
     random: &mut fastrand::Rng,
@@ -236,17 +255,18 @@ fn sites(
     time: &Arc<Time>,
     monitor: &Arc<Monitor>,
 ) -> Vec<Arc<Site>> {
-    let voters = layout.voters().map(|(node, name)| {
+    let voter = |(node, name)| {
         (
             Role::Primary,
             node,
             name,
             CELL_REGIONS[cell_of(node).0 as usize],
         )
-    });
+    };
+    let (voters, spare) = (layout.voters().map(voter), replaced.map(Layout::spare));
     let replicas = layout.replicas().zip(REGIONS);
     let replicas = replicas.map(|((node, name), region)| (Role::Replica, node, name, region));
-    let all: Vec<(Role, NodeId, String, &str)> = voters.chain(replicas).collect();
+    let all = voters.chain(replicas).chain(spare.map(voter));
     let site = |(role, node, name, region): (Role, NodeId, String, &str)| {
         let region: Region = region.parse().expect("a region");
         let speed = Arc::new(Speed::default());
@@ -258,6 +278,7 @@ fn sites(
             name,
             region,
             incarnation: Incarnation(random.u128(..)),
+            power: watch::Sender::new(Power::On),
             connector: SimConnector::default(),
             speed,
             ahead_ms: Arc::new(AtomicI64::new(0)),
@@ -270,7 +291,7 @@ fn sites(
             monitor: Arc::clone(monitor),
         })
     };
-    all.into_iter().map(site).collect()
+    all.map(site).collect()
 }
 
 /// A folder for all disks, in memory if there is a file system there.

@@ -132,3 +132,8 @@ fn moves_that_leave_the_requests_behind_are_found() {
 fn names_that_the_home_did_not_grant_are_found() {
     check_found_in_cells("sabotage::name", &["two owners"]);
 }
+
+#[test]
+fn old_voters_that_serve_without_asking_are_found() {
+    check_found_in_cells("sabotage::old_voters", &["the old voter-", "lost"]);
+}

@@ -7,6 +7,7 @@ mod api;
 mod forgetful;
 mod late_retries;
 mod operator;
+mod recovery;
 mod watchers;
 mod worker;
 
@@ -23,6 +24,7 @@ use self::api::{Api, ApiRequest};
 use self::watchers::{WATCHED, Watchers};
 use self::worker::Worker;
 use crate::layout::Layout;
+use crate::machines::Machines;
 use crate::monitor::{Monitor, agree};
 
 /// The database of a history.
@@ -72,6 +74,8 @@ pub(crate) struct Table {
     pub(crate) changes: bool,
     pub(crate) seed: u64,
     pub(crate) monitor: Arc<Monitor>,
+    /// Only a cluster of several cells has these.
+    pub(crate) machines: Option<Machines>,
     pub(crate) phase: std::sync::atomic::AtomicU8,
     pub(crate) recorder: Recorder,
     pub(crate) stop: AtomicBool,
@@ -164,11 +168,13 @@ impl Table {
         watchers.map_or(Ok(()), |watchers| watchers.check())?;
         if self.layout.cells > 1 {
             self.visit_all_cells(&api).await?;
-            let at_rest = || self.monitor.check_at_rest(self.layout);
-            let rested = until("rest", || at_rest().is_ok()).await;
-            rested.or_else(|_late| at_rest())?;
+            self.wait_for_rest().await?;
         }
-        self.check_history(&api).await
+        self.check_history(&api).await?;
+        match &self.machines {
+            Some(machines) => self.recover_a_cell(machines, &api, &mut random).await,
+            None => Ok(()),
+        }
     }
 
     async fn make_the_table(
