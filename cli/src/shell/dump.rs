@@ -28,6 +28,8 @@ const SETTINGS: [&str; 5] = [
     "application_id",
     "double_quoted_strings",
 ];
+/// The last line of a dump of sqlite3 that is incomplete.
+pub(crate) const FAILED_END: &str = "ROLLBACK; -- due to errors";
 /// A node may refuse a longer statement, except in an import.
 const STATEMENT_BYTES_MAX: usize = 100_000;
 

@@ -38,6 +38,13 @@ impl Interpreter {
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
         self.opened()?;
+        if text.trim_end().rsplit('\n').next() == Some(dump::FAILED_END) {
+            self.loading = None;
+            bail!(
+                "sqlite3 met errors while it wrote this dump, so nothing was loaded: replace its last line by COMMIT to \
+                 take what is there"
+            );
+        }
         let mut statements = statement::split(text);
         statements.retain(|one| statement::skip_blank(one) != ";");
         if self.past.is_some() {

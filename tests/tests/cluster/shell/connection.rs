@@ -253,6 +253,8 @@ async fn dump_of_sqlite3_loads_whole_or_not_at_all() {
     let file = folder.path().join("library.db");
     let dump = sqlite3::run(&file, &[], &(library(2500) + INDEXES + ".dump\n"));
     let copy = Shell::create(&cluster.primary, "copy").await;
+    let failed = dump.replace("\nCOMMIT;", "\nROLLBACK; -- due to errors");
+    copy.fails(&failed, "sqlite3 met errors").await;
     check_broken(&copy, &dump).await;
     let script = format!("{dump}{IN_LIBRARY}");
     assert_eq!(copy.prints(&script).await, "2501 2502 2 7");
