@@ -127,9 +127,11 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Imports SQL as it is, and prints only warnings. Returns the bookmark of the new state.
-    pub(crate) async fn run_sql(&self, sql: &str) -> anyhow::Result<Option<String>> {
+    /// Imports SQL as it is, and prints only warnings, under this name. Returns the bookmark of the new state.
+    pub(crate) async fn run_sql(&self, name: &str, sql: &str) -> anyhow::Result<Option<String>> {
         let request = self.client.new_request_id();
-        self.remote.import(&ScriptFile::of_sql(sql)?, request).await
+        self.remote
+            .import(name, &ScriptFile::of_sql(sql)?, request)
+            .await
     }
 }

@@ -149,7 +149,7 @@ impl Migration {
             );
         };
         let endpoint = target.endpoint(&ledger.client, &ledger.database.uuid)?;
-        let running = endpoint.run_sql(sql);
+        let running = endpoint.run_sql(name, sql);
         let error = match progress::during(format!("applying {name}"), running).await {
             Ok(bookmark) => return Ok(Applied::Now(bookmark)),
             Err(error) => error,

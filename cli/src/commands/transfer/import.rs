@@ -84,7 +84,7 @@ async fn import_as(
         note!("{note}");
     }
     let request = endpoint.client.new_request_id();
-    let done = endpoint.remote.import(&script, request).await;
+    let done = endpoint.remote.import(source, &script, request).await;
     let bookmark = done.map_err(|error| match error.downcast::<Refused>() {
         Ok(Refused(text)) => Refused(script.converted.locate(source, &text)).into(),
         Err(unsettled) => unsettled,

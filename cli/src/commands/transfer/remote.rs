@@ -113,9 +113,11 @@ impl Remote {
         })
     }
 
-    /// Runs SQL as one transaction. Returns its bookmark. After any error but [`OutcomeUnknown`], nothing has changed.
+    /// Runs SQL as one transaction. Returns its bookmark. After any error but [`OutcomeUnknown`], nothing has changed. Warnings call
+    /// it `source`.
     pub(super) async fn import(
         &self,
+        source: &str,
         script: &ScriptFile,
         request: RequestId,
     ) -> anyhow::Result<Option<String>> {
@@ -123,7 +125,7 @@ impl Remote {
             request,
             may_have_run: AtomicBool::new(false),
         };
-        match self.retry_import(script, &tries).await {
+        match self.retry_import(source, script, &tries).await {
             Err(error) if error.is::<Refused>() => Err(error),
             done if tries.may_have_run.into_inner() => done.context(OutcomeUnknown(request)),
             done => done.context("the import failed, and changed nothing"),
@@ -132,6 +134,7 @@ impl Remote {
 
     async fn retry_import(
         &self,
+        source: &str,
         script: &ScriptFile,
         tries: &Tries,
     ) -> anyhow::Result<Option<String>> {
@@ -143,7 +146,7 @@ impl Remote {
                     let result = report.result.unwrap_or_default();
                     let words = result["meta"]["double_quoted_strings"].as_array();
                     for word in words.into_iter().flatten().filter_map(|word| word.as_str()) {
-                        note!("warning: {}", double_quoted_string(word));
+                        note!("warning: {source}: {}", double_quoted_string(word));
                     }
                     return Ok(result["final_bookmark"].as_str().map(str::to_owned));
                 }

@@ -82,7 +82,9 @@ async fn import(upload_steps: u64, polls: u32) -> (bool, u32) {
     script.file.as_file().set_len(script.bytes).unwrap();
     let access = TokenArgs::default().access().unwrap();
     let remote = Remote::new(std::slice::from_ref(&node.url), &access, "shop").unwrap();
-    let ended = remote.import(&script, RequestId::from_bytes([1; 16])).await;
+    let ended = remote
+        .import("file", &script, RequestId::from_bytes([1; 16]))
+        .await;
     assert!(
         ended
             .as_ref()
@@ -127,7 +129,9 @@ async fn is_unknown(passed: u32, status: StatusCode) -> bool {
     let access = TokenArgs::default().access().unwrap();
     let remote = Remote::new(&[url], &access, "shop").unwrap();
     let script = ScriptFile::of_sql("SELECT 1;").unwrap();
-    let ended = remote.import(&script, RequestId::from_bytes([1; 16])).await;
+    let ended = remote
+        .import("file", &script, RequestId::from_bytes([1; 16]))
+        .await;
     ended.unwrap_err().is::<OutcomeUnknown>()
 }
 
