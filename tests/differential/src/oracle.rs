@@ -175,6 +175,14 @@ fn alter_column(
     connection.execute_batch("SAVEPOINT altering")?;
     // Rows from before an ADD COLUMN get the old default. If there is no such column, the statement itself says so.
     let _ = connection.execute_batch(&update);
+    // A REAL column stores 1.0 as an integer, which it would be under any other type.
+    let integers = format!("SELECT count(*) FROM {table} WHERE typeof({column}) = 'integer'");
+    let update = match connection.query_row(&integers, [], |row| row.get::<_, i64>(0)) {
+        Ok(0) => format!(
+            "UPDATE OR ABORT {table} SET {column} = iif(typeof({column}) = 'integer', {column} + 0.0, {column})"
+        ),
+        Ok(_) | Err(_) => update,
+    };
     let altered = execute(connection, statement).and_then(|answer| {
         connection.execute_batch(&format!("REINDEX {table}; {update}; REINDEX {table}"))?;
         Ok(answer)
