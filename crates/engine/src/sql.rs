@@ -22,6 +22,7 @@ mod internal;
 mod like_guard;
 mod request_texts;
 mod run;
+mod search_caches;
 mod statement_kind;
 mod table_drops;
 mod temporary;

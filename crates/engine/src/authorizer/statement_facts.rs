@@ -3,8 +3,15 @@
 use libsql_ffi as c;
 
 use super::pragmas::{self, Pragma};
-use super::{Action, StepCost, Verdict, volatility};
+use super::{Action, StepCost, Verdict, among, volatility};
 use crate::sql::Touched;
+
+const CHECKS: [&str; 4] = [
+    "integrity_check",
+    "quick_check",
+    "pragma_integrity_check",
+    "pragma_quick_check",
+];
 
 /// What was noticed about a statement besides whether it is allowed.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +34,8 @@ pub(crate) struct StatementFacts {
     pub(crate) written: Vec<String>,
     /// One of its triggers calls `changes()`.
     pub(crate) trigger_asks_changes: bool,
+    /// It runs `integrity_check` or `quick_check`, as a PRAGMA or as a table.
+    pub(crate) checks_integrity: bool,
     /// It is a VACUUM outside of a transaction.
     pub(crate) vacuum: bool,
     /// The statement is a client's PRAGMA, which the engine may answer in SQLite's place.
@@ -52,6 +61,8 @@ impl StatementFacts {
         self.step = self.step.max(StepCost::of(action));
         self.volatile |= volatility::is_volatile(action);
         self.temporary |= action.fills_temporary();
+        self.checks_integrity |= matches!(action.code, c::SQLITE_PRAGMA | c::SQLITE_READ)
+            && action.first.is_some_and(|name| among(&CHECKS, name));
         match action.code {
             c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => {
                 self.rows = true;

@@ -8,7 +8,9 @@ use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
 
 use super::alter_table::Alteration;
 use super::errors::{coded, failure, own_error};
-use super::{Access, RunError, RunOptions, Sql, Uncommitted, like_guard, view_depth};
+use super::{
+    Access, RunError, RunOptions, Sql, Uncommitted, like_guard, search_caches, view_depth,
+};
 use crate::authorizer::pragmas::CASE_SENSITIVE_LIKE;
 use crate::authorizer::{StatementFacts, StepCost, speaks_as_d1};
 use crate::ffi::{Code, MemoryAccount, Prepared, Step, take_double_quoted_strings};
@@ -330,6 +332,11 @@ impl Sql {
         // An error needs an offset if the first step recompiles the statement.
         let start = Some(run.start);
         let failed = |code| failure(&self.connection, code, start, statement, "run a statement");
+        let checks = prepared.facts().checks_integrity && prepared.is_read_only();
+        let _snapshot = checks
+            .then(|| search_caches::renew(&self.connection))
+            .transpose()
+            .map_err(failed)?;
         let mut bound = prepared.bind(params).map_err(failed)?;
         let mut columns: Option<usize> = None;
         let mut had_long_value = false;

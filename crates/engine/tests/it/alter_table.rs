@@ -274,6 +274,24 @@ fn case_sensitive_like_damages_no_index() {
     check_sound(&node, "LIKE");
 }
 
+/// At stake: a reader's FTS5 remembers the index as it was at the last check.
+#[test]
+fn the_check_finds_no_damage_in_a_search_index_that_has_changed() {
+    let mut node = with(
+        "CREATE VIRTUAL TABLE f USING fts5(a); CREATE VIRTUAL TABLE v USING fts5vocab(f, row)",
+    );
+    for check in [
+        "PRAGMA integrity_check",
+        "PRAGMA quick_check(f)",
+        "SELECT * FROM pragma_integrity_check",
+    ] {
+        for _ in 0..2 {
+            node.commit("INSERT INTO f VALUES ('tide')");
+            assert_eq!(node.read(check).1.text(), "ok", "{check}");
+        }
+    }
+}
+
 #[test]
 fn an_added_column_damages_nothing() {
     let mut node = with(
