@@ -39,14 +39,14 @@ pub async fn seed_log(
         source,
     };
     let options = config.log_options(false);
-    let applied = path.clone();
+    let (applied, slow) = (path.clone(), disk.slow.clone());
     let opened = disk.run(move || {
         let removed = remove(&applied, &options.directory);
         removed.map_err(|source| ConsensusError::Log {
             path: options.directory.clone(),
             source,
         })?;
-        LogStore::open(&options, None, Fence::default(), Failure::default())
+        LogStore::open(&options, slow, Fence::default(), Failure::default())
     });
     let mut log = opened.await.map_err(in_log)??;
     let node = config.node.0;
