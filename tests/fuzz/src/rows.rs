@@ -76,6 +76,7 @@ pub fn check(bytes: &[u8]) {
     let options = Options {
         rows_only: bytes.len() % 2 == 1,
         key_bytes_max: 200,
+        guesses_renames: bytes.len() % 4 >= 2,
         tables: None,
     };
     let mut decoder =
