@@ -171,7 +171,9 @@ impl DatabaseArgs {
     ) -> anyhow::Result<()> {
         let named = self.name.as_deref().or(self.target.database());
         let (folder, binding) = self.project.find(named)?;
-        let environment = binding.environment.as_deref().unwrap_or_default();
+        let variable = std::env::var("TIDEMARK_DATABASE").ok();
+        let is_from_variable = self.name.is_none() && named == variable.as_deref();
+        let environment = binding.environment_of(named, is_from_variable)?;
         let describe = |name: &str| format!("database {name}{environment}");
         let client = self.target.client(ANSWER_WAIT)?;
         let wanted = binding.database(named);

@@ -3,6 +3,8 @@
 /// A file whose name has one of these words may undo a migration.
 const DOWN: [&str; 4] = ["down", "undo", "rollback", "revert"];
 const UP: [&str; 2] = ["up", "do"];
+/// File managers and people add these words to the name of a copy.
+const COPY: [&str; 7] = ["copy", "copia", "cópia", "copie", "kopie", "bak", "orig"];
 /// Several tools run migrations in these languages between those in SQL.
 const PROGRAMS: [&str; 11] = [
     "cjs", "fizz", "go", "java", "js", "kt", "mjs", "py", "rb", "rs", "ts",
@@ -44,6 +46,7 @@ impl FileName {
     pub(super) fn of(path: &str) -> Option<Self> {
         let (folders, file) = path.rsplit_once('/').unwrap_or(("", path));
         let (stem, extension) = file.rsplit_once('.')?;
+        let stem = without_mark_after_down(stem);
         let lower = stem.to_ascii_lowercase();
         let has_part = |words: &[&str]| lower.split('.').skip(1).any(|it| words.contains(&it));
         let flyway = flyway_letter(stem);
@@ -54,7 +57,10 @@ impl FileName {
             (is_program && is_numbered && !is_test).then_some((Kind::Program, stem))?
         } else if DOWN.contains(&&*lower)
             || has_part(&DOWN)
-            || folders.split('/').any(|it| DOWN.contains(&it))
+            || folders
+                .to_ascii_lowercase()
+                .split('/')
+                .any(|it| DOWN.contains(&without_mark_after_down(it)))
         {
             (Kind::Down, stem)
         } else if let Some(letter) = flyway {
@@ -105,6 +111,47 @@ impl FileName {
     pub(super) fn is_at_top(&self) -> bool {
         !self.path.contains('/')
     }
+
+    /// Whether the name is one that a copy of `original`, or of its folder, would get.
+    pub(super) fn is_copy_of(&self, original: &Self) -> bool {
+        // No other migration's name goes on after a whole `1_name.up` or `1_name.down`.
+        let has_direction = matches!(original.kind, Kind::Up | Kind::Down);
+        let is_free = has_direction && original.is_at_top();
+        let is_addition =
+            |rest: &str| is_copy_mark(rest) || (is_free && !rest.starts_with(char::is_alphabetic));
+        let is_alike = |(own, other): (&str, &str)| match own.strip_prefix(other) {
+            Some(rest) => rest.is_empty() || is_addition(rest),
+            None => own.strip_prefix("Copy of ") == Some(other),
+        };
+        self.parts().zip(original.parts()).all(is_alike)
+            && self.parts().count() == original.parts().count()
+            && self.parts().ne(original.parts())
+    }
+
+    /// The folders, and then the file's name without its extension.
+    fn parts(&self) -> impl Iterator<Item = &str> {
+        let path = self.path.as_str();
+        path.rsplit_once('.').map_or(path, |it| it.0).split('/')
+    }
+}
+
+/// Whether the end of a name is like ` - Copy` in any language, ` (1)`, ` 2` or `_copy2`.
+fn is_copy_mark(end: &str) -> bool {
+    let is_filler = |it: char| it.is_ascii_digit() || " _-.".contains(it);
+    let word = end.trim_matches(is_filler).to_lowercase();
+    let beginnings = [" - ", " – ", " — ", " (", "("];
+    beginnings.iter().any(|it| end.starts_with(*it))
+        || (end.starts_with(' ') && word.is_empty())
+        || (end.starts_with(is_filler) && COPY.contains(&word.as_str()))
+}
+
+/// Turns `1_name.down - Copy` into `1_name.down`. Such a file undoes, even if its original is gone.
+fn without_mark_after_down(name: &str) -> &str {
+    let lower = name.to_ascii_lowercase();
+    let found = DOWN.iter().flat_map(|word| lower.match_indices(*word));
+    let ends = found.map(|(start, word)| start + word.len());
+    let end = ends.filter(|end| is_copy_mark(&name[*end..])).min();
+    &name[..end.unwrap_or(name.len())]
 }
 
 fn flyway_letter(stem: &str) -> Option<char> {

@@ -150,6 +150,7 @@ impl<'a> Survey<'a> {
         let mut peers = self.files.iter().filter(|it| it.version == file.version);
         match file.kind {
             Kind::Down => true,
+            _ if self.originals(file).any(|it| self.undoes(it)) => true,
             // refinery's U is a migration like V, and so has a version of its own.
             Kind::Flyway('U') => peers.any(|it| it.kind == Kind::Flyway('V')),
             _ if file.down_words == 0 => false,
@@ -160,6 +161,34 @@ impl<'a> Survey<'a> {
             }),
             Kind::Up | Kind::Nested | Kind::Flyway(_) | Kind::Program => false,
         }
+    }
+
+    fn originals(&self, copy: &FileName) -> impl Iterator<Item = &FileName> {
+        self.files.iter().filter(move |it| copy.is_copy_of(it))
+    }
+
+    /// Flyway reads the settings for `V1__name.sql` from `V1__name.sql.conf`.
+    fn check_flyway_settings(&self, file: &FileName) -> anyhow::Result<()> {
+        let name = format!("{}.conf", file.path);
+        if !matches!(file.kind, Kind::Flyway(_)) || !self.folder.path.join(&name).is_file() {
+            return Ok(());
+        }
+        for line in self.folder.read(&name)?.split(['\r', '\n']).map(str::trim) {
+            let (key, value) = line.split_once('=').unwrap_or((line, ""));
+            let is_harmless = match key.trim() {
+                // A file with a placeholder is refused in any case.
+                "" | "executeInTransaction" | "placeholderReplacement" => true,
+                "shouldExecute" => value.trim().eq_ignore_ascii_case("true"),
+                "encoding" => value.trim().replace('-', "").eq_ignore_ascii_case("utf8"),
+                _ => line.starts_with('#'),
+            };
+            ensure!(
+                is_harmless,
+                "{name} has the setting `{line}`, which Tidemark cannot follow: change or remove the migration so that it \
+                 does not need the setting, and remove that line"
+            );
+        }
+        Ok(())
     }
 
     /// Projects that use Prisma with wrangler keep each migration in both forms.
@@ -214,6 +243,15 @@ impl<'a> Survey<'a> {
         all: &[&FileName],
         journal: &[String],
     ) -> Option<String> {
+        if let Some(original) = self.originals(file).next() {
+            return Some(format!(
+                "it seems to be a copy of {}: remove it, or give it a number and a name of its own",
+                original.path
+            ));
+        }
+        if let Err(error) = self.check_flyway_settings(file) {
+            return Some(format!("{error:#}"));
+        }
         let others = || all.iter().filter(|it| it.path != file.path);
         let mut peers = others().filter(|it| !it.version.is_empty() && it.version == file.version);
         let text = self.folder.read(&file.path).unwrap_or_default();
@@ -338,6 +376,96 @@ mod tests {
         }
     }
 
+    const COPY_MARKS: [&str; 9] = [
+        " - Copy",
+        " - Copy (2)",
+        " — копия",
+        " (1)",
+        "(1)",
+        " copy",
+        " copy 2",
+        " 2",
+        "_COPY",
+    ];
+
+    #[test]
+    fn copies_of_files_that_undo_are_left_out() {
+        for (up, down) in [
+            ("1_a.up.sql", "1_a.down"),
+            ("1_a.UP.sql", "1_a.DOWN"),
+            ("1_a/up.sql", "1_a/down"),
+            ("1.a.sql", "1.a.rollback"),
+            ("1-a-up.sql", "1-a-down"),
+            ("1_a.sql", "1_undo_a"),
+            ("V1__a.sql", "U1__a"),
+        ] {
+            for mark in COPY_MARKS {
+                let (original, copy) = (format!("{down}.sql"), format!("{down}{mark}.sql"));
+                check_after(&[], &[up, original.as_str(), copy.as_str()], up);
+            }
+        }
+        for copy in ["1_a.down - Copy.sql", "1_a_rollback (1).sql"] {
+            check_after(&[], &["1_a.sql", copy], "1_a.sql");
+        }
+        check(
+            "1_a.up.sql 1_a.down.sql 1_a.down_old.sql 1_a.down2.sql",
+            "1_a.up.sql",
+        );
+    }
+
+    #[test]
+    fn copies_of_migrations_are_refused() {
+        for (stem, rest) in [
+            ("1_a.up", ".sql"),
+            ("1_a", ".sql"),
+            ("1_a", "/up.sql"),
+            ("R__a", ".sql"),
+        ] {
+            let original = format!("{stem}{rest}");
+            let copies = COPY_MARKS.map(|mark| format!("{stem}{mark}{rest}"));
+            for copy in copies.into_iter().chain([format!("Copy of {original}")]) {
+                let (_directory, folder) = folder(&[original.as_str(), copy.as_str()]);
+                let layout = Layout::of(&folder, &[]).unwrap();
+                let runs = layout.migrations.iter().filter(|it| it.objection.is_none());
+                let runs = Vec::from_iter(runs.map(|it| it.file.path.as_str()));
+                assert_eq!(runs, [original.as_str()], "{copy}");
+            }
+        }
+    }
+
+    #[test]
+    fn ordinary_names_are_not_taken_for_copies() {
+        let files = [
+            "1 - init.sql",
+            "2_users (1).sql",
+            "3_drop_down_menu.sql",
+            "4_copy_users.sql",
+            "5_users.sql",
+            "5_users_2.sql",
+            "6_users_copy.sql",
+            "7.down_votes.sql",
+            "8_scale_down (again).sql",
+        ];
+        check_after(&[], &files, &files.join(" "));
+    }
+
+    #[test]
+    fn flyways_settings_are_refused_if_they_change_the_outcome() {
+        for (settings, wanted) in [
+            ("# Why.\r\nexecuteInTransaction = false\r\n", "V1__a.sql"),
+            ("encoding=UTF-8\nshouldExecute=true", "V1__a.sql"),
+            (
+                "executeInTransaction=false\nshouldExecute=false",
+                "!V1__a.sql",
+            ),
+            ("shouldExecute=${stage}==test", "!V1__a.sql"),
+            ("encoding=ISO-8859-1", "!V1__a.sql"),
+        ] {
+            let settings = format!("V1__a.sql.conf={settings}");
+            check_after(&[], &["V1__a.sql", settings.as_str()], wanted);
+        }
+    }
+
     #[test]
     fn files_and_folders_may_be_mixed() {
         check("seed.sql 2_a/migration.sql", "2_a/migration.sql");
@@ -407,7 +535,9 @@ mod tests {
 
     #[test]
     fn any_name_can_be_read_and_ordered() {
-        let pieces = ["V", "R", "__", "1", "2026", "-", ".", "/", "é", "up", "_"];
+        let pieces = [
+            "V", "R", "__", "1", "2026", "-", ".", "/", "é", "up", "_", "Down", " (",
+        ];
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..3000 {
             let stem: String = (0..7).map(|_| random.choice(pieces).unwrap()).collect();

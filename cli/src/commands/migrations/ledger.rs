@@ -50,7 +50,8 @@ impl Ledger {
 
     /// Returns the statements that record a migration, on one line. They fail if it is recorded already.
     pub(super) fn record_statements(&self, migration: &Member) -> String {
-        let table = quoted(&self.table);
+        // The migration may have made a temporary table of the same name.
+        let table = format!("main.{}", quoted(&self.table));
         let [name, path] = [&migration.name, &migration.file.path].map(|it| it.replace('\'', "''"));
         let insert = format!("INSERT INTO {table} (name) VALUES ('{name}');");
         if name == path {

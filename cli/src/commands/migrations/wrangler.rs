@@ -37,7 +37,10 @@ pub(super) struct Binding {
     is_ambiguous: bool,
     /// The environment of the entry, in words for the user.
     #[serde(skip)]
-    pub(super) environment: Option<String>,
+    environment: Option<String>,
+    /// The configuration has the database, at its top level or in any environment.
+    #[serde(skip)]
+    is_listed: bool,
 }
 
 /// Finds the entry that applies to a database. Without an `environment`, the `.env` files may name one.
@@ -73,6 +76,7 @@ pub(super) fn binding(
     Ok(Binding {
         root: path.parent().map(Path::to_owned).unwrap_or_default(),
         environment,
+        is_listed: database.is_some_and(|it| config.lists(it)),
         ..config.choose(name, database).context(context)?
     })
 }
@@ -90,6 +94,11 @@ impl Config {
         )?)
     }
 
+    fn lists(&self, database: &str) -> bool {
+        self.d1_databases.iter().any(|it| it.is_for(database))
+            || self.env.values().any(|it| it.lists(database))
+    }
+
     fn choose(&self, environment: Option<&str>, database: Option<&str>) -> anyhow::Result<Binding> {
         if let Some(name) = environment {
             let config = self.env.get(name).filter(|it| !it.d1_databases.is_empty());
@@ -97,10 +106,8 @@ impl Config {
             return config.choose(None, database);
         }
         let own = &self.d1_databases;
-        if database.is_some() {
-            let is_named = |it: &&Binding| {
-                [it.database_name.as_deref(), it.database_id.as_deref()].contains(&database)
-            };
+        if let Some(name) = database {
+            let is_named = |it: &&Binding| it.is_for(name);
             // All environments use the same bindings, so only a database's own name can choose among them.
             let mut of_environments = self.env.values().flat_map(|it| &it.d1_databases);
             let found = (own.iter().find(is_named))
@@ -135,6 +142,39 @@ impl Binding {
         // The name comes first: the id may be Cloudflare's, or the one from before an undeletion.
         let own = self.database_name.as_ref().or(self.database_id.as_ref());
         own.map(String::as_str).or(named)
+    }
+
+    fn is_for(&self, database: &str) -> bool {
+        [self.database_name.as_deref(), self.database_id.as_deref()].contains(&Some(database))
+    }
+
+    /// Returns the words for the environment if it has chosen the database, and fails if it contradicts `named`.
+    ///
+    /// A database that the configuration lacks, such as a branch, may get an environment's migrations. It must be named
+    /// on the command line, because a variable is easily forgotten.
+    pub(super) fn environment_of(
+        &self,
+        named: Option<&str>,
+        is_from_variable: bool,
+    ) -> anyhow::Result<&str> {
+        let (Some(environment), Some(name)) = (&self.environment, self.database(named)) else {
+            return Ok("");
+        };
+        if self.is_for(name) {
+            return Ok(environment.as_str());
+        }
+        let has_another = self.is_ambiguous || self.database(None).is_some();
+        ensure!(
+            !(has_another && is_from_variable),
+            "TIDEMARK_DATABASE names {name}, but wrangler's configuration{environment} names another database: unset the \
+             variable, or choose the environment of {name} with --env (--env= is the top level)"
+        );
+        ensure!(
+            !(has_another && self.is_listed),
+            "the command names {name}, but wrangler's configuration{environment} names another database: name that one, \
+             or choose the environment of {name} with --env (--env= is the top level)"
+        );
+        Ok("")
     }
 
     pub(super) fn is_configured(&self) -> bool {
@@ -194,6 +234,28 @@ mod tests {
         database_name = "copy"
         migrations_table = "c"
     "#;
+
+    #[test]
+    fn an_environment_is_named_only_with_its_own_database() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("wrangler.toml");
+        std::fs::write(&path, TOML).unwrap();
+        let label = Some(" (environment test)");
+        for (environment, named, is_from_variable, wanted) in [
+            ("test", None, false, label),
+            ("test", Some("DB"), true, label),
+            ("test", Some("copy"), true, label),
+            ("test", Some("shop"), true, None),
+            ("test", Some("shop"), false, None),
+            ("test", Some("branch"), true, None),
+            ("test", Some("branch"), false, Some("")),
+            ("", Some("shop"), true, Some("")),
+        ] {
+            let found = binding(Some(&path), Some(environment), &[], named).unwrap();
+            let words = found.environment_of(named, is_from_variable).ok();
+            assert_eq!(words, wanted, "{named:?}, {is_from_variable}");
+        }
+    }
 
     #[test]
     fn a_database_is_found_by_name_binding_and_environment() {

@@ -169,6 +169,7 @@ async fn no_migration_loses_repeats_or_skips_anything_in_silence() {
     a_drop_that_costs_rows_needs_consent(&project).await;
     what_another_tool_has_applied_does_not_run_again(&project).await;
     a_repeatable_migration_runs_after_each_change(&project).await;
+    a_temporary_table_does_not_take_the_record(&project).await;
     the_environment_comes_from_env_files(&project).await;
 }
 
@@ -259,6 +260,15 @@ async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
             .await;
         assert_eq!(project.count("runs").await, runs);
     }
+}
+
+async fn a_temporary_table_does_not_take_the_record(project: &Project<'_>) {
+    let sql = "CREATE TEMP TABLE hidden (id, name, applied_at);";
+    project.write("temporary/1_hide.sql", sql);
+    project
+        .ok("migrations apply --dir temporary --table hidden")
+        .await;
+    assert_eq!(project.count("hidden").await, 1);
 }
 
 async fn the_environment_comes_from_env_files(project: &Project<'_>) {
