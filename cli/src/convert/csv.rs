@@ -23,6 +23,7 @@ use self::rows::{Cell, Row};
 use self::survey::Survey;
 use super::number::Number;
 use super::options::RowOptions;
+use super::row_writer::needs_quotes;
 use super::script::Script;
 use super::shown;
 use super::table::{Affinity, COLUMNS_MAX, Column, Insert, Table, create};
@@ -70,6 +71,7 @@ pub(super) fn write(
     let mut columns = header::columns(&sheet.names, &surveys, known, options, script)
         .with_context(|| format!("line {line} as the header (--header-line, or --no-header)"))?;
     sheet.restore_numbers(&mut columns)?;
+    sheet.keep_empty_texts(&mut columns, &surveys);
     for (column, survey) in columns.iter().zip(&surveys) {
         let Some(column) = column else { continue };
         survey.check(column, options)?;
@@ -204,6 +206,31 @@ impl<'s> Sheet<'s> {
         Ok(())
     }
 
+    /// Lets numeric columns keep `""` as an empty text, if the file would write a missing number without quotes.
+    fn keep_empty_texts(&self, columns: &mut [Option<Column>], surveys: &[Survey]) {
+        let quotes_numbers = columns.iter().zip(surveys).any(|(column, survey)| {
+            survey.has_quoted_number
+                && column
+                    .as_ref()
+                    .is_some_and(|column| column.affinity.is_numeric())
+        });
+        // Python can quote all but numbers, and then writes `""` for a missing one.
+        let first = &self.layout.first.cells;
+        let quotes_all_texts = first.iter().all(|cell| cell.is_quoted || cell.is_figure())
+            && first
+                .iter()
+                .any(|cell| cell.is_quoted && !needs_quotes(&cell.text));
+        let keeps = (self.is_export || surveys.iter().any(|survey| survey.has_bare_number))
+            && !quotes_numbers
+            && !quotes_all_texts
+            && self.options.null.as_deref() != Some("");
+        for column in columns.iter_mut().flatten() {
+            // A rowid cannot be a text.
+            let may_be_rowid = column.is_key && column.affinity == Affinity::Integer;
+            column.keeps_empty_texts = keeps && !may_be_rowid;
+        }
+    }
+
     /// Looks at all cells, and notes the rows that may be no data.
     fn survey(&self, script: &mut Script) -> anyhow::Result<Vec<Survey>> {
         let mut surveys = vec![Survey::default(); self.names.len()];
@@ -213,7 +240,7 @@ impl<'s> Sheet<'s> {
             empty += u64::from(self.is_empty_row(&row));
             let Some(row) = self.fit(row)? else { continue };
             for (survey, cell) in surveys.iter_mut().zip(&row.cells) {
-                survey.observe(&cell.text, row.line, self.options);
+                survey.observe(cell, row.line, self.options);
             }
             if row
                 .cells

@@ -41,6 +41,8 @@ pub(super) struct Column {
     pub(super) has_default: bool,
     pub(super) is_key: bool,
     pub(super) is_generated: bool,
+    /// Whether `""` of CSV is an empty text although the column is numeric.
+    pub(super) keeps_empty_texts: bool,
     /// The name as SQL.
     quoted: String,
 }
@@ -113,6 +115,7 @@ impl Column {
             has_default: false,
             is_key: false,
             is_generated: false,
+            keeps_empty_texts: false,
         }
     }
 }

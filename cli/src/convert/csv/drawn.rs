@@ -23,6 +23,10 @@ pub(super) fn check(text: &str) -> anyhow::Result<()> {
         "box"
     } else if has_frame(text) {
         return check_frame(text);
+    } else if first.contains(['\x1e', '\x1f']) && text.trim_ascii_end().ends_with('\x1e') {
+        "ascii"
+    } else if is_mode_quote(&lines) {
+        "quote"
     } else if is_mode_line(&lines) {
         "line"
     } else if is_mode_column(&lines) {
@@ -102,6 +106,19 @@ fn continued_row(text: &str, is_table: bool) -> Option<usize> {
         above = row;
     }
     found
+}
+
+/// Whether all cells are literals of SQL, and some are between apostrophes.
+fn is_mode_quote(lines: &[&str]) -> bool {
+    let sample = lines.join("\n");
+    // One apostrophe stands for each pair of them, and for what they enclose.
+    let outline = Vec::from_iter(sample.split('\'').step_by(2)).join("'");
+    let is_literal = |cell: &str| {
+        let text = cell.trim_start_matches("unistr(").trim_end_matches(')');
+        matches!(text.trim_end_matches('\''), "" | "X" | "x" | "NULL")
+            || cell.parse::<f64>().is_ok()
+    };
+    outline.contains('\'') && outline.split([',', '\n']).all(is_literal)
 }
 
 /// Whether lines have `name = value`, with the signs below each other.

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::bail;
 
+use super::rows::Cell;
 use super::value::{hex_digits, is_null_word};
 use crate::convert::number::{Number, infinity, is_digits, with_point};
 use crate::convert::options::RowOptions;
@@ -39,6 +40,10 @@ pub(super) struct Survey {
     has_one_decimal: bool,
     /// Words that other programs write for NULL.
     nulls: Cells,
+    /// Cells such as `""`, which may be empty texts or missing numbers.
+    quoted_blanks: Cells,
+    pub(super) has_quoted_number: bool,
+    pub(super) has_bare_number: bool,
 }
 
 /// The cells of one kind.
@@ -58,7 +63,11 @@ impl Cells {
 }
 
 impl Survey {
-    pub(super) fn observe(&mut self, text: &str, line: u64, options: &RowOptions) {
+    pub(super) fn observe(&mut self, cell: &Cell<'_>, line: u64, options: &RowOptions) {
+        let text = &*cell.text;
+        if cell.is_quoted && cell.is_blank() {
+            self.quoted_blanks.add(text, line);
+        }
         if text.is_empty() {
             self.empty += 1;
             return;
@@ -80,6 +89,8 @@ impl Survey {
                 }
             };
         };
+        self.has_quoted_number |= cell.is_quoted;
+        self.has_bare_number |= !cell.is_quoted;
         if text.contains('.') && !text.contains(',') {
             match pointed {
                 Some(_) => self.thousands.add(text, line),
@@ -201,6 +212,15 @@ impl Survey {
                 self.has_one_decimal,
                 &self.padded,
                 "which loses its last zero: for versions, make the table with a TEXT column first",
+            );
+            remark(
+                options.null.as_deref() != Some(""),
+                &self.quoted_blanks,
+                if column.keeps_empty_texts {
+                    "which stays text (--null '' reads it as a missing value)"
+                } else {
+                    "which is read as a missing value, not as an empty text"
+                },
             );
             let may_be_thousands =
                 delimiter != b',' && !options.decimal_comma && self.points.count == 0;

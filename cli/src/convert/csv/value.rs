@@ -15,10 +15,11 @@ pub(super) fn takes_default(cell: &Cell<'_>, column: &Column, options: &RowOptio
     column.has_default && (column.is_required || options.use_defaults) && is_missing(cell, column)
 }
 
-/// Whether the cell has no value. `""` is one, except for a numeric column.
+/// Whether the cell has no value. `""` is one, except for a numeric column that keeps no empty texts.
 fn is_missing(cell: &Cell<'_>, column: &Column) -> bool {
     match column.affinity.is_numeric() {
-        true => cell.is_blank() || column.affinity.is_strict() && is_null_word(&cell.text),
+        true if cell.is_blank() => !(cell.is_quoted && column.keeps_empty_texts),
+        true => column.affinity.is_strict() && is_null_word(&cell.text),
         false => cell.text.is_empty() && !cell.is_quoted,
     }
 }
@@ -37,7 +38,7 @@ pub(super) fn write(
     let (text, affinity) = (&*cell.text, column.affinity);
     if is_missing(cell, column) && (affinity.is_numeric() || !column.is_required) {
         out.extend_from_slice(b"NULL");
-    } else if affinity.is_numeric() {
+    } else if affinity.is_numeric() && !cell.is_blank() {
         write_numeric(text, affinity, options, out)?;
     } else if affinity == Affinity::Numbers
         && let Some(number) = exported_number(cell)

@@ -540,6 +540,10 @@ fn tables_that_sqlite3_draws_are_read_or_refused_by_name() {
         ("1   Ann\n22  Bob\n".to_owned(), "column"),
         ("   id = 1\n name = Berg, Ann\n".to_owned(), "line"),
         ("    v = 1\n\n    v = 2\n".to_owned(), "line"),
+        ("id\x1fv\x1e1\x1fa,b\nc\x1e".to_owned(), "ascii"),
+        ("v\x1ea\x1e".to_owned(), "ascii"),
+        ("'id','v'\n1,'a,''b\nc'\n2.5,NULL\n".to_owned(), "quote"),
+        ("1,X'00'\r\n2,'a'\r\n".to_owned(), "quote"),
         (table("| 1 | a|b |\n"), "table"),
         (
             table(&format!("| 1 | a   |\n|   | b   |\n{rule}| 2 | c   |\n")),
@@ -556,6 +560,34 @@ fn tables_that_sqlite3_draws_are_read_or_refused_by_name() {
         reads("t.txt", "", text, r#"n:1,v:'"a"' n:2,v:'b,c'"#, "");
     }
     reads("t.csv --delimiter comma", "", "v\n--\n", "v:'--'", "");
+    reads("t.csv --delimiter comma", "", "'v'\n1\n", "'v':1", "");
+    reads("t.csv", "", "v\n'a'\n", "v:''a''", "");
+}
+
+#[test]
+fn two_quotes_in_a_numeric_column_are_a_text_if_the_file_tells_it_from_a_missing_number() {
+    let columns = "id INTEGER PRIMARY KEY, a REAL, b DATE, c INT NOT NULL DEFAULT 5";
+    let export = "id,a,b,c\n1,\"\",\"\",\"\"\n2,,\" \",\n";
+    let kept = "id:1,a:'',b:'',c:'' id:2,a:null,b:' ',c:5";
+    reads("t.csv", columns, export, kept, "which stays text");
+    reads("t.tsv", columns, export.replace(',', "\t"), kept, "");
+    reads("t.csv", "a INT", "a\n\"\"\n", "a:''", "");
+    let missing = "id:1,a:null,b:null,c:5";
+    for start in [
+        "id,a,b,c\n\"1\"",
+        "\"id\",\"a\",\"b\",\"c\"\n\"1\"",
+        "\"id\",\"a\",\"b\",\"c\"\n1",
+    ] {
+        let text = format!("{start},\"\",\"\",\"\"\n");
+        reads("t.csv", columns, text, missing, "not as an empty text");
+    }
+    reads(
+        "t.csv --null=",
+        columns,
+        "id,a,b,c\n1,\"\",\"\",\"\"\n",
+        missing,
+        "",
+    );
 }
 
 #[test]

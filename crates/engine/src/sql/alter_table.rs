@@ -6,8 +6,8 @@
 //!
 //! 1. If a stored value or the table's keys would change, it undoes the statement and [rebuilds](rebuild) the table.
 //! 2. Otherwise it rebuilds the indexes whose entries may have changed.
-//! 3. If a constraint may no longer hold, SQLite checks the table. After a complaint the table is rebuilt too, which fails with
-//!    that constraint's own error.
+//! 3. If a constraint may no longer hold, SQLite checks the table and the foreign keys. After a complaint the table is rebuilt
+//!    too, which fails with that constraint's own error.
 //!
 //! A statement that only removes a constraint reads no row.
 
@@ -113,13 +113,13 @@ impl Alteration {
     ) -> Result<(), RunError> {
         let table = self.table(&sql.connection, statement);
         let after = Definition::read(table)?;
-        if self.keeps_rows(table, &after, prepared)? {
+        let enforces_keys = !sql.trusts_references && !sql.settings.contains_key(FOREIGN_KEYS);
+        if self.keeps_rows(table, &after, prepared, enforces_keys)? {
             return table.run(RELEASE);
         }
         table.run(UNDO)?;
         table.run(RELEASE)?;
         sql.open_temporary().map_err(RunError::Storage)?;
-        let enforces_keys = !sql.trusts_references && !sql.settings.contains_key(FOREIGN_KEYS);
         let table = self.table(&sql.connection, statement);
         rebuild::rebuild(table, &self.before, &after, enforces_keys)
     }
@@ -139,6 +139,7 @@ impl Alteration {
         table: Table<'_>,
         after: &Definition,
         prepared: &mut Prepared,
+        enforces_keys: bool,
     ) -> Result<bool, RunError> {
         let before = &self.before;
         let Some((at, effect)) = self.effect(after) else {
@@ -149,6 +150,18 @@ impl Alteration {
             );
             return Err(coded(message, Code(Code::ERROR), table.statement));
         };
+        let new = &after.columns[at];
+        if let Some(old) = before.columns.get(at)
+            && !new.has_vectors_of(old)
+            && let Some(index) = before.vector_index_on(&old.name)
+        {
+            let message = format!(
+                "the vector index {index} depends on the definition of {}.{}; drop the index first, and create it again \
+                 afterwards",
+                table.name, old.name
+            );
+            return Err(coded(message, Code(Code::ERROR), table.statement));
+        }
         let lacks_sequence =
             after.has_word("AUTOINCREMENT") && !table.has_sibling("sqlite_sequence")?;
         if !after.has_keys_of(before)
@@ -171,6 +184,10 @@ impl Alteration {
         }
         for index in after.indexes_to_rebuild(before, effect.on_expressions) {
             table.run(&format!("REINDEX {}", table.qualified(index)))?;
+        }
+        // A foreign key compares with the affinity and the collation of its parent's column.
+        if enforces_keys && effect.on_expressions && rebuild::orphans(table)? > 0 {
+            return Ok(false);
         }
         if !effect.on_constraints && !(effect.on_expressions && after.constrains_expressions()) {
             return Ok(true);

@@ -156,6 +156,30 @@ fn a_conversion_may_not_orphan_rows() {
 }
 
 #[test]
+fn another_way_to_compare_keys_may_not_orphan_rows() {
+    for (old, new, parent, child) in [
+        ("TEXT COLLATE NOCASE", "TEXT", "'a'", "'A'"),
+        ("TEXT COLLATE RTRIM", "TEXT COLLATE NOCASE", "'a'", "'a '"),
+        ("TEXT", "BLOB", "'1'", "1"),
+    ] {
+        let mut node = with(&format!(
+            "CREATE TABLE t(a {old} PRIMARY KEY); INSERT INTO t VALUES ({parent});
+             CREATE TABLE c(a REFERENCES t ON DELETE CASCADE); INSERT INTO c VALUES ({child})"
+        ));
+        let alter = format!("{ALTER} {new} PRIMARY KEY");
+        let message = node.refused(&alter);
+        assert!(
+            message.starts_with("FOREIGN KEY constraint failed"),
+            "{message}"
+        );
+        node.commit(&format!("INSERT INTO c VALUES ({child})"));
+        node.commit(&format!("UPDATE c SET a = {parent}; {alter}"));
+        assert_eq!(node.read("SELECT count(*) FROM c").1.integer(), 2);
+        check_sound(&node, old);
+    }
+}
+
+#[test]
 fn a_later_unique_index_sees_the_converted_values() {
     let mut node = with("CREATE TABLE t(n, a TEXT); INSERT INTO t VALUES (1, '1')");
     node.commit(&format!("{ALTER} INTEGER; CREATE UNIQUE INDEX i ON t(a)"));
@@ -234,6 +258,24 @@ fn a_vector_index_outlasts_a_rebuild() {
     let found = node.read("SELECT id FROM vector_top_k('near', vector('[0,1]'), 1)");
     assert_eq!(found.1.integer(), 2);
     check_sound(&node, "vectors");
+}
+
+#[test]
+fn a_column_keeps_its_type_while_it_has_a_vector_index() {
+    let mut node = with(
+        "CREATE TABLE t(a F32_BLOB(2), b F32_BLOB(2)); CREATE INDEX near ON t(libsql_vector_idx(a, 'metric=l2'))",
+    );
+    for kind in ["F32_BLOB(3)", "F64_BLOB(2)", "TEXT"] {
+        let message = node.refused(&format!("{ALTER} {kind}"));
+        assert!(message.contains("vector index near"), "{message}");
+        assert!(message.contains("drop the index first"), "{message}");
+    }
+    node.commit(&format!("{ALTER} f32_blob(2) NOT NULL"));
+    node.commit("ALTER TABLE t ALTER COLUMN b TO b F32_BLOB(3)");
+    node.commit("DROP INDEX near");
+    node.commit(&format!("{ALTER} F32_BLOB(3)"));
+    node.commit("CREATE INDEX near ON t(libsql_vector_idx(a))");
+    node.commit("INSERT INTO t(a) VALUES (vector('[1,2,3]'))");
 }
 
 /// At stake: a table that is larger than a transaction may be could no longer be altered.

@@ -6,7 +6,7 @@ use tidemark_protocol::{Value, ValueRef};
 
 use super::{Table, text};
 use crate::sql::RunError;
-use crate::sql::vectors::calls_marker;
+use crate::sql::vectors::{VECTOR_INDEX, calls_marker};
 
 /// Names of the rowid, unless a column has them.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -46,7 +46,8 @@ struct Index {
     name: String,
     is_primary: bool,
     is_partial: bool,
-    is_of_vectors: bool,
+    /// The name of its column, if it is a vector index.
+    vector_column: Option<String>,
     columns: Vec<i64>,
     /// The direction and collation of each column.
     order: Vec<(i64, String)>,
@@ -124,7 +125,7 @@ impl Definition {
             indexes.push(Index {
                 is_primary: text(&row[3]) == "pk",
                 is_partial: integer(&row[4]) != 0,
-                is_of_vectors: made.any(|[_, _, sql]| calls_marker(sql)),
+                vector_column: made.find_map(|[_, _, sql]| vector_column(sql)),
                 columns: entries.iter().map(|entry| integer(&entry[1])).collect(),
                 order: entries.iter().map(order).collect(),
                 name,
@@ -203,6 +204,14 @@ impl Definition {
             && self.indexes.iter().zip(&other.indexes).all(is_same)
     }
 
+    /// The name of a vector index on this column.
+    pub(super) fn vector_index_on(&self, column: &str) -> Option<&str> {
+        self.indexes.iter().find_map(|index| {
+            let is_on_it = index.vector_column.as_ref()?.eq_ignore_ascii_case(column);
+            is_on_it.then_some(index.name.as_str())
+        })
+    }
+
     pub(super) fn stores_expressions(&self) -> bool {
         let mut columns = self.columns.iter();
         columns.any(|column| column.storage == Storage::Stored)
@@ -230,7 +239,8 @@ impl Definition {
         pairs
             .filter(move |(new, old)| {
                 let computes = new.is_partial || new.columns.iter().any(is_computed);
-                !new.is_of_vectors && (new.order != old.order || (on_expressions && computes))
+                new.vector_column.is_none()
+                    && (new.order != old.order || (on_expressions && computes))
             })
             .map(|(index, _)| index.name.as_str())
     }
@@ -260,6 +270,12 @@ impl Column {
         self.words.iter().any(|it| it.eq_ignore_ascii_case(word))
     }
 
+    /// Whether a vector index on the other column fits this one: both have the same type, and compute the same values.
+    pub(super) fn has_vectors_of(&self, other: &Self) -> bool {
+        self.declared.replace(' ', "") == other.declared.replace(' ', "")
+            && (!self.is_generated() || self.words == other.words)
+    }
+
     pub(super) fn defaults_to_null(&self) -> bool {
         tokens(&self.default).any(|token| token.is("NULL"))
     }
@@ -275,6 +291,16 @@ impl Column {
         }
         unquoted(collation).to_ascii_uppercase()
     }
+}
+
+/// The column that a `CREATE INDEX` names, if it makes a vector index.
+fn vector_column(sql: &str) -> Option<String> {
+    let key = tokens(sql).skip_while(|token| !token.is("("));
+    let mut names = key
+        .filter(|token| !token.is("("))
+        .map(|token| unquoted(token.text).into_owned());
+    let column = names.find(|name| !name.eq_ignore_ascii_case(VECTOR_INDEX));
+    calls_marker(sql).then(|| column.unwrap_or_default())
 }
 
 /// The tokens of each column and table constraint of a `CREATE TABLE`.

@@ -42,7 +42,7 @@ pub(super) fn rebuild(
     copied?;
     if count()? > orphans_before {
         let message = format!(
-            "FOREIGN KEY constraint failed, because rows would refer to no row once the values of {} are converted",
+            "FOREIGN KEY constraint failed, because rows would refer to no row under the new definition of {}",
             table.name
         );
         return Err(coded(
@@ -132,7 +132,7 @@ fn made_in(database: &str, sql: &str) -> String {
 }
 
 /// Counts the rows that refer to no row, in the table and in those that refer to it.
-fn orphans(table: Table<'_>) -> Result<usize, RunError> {
+pub(super) fn orphans(table: Table<'_>) -> Result<usize, RunError> {
     let children = format!(
         "SELECT DISTINCT s.name FROM {} s, pragma_foreign_key_list(s.name, ?2) k
          WHERE s.type = 'table' AND (s.name = ?1 OR k.\"table\" = ?1 COLLATE NOCASE)",
