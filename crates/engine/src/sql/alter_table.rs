@@ -189,7 +189,9 @@ impl Alteration {
         if enforces_keys && effect.on_expressions && rebuild::orphans(table)? > 0 {
             return Ok(false);
         }
-        if !effect.on_constraints && !(effect.on_expressions && after.constrains_expressions()) {
+        let needs_check =
+            effect.on_constraints || effect.on_expressions && after.constrains_expressions();
+        if !needs_check {
             return Ok(true);
         }
         let complaints = table.pragma("quick_check", table.name)?;
