@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidemark_cells::Names;
-use tidemark_protocol::node::{DatabaseStatus, NodeStatus};
+use tidemark_protocol::node::{DatabaseStatus, NodeStatus, Role};
 use tidemark_protocol::{CellId, DatabaseId, Epoch, NodeId, Position, Seq, StateChecksum, Term};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -49,6 +49,8 @@ struct Seen {
     owners: Owners,
     /// The hosts of old voters. Their terms and states are not the cell's.
     old: BTreeSet<String>,
+    /// The UUIDs of the databases whose replication a client has turned off and on.
+    refetched: BTreeSet<String>,
     /// Whether the clients have ended.
     is_resting: bool,
     /// The content of each state.
@@ -98,6 +100,11 @@ impl Monitor {
             true => self.lock().old.insert(host.to_owned()),
             false => self.lock().old.remove(host),
         };
+    }
+
+    /// Replicas will drop their copies of this database, and fetch new ones.
+    pub(crate) fn expect_new_copies(&self, uuid: &str) {
+        self.lock().refetched.insert(uuid.to_owned());
     }
 
     pub(crate) fn saw_cell(&self, cell: CellId) {
@@ -241,9 +248,12 @@ impl Seen {
         }
         for old in &before.databases {
             let new = status.databases.iter().find(|new| new.uuid == old.uuid);
-            // A copy on demand begins empty each time that it is fetched. The clients would notice if it were read so.
-            let is_fetched_anew =
-                |it: &&DatabaseStatus| self.has_cells && it.position.seq == Seq::ZERO;
+            // A copy begins empty each time that it is fetched. The clients would notice if it were read so.
+            let was_dropped =
+                status.role == Role::Replica && self.refetched.contains(&old.uuid.to_string());
+            let is_fetched_anew = |it: &&DatabaseStatus| {
+                (self.has_cells || was_dropped) && it.position.seq == Seq::ZERO
+            };
             if let Some(new) = new.filter(|it| !is_fetched_anew(it))
                 && !new.position.reached(&old.position)
             {

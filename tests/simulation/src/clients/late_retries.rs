@@ -142,6 +142,7 @@ impl Retrier<'_> {
                 return Ok(());
             }
             2 | 3 => {
+                self.table.monitor.expect_new_copies(&living.uuid);
                 // It ends as it began, because replicas must have all databases when the run ends.
                 for is_replicated in [false, true] {
                     living.is_replicated = is_replicated;
