@@ -186,7 +186,10 @@ impl Alteration {
             table.run(&format!("REINDEX {}", table.qualified(index)))?;
         }
         // A foreign key compares with the affinity and the collation of its parent's column.
-        if enforces_keys && effect.on_expressions && rebuild::orphans(table)? > 0 {
+        if enforces_keys
+            && effect.on_expressions
+            && rebuild::orphans(table)?.values().any(|count| *count > 0)
+        {
             return Ok(false);
         }
         let needs_check =

@@ -265,11 +265,14 @@ fn a_column_keeps_its_type_while_it_has_a_vector_index() {
     let mut node = with(
         "CREATE TABLE t(a F32_BLOB(2), b F32_BLOB(2)); CREATE INDEX near ON t(libsql_vector_idx(a, 'metric=l2'))",
     );
-    for kind in ["F32_BLOB(3)", "F64_BLOB(2)", "TEXT"] {
+    for kind in ["F32_BLOB(3)", "F64_BLOB(2)"] {
         let message = node.refused(&format!("{ALTER} {kind}"));
         assert!(message.contains("vector index near"), "{message}");
         assert!(message.contains("drop the index first"), "{message}");
     }
+    // libSQL itself refuses a type that is no vector's.
+    let message = node.refused(&format!("{ALTER} TEXT"));
+    assert!(message.contains("index near"), "{message}");
     node.commit(&format!("{ALTER} f32_blob(2) NOT NULL"));
     node.commit("ALTER TABLE t ALTER COLUMN b TO b F32_BLOB(3)");
     node.commit("DROP INDEX near");

@@ -317,7 +317,7 @@ fn parts(sql: &str) -> Vec<Vec<&str>> {
     parts
 }
 
-fn integer(value: &Value) -> i64 {
+pub(super) fn integer(value: &Value) -> i64 {
     match value {
         Value::Integer(integer) => *integer,
         Value::Null | Value::Real(_) | Value::Text(_) | Value::Blob(_) => 0,

@@ -3,11 +3,13 @@
 //! The insertion converts the values, computes generated columns and checks the constraints. Rows keep their rowids. No trigger
 //! fires, because the triggers are made last, and no action of a foreign key runs.
 
+use std::collections::BTreeMap;
+
 use tidemark_protocol::Value;
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::sql::tokens;
 
-use super::definition::Definition;
+use super::definition::{Definition, integer};
 use super::{Table, text};
 use crate::ffi::Code;
 use crate::sql::RunError;
@@ -32,7 +34,12 @@ pub(super) fn rebuild(
             .enforce_foreign_keys(is_on)
             .map_err(|code| table.failed(code))
     };
-    let count = || if enforces_keys { orphans(table) } else { Ok(0) };
+    let count = || {
+        enforces_keys
+            .then(|| orphans(table))
+            .transpose()
+            .map(Option::unwrap_or_default)
+    };
     let orphans_before = count()?;
     let counters = connection.counters();
     enforce(false)?;
@@ -40,7 +47,10 @@ pub(super) fn rebuild(
     connection.set_counters(counters);
     enforce(enforces_keys)?;
     copied?;
-    if count()? > orphans_before {
+    // A key that the statement adds holds for later writes only.
+    let has_grown =
+        |(key, now): (&String, &usize)| orphans_before.get(key).is_some_and(|was| now > was);
+    if count()?.iter().any(has_grown) {
         let message = format!(
             "FOREIGN KEY constraint failed, because rows would refer to no row under the new definition of {}",
             table.name
@@ -131,25 +141,38 @@ fn made_in(database: &str, sql: &str) -> String {
     )
 }
 
-/// Counts the rows that refer to no row, in the table and in those that refer to it.
-pub(super) fn orphans(table: Table<'_>) -> Result<usize, RunError> {
+/// Counts the rows that refer to no row, for each foreign key of the table and of those that refer to it.
+pub(super) fn orphans(table: Table<'_>) -> Result<BTreeMap<String, usize>, RunError> {
     let children = format!(
         "SELECT DISTINCT s.name FROM {} s, pragma_foreign_key_list(s.name, ?2) k
          WHERE s.type = 'table' AND (s.name = ?1 OR k.\"table\" = ?1 COLLATE NOCASE)",
         table.qualified("sqlite_schema")
     );
     let names = [table.name, table.database].map(|name| Value::Text(name.to_owned()));
-    let mut count = 0;
+    let mut counts = BTreeMap::new();
     for child in table.rows(&children, &names)? {
-        let (database, child) = (quoted(table.database), quoted(&text(&child[0])));
-        match table.for_each_row(
-            &format!("PRAGMA {database}.foreign_key_check({child})"),
-            &[],
-            |_| count += 1,
-        ) {
+        let child = text(&child[0]);
+        // A key's number changes when another is added, so it is known by its parent and its columns.
+        let mut keys = BTreeMap::<i64, (String, usize)>::new();
+        for row in table.pragma("foreign_key_list", &child)? {
+            let (name, _) = keys.entry(integer(&row[0])).or_default();
+            *name += &format!("{:?}", (&child, &row[2..5])).to_lowercase();
+        }
+        let check = format!(
+            "PRAGMA {}.foreign_key_check({})",
+            quoted(table.database),
+            quoted(&child)
+        );
+        let checked = table.for_each_row(&check, &[], |row| {
+            keys.entry(integer(&row.column(3).to_owned()))
+                .or_default()
+                .1 += 1;
+        });
+        match checked {
             Err(RunError::Sql(error)) if error.message.starts_with(MISMATCH) => {}
             checked => checked?,
         }
+        counts.extend(keys.into_values());
     }
-    Ok(count)
+    Ok(counts)
 }
