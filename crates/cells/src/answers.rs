@@ -84,7 +84,12 @@ impl AnswerRow {
 
     /// Returns the statements that add the row. They fail their transaction if the request has one already.
     pub fn record(&self) -> Vec<Statement> {
-        let mut statements = prepare(self.at_ms);
+        self.record_at(self.at_ms)
+    }
+
+    /// Like [`AnswerRow::record`], for a row whose time may be ahead of the clock. Other rows expire by `now_ms`.
+    pub fn record_at(&self, now_ms: u64) -> Vec<Statement> {
+        let mut statements = prepare(now_ms);
         statements.push(self.insert("INSERT"));
         statements
     }
@@ -159,6 +164,14 @@ pub async fn of_name(
     );
     let rows = select(voter, database, &condition, "at_ms DESC", [text(name)]).await?;
     Ok(rows.into_iter().map(|(_, row)| row).collect())
+}
+
+/// Returns the time of the last deletion of a database of this name.
+pub async fn last_deletion_ms(voter: &dyn Voter, name: &str) -> Result<Option<u64>, Failure> {
+    let last = "rowid IN (SELECT rowid FROM answers WHERE name = ? AND outcome = ? ORDER BY at_ms DESC LIMIT 1)";
+    let params = [text(name), json(&Outcome::Deleted)];
+    let mut rows = select(voter, DatabaseId::CATALOGUE, last, "rowid", params).await?;
+    Ok(rows.pop().map(|(_, row)| row.at_ms))
 }
 
 /// Returns the ids of the last writes to the deleted databases that had this name, in ascending order.

@@ -1,6 +1,6 @@
 //! Deletes and edits databases, and revokes tokens. Each is a write to the catalogue, and is retried like any write.
 
-use tidemark_cells::answers::AnswerRow;
+use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_cells::{is_unmet, note_deleted_by, require_owned};
 use tidemark_protocol::catalogue::{ORIGIN, REVOKED};
 use tidemark_protocol::node::{DatabaseInfo, EditDatabase, Outcome, RevokedToken};
@@ -34,19 +34,28 @@ impl Leader<'_> {
         if !listed && request.is_none() {
             return Err(no_database(database));
         }
+        let last_deletion_ms = match &entry {
+            Some(entry) => answers::last_deletion_ms(&*self.catalogue, entry.final_name()).await?,
+            None => None,
+        };
         let _no_writes = self.context.departures.stop_for_deletion(database);
         let writes = self.last_writes(database).await;
         let delete = statement("DELETE FROM databases WHERE uuid = ?", [text(database)]);
-        let mut statements = self.record_deletion(database).unwrap_or_default();
+        // An undeletion by name takes the latest deletion. So they keep their order, even if the clocks disagree.
+        let now_ms = self.now_ms();
+        let deleted_ms = last_deletion_ms.map_or(now_ms, |last| now_ms.max(last + 1));
+        let mut statements = self
+            .record_deletion(database, deleted_ms)
+            .unwrap_or_default();
         statements.push(delete);
         statements.extend(listed.then(|| remove_setting(ORIGIN, database)));
         let noted = request.filter(|_| self.cluster.uses_registry());
         statements.extend(noted.map(|request| note_deleted_by(database, request)));
-        if let Some(entry) = entry.filter(|_| request.is_some() || !writes.is_empty()) {
+        if let Some(entry) = entry {
             let random = || RequestId::from_bytes(self.context.environment.random.bytes16());
             let key = request.unwrap_or_else(random);
-            let row = AnswerRow::new(key, &entry, &Outcome::Deleted, self.now_ms());
-            statements.extend(row.with_writes(writes).record());
+            let row = AnswerRow::new(key, &entry, &Outcome::Deleted, deleted_ms);
+            statements.extend(row.with_writes(writes).record_at(now_ms));
         }
         let deleted = self.write_if_owned(database, statements, request).await?;
         if !listed && !deleted.wrote {

@@ -88,8 +88,12 @@ impl Leader<'_> {
         Ok(catalogue)
     }
 
-    pub(super) fn record_deletion(&self, database: DatabaseId) -> Option<Vec<Statement>> {
-        self.history.record_deletion(database)
+    pub(super) fn record_deletion(
+        &self,
+        database: DatabaseId,
+        deleted_ms: u64,
+    ) -> Option<Vec<Statement>> {
+        self.history.record_deletion(database, deleted_ms)
     }
 
     /// The statements that remove the records of former UUIDs whose history has expired.

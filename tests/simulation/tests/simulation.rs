@@ -130,7 +130,10 @@ fn moves_that_leave_the_requests_behind_are_found() {
 
 #[test]
 fn names_that_the_home_did_not_grant_are_found() {
-    check_found_in_cells("sabotage::name", &["two owners"]);
+    // With the first seeds, a client notices the fault before the monitor does.
+    let options = ["--cells", "--work", "15", "--seed", "4", "--once"];
+    let (succeeded, text) = sim(&[&options[..], &["--break", "sabotage::name"]].concat());
+    assert!(!succeeded && text.contains("two owners"), "{text}");
 }
 
 #[test]

@@ -52,12 +52,17 @@ impl PastStates {
                 }
             }
         }
-        Ok(self.record_deletion(database).unwrap_or_default())
+        let now_ms = self.databases.context.environment.clock.unix_ms();
+        Ok(self.record_deletion(database, now_ms).unwrap_or_default())
     }
 
     /// Returns the statements that record a deletion, if the database is listed and history is kept.
-    pub(crate) fn record_deletion(&self, database: DatabaseId) -> Option<Vec<Statement>> {
-        let archive = self.archive.as_ref()?;
+    pub(crate) fn record_deletion(
+        &self,
+        database: DatabaseId,
+        deleted_ms: u64,
+    ) -> Option<Vec<Statement>> {
+        self.archive.as_ref()?;
         let catalogue = self.catalogue.get()?;
         let origin = catalogue.origin(database);
         let last = self.databases.position(database);
@@ -68,13 +73,15 @@ impl PastStates {
         let deletion = Deletion {
             entry: catalogue.get(database)?.clone(),
             origin,
-            deleted_ms: archive.now_ms(),
+            deleted_ms,
             was_empty: is_unwritten && origin.is_none(),
         };
-        let (now_ms, horizon_ms) = (deletion.deleted_ms, self.records_horizon_ms());
+        let horizon_ms = self.records_horizon_ms();
         let mut statements = Vec::from(deletion.record(horizon_ms));
         if let Some(last) = last.filter(|_| !is_unwritten) {
-            statements.extend(last_positions::record(database, last, now_ms, horizon_ms));
+            statements.extend(last_positions::record(
+                database, last, deleted_ms, horizon_ms,
+            ));
         }
         Some(statements)
     }

@@ -38,7 +38,9 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
         );
         written.await.unwrap();
     };
-    let late_deletion = history.record_deletion(id).unwrap();
+    let late_deletion = history
+        .record_deletion(id, history.archive().unwrap().now_ms())
+        .unwrap();
     let hidden = text(Hidden::Given(CellId(1)).name(id, "shop"));
     commit(vec![statement("UPDATE databases SET name = ?", [hidden])]).await;
     commit(late_deletion).await;
