@@ -1,0 +1,84 @@
+# Each change gets the quick tests and the lints. Each night the whole gate runs with a new seed, and the dependencies are
+# checked for advisories.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+    inputs:
+      seed:
+        description: The seed of a nightly run that is to be repeated
+        required: false
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+env:
+  # A newer compiler has new lints, so it is changed on purpose.
+  RUST: 1.95.0
+  CARGO_INCREMENTAL: 0
+
+jobs:
+  quick:
+    name: Quick tests and lints
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    env:
+      TIDEMARK_SEED: 7
+      PROPTEST_RNG_SEED: 7
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: rustup toolchain install "$RUST" --profile minimal --component clippy,rustfmt && rustup default "$RUST"
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo fmt --all --check
+      - run: cargo test --locked --workspace --lib --test it -- --test-threads 4
+      - run: .ci/run lints
+
+  gate:
+    name: The gate, with a random seed
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # The gate needs root on Debian. Its tests mount file systems, create cgroups and start a Docker engine.
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+      - run: rustup component add clippy rustfmt && git config --global --add safe.directory "$PWD"
+      - shell: bash
+        env:
+          SEED: ${{ inputs.seed }}
+        run: |
+          export TIDEMARK_SEED=${SEED:-$SRANDOM}
+          echo "To repeat this run: TIDEMARK_SEED=$TIDEMARK_SEED .ci/run" | tee -a "$GITHUB_STEP_SUMMARY"
+          .ci/run
+
+  advisories:
+    name: Advisories of the dependencies
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: .ci/run advisories
