@@ -133,9 +133,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             checks,
             args,
         } => {
-            let apply = async |plan: &Plan, ledger: &Ledger| match is_trial {
-                true => trial::run(&args, &checks, plan, ledger).await,
-                false => apply::run(&args, &checks, plan, ledger).await,
+            let apply = async |plan: &Plan, ledger: &Ledger| {
+                let migrations = apply::pending(plan, ledger, &checks).await?;
+                match is_trial {
+                    true => trial::run(&args, &migrations, ledger).await,
+                    false => apply::run(&args, &migrations, plan, ledger).await,
+                }
             };
             args.run(apply).await
         }

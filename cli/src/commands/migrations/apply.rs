@@ -38,16 +38,15 @@ pub(super) enum Applied {
 
 pub(super) async fn run(
     args: &DatabaseArgs,
-    checks: &Checks,
+    migrations: &[Migration],
     plan: &Plan,
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
     let database = &ledger.database;
     let mut out = terminal::stdout();
     let (mut applied, mut previous, mut newest) = (Vec::new(), None, None);
-    let migrations = pending(plan, ledger, checks).await?;
     let outcome = async {
-        for migration in &migrations {
+        for migration in migrations {
             if applied.is_empty() {
                 let bookmark = ledger.client.current_bookmark(&database.uuid).await?;
                 previous = Some(bookmark.to_string());

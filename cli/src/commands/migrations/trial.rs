@@ -8,10 +8,9 @@ use serde_json::json;
 use tidemark_client::{FailureKind, Past};
 use tidemark_protocol::node::{Difference, SchemaChange};
 
-use super::apply::{Migration, pending};
+use super::DatabaseArgs;
+use super::apply::Migration;
 use super::ledger::Ledger;
-use super::plan::Plan;
-use super::{Checks, DatabaseArgs};
 use crate::commands::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
@@ -33,15 +32,13 @@ struct Change {
 
 pub(super) async fn run(
     args: &DatabaseArgs,
-    checks: &Checks,
-    plan: &Plan,
+    migrations: &[Migration],
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
     let database = &ledger.database.name;
-    let migrations = pending(plan, ledger, checks).await?;
     let mut changes = Vec::new();
     if !migrations.is_empty() {
-        let tried = on_branch(&migrations, ledger, &args.target).await;
+        let tried = on_branch(migrations, ledger, &args.target).await;
         changes =
             tried.with_context(|| format!("the trial failed, and {database} is unchanged"))?;
     }
