@@ -94,11 +94,15 @@ pub(crate) fn setting(statement: &str) -> Option<String> {
 pub(crate) fn affects_reads(statement: &str) -> bool {
     let irrelevant = ["foreign_keys", "info", "_list", "_check"];
     // The node explains a temporary table that has ended only to the connection that made it.
-    let is_temporary = names(statement)
-        .take(6)
-        .any(|name| name == "temp" || name == "temporary");
-    is_temporary
+    is_temporary(statement)
         || setting(statement).is_some_and(|name| !irrelevant.iter().any(|end| name.ends_with(end)))
+}
+
+/// Whether a statement may make a temporary object.
+pub(crate) fn is_temporary(statement: &str) -> bool {
+    names(statement)
+        .take(6)
+        .any(|name| name == "temp" || name == "temporary")
 }
 
 /// Whether a statement asks for something that SQLite keeps per connection.

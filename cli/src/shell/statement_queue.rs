@@ -163,7 +163,10 @@ impl StatementQueue {
             return goes_on && is_plain(next);
         }
         if first.kind == Kind::Begin && (first.is_wrapped || self.is_script) {
-            return (steps.len() == 1 || goes_on) && (is_plain(next) || next.kind == Kind::Commit);
+            // The node cannot tell a whole transaction of one statement from that statement alone, which it would refuse.
+            let is_lone_temporary = steps.len() == 2 && statement_kind::is_temporary(&last.sql);
+            let ends = next.kind == Kind::Commit && !is_lone_temporary;
+            return (steps.len() == 1 || goes_on) && (is_plain(next) || ends);
         }
         first.kind == Kind::Insert && next.kind == Kind::Insert && steps.len() <= self.inserts_ahead
     }

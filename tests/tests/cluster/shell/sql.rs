@@ -69,6 +69,11 @@ async fn the_shell_says_how_long_a_temporary_table_lasts() {
     let create = "CREATE TEMP TABLE w AS SELECT id + 41 AS n FROM p;";
     let said = shell(node, false, "shop", &[create]).await;
     assert!(said.contains("between one BEGIN and COMMIT"), "{said}");
+    shell(node, true, "shop", &[&format!("begin;{create}commit;")]).await;
+    let line =
+        "begin;create temp table t(x);insert into t values(1);select 'x is '||x from t;commit;";
+    let said = shell(node, true, "shop", &[line]).await;
+    assert!(said.contains("x is 1"), "{said}");
     let read = "SELECT 'n is ' || n FROM w;";
     let said = shell(
         node,
