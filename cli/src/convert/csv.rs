@@ -71,7 +71,9 @@ pub(super) fn write(
     let mut columns = header::columns(&sheet.names, &surveys, known, options, script)
         .with_context(|| format!("line {line} as the header (--header-line, or --no-header)"))?;
     sheet.restore_numbers(&mut columns)?;
-    sheet.keep_empty_texts(&mut columns, &surveys);
+    if !known.is_some_and(|table| table.is_strict) {
+        sheet.keep_quoted_texts(&mut columns, &surveys);
+    }
     for (column, survey) in columns.iter().zip(&surveys) {
         let Some(column) = column else { continue };
         survey.check(column, options)?;
@@ -206,8 +208,8 @@ impl<'s> Sheet<'s> {
         Ok(())
     }
 
-    /// Lets numeric columns keep `""` as an empty text, if the file would write a missing number without quotes.
-    fn keep_empty_texts(&self, columns: &mut [Option<Column>], surveys: &[Survey]) {
+    /// Lets numeric columns keep what stands in quotes as text, if the file would write a number or a missing one without them.
+    fn keep_quoted_texts(&self, columns: &mut [Option<Column>], surveys: &[Survey]) {
         let quotes_numbers = columns.iter().zip(surveys).any(|(column, survey)| {
             survey.has_quoted_number
                 && column
@@ -222,12 +224,13 @@ impl<'s> Sheet<'s> {
                 .any(|cell| cell.is_quoted && !needs_quotes(&cell.text));
         let keeps = (self.is_export || surveys.iter().any(|survey| survey.has_bare_number))
             && !quotes_numbers
-            && !quotes_all_texts
-            && self.options.null.as_deref() != Some("");
+            && !quotes_all_texts;
         for column in columns.iter_mut().flatten() {
             // A rowid cannot be a text.
             let may_be_rowid = column.is_key && column.affinity == Affinity::Integer;
-            column.keeps_empty_texts = keeps && !may_be_rowid;
+            let keeps = keeps && !may_be_rowid;
+            column.keeps_empty_texts = keeps && self.options.null.as_deref() != Some("");
+            column.keeps_quoted_words = keeps && self.is_export && column.affinity.reads_words();
         }
     }
 

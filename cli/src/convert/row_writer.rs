@@ -4,9 +4,10 @@ use std::io::{self, Write};
 
 use tidemark_client::{ExactJson, Value};
 use tidemark_protocol::ValueRef;
-use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
+use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStatistics};
 
 use super::number::Number;
+use super::table::Affinity;
 use crate::output::counted;
 
 /// The form of a table.
@@ -36,6 +37,8 @@ pub(crate) struct RowWriter<W> {
     out: W,
     form: RowFormat,
     names: Vec<String>,
+    /// The columns for numbers, if their types are known. Quotes tell an import that a text is meant there.
+    for_numbers: Vec<bool>,
     line: Vec<u8>,
     count: u64,
     escapes_formulas: bool,
@@ -55,6 +58,7 @@ impl<W: Write> RowWriter<W> {
             out,
             form,
             names: Vec::new(),
+            for_numbers: Vec::new(),
             line: Vec::new(),
             count: 0,
             escapes_formulas: false,
@@ -118,7 +122,7 @@ impl<W: Write> RowWriter<W> {
             if index > 0 {
                 self.line.push(self.form.separator());
             }
-            self.write_cell(&Value::from(self.names[index].as_str()));
+            self.write_cell(&Value::from(self.names[index].as_str()), false);
         }
         self.line.push(b'\n');
         self.flush()
@@ -145,7 +149,7 @@ impl<W: Write> RowWriter<W> {
             }
             is_first = false;
             if !self.form.is_json() {
-                self.write_cell(value);
+                self.write_cell(value, self.for_numbers.get(index) == Some(&true));
             } else {
                 json(&mut self.line, name);
                 self.line.push(b':');
@@ -174,18 +178,21 @@ impl<W: Write> RowWriter<W> {
         Ok(self.count)
     }
 
-    fn write_cell(&mut self, value: &Value) {
+    fn write_cell(&mut self, value: &Value, is_for_numbers: bool) {
         let is_alone = self.is_for_import && self.names.len() == 1;
+        let quotes = |text: &str| {
+            is_for_numbers || needs_quotes(text) || is_alone && looks_like_a_table(text)
+        };
         self.has_bytes |= matches!(value, Value::Blob(_));
         if let Value::Text(text) = value
             && is_formula(text)
         {
             self.formulas += 1;
             if self.escapes_formulas {
-                return cell(&mut self.line, &Value::Text(format!("'{text}")), is_alone);
+                return cell(&mut self.line, &Value::Text(format!("'{text}")), quotes);
             }
         }
-        cell(&mut self.line, value, is_alone);
+        cell(&mut self.line, value, quotes);
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -223,7 +230,7 @@ pub(super) fn looks_like_a_table(text: &str) -> bool {
 }
 
 /// NULL is an empty cell, and an empty text or blob is `""`. Bytes are hexadecimal digits.
-fn cell(out: &mut Vec<u8>, value: &Value, is_alone: bool) {
+fn cell(out: &mut Vec<u8>, value: &Value, quotes: impl Fn(&str) -> bool) {
     match value {
         Value::Null => {}
         Value::Integer(integer) => out.extend_from_slice(integer.to_string().as_bytes()),
@@ -235,7 +242,7 @@ fn cell(out: &mut Vec<u8>, value: &Value, is_alone: bool) {
             }
         }
         Value::Text(text) => {
-            if needs_quotes(text) || is_alone && looks_like_a_table(text) {
+            if quotes(text) {
                 out.push(b'"');
                 out.extend_from_slice(text.replace('"', "\"\"").as_bytes());
                 out.push(b'"');
@@ -251,7 +258,17 @@ fn json(out: &mut Vec<u8>, value: &impl serde::Serialize) {
 }
 
 impl<W: Write> ResultSink for RowWriter<W> {
+    fn interest(&self) -> Interest {
+        Interest::TypedRows
+    }
+
     fn begin_statement(&mut self) {}
+
+    fn typed_columns(&mut self, names: &[&str], types: &[Option<&str>]) -> Result<(), AnswerLimit> {
+        let affinities = types.iter().map(|it| Affinity::of(it.unwrap_or_default()));
+        self.for_numbers = affinities.map(Affinity::reads_words).collect();
+        self.columns(names)
+    }
 
     fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {
         let written = self.begin(names.iter().map(|&name| name.to_owned()).collect());

@@ -43,6 +43,8 @@ pub(super) struct Column {
     pub(super) is_generated: bool,
     /// Whether `""` of CSV is an empty text although the column is numeric.
     pub(super) keeps_empty_texts: bool,
+    /// Whether a word in quotes is a text although the column is numeric.
+    pub(super) keeps_quoted_words: bool,
     /// The name as SQL.
     quoted: String,
 }
@@ -54,11 +56,13 @@ pub(crate) struct Table {
     pub(super) columns: Vec<Column>,
     /// Whether a row may refer to one that comes later in the file.
     pub(super) refers_to_itself: bool,
+    /// Whether it is STRICT, so that its numeric columns hold no texts.
+    pub(crate) is_strict: bool,
 }
 
 impl Affinity {
     /// Derives the affinity from a declared type, by SQLite's rules.
-    fn of(declared: &str) -> Self {
+    pub(super) fn of(declared: &str) -> Self {
         let declared = declared.to_ascii_uppercase();
         let has = |words: &[&str]| words.iter().any(|word| declared.contains(word));
         if has(&["BOOL"]) {
@@ -90,6 +94,11 @@ impl Affinity {
         matches!(self, Self::Integer | Self::Real)
     }
 
+    /// Whether the import reads some words of CSV, such as `true` or `inf`, as numbers for the column.
+    pub(super) fn reads_words(self) -> bool {
+        self.is_numeric() && self != Self::Numeric
+    }
+
     /// How a new column is declared.
     pub(super) fn declaration(self) -> &'static str {
         match self {
@@ -116,6 +125,7 @@ impl Column {
             is_key: false,
             is_generated: false,
             keeps_empty_texts: false,
+            keeps_quoted_words: false,
         }
     }
 }
@@ -126,6 +136,7 @@ impl Table {
             name: name.to_owned(),
             columns,
             refers_to_itself: false,
+            is_strict: false,
         }
     }
 
@@ -142,6 +153,7 @@ impl Table {
         Some(Self {
             name: first.table.clone(),
             refers_to_itself: first.refers_to_itself == 1,
+            is_strict: false,
             columns: rows.into_iter().map(column).collect(),
         })
     }

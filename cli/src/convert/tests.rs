@@ -137,6 +137,7 @@ fn rows_go_to_the_columns_that_the_header_names() {
     let mut table = Table {
         name: "Shop".to_owned(),
         refers_to_itself: false,
+        is_strict: false,
         columns: vec![
             column("id", Affinity::Integer),
             column("Name", Affinity::Text),

@@ -12,6 +12,9 @@ use super::{Endpoint, Target};
 use crate::convert::{Source, Table, to_sql};
 use crate::terminal::note;
 
+/// Has a row if the table `?1` is STRICT.
+const STRICT: &str = "SELECT 1 FROM pragma_table_list(?1) WHERE \"strict\"";
+
 /// What to import, and where to.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
@@ -72,11 +75,15 @@ async fn import_as(
         .prepare(COLUMNS)
         .bind(args.table())
         .all::<ColumnRow>();
-    let known = match columns.await {
+    let mut known = match columns.await {
         // A view that cannot run has the file's name. That matters only for rows, whose import then fails on the name.
         Err(error) if error.kind() == Some(FailureKind::Sql) => None,
         columns => Table::of(columns.context("read the schema")?.rows),
     };
+    if let Some(table) = &mut known {
+        let found = database.prepare(STRICT).bind(args.table()).raw().await;
+        table.is_strict = !found.context("read the schema")?.rows.is_empty();
+    }
     let file = args.clone();
     let script = spawn_blocking(move || to_sql(&file, &file.file, known.as_ref(), Allowed::ALL));
     let script = script.await?.with_context(|| source.to_owned())?;

@@ -69,7 +69,7 @@ impl<'t> Layout<'t> {
         let is_one_column_export = body.line == 1 && is_one_column_export(&body);
         if !options.quotes && !options.no_quotes && !is_one_column_export {
             body.dialect.has_quotes =
-                !drawn::has_frame(text) && quotes::enclose_cells(&body, script)?;
+                !drawn::has_frame(text) && quotes::enclose_cells(&body, known, script)?;
         }
         let Some(first) = body.clone().next().transpose()? else {
             return Ok(None);

@@ -6,16 +6,22 @@
 use anyhow::bail;
 
 use super::rows::{Cell, Dialect, Row, Rows};
+use super::value::exported_number;
 use crate::convert::row_writer::needs_quotes;
 use crate::convert::script::Script;
+use crate::convert::table::Table;
 
 /// Returns whether quotation marks enclose the cells of these rows. The first row is the header.
-pub(super) fn enclose_cells(rows: &Rows<'_>, script: &mut Script) -> anyhow::Result<bool> {
+pub(super) fn enclose_cells(
+    rows: &Rows<'_>,
+    known: Option<&Table>,
+    script: &mut Script,
+) -> anyhow::Result<bool> {
     if !rows.rest.contains('"') {
         return Ok(true);
     }
     let has_tabs = rows.dialect.delimiter == b'\t';
-    if has_tabs && let Some(line) = first_typed_mark(rows) {
+    if has_tabs && let Some(line) = first_typed_mark(rows, known) {
         script.note(format!(
             "quotation marks are kept as text, as on line {line} (--quotes reads them as in CSV)"
         ));
@@ -40,7 +46,7 @@ pub(super) fn enclose_cells(rows: &Rows<'_>, script: &mut Script) -> anyhow::Res
 }
 
 /// If the file was written without quoting, returns the first line with a cell that begins with a quotation mark.
-fn first_typed_mark(rows: &Rows<'_>) -> Option<u64> {
+fn first_typed_mark(rows: &Rows<'_>, known: Option<&Table>) -> Option<u64> {
     let mut first = None;
     let (mut has_stray, mut has_needed, mut has_bare_text) = (false, false, false);
     let mut rest = rows.clone();
@@ -66,7 +72,31 @@ fn first_typed_mark(rows: &Rows<'_>) -> Option<u64> {
         }
     }
     // A program quotes either all texts, or those that need it.
-    first.filter(|_| has_stray || has_bare_text && !has_needed)
+    first
+        .filter(|_| has_stray || has_bare_text && !has_needed && !quotes_among_numbers(rows, known))
+}
+
+/// Whether a column of numbers has texts, all in quotes, as our export writes them.
+fn quotes_among_numbers(rows: &Rows<'_>, known: Option<&Table>) -> bool {
+    let mut rows = rows.filled();
+    let names = rows.next().map(|header| header.cells).unwrap_or_default();
+    // For each column: it has quotes, numbers, and texts without quotes.
+    let mut seen = vec![(false, false, false); names.len()];
+    for row in rows {
+        for ((quotes, numbers, texts), cell) in seen.iter_mut().zip(&row.cells) {
+            let is_number = exported_number(cell).is_some();
+            *quotes |= cell.is_quoted;
+            *numbers |= is_number;
+            *texts |= !cell.is_quoted && !is_number && !cell.is_blank();
+        }
+    }
+    names
+        .iter()
+        .zip(seen)
+        .any(|(name, (quotes, numbers, texts))| {
+            let column = known.and_then(|table| table.column(&name.text));
+            quotes && !texts && column.map_or(numbers, |column| column.affinity.reads_words())
+        })
 }
 
 /// Whether a row has several lines that would each be a row, with figures in the same columns.

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use anyhow::bail;
 
 use super::rows::Cell;
-use super::value::{hex_digits, is_null_word};
+use super::value::{hex_digits, is_null_word, is_quoted_word};
 use crate::convert::number::{Number, infinity, is_digits, with_point};
 use crate::convert::options::RowOptions;
 use crate::convert::shown;
@@ -40,6 +40,9 @@ pub(super) struct Survey {
     has_one_decimal: bool,
     /// Words that other programs write for NULL.
     nulls: Cells,
+    /// Those of them that have no quotes.
+    bare_nulls: Cells,
+    quoted_words: Cells,
     /// Cells such as `""`, which may be empty texts or missing numbers.
     quoted_blanks: Cells,
     pub(super) has_quoted_number: bool,
@@ -79,6 +82,11 @@ impl Survey {
         let Some(number) = Number::parse(read.unwrap_or(text)) else {
             if is_null_word(text) {
                 self.nulls.add(text, line);
+            }
+            if is_quoted_word(cell) {
+                self.quoted_words.add(text, line);
+            } else if is_null_word(text) {
+                self.bare_nulls.add(text, line);
             }
             return match pointed {
                 Some(_) if text.contains(',') => self.commas.add(text, line),
@@ -236,8 +244,16 @@ impl Survey {
             "which is no number and stays text",
         );
         remark(
+            column.affinity.is_strict() && column.keeps_quoted_words,
+            &self.quoted_words,
+            "which stays text, because it stands in quotes",
+        );
+        remark(
             column.affinity.is_strict(),
-            &self.nulls,
+            match column.keeps_quoted_words {
+                true => &self.bare_nulls,
+                false => &self.nulls,
+            },
             "which is read as empty",
         );
         remark(

@@ -19,9 +19,17 @@ pub(super) fn takes_default(cell: &Cell<'_>, column: &Column, options: &RowOptio
 fn is_missing(cell: &Cell<'_>, column: &Column) -> bool {
     match column.affinity.is_numeric() {
         true if cell.is_blank() => !(cell.is_quoted && column.keeps_empty_texts),
+        true if column.keeps_quoted_words && is_quoted_word(cell) => false,
         true => column.affinity.is_strict() && is_null_word(&cell.text),
         false => cell.text.is_empty() && !cell.is_quoted,
     }
+}
+
+/// Whether the quotes of a cell say that it is a text. A number such as `1,5` needs them for its comma.
+pub(super) fn is_quoted_word(cell: &Cell<'_>) -> bool {
+    let has_digit = || cell.text.contains(|one: char| one.is_ascii_digit());
+    let may_be_number = cell.text.contains(',') && has_digit();
+    cell.is_quoted && !cell.is_blank() && !may_be_number
 }
 
 /// Whether this is how PostgreSQL, MySQL or R writes NULL.
@@ -38,6 +46,8 @@ pub(super) fn write(
     let (text, affinity) = (&*cell.text, column.affinity);
     if is_missing(cell, column) && (affinity.is_numeric() || !column.is_required) {
         out.extend_from_slice(b"NULL");
+    } else if column.keeps_quoted_words && is_quoted_word(cell) {
+        quote(out, text);
     } else if affinity.is_numeric() && !cell.is_blank() {
         write_numeric(text, affinity, options, out)?;
     } else if affinity == Affinity::Numbers

@@ -591,6 +591,33 @@ fn two_quotes_in_a_numeric_column_are_a_text_if_the_file_tells_it_from_a_missing
 }
 
 #[test]
+fn a_strict_table_gets_no_text_for_a_number() {
+    let columns = "id INT, a REAL, c INT NOT NULL DEFAULT 5, d TEXT STRICT";
+    let text = "id,a,c,d\n1,\"\",\"\",\"\"\n";
+    reads("t.csv", columns, text, "id:1,a:null,c:5,d:''", "missing");
+    refuses("t.csv", columns, "id,a,c,d\n1,\"n/a\",2,\n", "no number");
+}
+
+#[test]
+fn a_word_in_a_numeric_column_needs_quotes_that_say_so() {
+    let columns = "id INT, n INT";
+    let kept = "id:1,n:'NA' id:2,n:null";
+    let text = "id,n\n1,\"NA\"\n2,NA\n";
+    reads("t.csv", columns, text, kept, "on line 2, which stays text");
+    reads("t.csv", columns, text, kept, "on line 3, which is read as");
+    for text in [
+        "id,n\n1,n/a\n",
+        "id,n\n1,\"1,5\"\n",
+        "id,n\n1,\"$1,200\"\n",
+        "id,n\n\"1\",\"n/a\"\n",
+        "\"id\",\"n\"\n1,\"n/a\"\n",
+        "n,id\n\"n/a\",1\n",
+    ] {
+        refuses("t.csv", columns, text, "no number");
+    }
+}
+
+#[test]
 fn one_column_of_an_earlier_export_keeps_its_nulls_and_bars() {
     let text = "genres\n\nAction|Drama\nCrime|War\n";
     let rows = "genres:null genres:'Action|Drama' genres:'Crime|War'";

@@ -55,13 +55,17 @@ pub(super) fn import(
     let words: Vec<_> = words.split(' ').map(str::to_owned).collect();
     let (mut sql, mut known) = (String::new(), None);
     if !columns.is_empty() {
-        sql = format!("CREATE TABLE t({columns});");
+        sql = match columns.strip_suffix(" STRICT") {
+            Some(columns) => format!("CREATE TABLE t({columns}) STRICT;"),
+            None => format!("CREATE TABLE t({columns});"),
+        };
         let rows = Database::new(&sql)?.query(&COLUMNS.replace("?1", "'t'"));
         known = Table::of(
             rows.lines()
                 .map(serde_json::from_str)
                 .collect::<Result<_, _>>()?,
         );
+        known.as_mut().unwrap().is_strict = columns.contains("STRICT");
     }
     let file = tempfile::NamedTempFile::new()?;
     fs::write(&file, content)?;

@@ -144,6 +144,32 @@ fn random_tables_come_back_from_every_format() {
 }
 
 #[test]
+fn texts_in_numeric_columns_come_back() {
+    let texts = ["n/a", "NULL", "true", "t", "inf", "12 kg", "no, never", ""];
+    for (kind, text) in ["INT", "REAL", "DECIMAL", "BOOLEAN"]
+        .into_iter()
+        .flat_map(|kind| texts.map(|text| (kind, text)))
+    {
+        for (columns, rows) in [
+            (format!("n {kind}"), format!("('{text}'),(2)")),
+            (format!("n {kind}, m TEXT"), format!("('{text}','a')")),
+        ] {
+            let sql = format!("CREATE TABLE t({columns}); INSERT INTO t VALUES{rows};");
+            let mut original = Database::new(&sql).unwrap();
+            for format in [FileFormat::Csv, FileFormat::Tsv] {
+                let (file, _) = export(&mut original, format, false);
+                let copy = import(&format!("t.{}", format.ending()), &columns, &file);
+                let (mut copy, notes) = copy.unwrap_or_else(|error| panic!("{sql} {error:#}"));
+                assert_eq!(copy.query(ALL), original.query(ALL), "{sql} {notes}");
+            }
+        }
+    }
+    // A new table gets the text without its quotes.
+    let (mut copy, _) = import("t.tsv", "", b"n\tm\n\"n/a\"\ta\n2\tb\n").unwrap();
+    assert!(copy.query(ALL).starts_with(r#"{"n":"n/a","#));
+}
+
+#[test]
 fn one_column_comes_back_exactly_without_its_table() {
     for seed in 0..150 {
         let random = &mut Rng::with_seed(seed);

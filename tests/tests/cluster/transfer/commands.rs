@@ -146,6 +146,10 @@ async fn import_that_fails_names_the_place_and_leaves_nothing() {
         error.contains("items.csv: line 3, column 2 (\"price\"): \"cheap\" is no number"),
         "{error}"
     );
+    let strict = "CREATE TABLE stock (id INT, count INT) STRICT";
+    api.query("shop", strict).ok().await;
+    write("Stock.csv", "id,count\n1,\"\"\n");
+    works(node, folder, &["import", "Stock.csv", "--database", "shop"]).await;
     // What only the database finds wrong is on a line of the file too.
     write("items.csv", "id,price\n1,2.5\n\n2,3\n1,4\n");
     for node in cluster.nodes() {
