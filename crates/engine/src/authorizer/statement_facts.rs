@@ -30,7 +30,7 @@ pub(crate) struct StatementFacts {
     pub(crate) temporary: bool,
     /// It inserts, updates or deletes rows.
     pub(crate) rows: bool,
-    /// The tables whose rows it changes and the indexes that it rebuilds, also through triggers and foreign keys.
+    /// The tables that it changes or indexes, and the indexes that it rebuilds, also through triggers and foreign keys.
     pub(crate) written: Vec<String>,
     /// One of its triggers calls `changes()`.
     pub(crate) trigger_asks_changes: bool,
@@ -94,8 +94,11 @@ impl StatementFacts {
                     [action.first, action.second].map(|name| name.map(str::to_owned));
                 self.altered_table = database.zip(table);
             }
-            c::SQLITE_CREATE_INDEX
-            | c::SQLITE_CREATE_TABLE
+            c::SQLITE_CREATE_INDEX => {
+                self.schema = true;
+                self.written.extend(action.second.map(str::to_owned));
+            }
+            c::SQLITE_CREATE_TABLE
             | c::SQLITE_CREATE_TEMP_INDEX
             | c::SQLITE_CREATE_TEMP_TABLE
             | c::SQLITE_CREATE_TEMP_TRIGGER

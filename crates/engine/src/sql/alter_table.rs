@@ -1,4 +1,4 @@
-//! Makes the rows and indexes of a table fit its definition after `ALTER COLUMN` or `ADD COLUMN`.
+//! Makes the rows and indexes of a table fit its definition after a column was altered, added, renamed or dropped.
 //!
 //! libSQL only edits the table's text in the schema. Values would keep their old type, and indexes their old order. New constraints
 //! would not be checked, and rows from before an `ADD COLUMN`, which lack that column, would take on its new default. So the statement
@@ -9,7 +9,8 @@
 //! 3. If a constraint may no longer hold, SQLite checks the table and the foreign keys. After a complaint the table is rebuilt
 //!    too, which fails with that constraint's own error.
 //!
-//! A statement that only removes a constraint reads no row.
+//! A statement that only removes a constraint reads no row. Nor does one that renames or drops a column, unless that gives a word
+//! such as `true` or `oid` another meaning in an expression. Then the table is rebuilt after the statement.
 
 mod definition;
 mod rebuild;
@@ -22,6 +23,7 @@ use tidemark_protocol::sql::{skip_to_statement, tokens, unquoted};
 use tidemark_protocol::{Value, ValueRef};
 use xxhash_rust::xxh3::Xxh3;
 
+pub(super) use self::definition::expressions;
 use self::definition::{Affinity, Definition};
 use super::errors::{coded, failure};
 use super::{RunError, Sql};
@@ -31,13 +33,19 @@ const SAVEPOINT: &str = "SAVEPOINT tidemark_alter";
 const UNDO: &str = "ROLLBACK TO tidemark_alter";
 const RELEASE: &str = "RELEASE tidemark_alter";
 
-/// An `ALTER COLUMN` or `ADD COLUMN` that is running. After a failure, its savepoint ends with the one around it.
+/// A change of a column that is running. After a failure, its savepoint ends with the one around it.
 pub(super) struct Alteration {
     database: String,
     table: String,
-    /// The column that is altered. `None`: one is added.
-    column: Option<String>,
+    change: Change,
     before: Definition,
+}
+
+/// What the statement does to a column.
+enum Change {
+    Alter(String),
+    Add,
+    RenameOrDrop,
 }
 
 /// What the new definition may mean for the rows.
@@ -69,7 +77,7 @@ struct Table<'a> {
 }
 
 impl Alteration {
-    /// To be called before a statement runs. Returns `None` if it neither alters nor adds a column.
+    /// To be called before a statement runs. Returns `None` if it changes no column.
     pub(super) fn begin(
         connection: &Connection,
         prepared: &Prepared,
@@ -81,10 +89,13 @@ impl Alteration {
         // ALTER TABLE [database.]table verb [COLUMN] column
         let words: Vec<_> = tokens(skip_to_statement(prepared.sql())).take(8).collect();
         let is_qualified = words.get(3).is_some_and(|word| word.is("."));
-        let column = match words.get(if is_qualified { 5 } else { 3 }..) {
-            Some([verb, ..]) if verb.is("ADD") => None,
+        let change = match words.get(if is_qualified { 5 } else { 3 }..) {
+            Some([verb, ..]) if verb.is("ADD") => Change::Add,
             Some([verb, _, column, ..]) if verb.is("ALTER") => {
-                Some(unquoted(column.text).into_owned())
+                Change::Alter(unquoted(column.text).into_owned())
+            }
+            Some([verb, next, ..]) if verb.is_any(&["RENAME", "DROP"]) && !next.is("TO") => {
+                Change::RenameOrDrop
             }
             _ => return Ok(None),
         };
@@ -99,7 +110,7 @@ impl Alteration {
         Ok(Some(Self {
             database: database.clone(),
             table: name.clone(),
-            column,
+            change,
             before,
         }))
     }
@@ -114,14 +125,23 @@ impl Alteration {
         let table = self.table(&sql.connection, statement);
         let after = Definition::read(table)?;
         let enforces_keys = !sql.trusts_references && !sql.settings.contains_key(FOREIGN_KEYS);
-        if self.keeps_rows(table, &after, prepared, enforces_keys)? {
-            return table.run(RELEASE);
-        }
-        table.run(UNDO)?;
+        let present = if matches!(self.change, Change::RenameOrDrop) {
+            if after.has_meanings_of(&self.before) {
+                return table.run(RELEASE);
+            }
+            // The statement stands, because it may have edited views, triggers and other tables too.
+            &after
+        } else {
+            if self.keeps_rows(table, &after, prepared, enforces_keys)? {
+                return table.run(RELEASE);
+            }
+            table.run(UNDO)?;
+            &self.before
+        };
         table.run(RELEASE)?;
         sql.open_temporary().map_err(RunError::Storage)?;
         let table = self.table(&sql.connection, statement);
-        rebuild::rebuild(table, &self.before, &after, enforces_keys)
+        rebuild::rebuild(table, present, &after, enforces_keys)
     }
 
     fn table<'a>(&'a self, connection: &'a Connection, statement: usize) -> Table<'a> {
@@ -204,7 +224,7 @@ impl Alteration {
     /// Returns the column's number, and the statement's effect. `None`: the table has other columns than it should.
     fn effect(&self, after: &Definition) -> Option<(usize, Effect)> {
         let before = &self.before;
-        let Some(name) = &self.column else {
+        let Change::Alter(name) = &self.change else {
             let at = before.columns.len();
             let added = after.columns.get(at)?;
             // SQLite checks the new column's constraints, but takes any default other than a bare NULL for a value.

@@ -1,16 +1,23 @@
 //! The guard against writes under `PRAGMA case_sensitive_like` to a table whose indexes or generated columns use LIKE. They would
 //! store results that no other client computes, which damages the table.
+//!
+//! A CHECK stores nothing. It follows the settings of the client that writes, as it does under `ignore_check_constraints`.
 
 use std::ffi::CStr;
 
-use tidemark_protocol::sql::{Token, tokens};
+use tidemark_protocol::sql::{Token, tokens, unquoted};
 
+use super::alter_table::expressions;
+use super::table_drops::texts;
 use crate::ffi::{Code, Connection, Step};
 
 const CANDIDATES: &CStr = c"SELECT type, name, tbl_name, sql FROM sqlite_schema
     WHERE type IN ('table', 'index') AND instr(lower(sql), 'like')";
+/// The names of a table and its indexes. Any of these may have a generated column.
+const PARTS: &CStr =
+    c"SELECT name FROM sqlite_schema WHERE tbl_name = ?1 COLLATE NOCASE AND type <> 'trigger'";
 
-/// Returns an index or a table that depends on how LIKE treats case, if it or its table is among those that are `written`.
+/// Returns an index or a table that depends on how LIKE treats case, if any part of that table is `written`.
 pub(super) fn depends_on_case(
     connection: &Connection,
     written: &[String],
@@ -19,23 +26,30 @@ pub(super) fn depends_on_case(
     while rows.step()? == Step::Row {
         let [kind, name, table, sql] =
             [0, 1, 2, 3].map(|column| rows.text(column).unwrap_or_default());
-        let words: Vec<Token<'_>> = tokens(&sql).collect();
-        let generates = words
-            .windows(2)
-            .any(|two| two[0].is("AS") && two[1].is("("));
-        let is_written = written
-            .iter()
-            .any(|it| *it == name || it.eq_ignore_ascii_case(&table));
-        if is_written && (kind == "index" || generates) && words.windows(2).any(compares_letters) {
+        let words: Vec<Token<'_>> = match kind.as_str() {
+            "index" => tokens(&sql).collect(),
+            _ => expressions(&sql, &["AS"]).collect(),
+        };
+        if (0..words.len()).any(|at| compares_letters(&words[at..]))
+            && texts(connection, PARTS, &table)?
+                .iter()
+                .any(|part| written.contains(part))
+        {
             return Ok(Some(name));
         }
     }
     Ok(None)
 }
 
-fn compares_letters(two: &[Token<'_>]) -> bool {
-    let pattern = two[1].text;
-    let has_no_letter =
-        pattern.starts_with('\'') && !pattern.contains(|it: char| it.is_ascii_alphabetic());
-    two[0].is("LIKE") && !has_no_letter
+/// Whether the words begin with a LIKE whose pattern may have a letter.
+fn compares_letters(words: &[Token<'_>]) -> bool {
+    let [like, pattern, rest @ ..] = words else {
+        return false;
+    };
+    let continues = |next: &Token<'_>| next.is_any(&["|", "-", "COLLATE"]);
+    let has_no_letter = pattern.text.starts_with('\'')
+        && !pattern.text.contains(|it: char| it.is_ascii_alphabetic())
+        && !rest.first().is_some_and(continues);
+    let is_call = pattern.is("(") && unquoted(like.text).eq_ignore_ascii_case("like");
+    is_call || (like.is("LIKE") && !has_no_letter)
 }

@@ -289,7 +289,12 @@ fn reached_from(connection: &Connection, table: &str) -> Result<BTreeSet<String>
     Ok(reached)
 }
 
-fn texts(connection: &Connection, query: &CStr, table: &str) -> Result<Vec<String>, Code> {
+/// Returns the first column of a query about a table.
+pub(super) fn texts(
+    connection: &Connection,
+    query: &CStr,
+    table: &str,
+) -> Result<Vec<String>, Code> {
     let mut query = connection.prepare_internal(query)?;
     let table = [Value::Text(table.to_owned())];
     let mut rows = query.bind(&table)?;

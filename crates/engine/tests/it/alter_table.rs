@@ -305,18 +305,87 @@ fn case_sensitive_like_damages_no_index() {
     let mut node = with(
         "CREATE TABLE t(a); CREATE INDEX i ON t(a) WHERE a LIKE 'x%'; INSERT INTO t VALUES ('X');
          CREATE TABLE g(a, b AS (a LIKE 'x%') STORED);
-         CREATE TABLE other(a CHECK (a LIKE 'x%')); CREATE INDEX j ON other(a) WHERE a LIKE '%@%'",
+         CREATE TABLE v(a, b AS (a LIKE 'x%')); CREATE INDEX k ON v(b); INSERT INTO v VALUES ('X');
+         CREATE TABLE joined(a); CREATE INDEX l ON joined(a) WHERE a LIKE '%' || 'x';
+         CREATE TABLE called(a); CREATE INDEX m ON called(\"like\"('x', a));
+         CREATE TABLE other(a CHECK (a LIKE 'x%'), b AS (a)); CREATE INDEX j ON other(a) WHERE a LIKE '%@%'",
     );
     for sql in [
         "INSERT INTO t VALUES ('X')",
         "REINDEX",
         "INSERT INTO g VALUES ('X')",
+        "REINDEX k",
+        "CREATE INDEX n ON V(b, a)",
+        "INSERT INTO joined VALUES ('X')",
+        "INSERT INTO called VALUES ('X')",
     ] {
         let message = node.refused(&format!("PRAGMA case_sensitive_like = ON; {sql}"));
         assert!(message.contains("stores results of LIKE"), "{message}");
     }
+    // SQLite reads the schema again for these, which it cannot do with this PRAGMA.
+    for sql in ["ALTER TABLE t ALTER COLUMN a TO a COLLATE NOCASE", "VACUUM"] {
+        node.refused(&format!("PRAGMA case_sensitive_like = ON; {sql}"));
+    }
     node.commit("PRAGMA case_sensitive_like = ON; INSERT INTO other VALUES ('x')");
     check_sound(&node, "LIKE");
+}
+
+#[test]
+fn a_check_follows_the_settings_of_the_writer_and_no_index_suffers() {
+    for setting in ["ignore_check_constraints", "case_sensitive_like"] {
+        let node = with(&format!(
+            "CREATE TABLE t(a UNIQUE CHECK (a NOT LIKE 'x%')); PRAGMA {setting} = ON; INSERT INTO t VALUES ('X')"
+        ));
+        let complaint = node.read("PRAGMA integrity_check").1.text();
+        assert_eq!(complaint, "CHECK constraint failed in t");
+        let without = "PRAGMA ignore_check_constraints = ON; PRAGMA integrity_check";
+        assert_eq!(node.read(without).1.text(), "ok");
+    }
+}
+
+/// SQLite takes these words for a value or the rowid only while no column has their name.
+#[test]
+fn a_column_that_takes_or_frees_a_word_damages_nothing() {
+    for (b, expression, alter) in [
+        ("b", "a = true", "RENAME b TO \"true\""),
+        ("b", "oid > 0", "RENAME COLUMN b TO OID"),
+        ("b", "rowid > 0", "ADD rowid DEFAULT 0"),
+        ("b", "a = true", "ADD \"true\" DEFAULT 0"),
+        ("oid", "oid = 0", "DROP oid"),
+        ("\"true\"", "a > true", "DROP COLUMN \"true\""),
+    ] {
+        let alter = format!("ALTER TABLE t {alter}");
+        let mut node = with(&format!(
+            "CREATE TABLE t(a, {b}); INSERT INTO t VALUES (1, 0); CREATE INDEX i ON t(a) WHERE {expression};
+             CREATE TABLE c(a REFERENCES t(a) ON DELETE CASCADE); CREATE UNIQUE INDEX u ON t(a); INSERT INTO c VALUES (1)"
+        ));
+        node.commit(&alter);
+        check_sound(&node, &alter);
+        assert_eq!(node.read("SELECT count(*) FROM t, c").1.integer(), 1);
+
+        node.commit(&format!(
+            "DROP TABLE c; DROP TABLE t; CREATE TABLE t(a, {b}, CHECK ({expression})); INSERT INTO t VALUES (1, 0)"
+        ));
+        let message = node.refused(&alter);
+        assert!(message.contains("CHECK constraint"), "{alter}: {message}");
+        check_sound(&node, &alter);
+    }
+    let mut node =
+        with("CREATE TABLE t(a, b, g AS (a = true) STORED); INSERT INTO t VALUES (1, 0)");
+    node.commit("ALTER TABLE t RENAME b TO \"true\"");
+    assert_eq!(node.read("SELECT g FROM t").1.integer(), 0);
+}
+
+#[test]
+fn an_ordinary_rename_writes_no_row() {
+    let mut node = with(
+        "CREATE TABLE p(id PRIMARY KEY); CREATE TABLE t(\"a\" CHECK (\"a\" <> 'oid'), b REFERENCES p(\"id\"));
+         CREATE INDEX i ON t(\"a\"); INSERT INTO t(a) VALUES (1)",
+    );
+    for names in ["b TO \"id\"", "a TO \"A\"", "a TO oid", "oid TO a"] {
+        let record = node.commit(&format!("ALTER TABLE t RENAME {names}"));
+        assert_eq!(record.pages().count(), 1, "{names}");
+    }
 }
 
 /// At stake: a reader's FTS5 remembers the index as it was at the last check.

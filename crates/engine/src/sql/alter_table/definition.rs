@@ -1,7 +1,7 @@
 //! What the schema says about a table, its columns and its indexes.
 
 use tidemark_protocol::dump::quoted;
-use tidemark_protocol::sql::{tokens, unquoted};
+use tidemark_protocol::sql::{Token, TokenKind, tokens, unquoted};
 use tidemark_protocol::{Value, ValueRef};
 
 use super::{Table, text};
@@ -251,13 +251,19 @@ impl Definition {
         let mut special = ["true", "false"].iter().chain(&ROWID_NAMES);
         let is_special = special.any(|name| name.eq_ignore_ascii_case(column));
         let indexes = self.dependents.iter().filter(|(kind, _)| kind == "index");
-        indexes.map(|(_, sql)| sql).chain([&self.sql]).any(|sql| {
-            let mut words = tokens(sql).skip_while(|token| !token.is("("));
-            words.any(|token| {
-                (is_special || token.text.starts_with('"'))
+        let keys = indexes.flat_map(|(_, sql)| tokens(sql).skip_while(|token| !token.is("(")));
+        let mut words = keys.chain(expressions(&self.sql, &["CHECK", "AS"]));
+        !self.names().any(|name| name.eq_ignore_ascii_case(column))
+            && words.any(|token| {
+                (token.text.starts_with('"') || is_special && token.kind != TokenKind::Literal)
                     && unquoted(token.text).eq_ignore_ascii_case(column)
             })
-        })
+    }
+
+    /// Whether no word of an expression names a column in only one of the two definitions.
+    pub(super) fn has_meanings_of(&self, other: &Self) -> bool {
+        !self.names().any(|name| other.would_name(name))
+            && !other.names().any(|name| self.would_name(name))
     }
 }
 
@@ -301,6 +307,22 @@ fn vector_column(sql: &str) -> Option<String> {
         .map(|token| unquoted(token.text).into_owned());
     let column = names.find(|name| !name.eq_ignore_ascii_case(VECTOR_INDEX));
     calls_marker(sql).then(|| column.unwrap_or_default())
+}
+
+/// The tokens of a `CREATE TABLE` that stand in parentheses after one of these keywords.
+pub(in crate::sql) fn expressions<'t>(
+    sql: &'t str,
+    keywords: &[&str],
+) -> impl Iterator<Item = Token<'t>> {
+    let (mut depth, mut follows_keyword) = (0, false);
+    tokens(sql).filter(move |token| {
+        let is_inside = depth > 0 || (follows_keyword && token.is("("));
+        if is_inside {
+            depth += i32::from(token.is("(")) - i32::from(token.is(")"));
+        }
+        follows_keyword = token.is_any(keywords);
+        is_inside
+    })
 }
 
 /// The tokens of each column and table constraint of a `CREATE TABLE`.
