@@ -6,9 +6,10 @@ use tidemark_protocol::dump::quoted;
 use tidemark_protocol::{Value, ValueRef};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::texts;
 use crate::ffi::{Code, Connection, Prepared, Step};
 
-/// Of a table with more rows, a sample of about this size is compared. All rows are counted.
+/// Of a table with more rows, a sample of about this size is compared. All rows are counted and summed.
 const SAMPLE_ROWS: u64 = 1 << 17;
 
 /// For each column of an ordinary table: its name, whether SQLite invents its values, and what a key's action sets it to.
@@ -22,9 +23,18 @@ const COLUMNS: &CStr = c"
     WHERE t.type = 'table' AND t.rootpage > 0 AND lower(t.name) = ?1
     GROUP BY c.cid ORDER BY c.cid";
 
-#[derive(Clone, Debug)]
+/// A table in which an FTS5 or R*Tree table has one row for each of its own. An FTS5 table may itself show the rows of another.
+const SHADOW: &CStr = c"
+    SELECT s.name FROM sqlite_schema t, sqlite_schema s
+    WHERE t.type = 'table' AND t.rootpage = 0 AND lower(t.name) = ?1
+        AND s.type = 'table' AND lower(s.name) IN (?1 || '_rowid', ?1 || '_docsize', ?1 || '_content')
+    ORDER BY s.name DESC";
+
+#[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
     pub(super) count: u64,
+    /// Of a virtual table only the count is known. Triggers fill it from rows that a migration may have converted.
+    is_virtual: bool,
     columns: Vec<Column>,
     /// The sample has the rows whose hash is a multiple of this.
     stride: u64,
@@ -46,15 +56,20 @@ struct Column {
 }
 
 impl Contents {
-    /// Returns `None` unless there is an ordinary table of this name.
+    /// Returns `None` unless there is a table of this name that stores rows.
     pub(super) fn read(connection: &Connection, table: &str) -> Result<Option<Self>, Code> {
         let columns = columns(connection, table)?;
         if columns.is_empty() {
-            return Ok(None);
+            let Some(shadow) = texts(connection, SHADOW, table)?.into_iter().next() else {
+                return Ok(None);
+            };
+            return Ok(Some(Self {
+                count: count(connection, &shadow)?,
+                is_virtual: true,
+                ..Self::default()
+            }));
         }
-        let mut count = select(connection, "count(*)", table)?;
-        count.step()?;
-        let stride = 1 + count.integer(0).unsigned_abs() / SAMPLE_ROWS;
+        let stride = 1 + count(connection, table)? / SAMPLE_ROWS;
         Self::scan(connection, table, columns, stride).map(Some)
     }
 
@@ -64,6 +79,9 @@ impl Contents {
         connection: &Connection,
         table: &str,
     ) -> Result<Option<Self>, Code> {
+        if self.is_virtual {
+            return Self::read(connection, table);
+        }
         let present = columns(connection, table)?;
         if present.is_empty() {
             return Ok(None);
@@ -113,6 +131,7 @@ impl Contents {
         sample.sort_unstable();
         Ok(Self {
             count,
+            is_virtual: false,
             columns,
             stride,
             sample,
@@ -127,7 +146,11 @@ impl Contents {
 
     /// Whether `now` has every one of these rows.
     pub(super) fn is_within(&self, now: &Self) -> bool {
-        now.count >= self.count && self.occurrences(now).all(|(had, has)| has >= had)
+        // Unless rows were added, the sums also show a change outside of the sample.
+        let is_same =
+            |(had, has): (&Column, &Column)| had.is_automatic || had.checksum == has.checksum;
+        let has_sums = now.count == self.count && self.pairs(now).all(is_same);
+        (has_sums || now.count > self.count) && self.occurrences(now).all(|(had, has)| has >= had)
     }
 
     /// Whether `now` has as many rows, and at least half of its columns have the same values.
@@ -163,7 +186,7 @@ impl Contents {
     /// Whether `now` has twice the rows, and most columns have each value twice. This finds copies that were converted.
     fn is_twice_in(&self, now: &Self) -> bool {
         let (alike, all) = self.columns_alike(now, 2);
-        now.count == 2 * self.count && 2 * alike > all
+        now.count == 2 * self.count && (2 * alike > all || (self.is_virtual && self.count > 0))
     }
 
     /// For each different row of the sample: how often it was there, and how often it is in `now`.
@@ -205,6 +228,12 @@ fn columns(connection: &Connection, table: &str) -> Result<Vec<Column>, Code> {
         });
     }
     Ok(columns)
+}
+
+fn count(connection: &Connection, table: &str) -> Result<u64, Code> {
+    let mut count = select(connection, "count(*)", table)?;
+    count.step()?;
+    Ok(count.integer(0).unsigned_abs())
 }
 
 /// The query runs within the request's deadline.

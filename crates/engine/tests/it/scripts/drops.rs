@@ -103,6 +103,56 @@ fn what_triggers_do_counts_too() {
 }
 
 #[test]
+fn the_rows_of_virtual_tables_count_too() {
+    // A REPLACE fires the triggers here, because SQLite fails most drops whose cascade writes to a virtual table.
+    let replace = "PRAGMA recursive_triggers=ON; REPLACE INTO post SELECT id, room, text || ' more', author FROM kept;";
+    for (module, add, remove) in [
+        (
+            "fts5(text)",
+            "INSERT INTO found (rowid, text) SELECT id, text",
+            "DELETE FROM found WHERE rowid = old.id",
+        ),
+        (
+            "fts5(text, content = post, content_rowid = id)",
+            "INSERT INTO found (rowid, text) SELECT id, text",
+            "INSERT INTO found (found, rowid, text) VALUES ('delete', old.id, old.text)",
+        ),
+        (
+            "rtree(id, low, high)",
+            "INSERT INTO found SELECT id, 0, 1",
+            "DELETE FROM found WHERE id = old.id",
+        ),
+    ] {
+        let index = format!(
+            "CREATE VIRTUAL TABLE found USING {module}; {add} FROM post;
+             CREATE TRIGGER gone AFTER DELETE ON post BEGIN {remove}; END;"
+        );
+        let harm = "dropping room deletes rows of found (2 before, 0 after)";
+        check(&index, &[OFF, SAVE, REBUILD, replace], harm);
+        let made = format!(
+            "CREATE TRIGGER made AFTER INSERT ON post BEGIN {add} FROM post WHERE id = new.id; END;"
+        );
+        check(&(index + &made), &[OFF, SAVE, REBUILD, replace], "");
+    }
+    let index =
+        "CREATE VIRTUAL TABLE found USING fts5(text); INSERT INTO found SELECT text FROM post;
+        CREATE TRIGGER made AFTER INSERT ON post BEGIN INSERT INTO found VALUES (new.text); END;";
+    let harm = "doubles rows of found (2 before, 4 after)";
+    check(index, &[SAVE, REBUILD, RESTORE], harm);
+}
+
+/// The one row that a trigger replaces with a blank one is outside of the sample.
+#[test]
+fn one_lost_row_of_a_large_table_is_found() {
+    let seen = "CREATE TABLE seen (post, views); INSERT INTO seen VALUES (5, 4), (6, 0);
+        WITH RECURSIVE c(n) AS (SELECT 10 UNION ALL SELECT n + 1 FROM c LIMIT 131072) INSERT INTO seen SELECT n, 0 FROM c;
+        CREATE TRIGGER made AFTER INSERT ON post BEGIN INSERT INTO seen VALUES (new.id, 0); END;
+        CREATE TRIGGER gone AFTER DELETE ON post BEGIN DELETE FROM seen WHERE post = old.id; END;";
+    let harm = "seen (131074 before, 131074 after, but other ones)";
+    check(seen, &[SAVE, REBUILD, RESTORE], harm);
+}
+
+#[test]
 fn rows_are_not_copied_back_beside_themselves() {
     let harm = "after dropping room doubles rows of post (2 before, 4 after)";
     for values in ["room, text, author", "room, upper(text), author"] {
