@@ -2,6 +2,7 @@
 
 use std::ffi::CStr;
 
+use tidemark_protocol::dump::{EndCheck, FIRST_LINE};
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Rules, Value};
@@ -64,6 +65,14 @@ impl Sql {
                 true => Ok(()),
                 false => Err(RunError::Sql(own_error(WRONG_COUNT, run.statement))),
             };
+        }
+        // A file was checked when it arrived. A tool may send each line of an export by itself.
+        if run.options.rules == Rules::Request
+            && let Some(rest) = first.strip_prefix(FIRST_LINE.trim_end())
+            && !rest.trim_start().is_empty()
+        {
+            EndCheck::text(text.sql)
+                .map_err(|cut| coded(cut.to_string(), Code(Code::ERROR), before))?;
         }
         let mut window = SqlBuffer::new(text.sql, self.connection.statement_bytes_max());
         run.start = text.sql.len() - first.len();

@@ -148,3 +148,20 @@ fn with_d1s_limits_refusals_are_d1s_in_its_words() {
     let message = node.refused("SELECT uuid4()");
     assert_eq!(message, "no such function: uuid4 at offset 7: SQLITE_ERROR");
 }
+
+#[test]
+fn a_text_that_is_a_part_of_an_export_is_refused() {
+    use tidemark_protocol::dump::{FIRST_LINE, LAST_LINE, SECOND_LINE};
+
+    let mut node = Node::new();
+    let part = [FIRST_LINE, SECOND_LINE, "CREATE TABLE t(a);\n"].concat();
+    for start in ["", "\u{feff}", "-- of Monday\n"] {
+        let message = node.refused(&format!("{start}{part}"));
+        assert!(message.starts_with("the export is cut off"), "{message}");
+    }
+    node.commit(&format!("{part}{LAST_LINE}"));
+    // A tool may send each line by itself, and a value may be any text.
+    node.execute(FIRST_LINE);
+    node.execute(SECOND_LINE);
+    node.commit(&format!("INSERT INTO t VALUES ('{part}')"));
+}
