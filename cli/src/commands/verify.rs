@@ -8,20 +8,20 @@
 //!
 //! With `--data`, the command checks the files of a stopped node instead: see `offline`.
 //!
-//! The primary is included if the given nodes know it. With several cells, each has a catalogue and a primary of its own. All of
-//! them are included, and a cell that cannot be checked is an error.
+//! The leader is included. With several cells, each has a catalogue and a leader of its own. A cell whose leader cannot be
+//! checked is an error.
 
 mod cells;
 mod copies;
 mod local_ids;
 mod offline;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use tidemark_client::{CellId, Client, NodeStatus, ReplicationMode, Role};
 use tidemark_engine::Depth;
 use tidemark_host::Deadline;
@@ -34,7 +34,7 @@ use self::copies::{Copy, Verdict, all_at_one_position, judge};
 pub(crate) use self::offline::Unread;
 use crate::access::{Access, Nodes, TokenArgs};
 use crate::output::{blank_table, fitted};
-use crate::terminal::{self, note};
+use crate::terminal;
 
 /// The pause before databases that do not agree yet are compared again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -80,7 +80,7 @@ pub(crate) struct Args {
     deadline: Duration,
 }
 
-/// Compares the nodes. An error if any copy differs, is not intact, or stays behind, or if a cell was left out.
+/// Compares the nodes. An error if any copy differs, is not intact, or stays behind, or if a leader was left out.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let deadline = Deadline::after(args.deadline);
     if let Some(directory) = &args.data {
@@ -103,7 +103,14 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Ok(Some(map)) if !map.cells.is_empty() => {
             left_out = cells::assign(&mut nodes, map, &access).await?;
         }
-        Ok(_) => add_primary(&mut nodes, &access).await,
+        Ok(map) => {
+            let known = map.as_ref().map_or(&[][..], |map| &map.nodes[..]);
+            if let Err(error) = add_leader(&mut nodes, known, &access).await {
+                left_out.push(format!(
+                    "the leader: {error:#}. Name it with --url, or try again when there is one"
+                ));
+            }
+        }
         Err(error) => left_out.push(format!("the other cells, if there are any: {error:#}")),
     }
 
@@ -238,22 +245,41 @@ async fn ask_status(client: &Client) -> anyhow::Result<NodeStatus> {
     Ok(status.context("no answer")??)
 }
 
-/// Adds the primary that the nodes know of, unless it is among them or cannot be reached from here.
-async fn add_primary(nodes: &mut Vec<Node>, access: &Access) {
-    if nodes.iter().any(|node| node.status.leading) {
-        return;
-    }
-    let Some(url) = nodes
-        .iter()
-        .find_map(|node| node.status.primary_url.clone())
-    else {
-        return;
+/// Adds the leader of the only cell. Fails unless the nodes then include it, or every voter. `known` are the nodes of the map.
+async fn add_leader(
+    nodes: &mut Vec<Node>,
+    known: &[ClusterNode],
+    access: &Access,
+) -> anyhow::Result<()> {
+    let mut voters = Vec::from_iter(known.iter().filter(|it| it.role == Role::Primary));
+    voters.sort_by_key(|it| !it.leading);
+    let is_covered = |nodes: &[Node]| {
+        let is_there = |voter: &&ClusterNode| nodes.iter().any(|it| it.id() == voter.node);
+        nodes.iter().any(|it| it.status.leading)
+            || voters.iter().any(|it| it.leading && is_there(it))
+            || !voters.is_empty() && voters.iter().all(is_there)
     };
-    match Node::reach(&url, access).await {
-        Ok(primary) if nodes.iter().all(|node| node.id() != primary.id()) => nodes.push(primary),
-        Ok(_) => {}
-        Err(error) => note!("the primary is left out: {error:#}"),
+    let named = nodes.iter().filter_map(|it| it.status.primary_url.clone());
+    let mut urls = Vec::from_iter(named.chain(voters.iter().filter_map(|it| it.url.clone())));
+    let (mut asked, mut why) = (BTreeSet::new(), None);
+    urls.retain(|url| asked.insert(url.clone()));
+    for url in urls {
+        if is_covered(nodes) {
+            break;
+        }
+        match Node::reach(&url, access).await {
+            Ok(node) => match nodes.iter_mut().find(|it| it.id() == node.id()) {
+                // It may have been elected since it was first asked.
+                Some(same) => same.status = node.status,
+                None => nodes.push(node),
+            },
+            Err(error) => why = why.or(Some(error)),
+        }
     }
+    if is_covered(nodes) {
+        return Ok(());
+    }
+    Err(why.unwrap_or_else(|| anyhow!("no node knows one")))
 }
 
 /// Returns the name by which nodes are asked for a database. That is its UUID, since a user's database may be called `catalogue`.
@@ -430,7 +456,7 @@ impl Database {
     }
 }
 
-/// `left_out` names the cells that were not checked, and `others` are the nodes of the cluster that were not compared.
+/// `left_out` names the cells and leaders that were not checked, and `others` are the nodes of the cluster that were not compared.
 fn report(
     nodes: &[Node],
     databases: &BTreeMap<Key, Database>,
