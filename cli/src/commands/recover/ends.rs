@@ -3,15 +3,18 @@
 //! A voter's log names the last position of every database. A history and a backup have a list of them ([`Ends`]), which is as
 //! old as their last write. Replicas, and the histories and backups of releases before 0.3.0, have neither.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use tidemark_archive::Ends;
 use tidemark_host::SystemClock;
+use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::env::Clock as _;
+use tidemark_protocol::{Catalogue, DatabaseId};
 
-use super::evidence::{Evidence, Goal, text};
-use super::{Remains, Source};
+use super::evidence::{Evidence, Goal, age, text};
+use super::{Found, Remains, Source};
 
 /// Reads the list in the folder of a history, as far as it is sound. Without one the result is empty.
 pub(super) fn read(folder: &Path) -> Ends {
@@ -51,6 +54,46 @@ impl Remains<'_> {
             tidemark_host::timestamp(known_ms),
             humantime::format_duration(age)
         ))
+    }
+
+    /// Finds the recorded histories that the catalogue does not list, and whose last state no source has any more. Returns
+    /// their local ids, each with what the report calls it. `listing` is the search that found `catalogue`.
+    pub(super) fn lost_pasts(
+        &self,
+        listing: &Found<'_>,
+        catalogue: &Catalogue,
+    ) -> anyhow::Result<Vec<(DatabaseId, String)>> {
+        let current = self.sources.iter().filter(|it| !self.is_earlier(it));
+        let mut unlisted = BTreeSet::from_iter(current.flat_map(|it| it.ends.positions.keys()));
+        unlisted.retain(|it| **it != DatabaseId::CATALOGUE && catalogue.get(**it).is_none());
+        let mut lost = Vec::new();
+        for &local in unlisted {
+            let deletion = listing.deletions.iter().rfind(|it| it.entry.id == local);
+            let name = match deletion {
+                None => format!("database {local}"),
+                Some(deletion) => {
+                    let event = match deletion.entry.hidden() {
+                        None => "its deletion".to_owned(),
+                        Some(Hidden::Given(cell)) => format!("its move to cell {cell}"),
+                        // No client has used such a copy.
+                        Some(Hidden::Arriving | Hidden::Registry) => continue,
+                    };
+                    let (name, uuid) = (deletion.entry.final_name(), deletion.entry.uuid);
+                    let time = tidemark_host::timestamp(deletion.deleted_ms);
+                    format!("{name} ({uuid}) before {event} at {time}")
+                }
+            };
+            let found = self.state(local, None, Goal::Newest, None)?;
+            // A log may prove the state too, but the new cell inherits only the histories.
+            let histories = || found.evidence.histories.iter();
+            let kept = histories().filter_map(|(_, it)| it.newest).max();
+            let recorded = histories().filter_map(|(it, _)| it.ends.positions.get(&local));
+            let recorded = recorded.max().copied();
+            if kept < recorded || Some(age(found.proved.position)) < recorded {
+                lost.push((local, name));
+            }
+        }
+        Ok(lost)
     }
 
     /// Names the histories that end before the position which their source has recorded.

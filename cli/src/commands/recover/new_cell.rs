@@ -213,12 +213,14 @@ fn find_all(
             positions.insert(database, found.proved.position);
         }
     }
-    let (mut gone, present) = (BTreeSet::new(), databases(remains)?);
-    for &database in &present {
+    let mut lost = remains.lost_pasts(&listing, &catalogue)?;
+    let mut gone = BTreeSet::new();
+    for database in databases(remains)? {
         if catalogue.get(database).is_some() {
             continue;
         }
         match remains.unlisted(database, &listing, &catalogue)? {
+            None if lost.iter().any(|(local, _)| *local == database) => {}
             None => drop(gone.insert(database)),
             Some(it) if it.is_of_earlier_cell && abandoned == Abandoned::IsNoted => {
                 remains.workspace.note(format!("{}: {}", it.name, it.text));
@@ -226,6 +228,7 @@ fn find_all(
             Some(it) => {
                 writeln!(out, "{}: MISSING: {}", it.name, it.text)?;
                 lacking.push(it.name);
+                lost.retain(|(local, _)| *local != database);
             }
         }
     }
@@ -250,17 +253,12 @@ fn find_all(
             some_of(&Vec::from_iter(gone))
         ));
     }
-    let recorded = remains.sources.iter().filter(|it| !remains.is_earlier(it));
-    let recorded = recorded.flat_map(|it| it.ends.positions.keys());
-    let is_lost = |it: &&DatabaseId| {
-        **it != DatabaseId::CATALOGUE && !present.contains(it) && catalogue.get(**it).is_none()
-    };
-    let lost = Vec::from_iter(BTreeSet::from_iter(recorded.filter(is_lost)));
-    if !lost.is_empty() {
-        remains.workspace.note(format!(
-            "no source has the history of {} any more. The catalogue does not list them, so only their past is lost",
-            some_of(&lost)
-        ));
+    let lost = Vec::from_iter(lost.into_iter().map(|(_, name)| name));
+    for name in &lost {
+        writeln!(
+            out,
+            "PAST LOST: the history of {name} is missing or damaged. No present state depends on it"
+        )?;
     }
     let limit = remains.limit(goal);
     limit
@@ -290,9 +288,14 @@ fn find_all(
             "lacks writes to {}, or may, and has the rest",
             some_of(&lacking)
         ),
+        (true, Some(_), false) => "has all that the sources have".to_owned(),
+        (true, limit, _) if !lost.is_empty() => format!(
+            "lacks the past of {}, and has the rest{}",
+            some_of(&lost),
+            limit.map_or("", |_| " up to the time of the sources' last record")
+        ),
         (true, None, _) => "is complete".to_owned(),
         (true, Some(_), true) => "is complete up to that time".to_owned(),
-        (true, Some(_), false) => "has all that the sources have".to_owned(),
     };
     Ok((positions, verdict))
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use tidemark_consensus::Replay;
 use tidemark_engine::{Control, Database, Prepared, genesis_position};
-use tidemark_protocol::catalogue::CatalogueReading;
+use tidemark_protocol::catalogue::{CatalogueReading, Deletion, DeletionReader};
 use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, Epoch, Position, Seq};
 
 use super::evidence::{Age, Evidence, Goal, Logs, age};
@@ -53,6 +53,8 @@ pub(crate) struct Found<'s> {
     pub(super) evidence: Evidence<'s>,
     /// For the catalogue, these are the databases that it records as recently created, edited or deleted.
     pub(super) changed: HashSet<DatabaseId>,
+    /// For the catalogue, these are its records of deleted databases and of the copies that moves have left.
+    pub(super) deletions: Vec<Deletion>,
 }
 
 impl<'s> Remains<'s> {
@@ -176,13 +178,10 @@ impl<'s> Remains<'s> {
             .with_context(|| format!("make '{}'", directory.display()))?;
         let file = Prepared::path_in(&directory);
         let mut found = self.find(DatabaseId::CATALOGUE, goal, Some(&file))?;
-        let position = found.proved.position;
-        if position.seq == Seq::ZERO {
+        if found.proved.position.seq == Seq::ZERO {
             return Ok((found, None));
         }
-        let (catalogue, changed) =
-            read_catalogue(&directory, position).context("read the catalogue")?;
-        found.changed = changed;
+        let catalogue = read_catalogue(&directory, &mut found).context("read the catalogue")?;
         Ok((found, Some(catalogue)))
     }
 
@@ -257,6 +256,7 @@ impl<'s> Remains<'s> {
                         is_certain,
                         evidence,
                         changed: HashSet::new(),
+                        deletions: Vec::new(),
                     });
                 }
             }
@@ -326,11 +326,9 @@ pub(super) fn install(directory: &Path, database: DatabaseId, at: Position) -> a
     Ok(())
 }
 
-fn read_catalogue(
-    directory: &Path,
-    position: Position,
-) -> anyhow::Result<(Catalogue, HashSet<DatabaseId>)> {
-    install(directory, DatabaseId::CATALOGUE, position)?;
+/// Also fills the fields of `found` that only a catalogue has.
+fn read_catalogue(directory: &Path, found: &mut Found<'_>) -> anyhow::Result<Catalogue> {
+    install(directory, DatabaseId::CATALOGUE, found.proved.position)?;
     let options = tidemark_engine::Options::default();
     let opened = Database::open(directory, DatabaseId::CATALOGUE, &options)?;
     let mut reader = CatalogueReader::default();
@@ -339,8 +337,14 @@ fn read_catalogue(
     opened.database.read(&statements, &control, &mut reader)?;
     match reader.finish()? {
         CatalogueReading::Whole(catalogue) => {
-            let changed = uncatalogued::changed(&opened.database, &catalogue, &control)?;
-            Ok((catalogue, changed))
+            found.changed = uncatalogued::changed(&opened.database, &catalogue, &control)?;
+            let deletions = DeletionReader::read(None, |statement, sink| {
+                opened.database.read(&[statement], &control, sink).map(drop)
+            });
+            // They only give names to the report, so they must not stop a recovery.
+            let deletions = deletions.ok().and_then(|it| it.finish().ok());
+            found.deletions = deletions.unwrap_or_default();
+            Ok(catalogue)
         }
         CatalogueReading::Changes(_) | CatalogueReading::Lost => bail!("it was read in part"),
     }

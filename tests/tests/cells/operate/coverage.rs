@@ -66,9 +66,23 @@ async fn verify_checks_every_cell_or_fails() {
 }
 
 #[tokio::test]
+async fn verify_of_one_cell_fails_without_its_leader() {
+    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    cluster.add_replica("WEUR", 0, &[]).await;
+    let (voter, replica) = (cluster.voters[0][0].url(), cluster.replicas[0].url());
+    let words = ["verify", "--url", &replica];
+    let said = tidemark(&words).await.expect("the leader answers");
+    assert_says(&said, &["all copies agree", &voter]);
+    cluster.kill_cell(0);
+    let said = tidemark(&words).await.expect_err("the leader is away");
+    assert_says(&said, &["NOT CHECKED: the leader"]);
+    assert!(!said.contains("all copies agree"), "{said}");
+}
+
+#[tokio::test]
 async fn recovery_calls_only_the_database_unlisted_that_did_not_come_back() {
     let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
-    create(&cluster, "back", 0).await;
+    let back = create(&cluster, "back", 0).await;
     let away = create(&cluster, "away", 0).await;
     for cell in [1, 0, 1, 0] {
         cluster.move_to("back", cell).await;
@@ -84,4 +98,18 @@ async fn recovery_calls_only_the_database_unlisted_that_did_not_come_back() {
         &said,
         &["back: ", &format!("the catalogue does not list {away}: ")],
     );
+    assert!(!said.contains("PAST LOST"), "{said}");
+
+    // The folders of their first stays remain, and are empty.
+    for uuid in [&back, &away] {
+        let folder = cluster.voters[0][0].data().join("archive").join(uuid);
+        std::fs::remove_dir_all(&folder).expect("remove a history");
+        std::fs::create_dir(&folder).expect("make a folder");
+    }
+    let said = tidemark(&["recover", &data]).await.expect("recover");
+    for (name, uuid) in [("back", &back), ("away", &away)] {
+        let lost = format!("PAST LOST: the history of {name} ({uuid}) before its move to cell 1");
+        assert_says(&said, &[&lost]);
+    }
+    assert_eq!(said.matches("PAST LOST").count(), 2, "{said}");
 }

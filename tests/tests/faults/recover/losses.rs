@@ -3,7 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use reqwest::Method;
+use serde_json::json;
+use tidemark_host::{SystemClock, timestamp};
 use tidemark_protocol::DatabaseId;
+use tidemark_protocol::env::Clock as _;
 use tidemark_tests::{Api, flip_bit, wait};
 
 use super::sources::{add, restore, shop};
@@ -25,6 +28,16 @@ async fn assert_recovers(words: &[&Path], is_ok: bool, says: &str) -> String {
     let ran = tidemark([&[Path::new("recover")], words].concat()).await;
     assert!(ran.is_ok == is_ok && ran.said.contains(says), "{ran:?}");
     ran.said
+}
+
+/// Waits until the backup of this history is complete. Later writes go into batches.
+async fn first_upload(archive: &Path, store: &Path) {
+    wait::soon("the first upload has ended", async || {
+        let name = std::fs::read_to_string(archive.join("copy")).ok()?;
+        let mark = store.join(name.trim()).join("complete");
+        mark.exists().then_some(())
+    })
+    .await;
 }
 
 async fn recover_into(source: &Path, data: &Path) {
@@ -83,7 +96,19 @@ async fn cut_files_and_unlisted_databases_are_named_losses() {
     assert_eq!(deleted.expect("the node answers").status, 200);
     voter.stop().await;
     let backup = copy(&voter.data().join("archive"), home, "backup");
-    assert_recovers(&[&backup], true, &gone).await;
+    let said = assert_recovers(&[&backup], true, &gone).await;
+    assert!(!said.contains("PAST LOST"), "{said}");
+
+    let emptied = copy(&backup, home, "emptied");
+    let segment = emptied.join(&gone).join("00000001-0000000000000000.log");
+    std::fs::remove_file(segment).expect("remove a segment");
+    let words = [&*emptied, Path::new("--data"), &home.join("partial")];
+    let lost = format!("PAST LOST: the history of gone ({gone}) before its deletion");
+    let said = assert_recovers(&words, true, &lost).await;
+    assert!(
+        said.contains("lacks the past of gone") && !said.contains("is complete"),
+        "{said}"
+    );
 
     let cut = copy(&backup, home, "cut");
     cut_in_half(&cut.join(&uuid).join("00000001-0000000000000000.log"));
@@ -183,20 +208,13 @@ async fn history_without_its_last_block_and_backup_without_its_last_batch_are_na
     let segment = Path::new(&uuid).join("00000001-0000000000000000.log");
     let archive = voter.data().join("archive");
     let early = std::fs::read(archive.join(&segment)).expect("a segment");
-    // The next start begins a new backup. Once that is complete, a write goes into a batch.
+    // The next start begins a new backup.
     std::fs::remove_file(archive.join("copy")).expect("remove a file");
     std::fs::remove_dir_all(&store).expect("remove a folder");
     start(&mut voter).await;
-    wait::soon("the first upload has ended", async || {
-        let name = std::fs::read_to_string(archive.join("copy")).ok()?;
-        store
-            .join(name.trim())
-            .join("complete")
-            .exists()
-            .then_some(())
-    })
-    .await;
+    first_upload(&archive, &store).await;
     add(&voter, "second").await;
+    let written = timestamp(SystemClock.unix_ms());
     copied(&voter).await;
     voter.stop().await;
 
@@ -232,4 +250,75 @@ async fn history_without_its_last_block_and_backup_without_its_last_batch_are_na
         std::fs::remove_dir_all(&new).expect("remove a folder");
     }
     assert_recovers(&[&history, &store, &voter.data()], true, "position 1.3").await;
+
+    // A store that has lost the record of that batch too looks older, and the report must say how old.
+    let recorded_at = |said: String| {
+        let (_, rest) = said.split_once("databases went at ").expect(&said);
+        assert!(rest.contains(" ago). Writes after that time"), "{said}");
+        rest.split(' ').next().expect(&said).to_owned()
+    };
+    let before = recorded_at(assert_recovers(&[&store], false, "MISSING").await);
+    let mut ends = files(&store);
+    ends.retain(|name, _| text(name).contains("/ends/"));
+    let shop = uuid.parse::<DatabaseId>().expect("a UUID").to_bytes();
+    // An entry has the UUID, the epoch and the sequence number.
+    let entry = [&shop[..], &1_u32.to_le_bytes(), &3_u64.to_le_bytes()].concat();
+    let has_write = |(_, content): &(PathBuf, Vec<u8>)| content.windows(28).any(|it| it == entry);
+    for (name, _) in ends.into_iter().skip_while(|it| !has_write(it)) {
+        std::fs::remove_file(store.join(name)).expect("remove a record");
+    }
+    let after = recorded_at(assert_recovers(&[&store], true, "position 1.2").await);
+    assert!(
+        after < written && after < before,
+        "{after}, {written}, {before}"
+    );
+}
+
+/// At stake: the history of a branch comes from one backup, in which the part that it needs of its parent's was discarded.
+#[tokio::test(flavor = "multi_thread")]
+async fn branch_keeps_its_past_if_another_backup_has_more_of_its_parent() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    let (store, older) = (home.join("store"), home.join("older"));
+    let url = format!("file://{}", store.display());
+    let mut voter = node(home, "voter", &["primary", "--archive", &url]);
+    start(&mut voter).await;
+    let (api, archive) = (voter.api(), voter.data().join("archive"));
+    first_upload(&archive, &store).await;
+    // The parent must sort before its branch. Its writes go into a batch, which is fetched only once.
+    let mut parent = api.create("shop").await;
+    for number in 0..16 {
+        parent = parent.min(api.create(&format!("shop-{number}")).await);
+    }
+    let large = "CREATE TABLE t AS SELECT zeroblob(17000000) AS v";
+    api.query(&parent, large).ok().await;
+    let (mut branch, path) = (String::new(), Api::path(&format!("{parent}/branch")));
+    while branch < parent {
+        let body = json!({ "name": format!("copy-{}", uuid::Uuid::new_v4().simple()) });
+        let made = api.send(Method::POST, &path, &[], body.to_string()).await;
+        let made = made.expect("the node answers");
+        branch = made.json["result"]["uuid"]
+            .as_str()
+            .expect(&made.text)
+            .to_owned();
+    }
+    api.query(&branch, "CREATE TABLE own(v)").ok().await;
+    copied(&voter).await;
+    api.query(&parent, "CREATE TABLE later(v)").ok().await;
+    voter.stop().await;
+    std::fs::rename(&store, &older).expect("keep the backup");
+    std::fs::remove_file(archive.join("copy")).expect("remove a file");
+    start(&mut voter).await;
+    first_upload(&archive, &store).await;
+    voter.stop().await;
+
+    // With the present states at hand, nothing but the histories is fetched. The last of two equal backups gives the branch's.
+    let (present, new) = (home.join("present"), home.join("new"));
+    std::fs::create_dir(&present).expect("make a folder");
+    let databases = voter.data().join("databases");
+    std::fs::rename(databases, present.join("databases")).expect("move a folder");
+    let words = [&*present, &store, &older, "--data".as_ref(), &new];
+    let said = assert_recovers(&words, true, "is complete").await;
+    let first = format!("archive/{branch}/00000001-0000000000000001.image");
+    assert!(new.join(first).exists(), "{said}");
 }
