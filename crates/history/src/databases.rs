@@ -25,6 +25,11 @@ pub trait Databases: Send + Sync + 'static {
     /// Returns the jurisdiction of a database, even of a deleted one. It decides which store gets the backup.
     async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure>;
 
+    /// Returns the jurisdiction of a database that the catalogue lists now, without waiting.
+    fn listed_jurisdiction(&self, _database: DatabaseId) -> Option<String> {
+        None
+    }
+
     /// Whether this voter may store the history of a database. It may not if it is outside a deleted one's jurisdiction.
     async fn may_hold(&self, _database: DatabaseId) -> Result<bool, Failure> {
         Ok(true)

@@ -65,7 +65,7 @@ pub(crate) struct Voter {
     directory: PathBuf,
     databases: Mutex<HashMap<DatabaseId, Arc<TestDatabase>>>,
     /// Deleted databases stay in this map.
-    jurisdictions: Mutex<HashMap<DatabaseId, Option<String>>>,
+    pub(crate) jurisdictions: Mutex<HashMap<DatabaseId, Option<String>>>,
 }
 
 pub(crate) struct TestDatabase {
@@ -206,7 +206,8 @@ impl Databases for Voter {
     }
 
     async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure> {
-        Ok(self.jurisdictions.lock()[&database].clone())
+        let known = self.jurisdictions.lock().get(&database).cloned();
+        known.ok_or_else(|| Failure::new(tidemark_protocol::FailureKind::Unavailable, "not listed"))
     }
 }
 

@@ -139,6 +139,10 @@ impl Databases for PastStates {
         PastStates::jurisdiction(self, database).await
     }
 
+    fn listed_jurisdiction(&self, database: DatabaseId) -> Option<String> {
+        self.catalogue.get()?.get(database)?.jurisdiction.clone()
+    }
+
     async fn may_hold(&self, database: DatabaseId) -> Result<bool, Failure> {
         if database == DatabaseId::CATALOGUE || self.databases.has(database) {
             return Ok(true);

@@ -166,9 +166,16 @@ impl Archive {
         if is_complete || self.backup.until.get() == 0 {
             self.backup.until.set(seconds(now_ms));
         }
-        if is_complete {
-            self.backup.rounds.send_modify(|rounds| *rounds += 1);
-        }
+    }
+
+    /// Notes that a round has uploaded all that can be uploaded.
+    pub(crate) fn note_round(&self) {
+        self.backup.rounds.send_modify(|rounds| *rounds += 1);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn uploaded_until(&self) -> i64 {
+        self.backup.until.get()
     }
 
     pub(crate) fn upload_status(&self) -> &UploadStatus {

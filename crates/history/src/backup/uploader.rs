@@ -21,7 +21,7 @@ use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
 use tidemark_archive::Ends;
 use tidemark_host::Backoff;
-use tidemark_protocol::{DatabaseId, with_causes};
+use tidemark_protocol::{DatabaseId, FailureKind, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -109,6 +109,10 @@ pub(super) struct Uploader {
     /// The prefix of a database's objects selects their store. It is `None` if the jurisdiction is unknown; the database is
     /// not uploaded then.
     name_prefixes: HashMap<DatabaseId, Option<String>>,
+    /// The backup lacks writes to these databases, because their jurisdiction was unknown.
+    left_out: HashSet<DatabaseId>,
+    /// The log has said that the databases of these jurisdictions go to the general store.
+    warned: HashSet<String>,
     /// This is the content of [`COVERAGE_FILE`] that was uploaded last.
     coverage: Bytes,
     /// The names of this run's batches and ends have this in them. They sort by age, and no other run has them.
@@ -159,6 +163,8 @@ impl Uploader {
             waiting: SyncedFiles::new(),
             gone: HashSet::new(),
             name_prefixes: HashMap::new(),
+            left_out: HashSet::new(),
+            warned: HashSet::new(),
             coverage: Bytes::new(),
             run: format!("{began_ms:016x}-{unique:08x}"),
             batches: 0,
@@ -213,6 +219,7 @@ impl Uploader {
         // An unknown jurisdiction may be known by now.
         self.name_prefixes
             .retain(|_, name_prefix| name_prefix.is_some());
+        self.left_out.retain(|it| databases.contains(it));
         let mut here = HashSet::new();
         for database in databases {
             let Some(name_prefix) = self.name_prefix(database).await? else {
@@ -247,6 +254,7 @@ impl Uploader {
                 here.insert(file);
             }
             self.uploaded.insert(database, uploaded);
+            self.left_out.remove(&database);
             if let Some(ahead) = &mut self.ahead {
                 ahead.remove(&database);
             }
@@ -396,7 +404,8 @@ impl Uploader {
         self.send("", own).await?;
         self.send_ends(ends).await?;
         if is_complete {
-            self.archive.note_uploaded(now_ms, true);
+            self.archive.note_uploaded(now_ms, self.left_out.is_empty());
+            self.archive.note_round();
             self.archive.upload_status().stopped.set(0);
         }
         Ok(())
@@ -404,6 +413,17 @@ impl Uploader {
 
     /// Returns the prefix of a database's objects, or `None` if the database is not uploaded.
     async fn name_prefix(&mut self, database: DatabaseId) -> Result<Option<String>, BackupError> {
+        if let Some(jurisdiction) = self.databases.listed_jurisdiction(database)
+            && !self.store.jurisdictions.contains_key(&jurisdiction)
+            && self.warned.insert(jurisdiction.clone())
+        {
+            tracing::warn!(
+                jurisdiction,
+                store = %self.store,
+                "databases of a jurisdiction are backed up to the general store: if that lies outside, name another with \
+                 --archive-jurisdiction"
+            );
+        }
         if database == DatabaseId::CATALOGUE || self.store.jurisdictions.is_empty() {
             return Ok(Some(String::new()));
         }
@@ -421,6 +441,11 @@ impl Uploader {
                 Some(name_prefix(own.as_deref()))
             }
             Err(failure) => {
+                // What is left of a database that the catalogue has forgotten cannot be undeleted anyway.
+                match failure.kind == FailureKind::NoDatabase {
+                    true => self.left_out.remove(&database),
+                    false => self.left_out.insert(database),
+                };
                 let error = failure.message;
                 tracing::error!(%database, error, "a database is not copied, as its jurisdiction is not known");
                 None

@@ -245,3 +245,30 @@ async fn database_of_a_jurisdiction_is_uploaded_to_its_store_alone() {
     let download = Download::begin(&sound(&memory, None), there.path()).await;
     assert_eq!(download.unwrap().elsewhere(), ["us"]);
 }
+
+/// At stake: the metric calls a backup current that lacks a database.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_is_not_current_while_a_database_is_left_out() {
+    let home = tempfile::tempdir().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let bound = voter.create(None).await;
+    voter.write(&bound, TABLE).await;
+    voter.jurisdictions.lock().clear();
+    let store = BackupStore {
+        jurisdictions: [("us".to_owned(), sound(&Arc::default(), None))].into(),
+        ..sound(&Arc::default(), None)
+    };
+    let archive = &voter.archive;
+    let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store);
+    let mut uploader = uploader.await.unwrap();
+    archive.note_uploaded(1000, true);
+    uploader.pass().await.unwrap();
+    uploader.upload_changes().await.unwrap();
+    assert_eq!(archive.uploaded_until(), 1);
+
+    let us = Some("us".to_owned());
+    voter.jurisdictions.lock().insert(bound.id(), us);
+    uploader.pass().await.unwrap();
+    assert!(archive.uploaded_until() > 1);
+    assert_backup_matches(&store, &voter, archive.folder()).await;
+}
