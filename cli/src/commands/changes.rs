@@ -2,6 +2,9 @@
 //!
 //! Invariant: the cursor file never leads the output. A crash can repeat changes, and cannot lose one. A signal ends the command
 //! between two messages, with the cursor saved.
+//!
+//! Before a post, the file gets all that decides its content: the state of a snapshot, the end of a net change, and the size. So
+//! the next run repeats that post exactly, under the same id.
 
 mod cursor_file;
 mod lines;
@@ -89,7 +92,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         net_end: None,
         save_at: Instant::now(),
         part_bytes: args.post.is_some().then_some(args.post_size.0),
+        later_part_bytes: None,
     };
+    // A smaller --post-size wins, because the receiver may never take the last post.
+    let last_size = consumer.file.as_ref().and_then(CursorFile::post_size);
+    if let Some(bytes) = last_size.filter(|bytes| Some(*bytes) < consumer.part_bytes) {
+        consumer.later_part_bytes = consumer.part_bytes.replace(bytes);
+    }
     let stop = tidemark_server::stop_token().context("listen for signals")?;
     let outcome = tokio::select! {
         biased;
@@ -117,11 +126,13 @@ struct Consumer {
     file: Option<CursorFile>,
     /// The cursor of the last output, if the file lacks it.
     unsaved: Option<Cursor>,
-    /// The end of the net change whose last part is still to come.
+    /// The end of the net change that was begun last.
     net_end: Option<Bookmark>,
     save_at: Instant,
     /// The size of a post.
     part_bytes: Option<u64>,
+    /// The size after the first transaction, if that is cut with the last run's smaller size.
+    later_part_bytes: Option<u64>,
 }
 
 impl Consumer {
@@ -137,11 +148,16 @@ impl Consumer {
                 since: cursor.into(),
                 until: Some(end),
                 net: true,
-                tables: tables.clone(),
+                tables: match cursor.inside {
+                    Some(_) => tables.clone(),
+                    // Added tables get their snapshot afterwards.
+                    None => self.file.as_ref().and_then(CursorFile::tables).cloned(),
+                },
                 adds_tables: false,
             };
             self.follow(&source, range).await?;
             self.save()?;
+            self.net_end = None;
         }
         self.add_tables(&source, tables.as_ref()).await?;
         if let (None, Some(path)) = (self.saved(), &args.cursor_file)
@@ -223,6 +239,7 @@ impl Consumer {
             };
             let stays_stale =
                 matches!(&event, Some(Ok(ChangeEvent::Changes(it))) if it.stale.is_some());
+            let has_ended = matches!(&event, Some(Ok(ChangeEvent::Changes(it))) if it.last);
             let cursor = match event.transpose().map_err(|error| source.explain(error))? {
                 None => return Ok(()),
                 Some(ChangeEvent::Stale(reason)) => {
@@ -237,14 +254,15 @@ impl Consumer {
                 }
                 Some(ChangeEvent::Changes(event)) => {
                     let cursor = event.cursor;
-                    let net_end =
-                        (range.net && !event.last && !event.snapshot).then_some(event.bookmark);
+                    self.net_end = (range.net && !event.snapshot).then_some(event.bookmark);
+                    if let Some(bytes) = self.part_bytes {
+                        self.save_before_post(source.before(&event, &range), bytes)?;
+                    }
                     if !self.deliver(event, &range, source.format()).await? {
                         drop(stream);
                         stream = source.open(&range, self.part_bytes).await?;
                         continue;
                     }
-                    self.net_end = net_end;
                     cursor
                 }
             };
@@ -252,6 +270,12 @@ impl Consumer {
             self.unsaved = Some(cursor);
             if !stays_stale && std::mem::take(&mut is_stale) {
                 note!("the stream continues");
+            }
+            if has_ended && let Some(bytes) = self.later_part_bytes.take() {
+                self.part_bytes = Some(bytes);
+                self.save()?;
+                drop(stream);
+                stream = source.open(&range, self.part_bytes).await?;
             }
         }
     }
@@ -293,18 +317,28 @@ impl Consumer {
         note!(
             "the webhook answered 413 to a post of {bytes} bytes; continuing with --post-size {half}"
         );
-        self.part_bytes = Some(half);
+        (self.part_bytes, self.later_part_bytes) = (Some(half), None);
         Ok(false)
     }
 
+    fn save_before_post(&mut self, before: Option<Cursor>, bytes: u64) -> anyhow::Result<()> {
+        self.unsaved = before;
+        self.save()?;
+        self.file
+            .as_mut()
+            .map_or(Ok(()), |file| file.save_post_size(bytes))
+    }
+
     fn save(&mut self) -> anyhow::Result<()> {
-        if let (Some(cursor), Some(file)) = (self.unsaved.take(), &mut self.file)
-            && !file.has_saved(cursor)
-        {
+        let (Some(cursor), Some(file)) = (self.unsaved.take(), &mut self.file) else {
+            return Ok(());
+        };
+        let net_end = self.net_end.filter(|end| !cursor.has_reached(end));
+        if !file.has_saved(cursor, net_end) {
             if self.webhook.is_none() {
                 lines::sync().context("sync standard output")?;
             }
-            file.save(cursor, self.net_end)?;
+            file.save(cursor, net_end)?;
             self.save_at = Instant::now() + SAVE_EVERY;
         }
         Ok(())

@@ -401,6 +401,61 @@ async fn webhook_gets_parts_that_it_can_take_and_no_row_is_skipped() {
     assert_eq!(keys(&mut accepted), [1002, 1003]);
 }
 
+/// At stake: a receiver has applied a post, the sender dies, and the rows come again under another id.
+#[tokio::test(flavor = "multi_thread")]
+async fn post_that_a_crash_interrupts_is_repeated_under_its_id() {
+    let (cluster, database, folder) = shop().await;
+    let since = write(&database, "INSERT INTO other VALUES (0)").await;
+    let rows = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 40) INSERT INTO t SELECT i, zeroblob(20 * i) FROM n";
+    write(&database, rows).await;
+    let (sender, mut posts) = mpsc::channel(1);
+    let receive = move |headers: HeaderMap, body: String| async move {
+        if body.len() > 10_000 {
+            return StatusCode::PAYLOAD_TOO_LARGE;
+        }
+        let (answer, status) = oneshot::channel();
+        let post = (headers["webhook-id"].clone(), body, answer);
+        sender.send(post).await.expect("the test");
+        status.await.unwrap_or(StatusCode::GONE)
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
+    let listener = listener.expect("a port");
+    let address = listener.local_addr().expect("its address");
+    tokio::spawn(axum::serve(listener, Router::new().fallback(receive)).into_future());
+
+    let starts = [since.clone(), format!("{since} --net"), "snapshot".into()];
+    for (number, start) in starts.iter().enumerate() {
+        let words = format!(
+            "changes --since {start} --until now --cursor-file {number} --post http://{address}"
+        );
+        let start = || Running::start(&cluster.primary, folder.path(), words.split(' '));
+        let (mut running, mut keys) = (start(), Vec::new());
+        while keys.len() < 40 {
+            let (id, _, _unanswered) = soon(posts.recv()).await.expect("a post");
+            soon(running.process.kill()).await.expect("kill it");
+            write(&database, "INSERT INTO other VALUES (1)").await;
+            running = start();
+            let (again, body, answer) = soon(posts.recv()).await.expect("a post");
+            assert_eq!(again, id, "{words}, after {keys:?}");
+            let body: Json = serde_json::from_str(&body).expect("JSON");
+            let changes = body["changes"].as_array().expect("changes").iter();
+            keys.extend(changes.filter_map(|it| it["key"]["id"].as_i64()));
+            answer.send(StatusCode::OK).expect("the receiver");
+        }
+        assert_eq!(keys, Vec::from_iter(1..=40), "{words}");
+        // The later writes follow, and the command ends.
+        let accept = async {
+            while let Some((.., answer)) = posts.recv().await {
+                answer.send(StatusCode::OK).expect("the receiver");
+            }
+        };
+        tokio::select! {
+            code = running.end() => assert_eq!(code, Some(0), "{words}"),
+            () = accept => panic!("the receiver has ended"),
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn table_that_is_added_to_a_cursor_file_gets_its_rows_once() {
     let (cluster, database, folder) = shop().await;

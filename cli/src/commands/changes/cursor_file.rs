@@ -1,10 +1,12 @@
 //! The file that keeps a consumer's cursor. Inside a net change, ` until BOOKMARK` follows it.
 //!
-//! If the consumer follows only some tables, `<name>.tables` has them. The cursor's own file stays what `--since` takes.
+//! If the consumer follows only some tables, `<name>.tables` has them. If it posts, `<name>.size` has the size
+//! with which the last post was cut. The cursor's own file stays what `--since` takes.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_client::Cursor;
@@ -28,6 +30,7 @@ pub(super) struct CursorFile {
     tables: Option<Tables>,
     /// The tables that it has once the snapshot of the added ones is complete.
     expected: Option<Expected>,
+    post_size: Option<u64>,
     /// The lock is on `<name>.lock`, because each save replaces the file itself.
     _lock: File,
 }
@@ -56,6 +59,7 @@ impl CursorFile {
             saved: read(&path)?,
             tables: read_tables(&tables_path(&path))?,
             expected: None,
+            post_size: read_size(&size_path(&path))?,
             path,
             _lock: lock,
         })
@@ -74,8 +78,22 @@ impl CursorFile {
     }
 
     /// Whether saving this cursor would change nothing.
-    pub(super) fn has_saved(&self, cursor: Cursor) -> bool {
-        self.cursor() == Some(cursor) && self.expected.is_none()
+    pub(super) fn has_saved(&self, cursor: Cursor, net_end: Option<Bookmark>) -> bool {
+        self.saved == Some((cursor, net_end)) && self.expected.is_none()
+    }
+
+    pub(super) fn post_size(&self) -> Option<u64> {
+        self.post_size
+    }
+
+    pub(super) fn save_post_size(&mut self, bytes: u64) -> anyhow::Result<()> {
+        if self.post_size != Some(bytes) {
+            let path = size_path(&self.path);
+            tidemark_host::replace_file(&path, format!("{bytes}\n").as_bytes())
+                .with_context(|| format!("save the size of a post in '{}'", path.display()))?;
+            self.post_size = Some(bytes);
+        }
+        Ok(())
     }
 
     /// Saves these tables after the next cursor that is not inside a snapshot.
@@ -112,19 +130,33 @@ impl CursorFile {
     }
 }
 
+fn size_path(cursor_path: &Path) -> PathBuf {
+    cursor_path.with_added_extension("size")
+}
+
+fn read_size(path: &Path) -> anyhow::Result<Option<u64>> {
+    read_beside(path).with_context(|| {
+        let path = path.display();
+        format!("'{path}' must have the size of the last post in bytes: correct or delete it")
+    })
+}
+
 fn tables_path(cursor_path: &Path) -> PathBuf {
     cursor_path.with_added_extension("tables")
 }
 
-fn read_tables(path: &Path) -> anyhow::Result<Option<Tables>> {
-    let read = || -> anyhow::Result<_> {
-        let bytes = match fs::read(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            bytes => bytes?,
-        };
-        Ok(Some(encoding_rs::UTF_8.decode(&bytes).0.trim().parse()?))
+/// Reads a file that lies beside the cursor's, if it is there.
+fn read_beside<T: FromStr<Err: Into<anyhow::Error>>>(path: &Path) -> anyhow::Result<Option<T>> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        bytes => bytes?,
     };
-    read().with_context(|| {
+    let value = encoding_rs::UTF_8.decode(&bytes).0.trim().parse::<T>();
+    value.map(Some).map_err(Into::into)
+}
+
+fn read_tables(path: &Path) -> anyhow::Result<Option<Tables>> {
+    read_beside(path).with_context(|| {
         let path = path.display();
         format!("'{path}' must name the tables that the cursor has followed")
     })

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use tidemark_client::{
-    ChangeStream, Client, Cursor, Database, Error, FailureKind, Moment, Past, SessionStart, Since,
+    ChangeSet, ChangeStream, Client, Cursor, Database, Error, FailureKind, Moment, Past,
+    SessionStart, Since,
 };
 use tidemark_protocol::Bookmark;
-use tidemark_protocol::changes::{ChangesRequest, Format, Tables};
+use tidemark_protocol::changes::{ChangesRequest, Format, Inside, Tables};
 
 use super::{Args, RawChange};
 use crate::output::named;
@@ -74,6 +75,11 @@ impl<'a> Source<'a> {
             // The two must be the same state, also under writes.
             since = until.into();
         }
+        if let (Since::Moment(moment), true) = (since, self.args.net && self.args.post.is_some()) {
+            // The cursor file gets the beginning before the first post.
+            let bookmark = self.client.find_bookmark(name, moment).await;
+            since = bookmark.context("find the state of --since")?.into();
+        }
         Ok(Range {
             since,
             until,
@@ -113,6 +119,35 @@ impl<'a> Source<'a> {
             }
             _ => self.explain(error),
         })
+    }
+
+    /// Returns the cursor from which a later run gets this message of the range again.
+    pub(super) fn before(&self, event: &ChangeSet<RawChange>, range: &Range) -> Option<Cursor> {
+        match range.since {
+            Since::Cursor(cursor) => Some(cursor),
+            // The saved cursor names the state of a snapshot of added tables already.
+            Since::Snapshot if !range.adds_tables => {
+                let request = ChangesRequest {
+                    net: range.net,
+                    tables: range.tables.clone(),
+                    format: self.format(),
+                    ..ChangesRequest::default()
+                };
+                let inside = Inside {
+                    is_snapshot: true,
+                    count: 0,
+                    request_check: request.check(),
+                    state_check: Inside::check_of(event.bookmark.claimed()),
+                };
+                Some(Cursor {
+                    bookmark: event.bookmark,
+                    inside: Some(inside),
+                })
+            }
+            // A message in parts names the state before it.
+            Since::Now | Since::Moment(_) if !event.last => Some(event.cursor.bookmark.into()),
+            Since::Snapshot | Since::Now | Since::Moment(_) => None,
+        }
     }
 
     /// Whether a cursor is inside a snapshot of exactly these tables.
