@@ -29,7 +29,7 @@ impl Leader<'_> {
         let Some(handle) = self.databases.wake(database).await else {
             return Vec::new();
         };
-        let (undecided, table) = handle.last_requests().await;
+        let (undecided, table) = handle.last_requests();
         let since_ms = self.now_ms().saturating_sub(KEPT_MS);
         let committed = table.newest_first().enumerate();
         let committed = committed.filter_map(|(younger, (request, at_ms))| {

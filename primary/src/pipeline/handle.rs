@@ -32,14 +32,13 @@ use super::highest_proposed::HighestProposed;
 use super::interactive::ReadTransactions;
 use super::memory_budget::Reservation;
 use super::spans::Spans;
+use super::undecided::Undecided;
 use super::writer::{PendingWrite, Waiter, Writer};
 use crate::failures::{no_database, shut_down, unknown};
 use crate::metrics::Stage;
 
 /// How long a write that has begun waits beyond its deadline. SQL stops at the deadline and reports that a moment later.
 pub(crate) const GRACE: Duration = Duration::from_millis(100);
-/// How long a deletion waits for the statement that is running.
-const WRITER_WAIT: Duration = Duration::from_secs(1);
 /// How many statements per database are remembered as writes.
 const WRITES_KNOWN_MAX: usize = 1024;
 
@@ -112,6 +111,7 @@ pub(crate) struct DatabaseHandle {
     pub(super) read_transactions: ReadTransactions,
     /// Only the writer changes it.
     requests: Arc<Mutex<RequestTable>>,
+    undecided: Undecided,
     /// The ids of the last writes to deleted databases that had this one's name, in ascending order.
     pub(crate) earlier_writes: tokio::sync::OnceCell<Vec<RequestId>>,
     writes_known: Mutex<HashSet<u64, RandomState>>,
@@ -150,6 +150,7 @@ impl DatabaseHandle {
                 id,
                 database,
                 durable,
+                undecided: writer.undecided.clone(),
                 strand: Strand::with_on_idle(writer, threads, writes_max, Writer::propose_batch),
                 inbox: Mutex::default(),
                 newest: CommittedPosition::default(),
@@ -284,6 +285,7 @@ impl DatabaseHandle {
             waiter: Waiter {
                 answer,
                 _permit: permit,
+                _begun: None,
             },
             spans: Spans::begin(self.id, term, request),
         };
@@ -293,6 +295,7 @@ impl DatabaseHandle {
             if claim.begin() {
                 writer.context.metrics.stage(Stage::Queue, queued.elapsed());
                 write.spans.enter(Stage::Execute);
+                write.waiter._begun = request.map(|it| writer.undecided.add(it));
                 run(writer, write);
             }
         };
@@ -419,8 +422,14 @@ impl DatabaseHandle {
         *self.newest.lock() = Some(committed);
     }
 
+    /// Empties the inbox. Each request in it is in the request table before it leaves.
     pub(crate) fn take_committed(&self) -> Vec<CommittedWrite> {
-        std::mem::take(&mut *self.inbox.lock())
+        let mut inbox = self.inbox.lock();
+        let mut requests = self.requests.lock();
+        for committed in inbox.iter() {
+            requests.note(&committed.transaction);
+        }
+        std::mem::take(&mut *inbox)
     }
 
     /// Reports that the transaction that leads to `next` will never be applied.
@@ -477,16 +486,14 @@ impl DatabaseHandle {
             .ok()
     }
 
-    /// Returns the requests that have begun and may still commit, and those that are committed. It does not wait for the end
-    /// of a long statement, such as an import.
-    pub(crate) async fn last_requests(&self) -> (Vec<RequestId>, TableSnapshot) {
-        let undecided = self.ask(|writer| {
-            let proposed = writer.in_flight.iter().filter_map(|entry| entry.request);
-            Vec::from_iter(proposed.chain(writer.lock.transaction()))
-        });
-        let undecided = tokio::time::timeout(WRITER_WAIT, undecided).await;
-        let undecided = undecided.ok().and_then(Result::ok).unwrap_or_default();
-        (undecided, self.requests.lock().snapshot())
+    /// Returns the requests that have begun and are not applied yet, and those that are. It does not wait for the writer,
+    /// which may be running a long statement. It looks in the order in which a request passes, so it misses none.
+    pub(crate) fn last_requests(&self) -> (Vec<RequestId>, TableSnapshot) {
+        let mut begun = self.undecided.to_vec();
+        let inbox = self.inbox.lock();
+        let committed = inbox.iter().map(|it| it.transaction.header().request);
+        begun.extend(committed.flatten());
+        (begun, self.requests.lock().snapshot())
     }
 
     /// Reads those of these pages that can be read, even of a copy that is damaged or at an unknown position.

@@ -34,6 +34,7 @@ mod proposal_batch;
 mod spans;
 #[cfg(test)]
 mod tests;
+mod undecided;
 mod writer;
 
 pub(crate) use self::context::PipelineContext;

@@ -30,6 +30,7 @@ use super::highest_proposed::HighestProposed;
 use super::interactive::{LockState, WriteLock};
 use super::proposal_batch::ProposalBatch;
 use super::spans::Spans;
+use super::undecided::{Begun, Undecided};
 use crate::failures::{no_database, not_leading, timed_out, unknown};
 use crate::metrics::{DatabaseMeter, Stage};
 use crate::sabotage;
@@ -49,6 +50,8 @@ pub(crate) struct Waiter {
     pub(super) answer: oneshot::Sender<Result<WriteResult, Failure>>,
     /// The write's place in the queue. It is `None` if the client only asks how an earlier try ended.
     pub(super) _permit: Option<OwnedSemaphorePermit>,
+    /// This is set once a write with a request id begins.
+    pub(super) _begun: Option<Begun>,
 }
 
 impl Waiter {
@@ -121,6 +124,7 @@ pub(crate) struct Writer {
     applies: Applies,
     proposed: HighestProposed,
     pub(super) requests: Arc<parking_lot::Mutex<RequestTable>>,
+    pub(super) undecided: Undecided,
     meter: DatabaseMeter,
     pub(super) context: Arc<PipelineContext>,
 }
@@ -153,6 +157,7 @@ impl Writer {
             applies: Applies::default(),
             proposed,
             requests,
+            undecided: Undecided::default(),
             meter: context.metrics.meter(database.id()),
             database,
             context,
@@ -423,7 +428,6 @@ impl Writer {
         } in committed
         {
             reservations.push(reservation);
-            self.requests.lock().note(&transaction);
             let next = transaction.header().next;
             match next_of_mine {
                 Some(entry) if foreign.is_empty() && entry.up_to == next => {

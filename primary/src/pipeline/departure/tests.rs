@@ -4,14 +4,16 @@
 
 use std::pin::pin;
 
+use tidemark_cells::answers;
+use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::node::EditDatabase;
 use tidemark_protocol::placement::Cells;
-use tidemark_protocol::{CellId, FailureKind, Leader};
+use tidemark_protocol::{CellId, Execute, FailureKind, Leader, RequestId, Seq};
 
 use super::*;
 use crate::catalogue::{statement, text};
-use crate::testing::{INSERT, TABLE, start_with_database, write};
+use crate::testing::{DEADLINE, INSERT, TABLE, request, start_with_database, write};
 use crate::voter::Primary;
 
 /// Hides the row of the only database, as the decision does.
@@ -118,4 +120,27 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
             .unwrap()
             .replicated
     );
+}
+
+/// At stake: the write is in the log before the deletion, so its retry would run again after an undeletion.
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_records_a_write_in_flight_while_the_writer_is_busy() {
+    let (_directory, primary, handle, term) = start_with_database().await;
+    let id = RequestId::from_bytes([7; 16]);
+    let named = Execute {
+        request: Some(id),
+        ..request(handle.id(), TABLE)
+    };
+    let blocked = handle.hold_writer().await;
+    let mut written = pin!(handle.write(named, Seq::ZERO, term, Deadline::after(DEADLINE)));
+    queue(&handle, &mut written, 1).await;
+    // This job stands for a long statement. The write is proposed before it, and cannot be applied until it ends.
+    let (begin, begun) = oneshot::channel();
+    let (_busy, released) = std::sync::mpsc::channel::<()>();
+    handle.post(move |_| _ = begin.send(()).map(|()| released.recv()));
+    drop(blocked);
+    begun.await.unwrap();
+    primary.delete(handle.id(), None).await.unwrap();
+    let recorded = answers::earlier_writes(&*primary.catalogue, "orders").await;
+    assert_eq!(recorded.unwrap(), [id]);
 }

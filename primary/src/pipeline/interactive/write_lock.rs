@@ -28,6 +28,7 @@ use crate::pipeline::claim::Claim;
 use crate::pipeline::departure::HoldRequest;
 use crate::pipeline::handle::WriteResult;
 use crate::pipeline::spans::Spans;
+use crate::pipeline::undecided::Begun;
 use crate::pipeline::writer::{InFlight, NOT_KEPT, PendingWrite, Waiter, Writer};
 use crate::sabotage;
 
@@ -96,6 +97,7 @@ struct OpenTransaction {
     term: Term,
     after: Seq,
     permit: OwnedSemaphorePermit,
+    begun: Begun,
     /// The number of the next step.
     number: u32,
     since: Instant,
@@ -146,14 +148,6 @@ impl LockState {
 
     fn has_waiters(&self) -> bool {
         !(self.due.is_empty() && self.writes.is_empty() && self.begins.is_empty())
-    }
-
-    /// Returns the transaction that holds the lock.
-    pub(crate) fn transaction(&self) -> Option<RequestId> {
-        match &self.holder {
-            Holder::Transaction(holder) => Some(holder.name),
-            Holder::None | Holder::Next(_) | Holder::Large(_) | Holder::Move(_) => None,
-        }
     }
 
     pub(super) fn note_ended(&mut self, name: RequestId, reason: EndReason) {
@@ -260,6 +254,7 @@ impl WriteLock<'_> {
         if !request.claim.begin() {
             return None;
         }
+        let begun = self.writer.undecided.add(request.name);
         let began = self.begin(&request);
         if began.is_ok() {
             debug_assert!(matches!(self.writer.lock.holder, Holder::None));
@@ -269,6 +264,7 @@ impl WriteLock<'_> {
                 term: request.term,
                 after: request.after,
                 permit: request.permit,
+                begun,
                 number: request.start.number,
                 since: now,
                 used: now,
@@ -357,7 +353,7 @@ impl WriteLock<'_> {
                 return Some(self.refuse_step(error, deadline.limit));
             }
         };
-        let permit = self.release().map(|holder| holder.permit);
+        let (permit, begun) = self.release().map(|it| (it.permit, it.begun)).unzip();
         self.writer.lock.forgotten = 0;
         let write = PendingWrite {
             request: Some(name),
@@ -365,6 +361,7 @@ impl WriteLock<'_> {
             waiter: Waiter {
                 answer,
                 _permit: permit,
+                _begun: begun,
             },
             spans,
         };
@@ -382,6 +379,7 @@ impl WriteLock<'_> {
         let waiter = Waiter {
             answer,
             _permit: None,
+            _begun: None,
         };
         self.writer.earlier_try(name, waiter).is_none()
     }
