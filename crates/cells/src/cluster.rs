@@ -21,7 +21,7 @@ use tokio::sync::{RwLock, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::home::{HOME_PATH, Message, Question};
-use crate::replaced::ReplacementCheck;
+use crate::replaced::{Answers, ReplacementCheck};
 use crate::untold::Progress;
 use crate::voter::Voter;
 
@@ -81,6 +81,8 @@ pub struct Cluster {
     pub(crate) check: Arc<ReplacementCheck>,
     /// The newest state of each other cell's catalogue that this process has heard of.
     pub(crate) seen: Mutex<BTreeMap<CellId, Position>>,
+    /// What the other cells have said about this one.
+    pub(crate) heard: watch::Sender<Answers>,
     pub(crate) stopping: watch::Sender<bool>,
 }
 
@@ -106,6 +108,7 @@ impl Cluster {
             rejoining: watch::Sender::default(),
             check,
             seen: Mutex::default(),
+            heard: watch::Sender::default(),
             stopping: watch::Sender::default(),
         })
     }

@@ -4,7 +4,8 @@
 //! 2. The leader compares the answers with its catalogue. It answers clients only after that ([`ReplacementCheck`]).
 //! 3. If they show that the cell was replaced, the leader commits that. Each voter reads it, and never serves again.
 //!
-//! Followers ask too, so a new leader has the answers already, and an election waits for no other cell.
+//! Followers ask too, so a new leader has the answers already, and an election waits for no other cell. A voter that reaches
+//! no other cell asks the voters of its own what they have heard.
 
 pub(crate) mod check;
 pub(crate) mod evidence;
@@ -14,10 +15,9 @@ mod rounds;
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{DatabaseId, Epoch, Failure, Statement, Term};
-use tokio::sync::watch;
 
 pub use self::check::ReplacementCheck;
-use self::rounds::Answers;
+pub(crate) use self::rounds::Answers;
 use crate::cluster::{Cluster, HOME_WAIT, not_serving, repeat};
 use crate::operations::unavailable;
 use crate::registry::read_json;
@@ -71,19 +71,19 @@ impl Cluster {
     pub(crate) async fn keep_checking(&self) {
         loop {
             self.check.begin();
-            let answers = watch::Sender::default();
+            self.heard.send_replace(Answers::default());
             tokio::select! {
                 biased;
                 () = self.check.paused() => {}
-                () = self.keep_asking(&answers) => {}
-                () = repeat("compare this cell with what the others know of it", || self.compare(&answers)) => {}
+                () = self.keep_asking() => {}
+                () = repeat("compare this cell with what the others know of it", || self.compare()) => {}
             }
         }
     }
 
     /// Runs step 2, and then waits for another answer or another term.
-    async fn compare(&self, answers: &watch::Sender<Answers>) -> Result<(), Failure> {
-        let (mut changes, mut terms) = (answers.subscribe(), self.voter.term());
+    async fn compare(&self) -> Result<(), Failure> {
+        let (mut changes, mut terms) = (self.heard.subscribe(), self.voter.term());
         let (answers, term) = (changes.borrow().clone(), *terms.borrow());
         let mut record = self.given_up(&answers).await?;
         if let Some(term) = term

@@ -1,5 +1,5 @@
-//! The routes for other cells and for replicas. Only the leader answers, after it has confirmed its term. The one
-//! exception is the route for evidence.
+//! The routes for other cells and for replicas. Only the leader answers, after it has confirmed its term. The
+//! exceptions are the two routes for evidence.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use crate::cluster::Cluster;
 use crate::home::HOME_PATH;
 use crate::join::JOIN_PATH;
-use crate::replaced::evidence::EVIDENCE_PATH;
+use crate::replaced::evidence::{EVIDENCE_PATH, HEARD_PATH};
 
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The time for a request to arrive whole.
@@ -54,6 +54,7 @@ impl Cluster {
             .route(HOME_PATH, post(home))
             .route(JOIN_PATH, post(join))
             .route(EVIDENCE_PATH, post(evidence))
+            .route(HEARD_PATH, post(heard))
             .with_state((Arc::clone(self), node))
     }
 
@@ -210,6 +211,13 @@ async fn evidence(State((cluster, _)): Shared, request: Request) -> Response {
     match cluster.question(request).await {
         Ok(_) if cluster.position().is_err() => not_leader(None),
         Ok(inquiry) => reply(cluster.evidence(inquiry).await),
+        Err(response) => *response,
+    }
+}
+
+async fn heard(State((cluster, _)): Shared, request: Request) -> Response {
+    match cluster.question(request).await {
+        Ok(inquiry) => reply(cluster.heard_against(&inquiry)),
         Err(response) => *response,
     }
 }

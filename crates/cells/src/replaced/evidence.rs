@@ -10,6 +10,8 @@ use crate::operations::refused;
 
 /// The path to which an [`Inquiry`] is posted.
 pub(crate) const EVIDENCE_PATH: &str = "/tidemark/v1/cells/evidence";
+/// The path to which it is posted at a voter of the asker's own cell.
+pub(crate) const HEARD_PATH: &str = "/tidemark/v1/cells/evidence/heard";
 /// The most moves in one answer.
 pub(super) const ARRIVALS_MAX: usize = 10_000;
 
@@ -122,6 +124,29 @@ impl Cluster {
             seen: self.seen.lock().get(&cell).copied(),
             arrivals: arrivals.collect(),
         })
+    }
+
+    /// Returns the answers of other cells that speak against this one, for a voter of this cell that reaches none of them.
+    pub(crate) fn heard_against(&self, inquiry: &Inquiry) -> Result<Vec<Evidence>, Failure> {
+        let (catalogue, position, own) = (self.catalogue()?, self.position()?, self.own());
+        if (catalogue.cluster(), own) != (inquiry.cluster, inquiry.cell) {
+            let cluster = catalogue.cluster();
+            return Err(refused(format!(
+                "this is a voter of cell {own} in cluster {cluster}"
+            )));
+        }
+        let is_against = |evidence: &&Evidence| {
+            evidence.is_removed
+                || evidence.epoch > Some(position.epoch)
+                || evidence.missing_from(&catalogue, position).is_some()
+        };
+        Ok(self
+            .heard
+            .borrow()
+            .all()
+            .filter(is_against)
+            .cloned()
+            .collect())
     }
 
     /// Whether an answer is from a cell that was neither removed nor replaced itself. No other may stop this one.

@@ -10,12 +10,11 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tidemark_directory::VoterError;
-use tidemark_protocol::Epoch;
 use tidemark_protocol::placement::CellId;
-use tokio::sync::watch;
+use tidemark_protocol::{Epoch, Failure};
 use tokio::time::{sleep, timeout};
 
-use super::evidence::{EVIDENCE_PATH, Evidence, Inquiry};
+use super::evidence::{EVIDENCE_PATH, Evidence, HEARD_PATH, Inquiry};
 use crate::cluster::{Cluster, PAUSE_MAX};
 
 /// How long a round waits for a cell that is silent or elects a leader. It does not wait for one that refuses connections.
@@ -27,7 +26,7 @@ const ELECTION_PAUSE: Duration = Duration::from_millis(100);
 
 /// What the other cells have said since this voter started, or since its last pause.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Answers {
+pub(crate) struct Answers {
     /// The facts from all voters of a cell in one epoch.
     by_cell: BTreeMap<(CellId, Epoch), Evidence>,
     pub(super) is_first_round_over: bool,
@@ -60,7 +59,7 @@ impl Answers {
 
 impl Cluster {
     /// Runs one round after another.
-    pub(super) async fn keep_asking(&self, answers: &watch::Sender<Answers>) {
+    pub(super) async fn keep_asking(&self) {
         // The URL of the voter that last answered as the leader of each cell.
         let mut leaders: BTreeMap<CellId, String> = BTreeMap::new();
         let mut asks_all = true;
@@ -71,10 +70,12 @@ impl Cluster {
             let asked: Vec<_> = others
                 .filter(|cell| asks_all || *cell == CellId::HOME || !leaders.contains_key(cell))
                 .collect();
-            let ask = |cell: &CellId| {
-                timeout(ROUND_WAIT, self.ask_cell(*cell, leaders.get(cell), answers))
-            };
+            let ask = |cell: &CellId| timeout(ROUND_WAIT, self.ask_cell(*cell, leaders.get(cell)));
             let found = join_all(asked.iter().map(ask)).await;
+            if !asked.is_empty() && !found.iter().any(|it| matches!(it, Ok(Some(_)))) {
+                let own = self.directory.urls(self.own());
+                join_all(own.iter().map(|url| self.ask_own_voter(url))).await;
+            }
             asks_all = true;
             for (cell, leader) in asked.into_iter().zip(found) {
                 if let Ok(Some(url)) = leader {
@@ -82,28 +83,24 @@ impl Cluster {
                     leaders.insert(cell, url);
                 }
             }
-            answers.send_if_modified(|it| !std::mem::replace(&mut it.is_first_round_over, true));
+            self.heard
+                .send_if_modified(|it| !std::mem::replace(&mut it.is_first_round_over, true));
             sleep(PAUSE_MAX).await;
         }
     }
 
     /// Asks until the leader of a cell has answered, and returns its URL. Gives up if no voter of the cell can be asked.
-    async fn ask_cell(
-        &self,
-        cell: CellId,
-        last_leader: Option<&String>,
-        answers: &watch::Sender<Answers>,
-    ) -> Option<String> {
+    async fn ask_cell(&self, cell: CellId, last_leader: Option<&String>) -> Option<String> {
         let wants_arrivals = last_leader.is_none();
         if let Some(url) = last_leader {
-            let asked = self.ask_voter(cell, url, wants_arrivals, answers);
+            let asked = self.ask_voter(cell, url, wants_arrivals);
             if matches!(timeout(LEADER_WAIT, asked).await, Ok(Ok(()))) {
                 return Some(url.clone());
             }
         }
         let until_it_leads = |url: String| async move {
             loop {
-                match self.ask_voter(cell, &url, wants_arrivals, answers).await {
+                match self.ask_voter(cell, &url, wants_arrivals).await {
                     Ok(()) => return Some(url),
                     Err(VoterError::NotLeader) => sleep(ELECTION_PAUSE).await,
                     Err(VoterError::UnknownRoute | VoterError::Failed(_)) => return None,
@@ -119,24 +116,40 @@ impl Cluster {
         }
     }
 
-    /// Adds the answer of one voter to `answers`. Succeeds if that voter leads the cell.
+    /// Adds what another voter of this cell has heard against it. The next round tries again if this fails.
+    async fn ask_own_voter(&self, url: &str) -> Result<(), VoterError> {
+        let (own, inquiry) = (self.own(), self.inquiry(Epoch::FIRST, false)?);
+        let asked = self
+            .directory
+            .call_voter(own, url, HEARD_PATH, Some(&inquiry), LEADER_WAIT);
+        let heard: Vec<Evidence> = asked.await?;
+        for evidence in heard {
+            self.heard.send_if_modified(|answers| answers.add(evidence));
+        }
+        Ok(())
+    }
+
+    fn inquiry(&self, asked_epoch: Epoch, wants_arrivals: bool) -> Result<Inquiry, Failure> {
+        Ok(Inquiry {
+            cluster: self.catalogue()?.cluster(),
+            cell: self.own(),
+            asked_epoch,
+            wants_arrivals,
+        })
+    }
+
+    /// Adds the answer of one voter of another cell. Succeeds if that voter leads the cell.
     async fn ask_voter(
         &self,
         cell: CellId,
         url: &str,
         wants_arrivals: bool,
-        answers: &watch::Sender<Answers>,
     ) -> Result<(), VoterError> {
         // A deliberate bug, which the simulation must find: a voter asks no other cell.
         fail::fail_point!("sabotage::old_voters", |_| Ok(()));
         let seen = self.seen.lock().get(&cell).map(|it| it.epoch);
         let rejoined = self.later_epoch(cell, Epoch::FIRST).await?;
-        let inquiry = Inquiry {
-            cluster: self.catalogue()?.cluster(),
-            cell: self.own(),
-            asked_epoch: seen.max(rejoined).unwrap_or(Epoch::FIRST),
-            wants_arrivals,
-        };
+        let inquiry = self.inquiry(seen.max(rejoined).unwrap_or(Epoch::FIRST), wants_arrivals)?;
         let asked = self
             .directory
             .call_voter(cell, url, EVIDENCE_PATH, Some(&inquiry), ROUND_WAIT);
@@ -149,7 +162,7 @@ impl Cluster {
             return Err(crate::operations::unavailable(text).into());
         }
         let (leads, position) = (evidence.leads, evidence.catalogue);
-        answers.send_if_modified(|answers| answers.add(evidence));
+        self.heard.send_if_modified(|answers| answers.add(evidence));
         let mut seen = self.seen.lock();
         if !seen.get(&cell).is_some_and(|it| it.reached(&position)) {
             seen.insert(cell, position);

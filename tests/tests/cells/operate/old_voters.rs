@@ -1,9 +1,11 @@
 //! Voters that were replaced, or that start on old disks, acknowledge no write while they can reach a cell that knows better.
 
 use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
+use tidemark_deploy::{Link, Relay};
 use tidemark_tests::{Cells, Node, wait};
 
 use super::lost::{CELLS, back_up, recover, rejoin};
@@ -100,6 +102,28 @@ async fn old_voters_of_three_learn_from_a_third_cell_and_drop_their_replica() {
     let read = read.header("tidemark-deadline", "1s").send().await;
     let read = read.expect("the replica answers");
     assert_ne!(read.status, 200, "{}", read.text);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_leader_that_reaches_no_other_cell_learns_from_its_follower() {
+    let mut cluster = Cells::start(PROGRAM, &[CELLS[0], (CELLS[1].0, 3)]).await;
+    // The second voter lacks the database, so it cannot be elected beside the first.
+    cluster.voters[1][1].kill();
+    cluster.leader(1).await;
+    create(&cluster, "shop", 1).await;
+    cluster.kill_cell(1);
+    let disks = [0, 2].map(|at| cluster.voters[1][at].data());
+    recover(&mut cluster, 1, &[&disks[0], &disks[1]]).await;
+    rejoin(&cluster, 1).await;
+
+    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let relay = Relay::start(any, cluster.voters[0][0].address(), Link::default(), 0);
+    let relay = relay.await.expect("start a relay on loopback");
+    relay.cut_both();
+    let via = format!("--via={}=http://{}", Cells::voter_id(0, 0), relay.address());
+    cluster.voters[1][1].add_arguments([via]);
+    cluster.voters[1][1..3].iter_mut().for_each(Node::start);
+    stops(&cluster.voters[1][1], REPLACED).await;
 }
 
 #[tokio::test]
