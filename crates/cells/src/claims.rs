@@ -9,6 +9,8 @@
 //!
 //! Another claim of the name waits for that end. If it has the same request id, it is a retry that went to another cell or
 //! leader, and it is answered with the first database.
+//!
+//! The home may hear of a deletion after the client. So a name is refused as taken only if its database is still found.
 
 use fail::fail_point;
 use serde::{Deserialize, Serialize};
@@ -73,10 +75,12 @@ impl Cluster {
                 .await
         };
         let rival: Option<Row> = asked.await.map_err(|it| not_granted(name, &it))?;
-        match rival.filter(|rival| rival.state != NameState::Claimed) {
-            Some(rival) => self.created_by(term, rival, request).await.map(Some),
-            None => self.check_open(self.own()).map(|()| None),
+        if let Some(rival) = rival.filter(|rival| rival.state != NameState::Claimed)
+            && let Some(created) = self.created_by(term, &rival, request).await?
+        {
+            return Ok(Some(created));
         }
+        self.check_open(self.own()).map(|()| None)
     }
 
     /// Claims the final name of an unfinished database.
@@ -110,21 +114,22 @@ impl Cluster {
                     return inherited.map(Claimed::Granted).map_err(failed);
                 }
                 // This cell may know more of the holder than the home does.
-                Some(holder) if holder.cell == self.own() && !has_told => {
+                Some(ref holder) if holder.cell == self.own() && !has_told => {
                     self.wait_told(deadline).await.map_err(failed)?;
                     has_told = true;
+                    continue;
                 }
-                Some(holder) if holder.state != NameState::Claimed => {
-                    return self
-                        .created_by(term, holder, request)
-                        .await
-                        .map(Claimed::Before);
+                Some(ref holder) if holder.state != NameState::Claimed => {
+                    if let Some(created) = self.created_by(term, holder, request).await? {
+                        return Ok(Claimed::Before(created));
+                    }
                 }
-                holder if deadline.remaining() < 2 * PAUSE_MAX => {
-                    return Err(undecided(name, holder.as_ref(), request));
-                }
-                Some(_) | None => sleep(backoff.pause()).await,
+                Some(_) | None => {}
             }
+            if deadline.remaining() < 2 * PAUSE_MAX {
+                return Err(undecided(name, verdict.holder.as_ref(), request));
+            }
+            sleep(backoff.pause()).await;
         }
     }
 
@@ -171,15 +176,18 @@ impl Cluster {
         Ok(statements)
     }
 
-    /// Returns the first answer if an earlier try of the request created a database of the rival's name, and fails otherwise.
+    /// Returns the first answer if an earlier try of the request created a database of the rival's name. Otherwise it fails,
+    /// unless the rival is deleted.
     async fn created_by(
         &self,
         term: Term,
-        rival: Row,
+        rival: &Row,
         request: Option<RequestId>,
-    ) -> Result<DatabaseInfo, Failure> {
+    ) -> Result<Option<DatabaseInfo>, Failure> {
         let name = &rival.entry.name;
-        let request = request.ok_or_else(|| name_exists(name))?;
+        let Some(request) = request else {
+            return self.require_deleted(rival).await.map(|()| None);
+        };
         let question = Question::FirstAnswer(request);
         let asked = self.ask_home(term, question, Deadline::after(HOME_WAIT));
         let row: Option<AnswerRow> = match asked.await {
@@ -188,9 +196,25 @@ impl Cluster {
             asked => asked.map_err(|it| not_granted(name, &it))?,
         };
         match row.and_then(|row| created(&row, name)) {
-            Some(created) => Ok(created),
-            None if rival.created_by == Some(request) => self.describe(rival),
-            None => Err(name_exists(name)),
+            Some(created) => Ok(Some(created)),
+            None if rival.created_by == Some(request) => self.describe(rival.clone()).map(Some),
+            None => self.require_deleted(rival).await.map(|()| None),
+        }
+    }
+
+    /// Asks the cells for a database that the registry has.
+    async fn require_deleted(&self, Row { cell, entry, .. }: &Row) -> Result<(), Failure> {
+        let (name, uuid) = (&entry.name, entry.uuid.to_string());
+        match self.directory.find(&uuid, Deadline::after(HOME_WAIT)).await {
+            Ok(None) => Ok(()),
+            Ok(Some(_)) => Err(name_exists(name)),
+            Err(failure) => {
+                let text = format!(
+                    "database '{name}' was not created: cell {cell} has one of that name, unless it has deleted it \
+                     meanwhile. Try again when that cell answers: {failure}"
+                );
+                Err(Failure::new(FailureKind::Unavailable, text).retry_after(2 * PAUSE_MAX))
+            }
         }
     }
 
@@ -270,7 +294,10 @@ fn not_granted(name: &str, failure: &Failure) -> Failure {
 
 fn undecided(name: &str, holder: Option<&Row>, request: Option<RequestId>) -> Failure {
     let Some(Row {
-        cell, created_by, ..
+        cell,
+        created_by,
+        state,
+        ..
     }) = holder
     else {
         return not_serving();
@@ -279,9 +306,15 @@ fn undecided(name: &str, holder: Option<&Row>, request: Option<RequestId>) -> Fa
         true => FailureKind::Unknown,
         false => FailureKind::Unavailable,
     };
-    let text = format!(
-        "cell {cell} began to create a database '{name}', and has not reported the outcome: try again when that cell is back"
-    );
+    let text = match *state == NameState::Claimed {
+        true => format!(
+            "cell {cell} began to create a database '{name}', and has not reported the outcome: try again when that cell is back"
+        ),
+        false => format!(
+            "database '{name}' was not created, because the home cell has yet to hear that the last one of that name is \
+             deleted: try again"
+        ),
+    };
     Failure::new(kind, text).retry_after(2 * PAUSE_MAX)
 }
 

@@ -130,7 +130,7 @@ impl Cluster {
         let Some(last) = numbers.last() else {
             return Ok((0, 0));
         };
-        fail_point!("cells::before_tell");
+        fail_point!("cells::before_tell", |_| Err(not_serving()));
         self.tell(term, notices).await?;
         Ok((numbers.len(), *last))
     }

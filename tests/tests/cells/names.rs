@@ -238,6 +238,30 @@ async fn without_the_home_a_cell_serves_and_deletes_but_does_not_create() {
     result(&create(&far, "new", 1, 1).await);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_is_not_called_taken_while_the_home_has_yet_to_hear_of_the_deletion() {
+    let mut cells = Cells::start(PROGRAM, TWO).await;
+    let (home, far) = (cells.api(0).await, cells.api(1).await);
+    result(&create(&far, "shop", 1, 1).await);
+    let name = "cells::before_tell";
+    let actions = "return";
+    cells.voters[1][0]
+        .set_point(&Point::Set { name, actions })
+        .await;
+    delete(&far, "shop", 2).await;
+    let early = create(&home, "shop", 0, 3).await;
+    assert_eq!(early.status, 503, "{}", early.text);
+    assert!(early.text.contains("yet to hear"), "{}", early.text);
+
+    cells.kill_cell(1);
+    let unknown = create(&home, "shop", 0, 3).await;
+    assert_eq!(unknown.status, 503, "{}", unknown.text);
+    assert!(unknown.text.contains("cell 1 has"), "{}", unknown.text);
+    cells.start_cell(1).await;
+    let created = async || (create(&home, "shop", 0, 3).await.status == 200).then_some(());
+    wait::soon("the name is free", created).await;
+}
+
 /// The messages are written out, so that a change of their form shows here.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_and_repeated_messages_do_not_change_the_registry() {
