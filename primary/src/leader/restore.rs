@@ -169,17 +169,19 @@ impl Leader<'_> {
         within(one_step(deadline), handle.caught_up()).await??;
         self.check_not_written_before(&handle, restore.request)
             .await?;
-        if handle.database().position() == Some(position) {
-            // A retry must not undo the writes that follow.
-            let entry = catalogue
-                .owned(database)
-                .ok_or_else(|| no_database(database))?;
-            let outcome = Outcome::AlreadyRestored(name(position));
+        // A restore that changes no page is not in the request table. Its retry must not undo the writes that follow.
+        let unchanged = async |present| {
+            let entry = catalogue.owned(database);
+            let entry = entry.ok_or_else(|| no_database(database))?;
+            let outcome = Outcome::AlreadyRestored(name(present));
             let statements = self.record_answer(restore.request, entry, &outcome);
             if !statements.is_empty() {
                 self.write_if_owned(database, statements, None).await?;
             }
-            return Ok(restored(position, name(position)));
+            Ok(restored(present, name(present)))
+        };
+        if handle.database().position() == Some(position) {
+            return unchanged(position).await;
         }
         // The writer compares the hashes with its tip, so writes that arrive meanwhile are undone too.
         let state = within(deadline, self.history.pages(&handle, &found, deadline)).await??;
@@ -187,6 +189,9 @@ impl Leader<'_> {
         let previous = move |position| name(position).text().to_vec();
         let written = handle.restore(state, previous, restore.request, self.term, deadline);
         let written = written.await?;
+        if !written.wrote {
+            return unchanged(written.position).await;
+        }
         let previous = std::str::from_utf8(&written.rendered.results);
         let previous = previous.ok().and_then(|text| text.parse().ok());
         let previous = previous.ok_or_else(|| {

@@ -156,6 +156,42 @@ async fn operations_get_their_first_answers_across_moves_deletions_and_namesakes
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn retry_of_a_restore_that_found_equal_pages_keeps_later_writes() {
+    let cells = Cells::start(PROGRAM, &THREE[..1]).await;
+    let (api, mut all) = (cells.api(0).await, Operations::default());
+    all.perform(&api, Method::POST, "", json!({ "name": "shop" }))
+        .await;
+    let table = api.query("shop", "CREATE TABLE t(v)").ok().await;
+    let bookmark = table.header("x-d1-bookmark").unwrap();
+    let restore = format!("shop/time_travel/restore?bookmark={bookmark}");
+    api.query("shop", "INSERT INTO t VALUES (1)").ok().await;
+    all.perform(&api, Method::POST, &restore, json!({})).await;
+    let second = all.perform(&api, Method::POST, &restore, json!({})).await;
+    assert_eq!(second["bookmark"], second["previous_bookmark"]);
+    api.query("shop", "INSERT INTO t VALUES (2)").ok().await;
+    all.repeat(&cells).await;
+    assert_eq!(count(&api).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn creation_in_a_cell_that_was_drained_since_gets_its_first_answer() {
+    let cells = Cells::start(PROGRAM, THREE).await;
+    let (api, mut all) = (cells.api(0).await, Operations::default());
+    all.perform(&api, Method::POST, "", json!({ "name": "shop", "cell": 1 }))
+        .await;
+    let drain = ["cells", "drain", "1", "--cluster-secret", Cells::SECRET];
+    let drained = cells.voters[0][0].command(cells.directory(), &drain).await;
+    assert!(drained.status.success(), "{drained:?}");
+    all.repeat(&cells).await;
+    for node in cells.nodes() {
+        let body = json!({ "name": "new", "cell": 1 });
+        let refused = send(&node.api(), Method::POST, "", body, 9).await;
+        assert_eq!(refused.status, 400, "{}", refused.text);
+        assert!(refused.text.contains("cell 1 "), "{}", refused.text);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retry_of_a_move_does_not_undo_a_later_one() {
     let cells = Cells::start(PROGRAM, &THREE[..2]).await;
     cells.create("shop", 0).await;

@@ -15,7 +15,7 @@ use tidemark_directory::{ClusterSettings, SETTINGS_PATH};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, ResultInfo};
 use tidemark_protocol::node::{CreateDatabase, EditDatabase, ListDatabases};
-use tidemark_protocol::placement::{CellId, Destination};
+use tidemark_protocol::placement::{CellId, Cells, Destination};
 use tidemark_protocol::{DatabaseId, Failure, RequestId, headers};
 use tracing::warn;
 
@@ -43,13 +43,10 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
         let wanted = asked.cell;
         let (create, node) = (&asked.validate()?, &gateway.node);
         let route = gateway.route_to(choose_cell(&gateway, &head, create, wanted, &options).await?);
-        let directory = &gateway.directory;
+        let gateway = &*gateway;
         let work = |request| async move {
-            if let Some(cell) = wanted.filter(|cell| *cell != directory.own()) {
-                return Err(invalid_property(
-                    "cell",
-                    format!("the cluster has no cell {cell}"),
-                ));
+            if let Some(cell) = wanted.filter(|cell| *cell != gateway.directory.own()) {
+                return Err(refusal_of(gateway, create, cell));
             }
             let create = CreateDatabase {
                 request,
@@ -86,7 +83,7 @@ async fn choose_cell(
     };
     // The node that the client asked has chosen, if it knows of cells yet.
     if options.forwarded && head.headers.contains_key(headers::CELL) {
-        return Ok(cell.unwrap_or(cells.own));
+        return Ok(cells.own);
     }
     gateway.node.may_create(&create.name)?;
     let hint = create.primary_location_hint.as_ref();
@@ -107,8 +104,30 @@ async fn choose_cell(
     }
     let (wanted, near) = (Destination { region, cell }, Some(&gateway.region));
     let jurisdiction = create.jurisdiction.as_deref();
-    let chosen = cells.choose(&create.name, jurisdiction, &wanted, near, &gateway.regions)?;
-    Ok(chosen.id)
+    match cells.choose(&create.name, jurisdiction, &wanted, near, &gateway.regions) {
+        Ok(chosen) => Ok(chosen.id),
+        // The cell may have taken an earlier try before it was drained. The home has that answer.
+        Err(_) if options.request.is_some() && cell.is_some_and(|it| it != CellId::HOME) => {
+            Ok(CellId::HOME)
+        }
+        Err(refusal) => Err(refusal),
+    }
+}
+
+/// Says why the cell that a request names does not take a new database.
+fn refusal_of(gateway: &Gateway, create: &CreateDatabase, cell: CellId) -> Failure {
+    let wanted = Destination {
+        region: None,
+        cell: Some(cell),
+    };
+    let (name, jurisdiction) = (&create.name, create.jurisdiction.as_deref());
+    let refuse = |cells: &Cells| {
+        cells
+            .choose(name, jurisdiction, &wanted, None, &gateway.regions)
+            .err()
+    };
+    let refusal = gateway.directory.cells().as_deref().and_then(refuse);
+    refusal.unwrap_or_else(|| invalid_property("cell", format!("the cluster has no cell {cell}")))
 }
 
 pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request) -> Response {

@@ -154,7 +154,7 @@ pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Reques
 pub(super) fn restored(restored: Restored) -> Response {
     let (past, previous) = (restored.past, restored.previous);
     let message = if restored.bookmark == previous {
-        format!("The database is at bookmark {past} already: nothing was changed.")
+        format!("The database has this state already, at bookmark {previous}: nothing was changed.")
     } else {
         format!(
             "The database was restored to bookmark {past}. To undo this, restore bookmark {previous}."
