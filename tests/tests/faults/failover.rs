@@ -169,11 +169,12 @@ async fn clients_of_other_nodes_write_again_soon_whatever_becomes_of_the_leader(
             let there = attempts
                 .iter()
                 .filter(|attempt| attempt.node == node.name());
-            let failed = there.filter(|attempt| attempt.failure.is_some()).count();
-            eprintln!("round {round}, {fate:?}, {role}: {silence:?}, {failed} failed");
+            let failed: Vec<_> = there.filter(|attempt| attempt.failure.is_some()).collect();
+            let count = failed.len();
+            eprintln!("round {round}, {fate:?}, {role}: {silence:?}, {count} failed");
             assert!(silence < SILENCE_MAX, "{silence:?}");
             // A follower that is elected cannot ask itself for what the leader may have done.
-            assert!(failed == 0 || role == "follower", "{failed} failed");
+            assert!(failed.is_empty() || role == "follower", "{failed:#?}");
             silences.entry((fate, role)).or_default().push(silence);
         }
     }
