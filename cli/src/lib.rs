@@ -4,13 +4,11 @@
 //! |---|---|
 //! | `commands` | the subcommands |
 //! | `shell` | `tidemark shell` |
-//! | `convert` | conversions between SQL and CSV, JSON or SQLite files |
 //!
 //! This is a library so that the end-to-end tests run the same program. `src/main.rs` only calls [`main`].
 
 mod access;
 mod commands;
-mod convert;
 mod help;
 #[cfg(test)]
 mod manual_tests;

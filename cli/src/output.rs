@@ -5,6 +5,7 @@ pub(crate) mod fit;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use tidemark_client::DatabaseInfo;
+pub(crate) use tidemark_convert::counted;
 
 pub(crate) use self::fit::fitted;
 
@@ -29,14 +30,6 @@ pub(crate) fn blank_table() -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
     table
-}
-
-/// `1 row`, `2 rows`.
-pub(crate) fn counted(count: u64, of: &str) -> String {
-    match count {
-        1 => format!("1 {of}"),
-        count => format!("{count} {of}s"),
-    }
 }
 
 /// The warning for a double-quoted word that SQLite took for a string.

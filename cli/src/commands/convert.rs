@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, setrlimit};
+use tidemark_convert::{Table, from_sql, to_sql};
 use tidemark_engine::bound_statement_memory;
 use tidemark_protocol::convert::{Conversion, Converted, INPUT, JOB, Job, OUTPUT};
-
-use crate::convert::{Table, from_sql, to_sql};
 
 /// Memory of the one statement that runs.
 const STATEMENT_BYTES_MAX: u64 = 128 << 20;
@@ -36,6 +35,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
                 input,
                 Table::of(columns).as_ref(),
                 allowed,
+                || (),
             )?;
             script.file.persist(OUTPUT)?;
             script.converted

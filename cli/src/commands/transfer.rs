@@ -11,13 +11,13 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use tidemark_client::Client;
 use tidemark_client::FailureKind::{Forbidden, NoDatabase};
+use tidemark_convert::ScriptFile;
 
 pub(crate) use self::export::{Args as ExportArgs, Destination, dump, export_to, run as export};
 pub(crate) use self::import::{Args as ImportArgs, import_file, import_sql, run as import};
 pub(crate) use self::remote::Refused;
 use self::remote::Remote;
 use crate::access::{NodeArgs, Nodes};
-use crate::convert::ScriptFile;
 use crate::output::named;
 
 /// How long a query of the schema may take.

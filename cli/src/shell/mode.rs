@@ -7,10 +7,10 @@ use std::vec::IntoIter;
 use anyhow::bail;
 use clap::ValueEnum;
 use tidemark_client::{AnswerStream, Value};
+use tidemark_convert::{RowFormat, RowWriter};
 
 use super::interrupt::Interrupt;
 use super::{layout, render};
-use crate::convert::{RowFormat, RowWriter};
 use crate::output;
 use crate::terminal;
 

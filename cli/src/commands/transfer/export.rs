@@ -9,6 +9,7 @@ use clap::Parser;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use tempfile::{NamedTempFile, TempDir};
+use tidemark_convert::{Format, from_sql};
 use tidemark_protocol::Moment;
 use tidemark_protocol::convert::{FileFormat, OutputFile, unpacked_name};
 use tidemark_protocol::dump::DumpOptions;
@@ -16,7 +17,6 @@ use tokio::task::spawn_blocking;
 
 use super::remote::Wanted;
 use super::{Endpoint, Target};
-use crate::convert::{Format, from_sql};
 use crate::progress::Progress;
 use crate::terminal::{self, note};
 
@@ -202,7 +202,9 @@ pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow:
             tables: args.tables,
             escape_formulas: args.escape_formulas,
         };
+        let writing = Progress::spinner("writing");
         let (made, notes) = from_sql(&sql, &output, work.path())?;
+        drop(writing);
         let made = compress(made, args.output.as_deref()).context("compress the export")?;
         deliver(&made, args.output.as_deref())?;
         for note in notes {

@@ -3,13 +3,14 @@
 use std::path::Path;
 
 use anyhow::Context as _;
+use tidemark_convert::{Source, Table, to_sql};
 use tidemark_protocol::FailureKind;
 use tidemark_protocol::convert::{Allowed, COLUMNS, ColumnRow};
 use tokio::task::spawn_blocking;
 
 use super::remote::{OutcomeUnknown, Refused};
 use super::{Endpoint, Target};
-use crate::convert::{Source, Table, to_sql};
+use crate::progress::Progress;
 use crate::terminal::note;
 
 /// Has a row if the table `?1` is STRICT.
@@ -85,7 +86,9 @@ async fn import_as(
         table.is_strict = !found.context("read the schema")?.rows.is_empty();
     }
     let file = args.clone();
-    let script = spawn_blocking(move || to_sql(&file, &file.file, known.as_ref(), Allowed::ALL));
+    let reading = || Progress::spinner("reading");
+    let script =
+        spawn_blocking(move || to_sql(&file, &file.file, known.as_ref(), Allowed::ALL, reading));
     let script = script.await?.with_context(|| source.to_owned())?;
     for note in &script.converted.notes {
         note!("{note}");

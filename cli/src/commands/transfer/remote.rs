@@ -14,6 +14,7 @@ use tidemark_client::{
     ExportFrom, ExportRequest, ImportRequest, JobReport, JobStatus, NodeClient, NodeError,
     RequestId,
 };
+use tidemark_convert::ScriptFile;
 use tidemark_host::SystemClock;
 use tidemark_protocol::Bookmark;
 use tidemark_protocol::dump::DumpOptions;
@@ -21,7 +22,6 @@ use tidemark_protocol::env::Clock as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::access::Access;
-use crate::convert::ScriptFile;
 use crate::output::double_quoted_string;
 use crate::progress::Progress;
 use crate::terminal::note;

@@ -7,11 +7,11 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use clap::error::ErrorKind;
 use tidemark_client::SessionStart;
+use tidemark_convert::Source;
 use tidemark_protocol::dump::{EndCheck, cut_off_warning};
 
 use super::{Form, Interpreter};
 use crate::commands::transfer::{self, Destination, Endpoint};
-use crate::convert::Source;
 use crate::terminal::note;
 
 /// The longest file that `.read` takes. It is held in memory.

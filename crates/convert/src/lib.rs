@@ -26,15 +26,15 @@ use std::path::Path;
 
 use clap::ValueEnum;
 
-pub(crate) use self::from_sql::from_sql;
-pub(crate) use self::row_writer::{RowFormat, RowWriter};
-pub(crate) use self::script::ScriptFile;
-pub(crate) use self::source::{Source, to_sql};
-pub(crate) use self::table::Table;
+pub use self::from_sql::from_sql;
+pub use self::row_writer::{RowFormat, RowWriter};
+pub use self::script::ScriptFile;
+pub use self::source::{Source, to_sql};
+pub use self::table::Table;
 
 /// What a file holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum Format {
+pub enum Format {
     /// SQL, such as a `.dump` of sqlite3
     Sql,
     /// A SQLite database file
@@ -47,7 +47,7 @@ pub(crate) enum Format {
 
 impl Format {
     /// By the end of the file's name, if that says it.
-    pub(crate) fn of_name(path: &Path) -> Option<Self> {
+    pub fn of_name(path: &Path) -> Option<Self> {
         let end = path.extension()?.to_str()?.to_ascii_lowercase();
         match end.as_str() {
             "sql" | "dump" => Some(Self::Sql),
@@ -56,6 +56,14 @@ impl Format {
             "json" | "jsonl" | "ndjson" => Some(Self::Json),
             _ => None,
         }
+    }
+}
+
+/// `1 row`, `2 rows`.
+pub fn counted(count: u64, of: &str) -> String {
+    match count {
+        1 => format!("1 {of}"),
+        count => format!("{count} {of}s"),
     }
 }
 

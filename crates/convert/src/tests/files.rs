@@ -5,7 +5,7 @@ use std::io::Write as _;
 use tidemark_protocol::convert::{Allowed, SQLITE_MAGIC};
 
 use super::harness::{reads, refuses};
-use crate::convert::input;
+use crate::input;
 
 const PEOPLE: &str = "id:1,name:'Ann' id:2,name:'Bob'";
 

@@ -9,15 +9,13 @@ use tidemark_protocol::convert::{FileFormat, OutputFile};
 use tidemark_protocol::dump::quoted;
 
 use super::{RowFormat, RowWriter};
-use crate::progress::Progress;
 
 /// Writes the SQL of an export in another format, into the folder `work`. Returns the file, and notes for the user. Blocks.
-pub(crate) fn from_sql(
+pub fn from_sql(
     sql: &Path,
     output: &OutputFile,
     work: &Path,
 ) -> anyhow::Result<(PathBuf, Vec<String>)> {
-    let _writing = Progress::spinner("writing");
     let form = match output.format {
         FileFormat::Sql => return Ok((sql.to_owned(), Vec::new())),
         FileFormat::Sqlite => return built(sql, work).map(|_| (work.join(BUILT), Vec::new())),

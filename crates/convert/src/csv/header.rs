@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use anyhow::{Context as _, bail};
 
 use super::survey::Survey;
-use crate::convert::options::RowOptions;
-use crate::convert::script::Script;
-use crate::convert::table::{Column, Table, tidy_name};
+use crate::options::RowOptions;
+use crate::script::Script;
+use crate::table::{Column, Table, tidy_name};
 
 /// Returns the column for each name, or `None` where the cells are left out. Missing and repeated names are made up.
 pub(super) fn columns(

@@ -8,11 +8,11 @@ use anyhow::bail;
 
 use super::rows::{Cell, Dialect, QuoteError, Row, Rows};
 use super::{drawn, quotes};
-use crate::convert::options::RowOptions;
-use crate::convert::row_writer::{looks_like_a_table, needs_quotes};
-use crate::convert::script::Script;
-use crate::convert::shown;
-use crate::convert::table::Table;
+use crate::options::RowOptions;
+use crate::row_writer::{looks_like_a_table, needs_quotes};
+use crate::script::Script;
+use crate::shown;
+use crate::table::Table;
 
 /// The delimiters that are detected. Of two that fit equally well the first wins, since it is rarer inside cells.
 const DELIMITERS: [u8; 4] = *b"\t;,|";

@@ -27,7 +27,7 @@ use super::row_writer::needs_quotes;
 use super::script::Script;
 use super::shown;
 use super::table::{Affinity, COLUMNS_MAX, Column, Insert, Table, create};
-use crate::output::counted;
+use crate::counted;
 
 /// Words with which spreadsheets begin a row of sums.
 const TOTALS: [&str; 8] = [

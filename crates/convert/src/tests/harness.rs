@@ -9,7 +9,7 @@ use tidemark_engine::SqliteFile;
 use tidemark_protocol::convert::{Allowed, COLUMNS};
 use tidemark_protocol::dump::DumpOptions;
 
-use crate::convert::{RowFormat, RowWriter, Source, Table, to_sql};
+use crate::{RowFormat, RowWriter, Source, Table, to_sql};
 
 pub(super) struct Database {
     file: SqliteFile,
@@ -74,6 +74,7 @@ pub(super) fn import(
         file.path(),
         known.as_ref(),
         Allowed::ALL,
+        || (),
     )?;
     sql += &fs::read_to_string(&script.file)?;
     Ok((Database::new(&sql)?, script.converted.notes.join("\n")))

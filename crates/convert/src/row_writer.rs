@@ -2,17 +2,17 @@
 
 use std::io::{self, Write};
 
-use tidemark_client::{ExactJson, Value};
-use tidemark_protocol::ValueRef;
+use tidemark_protocol::exact_json::ExactJson;
 use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStatistics};
+use tidemark_protocol::{Value, ValueRef};
 
 use super::number::Number;
 use super::table::Affinity;
-use crate::output::counted;
+use crate::counted;
 
 /// The form of a table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RowFormat {
+pub enum RowFormat {
     Csv,
     /// CSV with tabs between the cells.
     Tsv,
@@ -33,7 +33,8 @@ impl RowFormat {
 }
 
 /// Writes the rows of one query.
-pub(crate) struct RowWriter<W> {
+#[derive(Debug)]
+pub struct RowWriter<W> {
     out: W,
     form: RowFormat,
     names: Vec<String>,
@@ -53,7 +54,7 @@ pub(crate) struct RowWriter<W> {
 }
 
 impl<W: Write> RowWriter<W> {
-    pub(crate) fn new(out: W, form: RowFormat) -> Self {
+    pub fn new(out: W, form: RowFormat) -> Self {
         Self {
             out,
             form,
@@ -72,7 +73,7 @@ impl<W: Write> RowWriter<W> {
     }
 
     /// Sets whether texts of CSV that a spreadsheet would run get an apostrophe in front.
-    pub(crate) fn escape_formulas(self, escapes_formulas: bool) -> Self {
+    pub fn escape_formulas(self, escapes_formulas: bool) -> Self {
         Self {
             escapes_formulas,
             ..self
@@ -88,7 +89,7 @@ impl<W: Write> RowWriter<W> {
     }
 
     /// Returns a note for the user if a spreadsheet would run any of the cells so far.
-    pub(crate) fn formula_note(&self) -> Option<String> {
+    pub fn formula_note(&self) -> Option<String> {
         let cells = counted(self.formulas, "cell");
         (self.formulas > 0).then(|| match self.escapes_formulas {
             true => {
@@ -113,7 +114,7 @@ impl<W: Write> RowWriter<W> {
     }
 
     /// Names the columns, before the first row.
-    pub(crate) fn begin(&mut self, names: Vec<String>) -> io::Result<()> {
+    pub fn begin(&mut self, names: Vec<String>) -> io::Result<()> {
         self.names = names;
         if self.form.is_json() {
             return Ok(());
@@ -129,7 +130,7 @@ impl<W: Write> RowWriter<W> {
     }
 
     /// Writes a row, a value per column.
-    pub(crate) fn row(&mut self, values: &[Value]) -> io::Result<()> {
+    pub fn row(&mut self, values: &[Value]) -> io::Result<()> {
         let (before, after): (&[u8], &[u8]) = match self.form {
             RowFormat::Csv | RowFormat::Tsv => (b"", b"\n"),
             RowFormat::JsonLines => (b"{", b"}\n"),
@@ -162,11 +163,11 @@ impl<W: Write> RowWriter<W> {
     }
 
     /// Returns the output.
-    pub(crate) fn out(&mut self) -> &mut W {
+    pub fn out(&mut self) -> &mut W {
         &mut self.out
     }
 
-    pub(crate) fn finish(mut self) -> io::Result<u64> {
+    pub fn finish(mut self) -> io::Result<u64> {
         if let Some(error) = self.failed {
             return Err(error);
         }

@@ -51,13 +51,13 @@ pub(super) struct Column {
 
 /// A table that is there.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Table {
+pub struct Table {
     pub(super) name: String,
     pub(super) columns: Vec<Column>,
     /// Whether a row may refer to one that comes later in the file.
     pub(super) refers_to_itself: bool,
     /// Whether it is STRICT, so that its numeric columns hold no texts.
-    pub(crate) is_strict: bool,
+    pub is_strict: bool,
 }
 
 impl Affinity {
@@ -141,7 +141,7 @@ impl Table {
     }
 
     /// The table that these rows describe. `None`: there is no such table.
-    pub(crate) fn of(rows: Vec<ColumnRow>) -> Option<Self> {
+    pub fn of(rows: Vec<ColumnRow>) -> Option<Self> {
         let first = rows.first()?;
         let column = |row: ColumnRow| Column {
             is_required: row.is_required == 1,

@@ -6,10 +6,10 @@ use anyhow::bail;
 
 use super::rows::Cell;
 use super::value::{hex_digits, is_null_word, is_quoted_word};
-use crate::convert::number::{Number, infinity, is_digits, with_point};
-use crate::convert::options::RowOptions;
-use crate::convert::shown;
-use crate::convert::table::{Affinity, Column};
+use crate::number::{Number, infinity, is_digits, with_point};
+use crate::options::RowOptions;
+use crate::shown;
+use crate::table::{Affinity, Column};
 
 /// What the cells of a column have in common.
 #[derive(Clone, Debug, Default)]

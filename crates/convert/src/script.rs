@@ -18,15 +18,16 @@ pub(super) struct Script {
 }
 
 /// A finished script.
-pub(crate) struct ScriptFile {
-    pub(crate) file: NamedTempFile,
-    pub(crate) md5: String,
-    pub(crate) bytes: u64,
-    pub(crate) converted: Converted,
+#[derive(Debug)]
+pub struct ScriptFile {
+    pub file: NamedTempFile,
+    pub md5: String,
+    pub bytes: u64,
+    pub converted: Converted,
 }
 
 impl ScriptFile {
-    pub(crate) fn of_sql(sql: &str) -> anyhow::Result<Self> {
+    pub fn of_sql(sql: &str) -> anyhow::Result<Self> {
         let mut script = Script::new()?;
         script.write(sql.as_bytes())?;
         script.finish()

@@ -7,9 +7,9 @@ use tidemark_protocol::convert::{FileFormat, OutputFile};
 use tidemark_protocol::{ValueRef, dump};
 
 use super::harness::{Database, import, refuses};
-use crate::convert::options::RowOptions;
-use crate::convert::script::Script;
-use crate::convert::{csv, from_sql, json, sql};
+use crate::options::RowOptions;
+use crate::script::Script;
+use crate::{csv, from_sql, json, sql};
 
 const ALL: &str = "SELECT * FROM t";
 const PIECES: [&str; 26] = [

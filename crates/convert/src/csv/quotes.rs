@@ -7,9 +7,9 @@ use anyhow::bail;
 
 use super::rows::{Cell, Dialect, Row, Rows};
 use super::value::exported_number;
-use crate::convert::row_writer::needs_quotes;
-use crate::convert::script::Script;
-use crate::convert::table::Table;
+use crate::row_writer::needs_quotes;
+use crate::script::Script;
+use crate::table::Table;
 
 /// Returns whether quotation marks enclose the cells of these rows. The first row is the header.
 pub(super) fn enclose_cells(

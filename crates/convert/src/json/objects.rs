@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::convert::shown;
+use crate::shown;
 
 /// Cloudflare's API has the rows in `results` of each `result`.
 const ANSWERS_NESTED_MAX: usize = 2;

@@ -4,11 +4,11 @@ use anyhow::bail;
 use tidemark_protocol::{ValueRef, dump};
 
 use super::rows::Cell;
-use crate::convert::number::{Number, infinity, with_point};
-use crate::convert::options::RowOptions;
-use crate::convert::script::text as quote;
-use crate::convert::shown;
-use crate::convert::table::{Affinity, Column};
+use crate::number::{Number, infinity, with_point};
+use crate::options::RowOptions;
+use crate::script::text as quote;
+use crate::shown;
+use crate::table::{Affinity, Column};
 
 /// Whether the column is left out of the row's INSERT, so that it gets its default.
 pub(super) fn takes_default(cell: &Cell<'_>, column: &Column, options: &RowOptions) -> bool {

@@ -15,15 +15,14 @@ use super::options::{RowOptions, delimiter};
 use super::script::{Script, ScriptFile};
 use super::table::Table;
 use super::{Format, csv, encoding, json, sql};
-use crate::output::counted;
-use crate::progress::Progress;
+use crate::counted;
 
 /// A file, and what is to be known about it.
 #[derive(clap::Args, Clone, Debug)]
-pub(crate) struct Source {
+pub struct Source {
     /// File to import, perhaps compressed with gzip or zstd; `-` for standard input
     #[arg(value_name = "FILE")]
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
 
     /// What the file holds [default: what its name or its content says]
     #[arg(long, value_enum)]
@@ -43,7 +42,7 @@ pub(crate) struct Source {
 
 impl Source {
     /// Whether it comes from standard input.
-    pub(crate) fn is_stdin(&self) -> bool {
+    pub fn is_stdin(&self) -> bool {
         [STDIN, "/dev/stdin", "/dev/fd/0"]
             .iter()
             .any(|name| self.file == Path::new(name))
@@ -67,12 +66,12 @@ impl Source {
     }
 
     /// The table for rows of CSV or JSON.
-    pub(crate) fn table(&self) -> String {
+    pub fn table(&self) -> String {
         table_for(&self.file, self.table.as_deref())
     }
 
     /// As typed in the shell: like the words of `tidemark import`, or with the table behind the file.
-    pub(crate) fn parse_words(words: &[String]) -> Result<Self, clap::Error> {
+    pub fn parse_words(words: &[String]) -> Result<Self, clap::Error> {
         #[derive(Parser, Debug)]
         #[command(name = ".import", no_binary_name = true)]
         struct Command {
@@ -134,16 +133,18 @@ impl TryFrom<SourceFile> for Source {
 }
 
 /// The file at `path` as SQL. `known` is the table that rows would go to, if it exists. Blocks.
-pub(crate) fn to_sql(
+/// What `show_progress` returns is kept until the work ends.
+pub fn to_sql<P>(
     args: &Source,
     path: &Path,
     known: Option<&Table>,
     allowed: Allowed,
+    show_progress: fn() -> P,
 ) -> anyhow::Result<ScriptFile> {
     // The user may be typing the input.
-    let reading = (!args.is_stdin()).then(|| Progress::spinner("reading"));
+    let reading = (!args.is_stdin()).then(show_progress);
     let input = input::read(path, allowed)?;
-    let _reading = reading.unwrap_or_else(|| Progress::spinner("reading"));
+    let _reading = reading.unwrap_or_else(show_progress);
     let script = match input {
         Input::Text(bytes) => return from_text(args, &bytes, known),
         Input::Sqlite | Input::SqliteCopy(_)
