@@ -14,7 +14,6 @@ pub(crate) mod login;
 pub(crate) mod migrations;
 mod private_file;
 pub(crate) mod recover;
-pub(crate) mod restore;
 pub(crate) mod serve;
 pub(crate) mod token;
 pub(crate) mod transfer;

@@ -26,7 +26,7 @@ use tidemark_protocol::node::Role;
 pub use crate::access::use_configuration_folder;
 use crate::commands::{
     audit, cell, cells, changes, cluster, completions, db, dev, health, login, migrations, recover,
-    restore, serve, token, transfer, verify, wan,
+    serve, token, transfer, verify, wan,
 };
 use crate::progress::during;
 use crate::terminal::note;
@@ -79,7 +79,7 @@ enum Command {
     /// Compare the copies of running nodes, or check the files of a stopped one
     Verify(verify::Args),
     /// Rebuild a cluster or SQLite files from a backup (see also `db restore`)
-    Restore(restore::Args),
+    Restore(recover::RestoreArgs),
     /// Rebuild a lost cluster from its remaining disks and backups
     Recover(recover::Args),
     /// Create and revoke access tokens
@@ -107,7 +107,7 @@ pub fn main() -> ExitCode {
             if let Some(hint) = access::hint(&error) {
                 note!("{hint}");
             }
-            if error.is::<verify::Unread>() {
+            if error.is::<tidemark_recovery::verify::Unread>() {
                 return ExitCode::from(EXIT_UNREAD);
             }
             ExitCode::FAILURE
@@ -139,7 +139,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Changes(args)) => changes::run(args).await,
             Some(Command::Convert) => commands::convert::run(),
             Some(Command::Verify(args)) => during("verifying", verify::run(args)).await,
-            Some(Command::Restore(args)) => during("restoring", restore::run(args)).await,
+            Some(Command::Restore(args)) => during("restoring", recover::run_restore(args)).await,
             Some(Command::Recover(args)) => during("recovering", recover::run(args)).await,
             Some(Command::Token(args)) => during("waiting for the node", token::run(args)).await,
             Some(Command::Audit(args)) => during("reading the audit trail", audit::run(args)).await,

@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal as _, Write};
 use std::sync::LazyLock;
 
 use tidemark_protocol::terminal::{reorders_text, steers_terminal};
+use tidemark_recovery::Output;
 
 use crate::progress;
 
@@ -18,6 +19,12 @@ macro_rules! note {
     };
 }
 pub(crate) use note;
+
+/// Prints what a recovery or a repair reports.
+pub(crate) const OUTPUT: Output = Output {
+    report: |text| stdout().write_fmt(text),
+    note: print_note,
+};
 
 pub(crate) fn print_note(text: fmt::Arguments<'_>) {
     // Messages are escaped in a pipe too: they are for people, and often reach a terminal through a log.

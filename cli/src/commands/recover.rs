@@ -1,42 +1,16 @@
-//! `tidemark recover`: finds the newest state of every database in whatever is left of a cluster, and makes a cell of these.
-//! `tidemark restore` runs on the same code.
-//!
-//! 1. [`source`] opens the directories of voters and replicas, folders of histories, and backups. It only reads them.
-//! 2. [`surviving_copies`] tells clusters apart by their catalogues, and merges the logs of the voters. [`cells`] leaves out
-//!    what belongs to other cells.
-//! 3. For each database, [`evidence`] lists what the sources have: whole states, the transactions between states, and positions
-//!    that are only mentioned.
-//! 4. [`rebuild`] begins at a whole state and applies transactions from any source. Each state must give the checksum of its position.
-//! 5. [`losses`] compares the result with the newest position that is mentioned, and judges damage that may hide a later one.
-//!    [`forks`] finds sources that contradict each other, and [`uncatalogued`] databases that the catalogue lacks. [`ends`] says up
-//!    to which time the sources would reveal a missing piece.
-//! 6. [`new_cell`] prints the result, and fills the data directory of a new node.
-
-mod cells;
-mod ends;
-mod evidence;
-mod forks;
-mod losses;
-mod new_cell;
-mod rebuild;
-mod source;
-mod surviving_copies;
-mod uncatalogued;
-mod workspace;
+//! `tidemark recover` makes a cell of the newest states that are left. `tidemark restore` goes back to a moment.
 
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
-use tidemark_protocol::ClusterId;
-use tidemark_protocol::placement::CellId;
+use tidemark_host::SystemClock;
+use tidemark_protocol::Moment;
+use tidemark_protocol::env::Clock as _;
+use tidemark_recovery::{
+    Abandoned, Goal, Options, Recovery, local_folder, make_cell, report, write_files,
+};
 
-pub(crate) use self::evidence::Goal;
-pub(crate) use self::new_cell::{Abandoned, Recovery, make_cell};
-pub(crate) use self::surviving_copies::{Found, Remains};
-use tidemark_server::config::JurisdictionStore;
-
-use self::source::Source;
-use self::workspace::Workspace;
+use crate::terminal::OUTPUT;
 
 /// What is left, and where the new cell begins.
 #[derive(clap::Args, Debug)]
@@ -52,41 +26,6 @@ pub(crate) struct Args {
     options: Options,
 }
 
-/// The flags that `recover` and `restore` share.
-#[derive(clap::Args, Debug)]
-pub(crate) struct Options {
-    /// Continue with the newest states that can be proved, although later writes are missing or may be
-    #[arg(long)]
-    pub(crate) accept_loss: bool,
-    /// Make a cell that can run beside the living cluster: it is a cluster of its own, has no backup, and can never rejoin
-    #[arg(long, requires = "data")]
-    pub(crate) rehearsal: bool,
-    /// Use only the sources of this cluster, if they are of several
-    #[arg(long, value_name = "ID")]
-    cluster_id: Option<ClusterId>,
-    /// Use only what the sources have of this cell, if they are of several
-    #[arg(long, value_name = "NUMBER")]
-    cell: Option<CellId>,
-    /// Leave out the sources of cells that began after this epoch, and give up their writes. This undoes an earlier restore
-    #[arg(long, value_name = "NUMBER")]
-    epoch: Option<u32>,
-    /// Where the copy of a jurisdiction's databases is, as in the node's configuration, such as eu=s3://BUCKET/PREFIX (repeat it,
-    /// or separate by commas)
-    #[arg(
-        long,
-        env = "TIDEMARK_ARCHIVE_JURISDICTION",
-        value_name = "NAME=URL",
-        value_delimiter = ','
-    )]
-    archive_jurisdiction: Vec<JurisdictionStore>,
-    /// File of the keys that encrypt the copy, as in the node's --archive-key
-    #[arg(long, env = "TIDEMARK_ARCHIVE_KEY", value_name = "FILE")]
-    archive_key: Option<PathBuf>,
-    /// File with authorities in PEM that the store's certificate may be from, beside those of the system and of AWS_CA_BUNDLE
-    #[arg(long, env = "TIDEMARK_TLS_CA", value_name = "FILE")]
-    tls_ca: Option<PathBuf>,
-}
-
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     tokio::task::spawn_blocking(move || recover(&args))
         .await
@@ -99,14 +38,15 @@ fn recover(args: &Args) -> anyhow::Result<()> {
         options: &args.options,
         goal: Goal::Newest,
         abandoned: Abandoned::IsLoss,
+        output: OUTPUT,
     };
     let Some(data) = &args.data else {
-        return new_cell::report(recovery);
+        return report(recovery);
     };
     let target = std::path::absolute(data).context("find the current directory")?;
     let above = target.ancestors().find_map(|path| path.canonicalize().ok());
     for source in &args.sources {
-        let folder = source::local_folder(source).and_then(|path| path.canonicalize().ok());
+        let folder = local_folder(source).and_then(|path| path.canonicalize().ok());
         let is_inside = above.as_ref().zip(folder);
         ensure!(
             !is_inside.is_some_and(|(above, folder)| above.starts_with(folder)),
@@ -116,4 +56,54 @@ fn recover(args: &Args) -> anyhow::Result<()> {
         );
     }
     make_cell(recovery, data)
+}
+
+/// What is wanted.
+#[derive(clap::Args, Debug)]
+pub(crate) struct RestoreArgs {
+    /// Folder of a node's history (by default `archive` in its data directory), its backup as in the node's --archive
+    /// (s3://BUCKET/PREFIX, file:///FOLDER), or a node's data directory. Repeat it for more
+    #[arg(long, value_name = "DIR", required = true)]
+    from: Vec<PathBuf>,
+    /// Without --database: data directory of a new node, which begins a cluster with all databases. With it: folder for the
+    /// SQLite files. Made if it is not there
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// State to go back to: '5m ago', '2026-12-26 09:46', or, with one database, a bookmark or its short form
+    /// [default: the newest state there is]
+    #[arg(long, value_name = "MOMENT", value_parser = crate::moment::parse)]
+    at: Option<Moment>,
+    /// Database to write as an SQLite file, by name or UUID; repeat it for more [default: a cluster of all of them]
+    #[arg(long, value_name = "NAME")]
+    database: Vec<String>,
+    #[command(flatten)]
+    options: Options,
+}
+
+pub(crate) async fn run_restore(args: RestoreArgs) -> anyhow::Result<()> {
+    tokio::task::spawn_blocking(move || restore(&args))
+        .await
+        .context("restoring")?
+}
+
+fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
+    // A bookmark is of a database that the newest catalogue knows by its name.
+    let time_ms = args.at.and_then(|at| at.time_ms(SystemClock.unix_ms()));
+    let goal = time_ms.map_or(Goal::Newest, Goal::Time);
+    ensure!(
+        args.at.is_none() || time_ms.is_some() || args.database.len() == 1,
+        "a bookmark is of one database: name it with --database"
+    );
+    let (options, data) = (&args.options, &args.data);
+    let recovery = Recovery {
+        given: &args.from,
+        options,
+        goal,
+        abandoned: Abandoned::IsNoted,
+        output: OUTPUT,
+    };
+    if args.database.is_empty() {
+        return make_cell(recovery, data);
+    }
+    write_files(recovery, data, &args.database, args.at)
 }

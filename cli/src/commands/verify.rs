@@ -6,15 +6,14 @@
 //!    only what the node believes.
 //! 3. A database that is written to moves meanwhile, so these steps repeat until the deadline.
 //!
-//! With `--data`, the command checks the files of a stopped node instead: see `offline`.
+//! With `--data`, the command checks the files of a stopped node instead: see [`tidemark_recovery::verify`].
 //!
 //! The leader is included. With several cells, each has a catalogue and a leader of its own. A cell whose leader cannot be
 //! checked is an error.
 
 mod cells;
 mod copies;
-mod local_ids;
-mod offline;
+mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -27,11 +26,11 @@ use tidemark_engine::Depth;
 use tidemark_host::Deadline;
 use tidemark_protocol::cluster::ClusterNode;
 use tidemark_protocol::{DatabaseId, NodeId};
+use tidemark_recovery::verify::{self as offline, CATALOGUE, name_to_ask};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::copies::{Copy, Verdict, all_at_one_position, judge};
-pub(crate) use self::offline::Unread;
 use crate::access::{Access, Nodes, TokenArgs};
 use crate::output::{blank_table, fitted};
 use crate::terminal;
@@ -43,8 +42,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const ANSWER_WAIT: Duration = Duration::from_secs(115);
 /// How long one node may take to report its status.
 const STATUS_WAIT: Duration = Duration::from_secs(5);
-/// Name of the catalogue.
-const CATALOGUE: &str = "catalogue";
 
 /// What to verify.
 #[derive(clap::Args, Debug)]
@@ -88,9 +85,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             directory,
             depth: if args.full { Depth::Full } else { Depth::Quick },
             repair: args.repair,
-            access: args.token.access()?,
+            output: terminal::OUTPUT,
         };
-        return offline::run(options).await;
+        let access = args.token.access()?;
+        return offline::run(options, &|url| access.client(url), report::print).await;
     }
     let Nodes { urls, access } = args.token.nodes(&args.urls)?;
     let mut nodes = Vec::new();
@@ -280,14 +278,6 @@ async fn add_leader(
         return Ok(());
     }
     Err(why.unwrap_or_else(|| anyhow!("no node knows one")))
-}
-
-/// Returns the name by which nodes are asked for a database. That is its UUID, since a user's database may be called `catalogue`.
-fn name_to_ask(id: DatabaseId) -> String {
-    match id {
-        DatabaseId::CATALOGUE => CATALOGUE.to_owned(),
-        other => other.to_string(),
-    }
 }
 
 /// A UUID, and for a catalogue or a copy without a name the cell.

@@ -10,7 +10,7 @@ use tidemark_host::timestamp;
 use tidemark_protocol::render::RowCollector;
 use tidemark_protocol::{DatabaseId, Seq, ShortBookmark};
 
-use crate::commands::recover::{Goal, Remains};
+use crate::{Goal, Remains};
 
 const READ_WAIT: Duration = Duration::from_secs(60);
 

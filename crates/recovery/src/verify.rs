@@ -14,23 +14,24 @@
 //! sound and no older. The damaged files stay until they are replaced. A voter's log is never repaired, because a voter that lost
 //! a part of it has forgotten its promises. Such a voter must be replaced (`--join --replace`).
 
+mod local_ids;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tidemark_client::{NodeStatus, Role};
+use tidemark_client::{ClientBuilder, NodeStatus, Role};
 use tidemark_consensus::VoterFiles;
 use tidemark_engine::{Depth, Finding, Inspection, Severity};
 use tidemark_protocol::{DatabaseId, NodeId, Position, Seq};
 use tidemark_server::{Identity, IdleDirectory};
 use tokio::time::timeout;
 
-use crate::access::Access;
-use crate::output::{blank_table, fitted};
-use crate::terminal;
+use crate::Output;
 
+/// Name of the catalogue.
+pub const CATALOGUE: &str = "catalogue";
 /// A node writes these files anew. Without the first, a voter is only less sure where its log ends. A replica fetches the others.
 const REWRITTEN: [&str; 3] = ["log.synced", "settings", "listing"];
 /// Time that another voter has for reading all pages of one database.
@@ -40,32 +41,40 @@ const STATUS_WAIT: Duration = Duration::from_secs(5);
 
 /// The arguments of an offline check.
 #[derive(Debug)]
-pub(super) struct Options<'a> {
-    pub(super) directory: &'a Path,
-    pub(super) depth: Depth,
-    pub(super) repair: bool,
-    pub(super) access: Access,
+pub struct Options<'a> {
+    pub directory: &'a Path,
+    pub depth: Depth,
+    pub repair: bool,
+    pub output: Output,
 }
+
+/// Prepares a client for the node at a URL.
+pub type Connect<'a> = &'a (dyn Fn(&str) -> ClientBuilder + Sync);
 
 /// A file could not be read, so it is not known to be sound.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Unread(String);
+pub struct Unread(String);
 
 /// The results of the inspection.
-struct Inspected {
-    identity: Identity,
+#[derive(Debug)]
+pub struct Inspected {
+    pub identity: Identity,
     /// The log and the other files that only a voter has.
-    voter: Option<VoterFiles>,
+    pub voter: Option<VoterFiles>,
     /// The findings in the files that only a replica has.
     findings: Vec<Finding>,
-    databases: BTreeMap<DatabaseId, Inspection>,
+    pub databases: BTreeMap<DatabaseId, Inspection>,
     /// What the folders are whose names no client knows.
-    local_ids: Vec<String>,
+    pub local_ids: Vec<String>,
 }
 
 /// Inspects, reports, and repairs if asked to. Fails if damage remains.
-pub(super) async fn run(options: Options<'_>) -> anyhow::Result<()> {
+pub async fn run(
+    options: Options<'_>,
+    connect: Connect<'_>,
+    report: fn(&Inspected) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let shown = options.directory.display();
     let unseen = || Unread(format!("'{shown}' was not looked at"));
     let locked = IdleDirectory::take(options.directory).with_context(unseen)?;
@@ -85,7 +94,7 @@ pub(super) async fn run(options: Options<'_>) -> anyhow::Result<()> {
         return Ok(());
     }
     if options.repair {
-        repair(&options, &seen).await?;
+        repair(&options, &seen, connect).await?;
     } else if damaged > 0 {
         bail!("'{shown}' is damaged: {damaged} findings");
     }
@@ -96,7 +105,7 @@ pub(super) async fn run(options: Options<'_>) -> anyhow::Result<()> {
 }
 
 impl Inspected {
-    fn all(&self) -> impl Iterator<Item = &Finding> {
+    pub fn all(&self) -> impl Iterator<Item = &Finding> {
         let of_voter = self.voter.iter().flat_map(|voter| &voter.findings);
         let of_databases = self.databases.values().flat_map(|seen| &seen.findings);
         of_voter.chain(&self.findings).chain(of_databases)
@@ -148,7 +157,7 @@ fn inspect(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result
             .all(|it| it.severity == Severity::Unfinished)
     });
     // The verdict does not depend on these lines, and a new node has no catalogue yet.
-    let local_ids = sound.and_then(|_| super::local_ids::explain(&root).ok());
+    let local_ids = sound.and_then(|_| local_ids::explain(&root).ok());
     Ok(Inspected {
         local_ids: local_ids.unwrap_or_default(),
         identity,
@@ -169,78 +178,12 @@ fn older(path: &Path, position: Option<Position>, durable: Option<&Position>) ->
     (!position.reached(durable)).then(finding)
 }
 
-fn report(seen: &Inspected) -> anyhow::Result<()> {
-    let mut out = terminal::stdout();
-    let mut table = blank_table();
-    table.set_header(["database", "position", "pages", "under the WAL", "sound"]);
-    for (id, database) in &seen.databases {
-        let worst = database
-            .findings
-            .iter()
-            .map(|finding| finding.severity)
-            .max();
-        table.add_row([
-            id.to_string(),
-            database
-                .position
-                .map_or_else(String::new, |position| position.to_string()),
-            database.pages.to_string(),
-            database.covered.to_string(),
-            match worst {
-                None => "yes",
-                Some(Severity::Unfinished) => "yes, but for what a kill leaves",
-                Some(Severity::Unread) => "cannot be read",
-                Some(Severity::Damage) => "NO",
-            }
-            .to_owned(),
-        ]);
-    }
-    writeln!(out, "{}", fitted(table))?;
-    for line in &seen.local_ids {
-        writeln!(out, "{line}")?;
-    }
-    if let Some(voter) = &seen.voter {
-        writeln!(
-            out,
-            "log: {} records, {} bytes",
-            voter.records, voter.log_bytes
-        )?;
-    }
-    for finding in seen.all() {
-        let Finding {
-            severity,
-            path,
-            offset,
-            found,
-            expected,
-        } = finding;
-        let word = match severity {
-            Severity::Unfinished => "unfinished",
-            Severity::Unread => "unread",
-            Severity::Damage => "DAMAGE",
-        };
-        let path = path.display();
-        writeln!(
-            out,
-            "{word}: {path}, byte {offset}: found {found}; expected {expected}"
-        )?;
-    }
-    writeln!(
-        out,
-        "{} of node {}: {} databases, {} findings",
-        match seen.identity.role {
-            Role::Primary => "voter",
-            Role::Replica => "replica",
-        },
-        seen.identity.node,
-        seen.databases.len(),
-        seen.all().count()
-    )?;
-    Ok(())
-}
-
-async fn repair(options: &Options<'_>, seen: &Inspected) -> anyhow::Result<()> {
-    let mut out = terminal::stdout();
+async fn repair(
+    options: &Options<'_>,
+    seen: &Inspected,
+    connect: Connect<'_>,
+) -> anyhow::Result<()> {
+    let out = options.output;
     let of_voter = seen.voter.iter().flat_map(|voter| &voter.findings);
     let own: Vec<_> = of_voter.chain(&seen.findings).collect();
     let damage = own.iter().filter(|f| f.severity == Severity::Damage);
@@ -297,7 +240,7 @@ async fn repair(options: &Options<'_>, seen: &Inspected) -> anyhow::Result<()> {
                 let durable = voter.durable.get(&id).copied();
                 let here = inspection.position.or(inspection.noted);
                 let least = later(here, durable);
-                let holder = holder(voter, id, least, &options.access).await?;
+                let holder = holder(voter, id, least, connect).await?;
                 tidemark_engine::mark_damaged(&directory, "found by tidemark verify")
                     .with_context(|| format!("mark '{}'", directory.display()))?;
                 writeln!(
@@ -338,7 +281,7 @@ async fn holder(
     voter: &VoterFiles,
     id: DatabaseId,
     least: Option<Position>,
-    access: &Access,
+    connect: Connect<'_>,
 ) -> anyhow::Result<String> {
     if voter.others.is_empty() {
         bail!(
@@ -347,7 +290,7 @@ async fn holder(
     }
     let mut refusals = Vec::new();
     for (node, url) in &voter.others {
-        let asked = timeout(PEER_WAIT, has(*node, url, id, least, access)).await;
+        let asked = timeout(PEER_WAIT, has(*node, url, id, least, connect)).await;
         match asked.unwrap_or_else(|_| bail!("no answer in {PEER_WAIT:?}")) {
             Ok(()) => return Ok(url.clone()),
             Err(error) => refusals.push(format!("voter {node} at {url}: {error:#}")),
@@ -365,12 +308,12 @@ async fn has(
     url: &str,
     id: DatabaseId,
     least: Option<Position>,
-    access: &Access,
+    connect: Connect<'_>,
 ) -> anyhow::Result<()> {
-    let client = access.client(url).deadline(PEER_WAIT).build()?;
+    let client = connect(url).deadline(PEER_WAIT).build()?;
     let status = timeout(STATUS_WAIT, client.node_status()).await;
     is_voter(&status.context("no answer")??, node)?;
-    let found = client.verify_database(&super::name_to_ask(id)).await?;
+    let found = client.verify_database(&name_to_ask(id)).await?;
     if !found.intact {
         bail!(
             "its copy is at {} and has checksum {}",
@@ -379,6 +322,14 @@ async fn has(
         );
     }
     covers(found.position, least)
+}
+
+/// Returns the name by which nodes are asked for a database. That is its UUID, since a user's database may be called `catalogue`.
+pub fn name_to_ask(id: DatabaseId) -> String {
+    match id {
+        DatabaseId::CATALOGUE => CATALOGUE.to_owned(),
+        other => other.to_string(),
+    }
 }
 
 /// Checks that the address still belongs to this voter. A voter cannot fetch from a replica.

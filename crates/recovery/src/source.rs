@@ -72,7 +72,7 @@ enum Fetched {
 }
 
 /// The folder of this machine that a source names, if it names one.
-pub(super) fn local_folder(given: &Path) -> Option<&Path> {
+pub fn local_folder(given: &Path) -> Option<&Path> {
     if !BackupStore::is_url(given) {
         return Some(given);
     }

@@ -1,85 +1,45 @@
-//! `tidemark restore`: databases as of some moment, as ordinary SQLite files, or all of them as a cluster. It finds and proves
-//! them as [`crate::commands::recover`] does.
+//! Writes databases as of some moment as ordinary SQLite files.
 //!
 //! It reads files alone: the node that wrote them may run, be stopped, or be lost but for its history. Names are those of the
 //! catalogue at the time that is asked for. The sources are of one cell, and have the states from a database's time there.
 
-mod moves;
-
-use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use tidemark_host::SystemClock;
-use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Moment, Seq};
 
-pub(crate) use self::moves::Moves;
-use crate::commands::recover::{Abandoned, Found, Goal, Options, Recovery, Remains, make_cell};
-use crate::terminal;
+use crate::moves::Moves;
+use crate::{Found, Goal, Recovery, Remains};
 
-/// What is wanted.
-#[derive(clap::Args, Debug)]
-pub(crate) struct Args {
-    /// Folder of a node's history (by default `archive` in its data directory), its backup as in the node's --archive
-    /// (s3://BUCKET/PREFIX, file:///FOLDER), or a node's data directory. Repeat it for more
-    #[arg(long, value_name = "DIR", required = true)]
-    from: Vec<PathBuf>,
-    /// Without --database: data directory of a new node, which begins a cluster with all databases. With it: folder for the
-    /// SQLite files. Made if it is not there
-    #[arg(long, value_name = "DIR")]
-    data: PathBuf,
-    /// State to go back to: '5m ago', '2026-12-26 09:46', or, with one database, a bookmark or its short form
-    /// [default: the newest state there is]
-    #[arg(long, value_name = "MOMENT", value_parser = crate::moment::parse)]
+/// Writes each of `databases` as a SQLite file into the folder `data`. A bookmark in `at` takes the place of the goal.
+pub fn write_files(
+    recovery: Recovery<'_>,
+    data: &Path,
+    databases: &[String],
     at: Option<Moment>,
-    /// Database to write as an SQLite file, by name or UUID; repeat it for more [default: a cluster of all of them]
-    #[arg(long, value_name = "NAME")]
-    database: Vec<String>,
-    #[command(flatten)]
-    options: Options,
-}
-
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    tokio::task::spawn_blocking(move || restore(&args))
-        .await
-        .context("restoring")?
-}
-
-fn restore(args: &Args) -> anyhow::Result<()> {
-    // A bookmark is of a database that the newest catalogue knows by its name.
-    let time_ms = args.at.and_then(|at| at.time_ms(SystemClock.unix_ms()));
-    let goal = time_ms.map_or(Goal::Newest, Goal::Time);
+) -> anyhow::Result<()> {
     ensure!(
-        args.at.is_none() || time_ms.is_some() || args.database.len() == 1,
-        "a bookmark is of one database: name it with --database"
-    );
-    let (options, data) = (&args.options, &args.data);
-    let recovery = Recovery {
-        given: &args.from,
-        options,
-        goal,
-        abandoned: Abandoned::IsNoted,
-    };
-    if args.database.is_empty() {
-        return make_cell(recovery, data);
-    }
-    ensure!(
-        !options.rehearsal,
+        !recovery.options.rehearsal,
         "--rehearsal makes a cell, and --database writes files: leave out one of them"
     );
     std::fs::create_dir_all(data).with_context(|| format!("make '{}'", data.display()))?;
-    recovery.open(data, |remains| write_files(args, remains, goal))
+    recovery.open(data, |remains| {
+        write_each(remains, recovery, data, databases, at)
+    })
 }
 
-/// Writes each database that `args` names as a SQLite file.
-fn write_files(args: &Args, remains: &Remains<'_>, goal: Goal) -> anyhow::Result<()> {
-    let (options, data) = (&args.options, &args.data);
+fn write_each(
+    remains: &Remains<'_>,
+    recovery: Recovery<'_>,
+    data: &Path,
+    databases: &[String],
+    at: Option<Moment>,
+) -> anyhow::Result<()> {
+    let (options, goal, out) = (recovery.options, recovery.goal, recovery.output);
     let (names, catalogue) = remains.catalogue(goal)?;
     let catalogue = catalogue.as_ref();
     let moves = Moves::read(remains).context("read the catalogue's record of moves")?;
-    let mut out = terminal::stdout();
-    for name in &args.database {
+    for name in databases {
         let path = data.join(format!("{name}.db"));
         ensure!(!path.exists(), "'{}' is there already", path.display());
         let (uuid, mut losses) = match resolve(name, remains, &names, catalogue) {
@@ -89,7 +49,7 @@ fn write_files(args: &Args, remains: &Remains<'_>, goal: Goal) -> anyhow::Result
         let draft = remains.workspace.new_path();
         let state =
             |uuid, goal| remains.state(moves.local(uuid, goal)?, catalogue, goal, Some(&draft));
-        let found = match args.at {
+        let found = match at {
             Some(Moment::Bookmark(bookmark)) => {
                 let uuid = owner(bookmark, uuid, catalogue, &moves)?;
                 let wanted = bookmark.claimed();
@@ -132,9 +92,9 @@ fn write_files(args: &Args, remains: &Remains<'_>, goal: Goal) -> anyhow::Result
             writeln!(out, "{name}: MISSING: {loss}")?;
         }
     }
-    let is_exact = matches!(args.at, Some(Moment::Bookmark(_) | Moment::Short(_)));
+    let is_exact = matches!(at, Some(Moment::Bookmark(_) | Moment::Short(_)));
     if let Some(limit) = remains.limit(goal).filter(|_| !is_exact) {
-        terminal::note!("note: {limit}");
+        out.note(format_args!("note: {limit}"));
     }
     Ok(())
 }

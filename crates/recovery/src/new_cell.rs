@@ -5,7 +5,6 @@
 //! start decides that.
 
 use std::collections::{BTreeSet, HashMap};
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,10 +17,9 @@ use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
 
 use super::evidence::{Goal, age, begins_with};
+use super::moves::Moves;
 use super::surviving_copies::install;
-use super::{Found, Options, Remains, Source, Workspace, cells};
-use crate::commands::restore::Moves;
-use crate::terminal::{self, note};
+use super::{Found, Options, Output, Remains, Source, Workspace, cells};
 
 /// Databases that a message names.
 const NAMES_MAX: usize = 10;
@@ -35,7 +33,7 @@ const BEFORE_CELLS: &str = "it is from before other cells joined. It makes a clu
 
 /// How to treat writes that a source has and that an earlier restore left behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Abandoned {
+pub enum Abandoned {
     /// The operator has named that source, and may expect its writes.
     IsLoss,
     /// The backups of earlier cells stay in a store, and are found there without being named.
@@ -44,11 +42,12 @@ pub(crate) enum Abandoned {
 
 /// What a recovery starts from, and which states it looks for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Recovery<'a> {
-    pub(crate) given: &'a [PathBuf],
-    pub(crate) options: &'a Options,
-    pub(crate) goal: Goal,
-    pub(crate) abandoned: Abandoned,
+pub struct Recovery<'a> {
+    pub given: &'a [PathBuf],
+    pub options: &'a Options,
+    pub goal: Goal,
+    pub abandoned: Abandoned,
+    pub output: Output,
 }
 
 impl Recovery<'_> {
@@ -58,23 +57,23 @@ impl Recovery<'_> {
         directory: &Path,
         work: impl FnOnce(&Remains<'_>) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let workspace = Workspace::within(directory)?;
+        let workspace = Workspace::within(directory, self.output)?;
         let mut sources = Source::open_all(self.given, self.options, &workspace)?;
         work(&Remains::begin(&mut sources, self.options, &workspace)?)
     }
 }
 
 /// Prints the state of every database. Fails if anything is missing, unless the operator accepts that.
-pub(super) fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
+pub fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
     recovery.open(&std::env::temp_dir(), |remains| {
         find_all(remains, recovery, None)
     })?;
     let done = "nothing was written: add --data DIR to make a cell of these states";
-    Ok(writeln!(terminal::stdout(), "{done}")?)
+    Ok(writeln!(recovery.output, "{done}")?)
 }
 
 /// Prints the same as [`report`], and makes the data directory of a new cell.
-pub(crate) fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<()> {
+pub fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<()> {
     let in_data = || format!("write to '{}'", data.display());
     std::fs::create_dir_all(data).with_context(in_data)?;
     let mut there = std::fs::read_dir(data).with_context(in_data)?;
@@ -90,19 +89,22 @@ pub(crate) fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<(
     let filled = recovery.open(data, |remains| fill(remains, recovery, data));
     let verdict = filled.inspect_err(|_| {
         if let Err(error) = empty(data) {
-            note!("note: cannot empty '{}' again: {error}", data.display());
+            recovery.output.note(format_args!(
+                "note: cannot empty '{}' again: {error}",
+                data.display()
+            ));
         }
     })?;
     let data = data.display();
     if recovery.options.rehearsal {
         return Ok(writeln!(
-            terminal::stdout(),
+            recovery.output,
             "'{data}' {verdict}. It is a rehearsal: `tidemark primary --data {data}` serves it as a cluster of its own, \
              which reaches no other node and has no backup. Delete it afterwards"
         )?);
     }
     writeln!(
-        terminal::stdout(),
+        recovery.output,
         "'{data}' {verdict}: `tidemark primary --data {data}` begins the cluster again, and other nodes join it"
     )?;
     Ok(())
@@ -188,7 +190,7 @@ fn find_all(
     let all =
         std::iter::once((DatabaseId::CATALOGUE, ("the catalogue".to_owned(), true))).chain(listed);
     let (mut positions, mut lacking) = (HashMap::new(), Vec::new());
-    let mut out = terminal::stdout();
+    let out = recovery.output;
     for (database, (name, is_needed)) in all {
         let found = find(remains, database, &catalogue, goal, target);
         let found = found.with_context(|| format!("recover {name}"))?;

@@ -25,7 +25,7 @@ pub(super) fn text((epoch, seq): Age) -> String {
 
 /// The state of a database that a recovery looks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Goal {
+pub enum Goal {
     Newest,
     /// The newest one at this time, in milliseconds since 1970.
     Time(u64),

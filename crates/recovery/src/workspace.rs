@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use tempfile::TempDir;
 
-use crate::terminal::note;
+use crate::Output;
 
 /// A folder that is removed when this is dropped.
 #[derive(Debug)]
@@ -15,17 +15,19 @@ pub(crate) struct Workspace {
     folder: TempDir,
     names: Cell<u64>,
     noted: RefCell<HashSet<String>>,
+    pub(super) output: Output,
 }
 
 impl Workspace {
     /// Makes the folder in `directory`.
-    pub(crate) fn within(directory: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn within(directory: &Path, output: Output) -> anyhow::Result<Self> {
         let folder = TempDir::with_prefix_in(".recovery-", directory);
         let folder = folder.with_context(|| format!("write to '{}'", directory.display()))?;
         Ok(Self {
             folder,
             names: Cell::default(),
             noted: RefCell::default(),
+            output,
         })
     }
 
@@ -42,7 +44,7 @@ impl Workspace {
     /// Prints a note for the operator, once.
     pub(super) fn note(&self, text: impl std::fmt::Display) {
         if self.noted.borrow_mut().insert(text.to_string()) {
-            note!("note: {text}");
+            self.output.note(format_args!("note: {text}"));
         }
     }
 }

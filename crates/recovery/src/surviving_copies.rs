@@ -19,7 +19,6 @@ use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, Epoch, Position,
 use super::evidence::{Age, Evidence, Goal, Logs, age};
 use super::rebuild::{self, Proved};
 use super::{Options, Source, Workspace, cells, forks, uncatalogued};
-use crate::terminal::note;
 
 /// Time for reading a catalogue.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
@@ -97,23 +96,24 @@ impl<'s> Remains<'s> {
         }
         for source in &chosen {
             let (name, kind) = (&source.name, source.kind());
-            match source
+            let what = match source
                 .catalogue
                 .as_ref()
                 .map(Catalogue::cluster)
                 .zip(source.epoch)
             {
                 Some((id, epoch)) => {
-                    note!("source {name}: {kind} of cluster {id}, epoch {epoch}")
+                    format!("{kind} of cluster {id}, epoch {epoch}")
                 }
                 None if !(source.listings.is_empty() && source.foreign.is_empty()) => {
-                    note!(
-                        "source {name}: a replica with {} copies of this cell",
+                    format!(
+                        "a replica with {} copies of this cell",
                         source.listings.len()
                     )
                 }
-                None => note!("source {name}: {kind} without a sound catalogue"),
-            }
+                None => format!("{kind} without a sound catalogue"),
+            };
+            workspace.output.note(format_args!("source {name}: {what}"));
         }
         let last_epoch = chosen.iter().filter_map(|source| source.epoch).max();
         if let Some(epoch) = options.epoch.map(Epoch) {

@@ -1,0 +1,80 @@
+//! Prints what `tidemark verify --data DIR` has found.
+
+use std::io::Write as _;
+
+use tidemark_client::Role;
+use tidemark_engine::{Finding, Severity};
+use tidemark_recovery::verify::Inspected;
+
+use crate::output::{blank_table, fitted};
+use crate::terminal;
+
+pub(super) fn print(seen: &Inspected) -> anyhow::Result<()> {
+    let mut out = terminal::stdout();
+    let mut table = blank_table();
+    table.set_header(["database", "position", "pages", "under the WAL", "sound"]);
+    for (id, database) in &seen.databases {
+        let worst = database
+            .findings
+            .iter()
+            .map(|finding| finding.severity)
+            .max();
+        table.add_row([
+            id.to_string(),
+            database
+                .position
+                .map_or_else(String::new, |position| position.to_string()),
+            database.pages.to_string(),
+            database.covered.to_string(),
+            match worst {
+                None => "yes",
+                Some(Severity::Unfinished) => "yes, but for what a kill leaves",
+                Some(Severity::Unread) => "cannot be read",
+                Some(Severity::Damage) => "NO",
+            }
+            .to_owned(),
+        ]);
+    }
+    writeln!(out, "{}", fitted(table))?;
+    for line in &seen.local_ids {
+        writeln!(out, "{line}")?;
+    }
+    if let Some(voter) = &seen.voter {
+        writeln!(
+            out,
+            "log: {} records, {} bytes",
+            voter.records, voter.log_bytes
+        )?;
+    }
+    for finding in seen.all() {
+        let Finding {
+            severity,
+            path,
+            offset,
+            found,
+            expected,
+        } = finding;
+        let word = match severity {
+            Severity::Unfinished => "unfinished",
+            Severity::Unread => "unread",
+            Severity::Damage => "DAMAGE",
+        };
+        let path = path.display();
+        writeln!(
+            out,
+            "{word}: {path}, byte {offset}: found {found}; expected {expected}"
+        )?;
+    }
+    writeln!(
+        out,
+        "{} of node {}: {} databases, {} findings",
+        match seen.identity.role {
+            Role::Primary => "voter",
+            Role::Replica => "replica",
+        },
+        seen.identity.node,
+        seen.databases.len(),
+        seen.all().count()
+    )?;
+    Ok(())
+}

@@ -1,0 +1,42 @@
+//! Which sources a recovery uses, how it reaches them, and what it may give up.
+
+use std::path::PathBuf;
+
+use tidemark_protocol::ClusterId;
+use tidemark_protocol::placement::CellId;
+use tidemark_server::config::JurisdictionStore;
+
+/// The flags that `recover` and `restore` share.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Continue with the newest states that can be proved, although later writes are missing or may be
+    #[arg(long)]
+    pub(crate) accept_loss: bool,
+    /// Make a cell that can run beside the living cluster: it is a cluster of its own, has no backup, and can never rejoin
+    #[arg(long, requires = "data")]
+    pub(crate) rehearsal: bool,
+    /// Use only the sources of this cluster, if they are of several
+    #[arg(long, value_name = "ID")]
+    pub(crate) cluster_id: Option<ClusterId>,
+    /// Use only what the sources have of this cell, if they are of several
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) cell: Option<CellId>,
+    /// Leave out the sources of cells that began after this epoch, and give up their writes. This undoes an earlier restore
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) epoch: Option<u32>,
+    /// Where the copy of a jurisdiction's databases is, as in the node's configuration, such as eu=s3://BUCKET/PREFIX (repeat it,
+    /// or separate by commas)
+    #[arg(
+        long,
+        env = "TIDEMARK_ARCHIVE_JURISDICTION",
+        value_name = "NAME=URL",
+        value_delimiter = ','
+    )]
+    pub(crate) archive_jurisdiction: Vec<JurisdictionStore>,
+    /// File of the keys that encrypt the copy, as in the node's --archive-key
+    #[arg(long, env = "TIDEMARK_ARCHIVE_KEY", value_name = "FILE")]
+    pub(crate) archive_key: Option<PathBuf>,
+    /// File with authorities in PEM that the store's certificate may be from, beside those of the system and of AWS_CA_BUNDLE
+    #[arg(long, env = "TIDEMARK_TLS_CA", value_name = "FILE")]
+    pub(crate) tls_ca: Option<PathBuf>,
+}
