@@ -9,19 +9,19 @@ use std::time::{Duration, Instant};
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Rules, Seq, Statement, ValueRef};
 
-use crate::branch_view::{BranchView, StatePages};
 use crate::error::{EngineError, OpenError, ReadError};
+use crate::files::genesis;
+use crate::files::open_directory::OpenDirectory;
 use crate::files::{self, MAIN_NEW, POSITIONS, at};
-use crate::genesis;
-use crate::open_directory::OpenDirectory;
 use crate::options::Options;
 use crate::owner::Owner;
-use crate::read_queue::{ReadPermit, ReadQueue};
-use crate::readers::{Reader, Readers};
-use crate::run_control::Control;
-use crate::shared::Shared;
-use crate::snapshot::Snapshot;
+use crate::read::branch_view::{BranchView, StatePages};
+use crate::read::read_queue::{ReadPermit, ReadQueue};
+use crate::read::readers::{Reader, Readers};
+use crate::read::snapshot::Snapshot;
+use crate::sql::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts};
+use crate::state::shared::Shared;
 
 /// The two handles of an open database.
 #[derive(Debug)]

@@ -1,5 +1,16 @@
 //! The files of a database directory.
 
+pub(crate) mod finding;
+pub(crate) mod genesis;
+pub(crate) mod hash;
+pub(crate) mod hash_file;
+pub(crate) mod open_directory;
+pub(crate) mod positions_journal;
+pub(crate) mod spill;
+pub(crate) mod sql_file;
+pub(crate) mod stored_position;
+pub(crate) mod wal_format;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::{io, thread};

@@ -15,7 +15,7 @@
 //! # What is on disk when
 //!
 //! An apply writes a journal entry and WAL frames and syncs neither, because the log makes a transaction durable. It may also
-//! leave both for later ([`crate::dirty_pages`]). A crash of the process loses only those pages. A power loss may cut off the
+//! leave both for later ([`crate::state::dirty_pages`]). A crash of the process loses only those pages. A power loss may cut off the
 //! tail of both files. The content is then some state since the last checkpoint.
 //! If the journal no longer lists that state, the database is *unidentified*, and [`Owner::replay`] repairs it from
 //! [`Owner::durable`] on.
@@ -27,7 +27,7 @@
 //! Before a large checkpoint, a [`Copier`](crate::Copier) does most of that work on another thread. The owner keeps writing,
 //! but makes no checkpoint until the copier has ended.
 //!
-//! A transaction that reads a damaged page fails as a whole ([`crate::known_hashes`]). A checkpoint stops before such a page, and leaves
+//! A transaction that reads a damaged page fails as a whole ([`crate::state::known_hashes`]). A checkpoint stops before such a page, and leaves
 //! the files as a crash would.
 //!
 //! After a failed write or sync, the content of the files is unknown. The owner then refuses everything until the database is
@@ -37,9 +37,11 @@ mod apply;
 mod backfill;
 mod batch;
 mod checkpoint;
+pub(crate) mod copier;
 mod interactive;
 mod invariants;
 mod open;
+pub(crate) mod overlay;
 mod restore;
 mod script;
 mod sync;
@@ -64,19 +66,19 @@ pub use self::checkpoint::{CheckpointMode, CheckpointReport};
 use self::interactive::Interactive;
 use self::open::{Hashed, find_hashes, identify};
 use self::script::{Input, Script};
-use crate::dirty_pages::DirtyBudget;
 use crate::error::{EngineError, ExecuteError, OpenError};
 use crate::ffi::{Code, InnerWal, VirtualWal, WalKey};
+use crate::files::hash::{Change, LOCK_PAGE, TipHashes};
+use crate::files::hash_file::HashFile;
+use crate::files::positions_journal::Journal;
+use crate::files::sql_file::SqlFile;
 use crate::files::{self, at};
-use crate::hash::{Change, LOCK_PAGE, TipHashes};
-use crate::hash_file::HashFile;
-use crate::known_hashes::Version;
-use crate::overlay::Overlay;
-use crate::positions_journal::Journal;
-use crate::run_control::{Control, Stamp};
-use crate::shared::Shared;
+use crate::owner::overlay::Overlay;
+use crate::sql::run_control::{Control, Stamp};
 use crate::sql::{Access, Ran, RunError, RunOptions, Sql};
-use crate::sql_file::SqlFile;
+use crate::state::dirty_pages::DirtyBudget;
+use crate::state::known_hashes::Version;
+use crate::state::shared::Shared;
 
 /// The tip's hashes are not swept until this many pages differ from the applied state.
 const TIP_PAGES_SWEPT: usize = 4096;

@@ -12,7 +12,9 @@
 //! would no longer line up with the texts.
 
 mod alter_table;
+pub(crate) mod authorizer;
 mod cache;
+pub(crate) mod cache_metrics;
 mod client_state;
 mod compile;
 mod double_quotes;
@@ -20,9 +22,12 @@ mod errors;
 mod foreign_keys;
 mod internal;
 mod like_guard;
+pub(crate) mod regexp;
 mod request_texts;
 mod run;
+pub(crate) mod run_control;
 mod search_caches;
+pub(crate) mod sql_buffer;
 mod statement_kind;
 mod table_drops;
 mod temporary;
@@ -45,11 +50,11 @@ use self::temporary::HAD_TEMPORARY;
 pub(crate) use self::vectors::{
     Touched, VECTOR_INDEX, Vacuum, before_node_is_deleted, deletes_node,
 };
-use crate::authorizer::Policy;
-use crate::cache_metrics::Unreported;
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Connection, Prepared};
-use crate::run_control::Control;
+use crate::sql::authorizer::Policy;
+use crate::sql::cache_metrics::Unreported;
+use crate::sql::run_control::Control;
 
 /// D1's words for a text of blank space and comments.
 const NO_STATEMENT: &str = "No SQL statements detected.";

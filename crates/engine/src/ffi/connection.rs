@@ -23,8 +23,8 @@ use super::result_code::Code;
 use super::statement::Prepared;
 use super::virtual_wal::{VirtualWal, manager};
 use super::{function_call, like, math};
-use crate::authorizer::{Action, Guards, Policy, Refusal, StatementFacts, Verdict, judge};
 use crate::options::Limits;
+use crate::sql::authorizer::{Action, Guards, Policy, Refusal, StatementFacts, Verdict, judge};
 use crate::sql::{Vacuum, deletes_node};
 
 pub use self::memory::caches_share_a_lock;

@@ -30,7 +30,7 @@ pub(super) enum Outcome {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// The result would be longer than a value may be.
     TooLong,
     /// SQLite has no memory to convert an argument.

@@ -12,7 +12,7 @@ use super::result_code::Code;
 use super::write_back::{begin_write_back, filled_pieces};
 use super::write_buffer::WriteBuffer;
 use super::write_hook::{DURABLE_SYNC, OwnFile, with_writes_diverted};
-use crate::wal_format::wal_bytes;
+use crate::files::wal_format::wal_bytes;
 
 /// Flags for `xFrames` and `xCheckpoint` that amount to `synchronous=NORMAL`: no sync at a commit, a
 /// sync of the WAL header when the WAL starts over (bits 2 and 3 are for everything but commits).

@@ -41,6 +41,7 @@ pub(crate) use clock::take_clock_was_read;
 pub(crate) use connection::{Block, Connection, MemoryAccount, Setup, Stopped, refusal};
 pub use connection::{bound_statement_memory, caches_share_a_lock};
 pub(crate) use double_quotes::take_double_quoted_strings;
+pub(crate) use function_call::Failure;
 pub(crate) use inner_wal::{InnerWal, WalKey};
 pub(crate) use integrity_check::check;
 pub(crate) use mmap::{MappedText, blank_out, map, unmap};

@@ -1,21 +1,15 @@
 //! The operator `REGEXP` and the functions `regexp_*`, as sqld offers them.
 //!
-//! sqld matches with PCRE2. Here [`syntax`] rewrites a pattern for `fancy-regex`, and [`pattern`] compiles it within bounds.
-//!
 //! As in sqld, numbers and blobs are read as text, a text ends at its first zero byte, and one that is not UTF-8 matches
 //! nothing. Unlike there, a search that reaches its bound is an error and not a mismatch.
-
-mod pattern;
-mod replacement;
-mod syntax;
 
 use std::sync::Arc;
 
 use tidemark_protocol::Value;
 
-use self::pattern::Pattern;
-use self::replacement::Replacement;
 use super::function_call::{Call, Class, Failure, Function, Outcome};
+use crate::sql::regexp::pattern::Pattern;
+use crate::sql::regexp::replacement::Replacement;
 
 pub(super) static FUNCTIONS: [Function; 6] = [
     Function {

@@ -11,7 +11,7 @@ use tidemark_protocol::{Value, ValueRef};
 
 use super::connection::Context;
 use super::result_code::Code;
-use crate::authorizer::StatementFacts;
+use crate::sql::authorizer::StatementFacts;
 
 const UTF8: c_uchar = 1;
 const _: () = assert!(c::SQLITE_UTF8 == UTF8 as i32);

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
     use crate::ffi::{Connection, Setup, Step};
     use crate::options::Limits;
-    use crate::overlay::Overlay;
+    use crate::owner::overlay::Overlay;
 
     /// Set where the test runs for itself: in this process another one may have come first.
     const ALONE: &str = "TIDEMARK_TEST_ALONE";

@@ -5,7 +5,7 @@
 //! that, and hears of any error in time.
 
 use super::result_code::Code;
-use crate::wal_format::{FRAME_BYTES, HEADER_BYTES};
+use crate::files::wal_format::{FRAME_BYTES, HEADER_BYTES};
 
 /// Bytes of one call. SQLite's own VFS takes less than 128 KiB.
 const CALL_BYTES_MAX: usize = 16 * FRAME_BYTES;

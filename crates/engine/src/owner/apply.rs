@@ -6,10 +6,10 @@ use fail::fail_point;
 use tidemark_protocol::{Position, Seq, Transaction};
 
 use super::{Owner, TIP_PAGES_SWEPT};
-use crate::dirty_pages::DirtyBudget;
 use crate::error::{ApplyError, EngineError};
-use crate::hash::{Change, TipHashes};
+use crate::files::hash::{Change, TipHashes};
 use crate::sabotage;
+use crate::state::dirty_pages::DirtyBudget;
 
 impl Owner {
     /// Applies all pending transactions up to `up_to` at once. Readers see them from now on.

@@ -1,9 +1,9 @@
-//! The owner's side of a backfill: see [`crate::backfill`].
+//! The owner's side of a backfill: see [`crate::owner::copier`].
 
 use super::Owner;
-use crate::backfill::{Copied, Copier};
 use crate::error::EngineError;
 use crate::ffi::WalKey;
+use crate::owner::copier::{Copied, Copier};
 
 /// How much of the WAL the database file has.
 #[derive(Debug)]

@@ -5,8 +5,8 @@ use tidemark_protocol::{PAGE_SIZE, PageNo, Transaction};
 
 use super::Owner;
 use crate::error::EngineError;
-use crate::listeners::{Batch, OldImages};
-use crate::snapshot::Snapshot;
+use crate::read::snapshot::Snapshot;
+use crate::state::listeners::{Batch, OldImages};
 
 /// A batch that replaces more pages holds a snapshot instead of copies.
 const COPIED_PAGES_MAX: usize = (16 << 20) / PAGE_SIZE;

@@ -17,7 +17,7 @@ use tidemark_protocol::{Position, Right, Rights, Rules, Statement, Transaction};
 
 use super::{Owner, release_savepoints};
 use crate::error::{EngineError, ExecuteError};
-use crate::run_control::{Control, Stamp};
+use crate::sql::run_control::{Control, Stamp};
 use crate::sql::{Access, RunError, RunOptions, Texts};
 
 #[derive(Clone, Copy, Debug)]

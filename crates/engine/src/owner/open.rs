@@ -10,13 +10,13 @@ use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 use crate::error::OpenError;
 use crate::ffi::{Code, InnerWal, VirtualWal, WalKey};
 use crate::files::WAL;
-use crate::genesis;
-use crate::hash::{PageHashes, page_hash};
-use crate::hash_file::HashFile;
-use crate::overlay::Overlay;
-use crate::positions_journal::{self, Found, Journal};
-use crate::shared::Shared;
-use crate::wal_format::wal_bytes;
+use crate::files::genesis;
+use crate::files::hash::{PageHashes, page_hash};
+use crate::files::hash_file::HashFile;
+use crate::files::positions_journal::{self, Found, Journal};
+use crate::files::wal_format::wal_bytes;
+use crate::owner::overlay::Overlay;
+use crate::state::shared::Shared;
 
 /// Hashing logs its progress this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

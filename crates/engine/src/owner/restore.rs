@@ -21,11 +21,11 @@ use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder}
 use super::Owner;
 use crate::error::{EngineError, ExecuteError};
 use crate::files::at;
-use crate::genesis;
-use crate::hash::page_hash;
-use crate::overlay::{IN_MEMORY_MAX, PAGES_BYTES_MAX};
-use crate::run_control::Stamp;
-use crate::spill::Spill;
+use crate::files::genesis;
+use crate::files::hash::page_hash;
+use crate::files::spill::Spill;
+use crate::owner::overlay::{IN_MEMORY_MAX, PAGES_BYTES_MAX};
+use crate::sql::run_control::Stamp;
 
 /// Where page 1 has the schema's version, big-endian.
 const SCHEMA_VERSION: Range<usize> = 40..44;

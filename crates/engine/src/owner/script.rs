@@ -31,9 +31,9 @@ use tidemark_protocol::{Right, Rights, Rules, Statement};
 use self::statements::{Located, Statements, place};
 use self::virtual_tables::VirtualTable;
 use crate::ffi::{Connection, MappedText, blank_out};
-use crate::run_control::Control;
+use crate::files::sql_file::SqlFile;
+use crate::sql::run_control::Control;
 use crate::sql::{RunError, Texts, engine_error};
-use crate::sql_file::SqlFile;
 
 /// What every row of the schema in a dump begins with. A look for it costs little.
 const ROW: &str = "INSERT INTO sqlite_";

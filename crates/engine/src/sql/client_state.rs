@@ -16,11 +16,11 @@ use tidemark_protocol::connection_state::{ConnectionState, Counters, FOREIGN_KEY
 
 use super::run::Run;
 use super::{Access, Sql, engine_error};
-use crate::authorizer::pragmas::{
-    CASE_SENSITIVE_LIKE, DOUBLE_QUOTED_STRINGS, Pragma, SETTINGS, Setting,
-};
 use crate::error::EngineError;
 use crate::ffi::Prepared;
+use crate::sql::authorizer::pragmas::{
+    CASE_SENSITIVE_LIKE, DOUBLE_QUOTED_STRINGS, Pragma, SETTINGS, Setting,
+};
 
 /// A statement that does nothing: SQLite ignores a PRAGMA that it does not know.
 pub(super) const NOTHING: &CStr = c"PRAGMA tidemark_nothing";

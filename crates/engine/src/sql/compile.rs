@@ -13,9 +13,9 @@ use super::request_texts::Text;
 use super::run::{Run, WRONG_COUNT};
 use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
 use super::{Access, NO_STATEMENT, RunError, Sql};
-use crate::authorizer::StatementFacts;
 use crate::ffi::{Code, Prepared, take_double_quoted_strings};
-use crate::sql_buffer::SqlBuffer;
+use crate::sql::authorizer::StatementFacts;
+use crate::sql::sql_buffer::SqlBuffer;
 
 /// Texts longer than this are compiled each time.
 const CACHED_TEXT_BYTES_MAX: usize = 16 << 10;

@@ -3,7 +3,7 @@
 use super::RunError;
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Code, Connection, Stopped, refusal};
-use crate::sql_buffer::refusal_in;
+use crate::sql::sql_buffer::refusal_in;
 
 /// A failure that is not SQLite's.
 pub(super) fn own_error(message: &str, statement: usize) -> SqlError {

@@ -11,9 +11,9 @@ use super::errors::{coded, failure, own_error};
 use super::{
     Access, RunError, RunOptions, Sql, Uncommitted, like_guard, search_caches, view_depth,
 };
-use crate::authorizer::pragmas::CASE_SENSITIVE_LIKE;
-use crate::authorizer::{StatementFacts, StepCost, speaks_as_d1};
 use crate::ffi::{Code, MemoryAccount, Prepared, Step, take_double_quoted_strings};
+use crate::sql::authorizer::pragmas::CASE_SENSITIVE_LIKE;
+use crate::sql::authorizer::{StatementFacts, StepCost, speaks_as_d1};
 
 /// SQLite and the sink handle a value of this size in some ten microseconds.
 const SHORT_BYTES_MAX: usize = 32 << 10;

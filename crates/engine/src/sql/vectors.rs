@@ -15,8 +15,8 @@ use tidemark_protocol::{Value, ValueRef};
 pub(crate) use self::duplicates::before_node_is_deleted;
 use tidemark_protocol::sql::{tokens, unquoted};
 
-use crate::authorizer::{Action, Verdict};
 use crate::ffi::{Code, Connection, Step};
+use crate::sql::authorizer::{Action, Verdict};
 
 /// How the name of an index's table ends.
 const SHADOW: &str = "_shadow";

@@ -16,10 +16,17 @@ const MOVED: &str = "\
     cli::wan                                    cli::commands::wan
     client::survey                              client::discovery
     client::transaction                         client::hrana
-    engine::copier                              engine::backfill
+    engine::backfill                            engine::owner::copier
+    engine::copier                              engine::owner::copier
+    engine::file_assembly                       engine::images::file_assembly
+    engine::hash_file                           engine::files::hash_file
+    engine::known_hashes                        engine::state::known_hashes
+    engine::overlay                             engine::owner::overlay
     engine::owner::opening                      engine::owner::open
     engine::pool                                host::pool
-    engine::probe                               engine::reader_wal
+    engine::probe                               engine::read::reader_wal
+    engine::reader_wal                          engine::read::reader_wal
+    engine::rebuild                             engine::images::rebuild
     engine::strand                              host::strand
     gateway::access::trail                      gateway::access::audit_trail
     gateway::forward                            gateway::route::forwarder

@@ -13,9 +13,9 @@ use tidemark_protocol::{Value, ValueRef};
 
 use super::fts5::{self, Detail, Segment};
 use crate::error::SqlError;
-use crate::export::modules;
 use crate::ffi::{Code, Connection, Prepared, Step, make_apart, with_writable_schema};
 use crate::sql::{RunError, engine_error};
+use crate::tools::export::modules;
 
 /// The row of the structure record among FTS5's blocks.
 const STRUCTURE: i64 = 10;

@@ -1,0 +1,440 @@
+//! The file `hashes` has the hash of each page of `main.db`, so that a large database opens without being read.
+//!
+//! Opening lays the pages of the WAL over these hashes, and looks their checksum up in `positions`. If anything does not fit,
+//! it removes the file and reads every page. Otherwise each page is [checked when it is read](crate::state::known_hashes). So a wrong
+//! file can never cause a wrong answer. But it could make sound pages look damaged, or make the log skip a transaction.
+//!
+//! # Why it describes `main.db`
+//!
+//! 1. Before frames are copied to `main.db`, the header names the WAL's generation and length, and is synced. The file then
+//!    counts only beside a WAL that still has these frames. They cover every page that the copy changes or tears.
+//! 2. Once `main.db` has all frames and is synced, the changed hashes are appended. Then the header takes them in, and names
+//!    the modification time of `main.db` instead of a WAL. Neither write is synced.
+//!
+//! | event | the next open |
+//! |---|---|
+//! | a kill | finds the header of step 1 or 2, and ignores what lies behind its end |
+//! | a power loss after step 2 | finds one of the two headers, or a wrong CRC |
+//! | the WAL starts over, is lost or is cut between the steps | lacks the frames, and reads every page |
+//! | an older program, or a person, changes `main.db` | finds another time or generation, and reads every page |
+//! | a page is found damaged | finds no file, and reads every page; so the log gets its chance to repair it |
+//!
+//! If step 1 fails, the checkpoint fails. If step 2 fails, the file is removed, and the next checkpoint writes it anew. So does
+//! a checkpoint after which the changes would outgrow the table. `docs/internals/formats/files.md` has the layout.
+
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf, BufMut};
+use tidemark_protocol::{PAGE_SIZE, PageNo};
+
+use crate::error::EngineError;
+use crate::ffi::WalKey;
+use crate::files::hash::PageHashes;
+use crate::files::{self, HASHES, WAL, at, main_path};
+use crate::options::SMALL_BYTES_MAX;
+use crate::state::known_hashes::{KnownHashes, Version};
+
+/// A database up to this size has no file. Reading it takes less time than the sync of step 1.
+const UNSTORED_BYTES_MAX: u64 = 256 << 10;
+const MAGIC_AND_VERSION: [u8; 6] = *b"TMHA\x01\0";
+const HEADER_BYTES: usize = 40;
+const HASH_BYTES: usize = 8;
+const CHANGE_BYTES: usize = 12;
+/// Entries that are read or written in one call.
+const AT_ONCE: u32 = 16_384;
+
+/// The stored hashes of an open database. It keeps no file handle.
+#[derive(Debug)]
+pub(crate) struct HashFile {
+    directory: PathBuf,
+    /// `None` if there is no file.
+    header: Option<Header>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Header {
+    needs: Needs,
+    pages: u32,
+    /// The hashes behind the header, page 1 first.
+    table_count: u32,
+    /// The changes behind the table, oldest first.
+    change_count: u32,
+    /// Covers the table and the changes.
+    crc: u32,
+}
+
+/// What the other files must be like for the hashes to count.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Needs {
+    /// `main.db` was last modified at this second and nanosecond.
+    Modified(i64, u32),
+    /// The WAL has these frames.
+    Wal(WalKey),
+}
+
+/// Stores the hashes of a new `main.db`, which is synced and has no WAL. A failure only makes the next open read every page.
+pub(crate) fn create(directory: &Path, hashes: &[u64]) {
+    HashFile::absent(directory).create(hashes, None);
+}
+
+/// Whether the closed database in `directory` is small, or has the hashes of its last checkpoint. It reads only their header.
+pub fn opens_quickly(directory: &Path) -> bool {
+    let large = fs::metadata(main_path(directory)).ok();
+    large
+        .filter(|main| main.len() > SMALL_BYTES_MAX)
+        .is_none_or(|main| {
+            let file = File::open(directory.join(HASHES)).ok();
+            let header = file.and_then(|mut file| Header::read(&mut file));
+            header.is_some_and(|header| header.needs == Needs::unchanged(&main))
+        })
+}
+
+impl HashFile {
+    fn absent(directory: &Path) -> Self {
+        Self {
+            directory: directory.to_owned(),
+            header: None,
+        }
+    }
+
+    /// Reads the hashes, if they are whole and count beside this WAL. They do not hold for the pages in the WAL.
+    pub(crate) fn load(directory: &Path, wal: WalKey) -> Option<(Self, PageHashes)> {
+        let mut file = File::open(directory.join(HASHES)).ok()?;
+        let header = Header::read(&mut file)?;
+        let counts = match header.needs {
+            Needs::Wal(needed) => needed.is_within(wal),
+            Needs::Modified(..) => {
+                header.needs == Needs::unchanged(&fs::metadata(main_path(directory)).ok()?)
+            }
+        };
+        if !counts || header.end() > file.metadata().ok()?.len() {
+            return None;
+        }
+        let hashes = header.read_hashes(&mut file)?;
+        let (directory, header) = (directory.to_owned(), Some(header));
+        Some((Self { directory, header }, hashes))
+    }
+
+    /// Removes a file that does not count. A power loss must not bring it back, because step 1 no longer maintains it.
+    pub(crate) fn remove(directory: &Path) -> Result<Self, EngineError> {
+        let path = directory.join(HASHES);
+        if path.try_exists().map_err(at("look for", &path))? {
+            files::remove(&path)?;
+            files::sync_directory(directory)?;
+        }
+        Ok(Self::absent(directory))
+    }
+
+    /// Stores the hashes of `main.db` together with its WAL, if that has frames.
+    pub(crate) fn create(&mut self, hashes: &[u64], wal: Option<WalKey>) {
+        self.update(|this, main| {
+            if wal.is_some() {
+                // The hashes must not be ahead of what is durable.
+                File::open(this.directory.join(WAL))?.sync_data()?;
+            }
+            let needs = wal.map_or_else(|| Needs::unchanged(main), Needs::Wal);
+            let pages = u32::try_from(hashes.len()).map_err(io::Error::other)?;
+            this.write_table(needs, pages, |skipped, into| {
+                into.copy_from_slice(&hashes[skipped as usize..][..into.len()]);
+            })
+        });
+    }
+
+    /// Step 1. The caller must sync the result before it copies a frame.
+    pub(crate) fn before_copy(&mut self, wal: WalKey) -> Result<UnsyncedHeader, EngineError> {
+        let path = self.directory.join(HASHES);
+        let Some(header) = self.header.as_mut().filter(|_| wal.frames() > 0) else {
+            return Ok(UnsyncedHeader(None));
+        };
+        // If the WAL has started over without step 2, the present one does not cover all that changed.
+        if !matches!(header.needs, Needs::Wal(needed) if !needed.is_within(wal)) {
+            header.needs = Needs::Wal(wal);
+        }
+        let file = match File::options().write(true).open(&path) {
+            // A reader has found damage.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                files::sync_directory(&self.directory)?;
+                self.header = None;
+                return Ok(UnsyncedHeader(None));
+            }
+            opened => opened.map_err(at("open", &path))?,
+        };
+        header.write(&file).map_err(at("write", &path))?;
+        Ok(UnsyncedHeader(Some((file, path))))
+    }
+
+    /// Step 2. `main.db` holds `version`, and is synced.
+    pub(crate) fn after_copy(&mut self, known: &KnownHashes, version: Version) {
+        self.update(|this, main| {
+            let pages = u32::try_from(main.len() / PAGE_SIZE as u64).map_err(io::Error::other)?;
+            let (needs, changes) = (Needs::unchanged(main), known.take_changed(version, pages));
+            match this.header {
+                Some(old) if changes.is_empty() && old.needs == needs => Ok(old),
+                Some(old) if old.change_count as usize + changes.len() <= pages as usize / 2 => {
+                    this.append(
+                        Header {
+                            needs,
+                            pages,
+                            ..old
+                        },
+                        &changes,
+                    )
+                }
+                _ => this.write_table(needs, pages, |skipped, into| {
+                    known.read().copy_at(version, skipped, into);
+                }),
+            }
+        });
+    }
+
+    /// Calls `write` with the metadata of `main.db`, unless the database needs no file.
+    fn update(&mut self, write: impl FnOnce(&Self, &Metadata) -> io::Result<Header>) {
+        let written = match fs::metadata(main_path(&self.directory)) {
+            Ok(main) if self.header.is_none() && main.len() <= UNSTORED_BYTES_MAX => return,
+            main => main.and_then(|main| write(self, &main)),
+        };
+        self.header = written.as_ref().ok().copied();
+        if let Err(error) = written {
+            let directory = self.directory.display();
+            tracing::warn!(%directory, %error, "page hashes are not stored; the next open reads the whole database");
+            // A file that stays has the header of step 1, or none.
+            let _ = Self::remove(&self.directory);
+        }
+    }
+
+    /// `fill` gives the hashes that follow so many pages.
+    fn write_table(
+        &self,
+        needs: Needs,
+        pages: u32,
+        fill: impl Fn(u32, &mut [u64]),
+    ) -> io::Result<Header> {
+        let file = File::create(self.directory.join(HASHES))?;
+        let mut header = Header {
+            needs,
+            pages,
+            table_count: 0,
+            change_count: 0,
+            crc: 0,
+        };
+        while header.table_count < pages {
+            let count = AT_ONCE.min(pages - header.table_count);
+            let mut hashes = vec![0; count as usize];
+            fill(header.table_count, &mut hashes);
+            let bytes: Vec<_> = hashes.into_iter().map(u64::to_le_bytes).collect();
+            header.write_at_end(&file, bytes.as_flattened())?;
+            header.table_count += count;
+        }
+        header.write(&file).map(|()| header)
+    }
+
+    fn append(&self, mut header: Header, changes: &[(PageNo, u64)]) -> io::Result<Header> {
+        let file = File::options()
+            .write(true)
+            .open(self.directory.join(HASHES))?;
+        let mut bytes = Vec::with_capacity(changes.len() * CHANGE_BYTES);
+        for (page, hash) in changes {
+            bytes.put_u32_le(page.0);
+            bytes.put_u64_le(*hash);
+        }
+        header.write_at_end(&file, &bytes)?;
+        header.change_count += u32::try_from(changes.len()).map_err(io::Error::other)?;
+        header.write(&file).map(|()| header)
+    }
+}
+
+/// The header of step 1, which a copier syncs on its own thread.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct UnsyncedHeader(Option<(File, PathBuf)>);
+
+impl UnsyncedHeader {
+    pub(crate) fn sync(&self) -> Result<(), EngineError> {
+        match &self.0 {
+            Some((file, path)) => file.sync_data().map_err(at("sync", path)),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Needs {
+    fn unchanged(main: &Metadata) -> Self {
+        Self::Modified(main.mtime(), u32::try_from(main.mtime_nsec()).unwrap_or(0))
+    }
+}
+
+impl Header {
+    fn end(&self) -> u64 {
+        HEADER_BYTES as u64
+            + u64::from(self.table_count) * HASH_BYTES as u64
+            + u64::from(self.change_count) * CHANGE_BYTES as u64
+    }
+
+    /// The caller counts the entries afterwards.
+    fn write_at_end(&mut self, file: &File, entries: &[u8]) -> io::Result<()> {
+        let mut crc = crc32fast::Hasher::new_with_initial(self.crc);
+        crc.update(entries);
+        self.crc = crc.finalize();
+        file.write_all_at(entries, self.end())
+    }
+
+    fn write(&self, file: &File) -> io::Result<()> {
+        let mut bytes = MAGIC_AND_VERSION.to_vec();
+        let (kind, long, short) = match self.needs {
+            Needs::Modified(seconds, nanoseconds) => (0, seconds.to_le_bytes(), nanoseconds),
+            Needs::Wal(wal) => (1, wal.salt(), wal.frames()),
+        };
+        bytes.put_u16_le(kind);
+        bytes.put_slice(&long);
+        for word in [
+            short,
+            self.pages,
+            self.table_count,
+            self.change_count,
+            self.crc,
+        ] {
+            bytes.put_u32_le(word);
+        }
+        bytes.put_u32_le(crc32fast::hash(&bytes));
+        file.write_all_at(&bytes, 0)
+    }
+
+    fn read(file: &mut File) -> Option<Self> {
+        let mut bytes = [0; HEADER_BYTES];
+        file.read_exact(&mut bytes).ok()?;
+        let mut rest = bytes.strip_prefix(&MAGIC_AND_VERSION)?;
+        let header = Self {
+            needs: match (rest.get_u16_le(), rest.get_i64_le(), rest.get_u32_le()) {
+                (0, seconds, nanoseconds) => Needs::Modified(seconds, nanoseconds),
+                (1, salt, frames) => Needs::Wal(WalKey::new(salt.to_le_bytes(), frames)),
+                _ => return None,
+            },
+            pages: rest.get_u32_le(),
+            table_count: rest.get_u32_le(),
+            change_count: rest.get_u32_le(),
+            crc: rest.get_u32_le(),
+        };
+        // Every page but the lock page has an entry.
+        let pages_max = u64::from(header.table_count) + u64::from(header.change_count) + 1;
+        let is_whole = rest.get_u32_le() == crc32fast::hash(&bytes[..HEADER_BYTES - 4]);
+        (is_whole && u64::from(header.pages) <= pages_max).then_some(header)
+    }
+
+    fn read_hashes(&self, file: &mut File) -> Option<PageHashes> {
+        let mut crc = crc32fast::Hasher::new();
+        let mut hashes = PageHashes::room_for(self.pages.max(self.table_count));
+        read_entries(file, self.table_count, &mut crc, |hash| {
+            hashes.push(u64::from_le_bytes(*hash));
+        })?;
+        hashes.resize(self.pages);
+        read_entries::<CHANGE_BYTES>(file, self.change_count, &mut crc, |change| {
+            let mut change = &change[..];
+            hashes.set(PageNo(change.get_u32_le()), change.get_u64_le());
+        })?;
+        drop(hashes.take_changed());
+        (crc.finalize() == self.crc).then_some(hashes)
+    }
+}
+
+fn read_entries<const BYTES: usize>(
+    file: &mut File,
+    count: u32,
+    crc: &mut crc32fast::Hasher,
+    mut take: impl FnMut(&[u8; BYTES]),
+) -> Option<()> {
+    let mut buffer = vec![[0; BYTES]; AT_ONCE.min(count) as usize];
+    for done in (0..count).step_by(AT_ONCE as usize) {
+        let entries = &mut buffer[..AT_ONCE.min(count - done) as usize];
+        file.read_exact(entries.as_flattened_mut()).ok()?;
+        crc.update(entries.as_flattened());
+        entries.iter().for_each(&mut take);
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use tidemark_protocol::DatabaseId;
+
+    use super::*;
+    use crate::files::hash::{Change, LOCK_PAGE};
+
+    const GOLDEN: &[u8] = include_bytes!("../../testdata/hashes-1.bin");
+
+    fn wal() -> WalKey {
+        WalKey::new(*b"saltSALT", 7)
+    }
+
+    fn load(directory: &Path) -> Option<Vec<u64>> {
+        HashFile::load(directory, wal()).map(|(_, hashes)| hashes.as_slice().to_vec())
+    }
+
+    #[test]
+    fn golden_file_of_version_1_is_read_and_written_the_same() {
+        let home = tempfile::tempdir().unwrap();
+        let file = HashFile::absent(home.path());
+        let table = file.write_table(Needs::Wal(wal()), 3, |_, into| {
+            into.copy_from_slice(&[10, 20, 30])
+        });
+        let header = Header {
+            pages: 4,
+            ..table.unwrap()
+        };
+        file.append(header, &[(PageNo(2), 21), (PageNo(4), 40)])
+            .unwrap();
+        assert_eq!(fs::read(home.path().join(HASHES)).unwrap(), GOLDEN);
+        assert_eq!(load(home.path()).unwrap(), [10, 21, 30, 40]);
+    }
+
+    #[test]
+    fn file_with_any_byte_changed_or_lost_does_not_count() {
+        let home = tempfile::tempdir().unwrap();
+        for offset in 0..GOLDEN.len() {
+            let mut flipped = GOLDEN.to_vec();
+            flipped[offset] ^= 1 << (offset % 8);
+            for bytes in [&flipped, &GOLDEN[..offset]] {
+                fs::write(home.path().join(HASHES), bytes).unwrap();
+                assert_eq!(load(home.path()), None, "{offset}");
+            }
+        }
+    }
+
+    /// `main.db` is one version behind the newest, as with dirty pages. It grows and shrinks across the lock page.
+    #[test]
+    fn file_follows_random_changes_and_grows_by_them_alone() {
+        let home = tempfile::tempdir().unwrap();
+        let main = File::create(main_path(home.path())).unwrap();
+        let mut seed = 33_u64;
+        let mut random = || {
+            seed = xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes());
+            (seed >> 32) as u32
+        };
+        let known = KnownHashes::new(DatabaseId::CATALOGUE, home.path().to_owned());
+        let mut pages = LOCK_PAGE.0 - 5;
+        known.begin(PageHashes::of((1..=u64::from(pages)).collect()));
+        let mut file = HashFile::absent(home.path());
+        for round in 0..30 {
+            let (version, expected) = (known.version(), known.read().newest.as_slice().to_vec());
+            main.set_len(u64::from(pages) * PAGE_SIZE as u64).unwrap();
+            let pages_after = LOCK_PAGE.0 - 5 + random() % 10;
+            let changed = (pages + 1..=pages_after).chain([1 + random() % 3, pages_after]);
+            let changed = changed.map(PageNo).filter(|page| *page != LOCK_PAGE);
+            let changed = changed.map(|page| (page, 1 + u64::from(random() % 3)));
+            known.advance(&[Change {
+                pages: changed.collect(),
+                pages_after,
+            }]);
+            pages = pages_after;
+            let before = file.header.map(|header| header.end());
+            file.after_copy(&known, version);
+            assert!(load(home.path()).unwrap() == expected, "round {round}");
+            let end = file.header.unwrap().end();
+            assert!(before.is_none_or(|before| (before..before + 300).contains(&end)));
+        }
+    }
+}

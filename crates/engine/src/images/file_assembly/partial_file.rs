@@ -1,0 +1,181 @@
+//! The pages of an image that have arrived so far: `main.db.part`, with each page at its place and holes between them.
+//!
+//! The file claims nothing, so no crash can make it wrong. Opening it hashes what it really holds. A page that was torn, lost or
+//! sent for another state then differs from the peer's, and is sent again. The file is removed if a write or a sync fails,
+//! because the kernel may then show pages that the disk lacks.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use tidemark_protocol::{PAGE_SIZE, PageNo};
+
+use super::PAGES_MAX;
+use crate::error::EngineError;
+use crate::ffi::STEP_BYTES;
+use crate::files::hash::page_hash;
+use crate::files::{self, at};
+
+const NAME: &str = "main.db.part";
+
+#[derive(Debug)]
+pub(crate) struct PartialFile {
+    path: PathBuf,
+    /// It is opened, or created, at its first use.
+    file: Option<File>,
+    /// The hash of each page, page 1 first. Zero stands for a hole.
+    hashes: Vec<u64>,
+    /// Bytes written since the last sync.
+    unsynced: usize,
+}
+
+impl PartialFile {
+    pub(super) fn path_in(directory: &Path) -> PathBuf {
+        directory.join(NAME)
+    }
+
+    /// Hashes what an earlier try has left, if anything.
+    pub(super) fn open(directory: &Path) -> Result<Self, EngineError> {
+        let mut partial = Self {
+            path: Self::path_in(directory),
+            file: None,
+            hashes: Vec::new(),
+            unsynced: 0,
+        };
+        if partial.path.exists() {
+            partial.hashes = partial.with_file("read", hash_pages)?;
+        }
+        Ok(partial)
+    }
+
+    /// Removes the file of this directory, if there is one.
+    pub(crate) fn discard(directory: &Path) {
+        remove(&Self::path_in(directory));
+    }
+
+    pub(super) fn hashes(&self) -> &[u64] {
+        &self.hashes
+    }
+
+    pub(super) fn has(&self, page: PageNo) -> bool {
+        self.hashes.get(index(page)).is_some_and(|hash| *hash != 0)
+    }
+
+    pub(super) fn write(
+        &mut self,
+        page: PageNo,
+        image: &[u8; PAGE_SIZE],
+    ) -> Result<(), EngineError> {
+        self.with_file("write", |file| file.write_all_at(image, offset(page)))?;
+        if self.hashes.len() <= index(page) {
+            self.hashes.resize(index(page) + 1, 0);
+        }
+        self.hashes[index(page)] = page_hash(page, image);
+        self.unsynced += PAGE_SIZE;
+        // The log on the same disk never waits for more than these.
+        if self.unsynced >= STEP_BYTES {
+            self.unsynced = 0;
+            self.with_file("sync", File::sync_data)?;
+        }
+        Ok(())
+    }
+
+    /// Reads a page that the file has, and compares it with its hash.
+    pub(super) fn read(
+        &mut self,
+        page: PageNo,
+        into: &mut [u8; PAGE_SIZE],
+    ) -> Result<(), EngineError> {
+        let hash = self.hashes[index(page)];
+        self.with_file("read", |file| {
+            file.read_exact_at(into, offset(page))?;
+            if page_hash(page, into) != hash {
+                return Err(io::Error::other(format!("page {page} changed on disk")));
+            }
+            Ok(())
+        })
+    }
+
+    /// Closes the file until its next use. It syncs first, or a failed write could go unnoticed.
+    pub(super) fn close(&mut self) -> Result<(), EngineError> {
+        if std::mem::take(&mut self.unsynced) > 0 {
+            self.with_file("sync", File::sync_data)?;
+        }
+        self.file = None;
+        Ok(())
+    }
+
+    /// Gives the file its final size, and makes it durable.
+    pub(super) fn seal(mut self, page_count: u32) -> Result<PathBuf, EngineError> {
+        let bytes = u64::from(page_count) * PAGE_SIZE as u64;
+        self.with_file("size", |file| file.set_len(bytes))?;
+        self.with_file("sync", File::sync_all)?;
+        Ok(self.path)
+    }
+
+    /// Removes the file, and forgets its pages.
+    pub(super) fn clear(&mut self) {
+        (self.file, self.hashes, self.unsynced) = (None, Vec::new(), 0);
+        remove(&self.path);
+    }
+
+    fn with_file<T>(
+        &mut self,
+        doing: &'static str,
+        work: impl FnOnce(&File) -> io::Result<T>,
+    ) -> Result<T, EngineError> {
+        let file = self.file.take().map_or_else(|| self.open_file(), Ok);
+        file.and_then(|file| work(self.file.insert(file)))
+            .map_err(|error| {
+                self.clear();
+                at(doing, &self.path)(error)
+            })
+    }
+
+    fn open_file(&self) -> io::Result<File> {
+        // A file that has vanished with its pages must not come back empty.
+        let is_new = self.hashes.is_empty();
+        if let Some(directory) = self.path.parent().filter(|_| is_new) {
+            fs::create_dir_all(directory)?;
+        }
+        File::options()
+            .read(true)
+            .write(true)
+            .create(is_new)
+            .open(&self.path)
+    }
+}
+
+fn hash_pages(file: &File) -> io::Result<Vec<u64>> {
+    let pages = file.metadata()?.len() / PAGE_SIZE as u64;
+    let pages = u32::try_from(pages).unwrap_or(PAGES_MAX).min(PAGES_MAX);
+    let mut hashes = vec![0; pages as usize];
+    let mut image = [0; PAGE_SIZE];
+    for page in (1..=pages).map(PageNo) {
+        file.read_exact_at(&mut image, offset(page))?;
+        if image != [0; PAGE_SIZE] {
+            hashes[index(page)] = page_hash(page, &image);
+        }
+    }
+    Ok(hashes)
+}
+
+fn remove(path: &Path) {
+    let is_large = |file: &File| file.metadata().is_ok_and(|it| it.len() > STEP_BYTES as u64);
+    let large = File::open(path).ok().filter(is_large);
+    if let Err(error) = files::remove(path) {
+        tracing::warn!(%error, "an unfinished image remains");
+    }
+    if let Some(file) = large {
+        files::close_apart(file);
+    }
+}
+
+fn index(page: PageNo) -> usize {
+    page.0 as usize - 1
+}
+
+fn offset(page: PageNo) -> u64 {
+    index(page) as u64 * PAGE_SIZE as u64
+}

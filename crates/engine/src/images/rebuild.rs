@@ -1,0 +1,244 @@
+//! Builds a new database file beside the old one, for a copy that a replay of the log cannot repair.
+//!
+//! The old database does not change until the new file is complete, verified against the target position and synced. Then the
+//! old WAL is removed, the new file replaces the old one, and the journal starts anew, in this order. A crash in between leaves
+//! the old file without its WAL, or the new file with the old journal. The next open then finds an unidentified content or a
+//! state that the old journal lists, but never a wrong position. The rebuild is repeated.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
+
+use crate::error::RebuildError;
+use crate::ffi::STEP_BYTES;
+use crate::files::hash::{PageHashes, page_hash};
+use crate::files::hash_file;
+use crate::files::open_directory::OpenDirectory;
+use crate::files::positions_journal::Journal;
+use crate::files::{self, MAIN, MAIN_NEW, at};
+use crate::images::file_assembly::PartialFile;
+
+/// A database file under construction beside the old one. Dropped without [`Rebuild::install`] it
+/// leaves the old files as they were.
+#[derive(Debug)]
+pub struct Rebuild {
+    directory: PathBuf,
+    path: PathBuf,
+    id: DatabaseId,
+    target: Position,
+    page_count: u32,
+    file: File,
+    /// XOR of the hashes of the pages in the file, per last written image.
+    checksum: StateChecksum,
+    /// The hash of each page written; zero for one that is missing.
+    hashes: Vec<u64>,
+    /// Bytes written since the last sync.
+    unsynced: usize,
+    is_prepared: bool,
+}
+
+impl Rebuild {
+    /// Starts a file of `page_count` pages that is to hold the state `target`.
+    pub fn begin(
+        directory: &Path,
+        id: DatabaseId,
+        target: Position,
+        page_count: u32,
+    ) -> Result<Self, RebuildError> {
+        std::fs::create_dir_all(directory).map_err(at("create", directory))?;
+        let directory = std::fs::canonicalize(directory).map_err(at("resolve", directory))?;
+        let path = directory.join(MAIN_NEW);
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(&path)
+            .map_err(at("create", &path))?;
+        let bytes = u64::from(page_count) * PAGE_SIZE as u64;
+        file.set_len(bytes).map_err(at("size", &path))?;
+        Ok(Self {
+            directory,
+            path,
+            id,
+            target,
+            page_count,
+            file,
+            checksum: StateChecksum::default(),
+            hashes: vec![0; page_count as usize],
+            unsynced: 0,
+            is_prepared: false,
+        })
+    }
+
+    /// Writes a page, in any order; a page written again replaces the first image.
+    pub fn write(&mut self, page: PageNo, image: &[u8; PAGE_SIZE]) -> Result<(), RebuildError> {
+        let index = (page.0 as usize).wrapping_sub(1);
+        let page_count = self.page_count;
+        let hash = self.hashes.get_mut(index).ok_or(RebuildError::Page {
+            page: page.0,
+            page_count,
+        })?;
+        let offset = index as u64 * PAGE_SIZE as u64;
+        self.file
+            .write_all_at(image, offset)
+            .map_err(at("write", &self.path))?;
+        let new = page_hash(page, image);
+        self.checksum.0 ^= *hash ^ new;
+        *hash = new;
+        self.unsynced += PAGE_SIZE;
+        // The log on the same disk never waits for more than these.
+        if self.unsynced >= STEP_BYTES {
+            self.unsynced = 0;
+            self.file.sync_data().map_err(at("sync", &self.path))?;
+        }
+        Ok(())
+    }
+
+    /// Hash of each page written so far, page 1 first; zero for one that is missing.
+    pub fn hashes(&self) -> &[u64] {
+        &self.hashes
+    }
+
+    /// Verifies the content and makes it durable beside the old, which may still be open.
+    pub fn prepare(mut self) -> Result<Prepared, RebuildError> {
+        let computed = self.checksum;
+        if computed != self.target.checksum {
+            return Err(RebuildError::Checksum {
+                computed,
+                target: self.target,
+            });
+        }
+        self.file.sync_all().map_err(at("sync", &self.path))?;
+        keep_directory(&self.directory)?;
+        self.is_prepared = true;
+        Ok(Prepared {
+            directory: std::mem::take(&mut self.directory),
+            path: std::mem::take(&mut self.path),
+            id: self.id,
+            target: self.target,
+            hashes: Some(PageHashes::of(std::mem::take(&mut self.hashes))),
+            is_installed: false,
+        })
+    }
+
+    /// Verifies the content and puts it in place of the old. The database must be closed.
+    pub fn install(self) -> Result<(), RebuildError> {
+        self.prepare()?.install()
+    }
+}
+
+impl Drop for Rebuild {
+    fn drop(&mut self) {
+        if !self.is_prepared {
+            discard(&self.path);
+        }
+    }
+}
+
+/// A verified, durable database file that waits to take the place of the old one. It costs no open file.
+/// Dropped without [`Prepared::install`] it leaves the old files as they were.
+#[derive(Debug)]
+pub struct Prepared {
+    directory: PathBuf,
+    path: PathBuf,
+    id: DatabaseId,
+    target: Position,
+    /// Of its pages, if it was written here.
+    hashes: Option<PageHashes>,
+    is_installed: bool,
+}
+
+impl Prepared {
+    /// Where a file has to lie that is to take the place of the one in `directory`.
+    pub fn path_in(directory: &Path) -> PathBuf {
+        directory.join(MAIN_NEW)
+    }
+
+    /// A file at [`Prepared::path_in`] that another has made: verified against `target`, and synced.
+    pub fn verified(
+        directory: &Path,
+        id: DatabaseId,
+        target: Position,
+    ) -> Result<Self, RebuildError> {
+        let directory = std::fs::canonicalize(directory).map_err(at("resolve", directory))?;
+        keep_directory(&directory)?;
+        Ok(Self {
+            path: Self::path_in(&directory),
+            directory,
+            id,
+            target,
+            hashes: None,
+            is_installed: false,
+        })
+    }
+
+    /// Like [`Prepared::verified`], for a file at `path` whose pages have these hashes.
+    pub fn received(
+        directory: &Path,
+        path: PathBuf,
+        id: DatabaseId,
+        target: Position,
+        hashes: Vec<u64>,
+    ) -> Result<Self, RebuildError> {
+        let mut prepared = Self::verified(directory, id, target)?;
+        prepared.path = path;
+        prepared.hashes = Some(PageHashes::of(hashes));
+        Ok(prepared)
+    }
+
+    /// The state it holds.
+    pub fn position(&self) -> Position {
+        self.target
+    }
+
+    /// Puts it in place of the old. The database must be closed.
+    pub fn install(mut self) -> Result<(), RebuildError> {
+        let _claim = OpenDirectory::claim(&self.directory).ok_or_else(|| RebuildError::Open {
+            directory: self.directory.clone(),
+        })?;
+        files::remove_side_files(&self.directory)?;
+        let old = File::open(files::main_path(&self.directory));
+        files::rename(&self.directory, &self.path, MAIN)?;
+        self.is_installed = true;
+        if let Ok(old) = old {
+            files::close_apart(old);
+        }
+        Journal::create(&self.directory, self.id, self.target)?;
+        files::unmark(&self.directory)?;
+        PartialFile::discard(&self.directory);
+        if let Some(hashes) = &self.hashes {
+            hash_file::create(&self.directory, hashes.as_slice());
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Prepared {
+    fn drop(&mut self) {
+        if !self.is_installed {
+            discard(&self.path);
+        }
+    }
+}
+
+/// A directory that is new must outlive a crash as its file does.
+fn keep_directory(directory: &Path) -> Result<(), RebuildError> {
+    if let Some(parent) = directory.parent() {
+        files::sync_directory(parent)?;
+    }
+    Ok(())
+}
+
+fn discard(path: &Path) {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            // The next open removes it.
+            tracing::warn!(path = %path.display(), %error, "left an unfinished rebuild");
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,480 @@
+//! The owner's virtual WAL. It keeps what SQLite commits in memory until the cell has committed it too.
+//!
+//! ```text
+//! pages SQLite writes -> current -> sealed -> pending -> dirty -> libSQL's own WAL
+//!                        spills,    COMMIT    the owner  applied  one merged WAL transaction
+//!                        savepoints           made a record
+//! ```
+//!
+//! The owner's connection reads from all stages, newest first. Other connections see only the last two. Nothing uncommitted
+//! reaches the file, so SQLite's bug with unchecksummed frames after a spill and `ROLLBACK TO` cannot happen here.
+//!
+//! Invariants:
+//!
+//! * `latest` maps a page to its newest image in `pending`. Any other page is newest in `dirty`, or else in the files.
+//! * `written` maps a page to its newest image in `current`. A rollback must report these pages to SQLite.
+//! * `ROLLBACK TO` may need the images of `current` below `fixed` again, so they are never replaced.
+//!
+//! A transaction is kept in memory up to [`IN_MEMORY_MAX`], and in an unnamed file beyond that.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::{io, mem};
+
+use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX};
+use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
+
+use crate::ffi::{CheckpointCall, Code, InnerWal, PageList, VirtualWal, WalKey};
+use crate::files::spill::Spill;
+use crate::sabotage;
+use crate::state::dirty_pages::{DirtyBudget, DirtyPages};
+use crate::state::known_hashes::{KnownHashes, Version};
+
+/// A frame number with this bit names a page in the overlay. Without it, it is the number of a page in the files. SQLite thus
+/// never reads the database file itself, and each page can be compared with its known hash.
+const OVERLAY: u32 = 1 << 31;
+/// With this bit too, the rest is an index into the running transaction. Without it, the rest is a page number.
+const CURRENT: u32 = 1 << 30;
+/// Largest page number that fits beside the bits.
+const PAGE_MAX: u32 = CURRENT - 1;
+
+/// Bytes of pages in the largest record, leaving room for the recorded answer.
+pub(crate) const PAGES_BYTES_MAX: usize = RECORD_BYTES_MAX - ANSWER_BYTES_MAX;
+/// Bytes of a transaction that are kept in memory.
+pub(crate) const IN_MEMORY_MAX: usize = if cfg!(test) { 1 << 20 } else { 32 << 20 };
+
+/// Superseded images are not dropped until there are this many.
+const HIDDEN_MIN: usize = if cfg!(test) { 4 } else { 1024 };
+
+/// A page's newest image among the pending transactions.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    /// Number of the transaction since the overlay was made.
+    serial: u64,
+    /// Index among that transaction's pages.
+    index: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Overlay {
+    /// Where large transactions are kept.
+    directory: PathBuf,
+    /// Bytes of pages that a record may have.
+    pages_bytes_max: usize,
+    inner: Option<InnerWal>,
+    /// `None` until the files were hashed.
+    known: Option<Arc<KnownHashes>>,
+    dirty: DirtyPages,
+    /// Transactions that await acknowledgement, oldest first.
+    pending: VecDeque<Transaction>,
+    /// Serial number of the first of them.
+    first_serial: u64,
+    latest: HashMap<PageNo, Place>,
+    /// Bytes of `pending`.
+    bytes: usize,
+    /// Pages of the running transaction.
+    current: Option<TransactionBuilder>,
+    written: HashMap<PageNo, usize>,
+    /// For each image of `current`, the earlier image of the same page that it supersedes.
+    hidden: Vec<Option<usize>>,
+    fixed: usize,
+    /// A transaction that SQLite has committed and that has no record yet, with the database's page count after it.
+    sealed: Option<(TransactionBuilder, u32)>,
+    /// The connection's page cache is outdated.
+    stale: bool,
+    /// Bytes at which a transaction was refused.
+    too_large: Option<usize>,
+}
+
+impl Overlay {
+    /// Large transactions spill to a file in `directory`. Those above `record_bytes_max` are refused.
+    pub(crate) fn new(directory: PathBuf, record_bytes_max: usize) -> Self {
+        Self {
+            directory,
+            pages_bytes_max: pages_bytes_max(record_bytes_max),
+            inner: None,
+            known: None,
+            dirty: DirtyPages::default(),
+            pending: VecDeque::new(),
+            first_serial: 0,
+            latest: HashMap::new(),
+            bytes: 0,
+            current: None,
+            written: HashMap::new(),
+            hidden: Vec::new(),
+            fixed: 0,
+            sealed: None,
+            stale: false,
+            too_large: None,
+        }
+    }
+
+    /// Compares each page that it reads from now on with these hashes.
+    pub(crate) fn compare_with(&mut self, known: Arc<KnownHashes>) {
+        self.known = Some(known);
+        // The cached pages were not compared.
+        self.stale = true;
+    }
+
+    /// Reads an applied page, within a read transaction.
+    pub(crate) fn read_page(&mut self, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+        if self.dirty.read(page, into) {
+            return Ok(());
+        }
+        let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
+        match &self.known {
+            Some(known) => known.read_page(inner, Version::NEWEST, page, into),
+            None => inner.read_page(page, into.try_into().map_err(|_| Code(Code::NOTADB))?),
+        }
+    }
+
+    /// Reads applied pages into one buffer, outside of a transaction.
+    pub(crate) fn applied_pages(&mut self, pages: &[PageNo]) -> Result<Vec<u8>, Code> {
+        let mut images = vec![0; pages.len() * PAGE_SIZE];
+        self.stale |= self.inner()?.begin_read()?;
+        let mut wanted = pages.iter().zip(images.chunks_mut(PAGE_SIZE));
+        let read = wanted.try_for_each(|(page, into)| self.read_page(*page, into));
+        self.inner()?.end_read();
+        read.map(|()| images)
+    }
+
+    /// Sets the size limit of later records.
+    pub(crate) fn bound(&mut self, record_bytes_max: usize) {
+        self.pages_bytes_max = pages_bytes_max(record_bytes_max);
+    }
+
+    /// The size limit of a running transaction. One that spills between savepoints has several images of a page, until
+    /// [`Overlay::release_savepoints`] drops the older ones.
+    fn current_bytes_max(&self) -> usize {
+        2 * self.pages_bytes_max
+    }
+
+    /// Takes the transaction that SQLite has committed and that has no record yet.
+    pub(crate) fn take_sealed(&mut self) -> Option<(TransactionBuilder, u32)> {
+        self.sealed.take()
+    }
+
+    /// Returns the database's page count after the sealed transaction.
+    pub(crate) fn sealed_pages(&self) -> Option<u32> {
+        self.sealed.as_ref().map(|(_, pages_after)| *pages_after)
+    }
+
+    /// If the last transaction failed for its size, returns that size and the limit.
+    pub(crate) fn take_too_large(&mut self) -> Option<(usize, usize)> {
+        let bytes = self.too_large.take()?;
+        Some((bytes, self.pages_bytes_max))
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Transactions that await acknowledgement, oldest first.
+    pub(crate) fn pending(&self) -> &VecDeque<Transaction> {
+        &self.pending
+    }
+
+    /// Makes SQLite drop its page cache when the next transaction begins.
+    pub(crate) fn invalidate(&mut self) {
+        self.stale = true;
+    }
+
+    /// Adds the record of the sealed transaction to the pending ones.
+    pub(crate) fn push(&mut self, transaction: Transaction) {
+        let serial = self.first_serial + self.pending.len() as u64;
+        for (index, (page, _)) in transaction.pages().enumerate() {
+            self.latest.insert(page, Place { serial, index });
+        }
+        self.bytes += transaction.encoded().len();
+        self.pending.push_back(transaction);
+    }
+
+    /// How many pending transactions are at `up_to` or before.
+    pub(crate) fn count_up_to(&self, up_to: Seq) -> usize {
+        self.pending
+            .partition_point(|transaction| transaction.header().next.seq <= up_to)
+    }
+
+    /// Drops superseded page images, which a file of many statements would pile up. Call it between statements, when none of
+    /// SQLite's statement savepoints is open.
+    pub(crate) fn release_savepoints(&mut self) {
+        self.fixed = 0;
+        let Some(current) = &mut self.current else {
+            return;
+        };
+        let hidden = current.image_count() - self.written.len();
+        if hidden < HIDDEN_MIN.max(self.written.len() / 4) {
+            return;
+        }
+        let newest: HashSet<usize> = self.written.values().copied().collect();
+        current.retain(|index| newest.contains(&index));
+        for index in 0..current.image_count() {
+            let (page, _) = current.image(index);
+            self.written.insert(page, index);
+        }
+        self.hidden.clear();
+        self.hidden.resize(current.image_count(), None);
+    }
+
+    /// Drops everything that awaits acknowledgement.
+    pub(crate) fn discard(&mut self) {
+        self.first_serial += self.pending.len() as u64;
+        self.pending.clear();
+        self.latest.clear();
+        self.bytes = 0;
+        self.sealed = None;
+        self.stale = true;
+    }
+
+    /// Takes the oldest `count` pending transactions, in order to apply them.
+    pub(crate) fn take_pending(&mut self, count: usize) -> Vec<Transaction> {
+        let applied: Vec<Transaction> = self.pending.drain(..count).collect();
+        self.first_serial += count as u64;
+        let first_serial = self.first_serial;
+        self.latest.retain(|_, place| place.serial >= first_serial);
+        self.bytes -= applied
+            .iter()
+            .map(|transaction| transaction.encoded().len())
+            .sum::<usize>();
+        applied
+    }
+
+    /// Adds the transactions' pages to the dirty ones, and returns these. Returns `None` if they have to be written.
+    pub(crate) fn keep(
+        &mut self,
+        transactions: &[Transaction],
+        budget: &Arc<DirtyBudget>,
+    ) -> Option<DirtyPages> {
+        let is_kept = self.dirty.add(transactions, budget);
+        is_kept.then(|| self.dirty.clone())
+    }
+
+    /// Merges the dirty pages and the transactions into one WAL transaction. It has the last image of each page within the
+    /// final size.
+    pub(crate) fn write(
+        &mut self,
+        transactions: &[Transaction],
+        pages_after: u32,
+    ) -> Result<WalKey, Code> {
+        let dirty = mem::take(&mut self.dirty);
+        let pages: Vec<(PageNo, &[u8; PAGE_SIZE])> = if let [only] = transactions
+            && dirty.is_empty()
+        {
+            only.pages().collect()
+        } else {
+            let mut newest: HashMap<_, _> = dirty.iter().collect();
+            for transaction in transactions {
+                newest.extend(transaction.pages());
+            }
+            let mut pages: Vec<_> = newest
+                .into_iter()
+                .filter(|(page, _)| page.0 <= pages_after)
+                .collect();
+            pages.sort_unstable_by_key(|(page, _)| *page);
+            pages
+        };
+        let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
+        // Only the owner writes, so the content cannot have changed.
+        inner.begin_read()?;
+        let written = inner.begin_write().and_then(|()| {
+            let written = write_frames(inner, &pages, pages_after);
+            inner.end_write();
+            written
+        });
+        inner.end_read();
+        written.map(|()| inner.key())
+    }
+
+    fn refuse(&mut self, bytes: usize) -> Code {
+        self.too_large = Some(bytes);
+        Code(Code::FULL)
+    }
+
+    /// Adds pages to the running transaction.
+    fn add(
+        &mut self,
+        current: &mut TransactionBuilder,
+        pages: PageList<'_>,
+        commit: bool,
+    ) -> Result<(), Code> {
+        if current.is_in_memory() && current.byte_count() > IN_MEMORY_MAX {
+            let file = Spill::new(&self.directory);
+            let moved = file.and_then(|file| current.keep_in(Box::new(file)));
+            moved.map_err(|error| no_room(&error))?;
+        }
+        for (page, image) in pages {
+            if page.0 > PAGE_MAX || current.byte_count() > self.current_bytes_max() {
+                return Err(self.refuse(current.byte_count()));
+            }
+            let older = self.written.get(&page).copied();
+            if let Some(index) = older.filter(|index| !commit && *index >= self.fixed) {
+                current.replace(index, image);
+                continue;
+            }
+            let added = current.try_push(page, image);
+            added.map_err(|error| no_room(&error))?;
+            // SQLite neither reads back nor undoes the pages of a commit, so they need no index.
+            if !commit {
+                self.hidden.push(older);
+                self.written.insert(page, current.image_count() - 1);
+            }
+        }
+        Ok(())
+    }
+
+    fn forget_current(&mut self) {
+        self.current = None;
+        self.written.clear();
+        self.hidden.clear();
+        self.fixed = 0;
+    }
+}
+
+/// Returns how many bytes of a record are left for pages after the recorded answer.
+fn pages_bytes_max(record_bytes_max: usize) -> usize {
+    let record_bytes_max = record_bytes_max.min(RECORD_BYTES_MAX);
+    record_bytes_max.saturating_sub(ANSWER_BYTES_MAX)
+}
+
+/// Returns the code that makes SQLite report a full disk or an I/O error.
+fn no_room(error: &io::Error) -> Code {
+    tracing::warn!(%error, "a large transaction cannot be kept in a file");
+    let is_full = error.kind() == io::ErrorKind::StorageFull;
+    Code(if is_full { Code::FULL } else { Code::IOERR })
+}
+
+fn write_frames(
+    inner: &mut InnerWal,
+    pages: &[(PageNo, &[u8; PAGE_SIZE])],
+    pages_after: u32,
+) -> Result<(), Code> {
+    if sabotage::keeps_old_pages() {
+        return sabotage::write_old_pages(inner, pages, pages_after);
+    }
+    inner.write_commit(pages, pages_after)
+}
+
+impl VirtualWal for Overlay {
+    fn inner_slot(&mut self) -> &mut Option<InnerWal> {
+        &mut self.inner
+    }
+
+    fn begin_read(&mut self) -> Result<bool, Code> {
+        let changed = self.inner()?.begin_read()?;
+        Ok(mem::take(&mut self.stale) || changed)
+    }
+
+    /// Every transaction ends here. SQLite calls `undo` for a rollback, except after a refused spill. Without this, the pages
+    /// of such a transaction would become part of the next one.
+    fn end_read(&mut self) {
+        self.forget_current();
+        if let Ok(inner) = self.inner() {
+            inner.end_read();
+        }
+    }
+
+    fn find_frame(&mut self, page: PageNo) -> Result<u32, Code> {
+        if let Some(index) = self.written.get(&page) {
+            let index = u32::try_from(*index).expect("bounded by current_bytes_max");
+            return Ok(OVERLAY | CURRENT | index);
+        }
+        if self.latest.contains_key(&page) {
+            return Ok(OVERLAY | page.0);
+        }
+        Ok(page.0)
+    }
+
+    fn read_frame(&mut self, frame: u32, into: &mut [u8]) -> Result<(), Code> {
+        if frame & OVERLAY == 0 {
+            return self.read_page(PageNo(frame), into);
+        }
+        let image = if frame & CURRENT != 0 {
+            let index = (frame & !(OVERLAY | CURRENT)) as usize;
+            self.current
+                .as_ref()
+                .filter(|current| index < current.image_count())
+                .map(|current| current.image(index).1)
+        } else {
+            let place = self.latest.get(&PageNo(frame & !OVERLAY));
+            place.and_then(|place| {
+                let nth = usize::try_from(place.serial - self.first_serial).ok()?;
+                let (_, image) = self.pending.get(nth)?.page(place.index);
+                Some(image)
+            })
+        };
+        // SQLite passes what `find_frame` has just returned, so a miss is our bug.
+        let image = image.ok_or(Code(Code::INTERNAL))?;
+        let length = into.len().min(PAGE_SIZE);
+        into[..length].copy_from_slice(&image[..length]);
+        Ok(())
+    }
+
+    fn pages(&mut self) -> u32 {
+        match (self.pending.back(), &self.known) {
+            (Some(tip), _) => tip.header().pages_after,
+            (None, Some(known)) => known.read().newest.page_count(),
+            (None, None) => self.inner().map_or(0, InnerWal::pages),
+        }
+    }
+
+    fn begin_write(&mut self) -> Result<(), Code> {
+        self.inner()?.begin_write()
+    }
+
+    fn frames(&mut self, pages: PageList<'_>, pages_after: u32, commit: bool) -> Result<(), Code> {
+        let mut current = self.current.take().unwrap_or_default();
+        let added = self.add(&mut current, pages, commit);
+        if !commit || added.is_err() {
+            self.current = Some(current);
+            return added;
+        }
+        // If this fails, SQLite rolls back and `undo` must report every spilled page. So `written` stays.
+        let compacted = current.compact(pages_after);
+        compacted.map_err(|error| no_room(&error))?;
+        if current.byte_count() > self.pages_bytes_max {
+            return Err(self.refuse(current.byte_count()));
+        }
+        self.forget_current();
+        self.sealed = Some((current, pages_after));
+        Ok(())
+    }
+
+    fn undo(&mut self) -> Vec<PageNo> {
+        let pages = self.written.keys().copied().collect();
+        self.forget_current();
+        pages
+    }
+
+    fn savepoint(&mut self) -> u32 {
+        self.fixed = self
+            .current
+            .as_ref()
+            .map_or(0, TransactionBuilder::image_count);
+        u32::try_from(self.fixed).expect("bounded by current_bytes_max")
+    }
+
+    fn savepoint_undo(&mut self, mark: u32) -> Result<(), Code> {
+        let mark = mark as usize;
+        if let Some(current) = self.current.as_mut() {
+            while self.hidden.len() > mark {
+                let (page, _) = current.image(self.hidden.len() - 1);
+                match self.hidden.pop().flatten() {
+                    Some(older) => self.written.insert(page, older),
+                    None => self.written.remove(&page),
+                };
+            }
+            current.truncate(mark);
+        }
+        self.fixed = self.fixed.min(mark);
+        Ok(())
+    }
+
+    fn checkpoint(&mut self, call: CheckpointCall) -> Result<(), Code> {
+        let known = self.known.clone().ok_or(Code(Code::MISUSE))?;
+        call.run(self.inner()?, |page, image| known.check_copied(page, image))
+    }
+}
+
+#[cfg(test)]
+mod tests;

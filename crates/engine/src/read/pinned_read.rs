@@ -1,0 +1,133 @@
+//! A read transaction that stays open from one call to the next.
+//!
+//! It has its own reader and sees the snapshot of its first statement. The owner keeps writing, but the WAL cannot start over
+//! until the transaction ends.
+//!
+//! If the client then wants to write, the owner begins a transaction on the same state and first repeats the savepoints that
+//! were set here ([`Pinned::savepoints`]).
+
+use std::sync::Arc;
+
+use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::{Position, Statement};
+
+use crate::database::{Database, read_error, run_on};
+use crate::error::{EngineError, ReadError};
+use crate::read::read_queue::ReadPermit;
+use crate::read::readers::Reader;
+use crate::sql::run_control::Control;
+
+/// At most this many savepoint statements are kept for repeating. The owner runs all later statements.
+const SAVEPOINTS_MAX: usize = 1000;
+
+#[derive(Debug)]
+pub struct Pinned {
+    /// Only `drop` takes it.
+    reader: Option<Reader>,
+    database: Arc<Database>,
+    has_answered: bool,
+    savepoints: Vec<Statement>,
+}
+
+impl Pinned {
+    pub fn begin(database: &Arc<Database>) -> Result<Self, EngineError> {
+        let mut reader = database.readers().detach(database.shared())?;
+        reader.forget();
+        reader.sql.take_savepoint();
+        reader.sql.begin_read()?;
+        Ok(Self {
+            reader: Some(reader),
+            database: Arc::clone(database),
+            has_answered: false,
+            savepoints: Vec::new(),
+        })
+    }
+
+    /// Returns the position that the client has seen, if it has seen one.
+    pub fn position(&self) -> Option<Position> {
+        let reader = self.reader.as_ref().filter(|_| self.has_answered);
+        reader.and_then(Reader::position)
+    }
+
+    /// Whether a statement was answered, even if with an SQL error.
+    pub fn has_answered(&self) -> bool {
+        self.has_answered
+    }
+
+    /// The statements that set savepoints, released them or went back to them, in their order.
+    pub fn savepoints(&self) -> &[Statement] {
+        &self.savepoints
+    }
+
+    /// Runs read-only statements, which may use savepoints. The transaction stays open after any failure.
+    pub fn read<S: ResultSink>(
+        &mut self,
+        statements: &[Statement],
+        control: &Control,
+        sink: &mut S,
+    ) -> Result<Position, ReadError> {
+        self.read_for(None, statements, control, sink)
+    }
+
+    /// Reads under a permit: see [`Database::queue_read`].
+    pub fn read_in<S: ResultSink>(
+        &mut self,
+        permit: &ReadPermit,
+        statements: &[Statement],
+        sink: &mut S,
+    ) -> Result<Position, ReadError> {
+        let control = Control::until(permit.until);
+        self.read_for(Some(permit), statements, &control, sink)
+    }
+
+    fn read_for<S: ResultSink>(
+        &mut self,
+        permit: Option<&ReadPermit>,
+        statements: &[Statement],
+        control: &Control,
+        sink: &mut S,
+    ) -> Result<Position, ReadError> {
+        let shared = self.database.shared();
+        let damaged = ReadError::Damaged {
+            database: shared.id,
+        };
+        let (Some(reader), Some(newest)) = (&mut self.reader, shared.position()) else {
+            return Err(damaged);
+        };
+        if self.savepoints.len() >= SAVEPOINTS_MAX {
+            return Err(ReadError::NotReadOnly { statement: 0 });
+        }
+        let ran = run_on(reader, shared, permit, statements, (control, true), sink);
+        let has_set = reader.sql.take_savepoint();
+        match ran {
+            Ok(()) => {
+                self.has_answered = true;
+                if has_set {
+                    self.savepoints.extend_from_slice(statements);
+                }
+                // A statement that read no page has the same result at any position.
+                Ok(reader.position().unwrap_or(newest))
+            }
+            Err(error) => {
+                sink.reset();
+                let error = read_error(error, shared, control);
+                self.has_answered |= matches!(error, ReadError::Sql(_) | ReadError::Answer(_));
+                Err(error)
+            }
+        }
+    }
+}
+
+impl Drop for Pinned {
+    fn drop(&mut self) {
+        let Some(mut reader) = self.reader.take().filter(|_| !std::thread::panicking()) else {
+            return;
+        };
+        let sql = &mut reader.sql;
+        // A reader that cannot be reset is closed.
+        if sql.roll_back().and_then(|()| sql.reset_settings()).is_ok() && !sql.has_other_like() {
+            let readers_max = self.database.shared().options.readers_max;
+            self.database.readers().attach(reader, readers_max);
+        }
+    }
+}

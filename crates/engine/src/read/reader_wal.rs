@@ -1,0 +1,224 @@
+//! The readers' WAL: libSQL's own, wrapped to learn the position of each snapshot and to refuse writes.
+//!
+//! It tells SQLite that it has every page, as the frame of the same number. So SQLite never reads the database file itself, and
+//! each page is compared with its known hash ([`crate::state::known_hashes`]).
+//!
+//! In place of the empty state it shows the database's [`crate::read::branch_view`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tidemark_protocol::{PAGE_SIZE, PageNo, Seq};
+
+use crate::ffi::{Code, InnerWal, VirtualWal};
+use crate::read::branch_view::{BranchView, StatePages};
+use crate::state::dirty_pages::DirtyPages;
+use crate::state::known_hashes::Version;
+use crate::state::shared::{Located, Shared};
+
+/// A read gives up after this many snapshots. A try fails only if the reader is suspended between two lines of code, while
+/// dirty pages are written or for dozens of applies.
+const TRIES_MAX: u32 = 1000;
+
+/// The most pages that a view keeps for its tracked reads.
+const KEPT_PAGES_MAX: usize = (8 << 20) / PAGE_SIZE;
+
+#[derive(Debug)]
+pub(crate) struct ReaderWal {
+    inner: Option<InnerWal>,
+    shared: Arc<Shared>,
+    /// The snapshot the connection has, or had last.
+    located: Option<Located>,
+    /// The snapshot of the open read transaction.
+    reading: Option<Located>,
+    /// Its pages that the files lack.
+    dirty: DirtyPages,
+    /// The version whose pages the connection has cached. Dirty pages change it without a change of the WAL.
+    cached: Version,
+    takes_branch_view: bool,
+    /// Where the pages of the open read transaction are, if not in the files.
+    shown: Option<Arc<dyn StatePages>>,
+    /// Whether the connection's cache has pages of a branch view.
+    was_shown: bool,
+    /// A [`crate::View`] holds the read transaction open, whatever SQLite begins and ends.
+    is_pinned: bool,
+    /// The state has changed, and SQLite has yet to be told.
+    is_cache_outdated: bool,
+    /// The pages that SQLite has asked for during a tracked read.
+    tracked: Option<BTreeSet<PageNo>>,
+    /// Verified pages, in place of the cache that SQLite drops. It is `None` until a view has had one tracked read.
+    kept: Option<BTreeMap<PageNo, Box<[u8]>>>,
+}
+
+impl ReaderWal {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        Self {
+            inner: None,
+            shared,
+            located: None,
+            reading: None,
+            dirty: DirtyPages::default(),
+            cached: Version::default(),
+            takes_branch_view: true,
+            shown: None,
+            was_shown: false,
+            is_pinned: false,
+            is_cache_outdated: false,
+            tracked: None,
+            kept: None,
+        }
+    }
+
+    /// From now on it sees the files as they are, also if they are empty.
+    pub(crate) fn read_files_alone(&mut self) {
+        self.takes_branch_view = false;
+    }
+
+    /// The snapshot the connection has, or had last.
+    pub(crate) fn located(&self) -> Option<Located> {
+        self.located
+    }
+
+    /// Forgets it, so that one request does not report the snapshot of another.
+    pub(crate) fn forget(&mut self) {
+        self.located = None;
+    }
+
+    /// Begins a read transaction that lasts until [`Self::unpin`].
+    pub(crate) fn pin(&mut self) -> Result<Located, Code> {
+        self.is_cache_outdated = self.begin_read()?;
+        self.is_pinned = true;
+        self.reading.ok_or(Code(Code::INTERNAL))
+    }
+
+    pub(crate) fn unpin(&mut self) {
+        self.is_pinned = false;
+        self.kept = None;
+        self.end_read();
+    }
+
+    /// Begins to note pages. SQLite will drop its cache, because it does not ask for a page that it has.
+    pub(crate) fn track(&mut self) {
+        self.is_cache_outdated = true;
+        self.tracked = Some(BTreeSet::new());
+    }
+
+    pub(crate) fn take_tracked(&mut self) -> BTreeSet<PageNo> {
+        self.kept.get_or_insert_default();
+        self.tracked.take().unwrap_or_default()
+    }
+
+    /// Reads a page of the open read transaction. One from the files is compared with its known hash.
+    pub(crate) fn read_page(&mut self, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+        let (Some(inner), Some(reading)) = (&mut self.inner, self.reading) else {
+            return Err(Code(Code::MISUSE));
+        };
+        if self.dirty.read(page, into) {
+            return Ok(());
+        }
+        let kept = self.kept.as_ref().and_then(|kept| kept.get(&page));
+        if let Some(image) = kept.filter(|image| image.len() == into.len()) {
+            into.copy_from_slice(image);
+            return Ok(());
+        }
+        self.shared
+            .known
+            .read_page(inner, reading.version, page, into)?;
+        if let Some(kept) = self.kept.as_mut().filter(|it| it.len() < KEPT_PAGES_MAX) {
+            kept.insert(page, Box::from(&*into));
+        }
+        Ok(())
+    }
+}
+
+impl VirtualWal for ReaderWal {
+    const ALWAYS_EXISTS: bool = true;
+
+    fn inner_slot(&mut self) -> &mut Option<InnerWal> {
+        &mut self.inner
+    }
+
+    fn begin_read(&mut self) -> Result<bool, Code> {
+        let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
+        let shared = &self.shared;
+        let mut changed = std::mem::take(&mut self.is_cache_outdated);
+        if self.is_pinned {
+            self.located = self.reading;
+            return Ok(changed);
+        }
+        for _ in 0..TRIES_MAX {
+            changed |= inner.begin_read()?;
+            if let Some((located, dirty)) = shared.locate(inner.key()) {
+                let is_empty = located.position.seq == Seq::ZERO && self.takes_branch_view;
+                match is_empty.then(|| shared.branch_view()).flatten() {
+                    None => {
+                        self.located = Some(located);
+                        self.reading = self.located;
+                        self.dirty = dirty;
+                        changed |= self.cached != located.version;
+                        self.cached = located.version;
+                        return Ok(changed | std::mem::take(&mut self.was_shown));
+                    }
+                    Some(BranchView {
+                        position,
+                        pages: shown,
+                    }) => {
+                        let pages = shown.page_count();
+                        self.located = Some(Located {
+                            position,
+                            pages,
+                            ..located
+                        });
+                        self.reading = self.located;
+                        self.shown = Some(shown);
+                        return Ok(changed | !std::mem::replace(&mut self.was_shown, true));
+                    }
+                }
+            }
+            inner.end_read();
+            if shared.position().is_none() {
+                break; // unidentified: no snapshot is a known state
+            }
+        }
+        Err(Code(Code::PROTOCOL))
+    }
+
+    fn end_read(&mut self) {
+        if self.is_pinned {
+            return;
+        }
+        self.shown = None;
+        self.reading = None;
+        self.dirty = DirtyPages::default();
+        if let Some(inner) = &mut self.inner {
+            inner.end_read();
+        }
+    }
+
+    fn find_frame(&mut self, page: PageNo) -> Result<u32, Code> {
+        if let Some(tracked) = &mut self.tracked {
+            tracked.insert(page);
+        }
+        Ok(page.0)
+    }
+
+    fn read_frame(&mut self, frame: u32, into: &mut [u8]) -> Result<(), Code> {
+        match &self.shown {
+            Some(shown) => read_shown(&**shown, PageNo(frame), into),
+            None => self.read_page(PageNo(frame), into),
+        }
+    }
+
+    fn pages(&mut self) -> u32 {
+        self.reading.map_or(0, |reading| reading.pages)
+    }
+}
+
+#[cold]
+fn read_shown(shown: &dyn StatePages, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+    let into: &mut [u8; PAGE_SIZE] = into.try_into().map_err(|_| Code(Code::MISUSE))?;
+    shown.page(page, into).map_err(|error| {
+        tracing::warn!(%page, %error, "a page of a stand-in cannot be read");
+        Code(Code::IOERR)
+    })
+}

@@ -1,0 +1,199 @@
+//! The pool of reader connections.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use tidemark_host::file_handles;
+use tidemark_protocol::Position;
+
+use crate::error::EngineError;
+use crate::ffi::VirtualWal;
+use crate::options::Options;
+use crate::read::reader_wal::ReaderWal;
+use crate::sql::run_control::Control;
+use crate::sql::{Sql, engine_error};
+use crate::state::shared::{Located, Shared};
+
+/// A read-only connection, and the virtual WAL that knows the position of its snapshot.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    pub(crate) sql: Sql,
+    pub(crate) wal: Arc<std::sync::Mutex<ReaderWal>>,
+}
+
+impl Reader {
+    pub(crate) fn open(shared: &Arc<Shared>) -> Result<Self, EngineError> {
+        // It reads the schema, which may be damaged.
+        Self::connect(shared).map_err(|error| shared.known.error().unwrap_or(error))
+    }
+
+    fn connect(shared: &Arc<Shared>) -> Result<Self, EngineError> {
+        let options = &shared.options;
+        let wal = Arc::new(std::sync::Mutex::new(ReaderWal::new(shared.clone())));
+        // A reader waits for a lock only at its first read, while the WAL is recovered.
+        let connection = shared
+            .connect(wal.clone(), Duration::from_secs(1))
+            .map_err(|code| EngineError::of_code("open a reader", code))?;
+        let mut sql = Sql::new(connection, options.statements_cached);
+        sql.set_cache(options.cache_kib)?;
+        sql.set_read_only()?;
+        if wal.lock().is_ok_and(|mut wal| wal.inner().is_err()) {
+            // SQLite takes a file without bytes for a new database, which has no WAL.
+            let code = shared.known.found("main.db is empty");
+            return Err(engine_error(sql.connection(), code, "open a reader"));
+        }
+        Ok(Self { sql, wal })
+    }
+
+    /// Returns the current snapshot, or else the last one.
+    pub(crate) fn located(&self) -> Option<Located> {
+        self.wal.lock().ok().and_then(|wal| wal.located())
+    }
+
+    pub(crate) fn forget(&self) {
+        if let Ok(mut wal) = self.wal.lock() {
+            wal.forget();
+        }
+    }
+
+    pub(crate) fn position(&self) -> Option<Position> {
+        self.located().map(|located| located.position)
+    }
+}
+
+/// Returns how many readers a database may have now. When file handles are short, a short read opens only the first. A long
+/// read is limited by its permit (see `read_queue`), and must leave a reader for short ones.
+fn readers_max(options: &Options, control: &Control) -> usize {
+    if control.steps_max.is_some()
+        && file_handles::of_databases() > file_handles::share_of_databases()
+    {
+        return 1;
+    }
+    options.readers_max.max(1)
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Readers {
+    state: Mutex<State>,
+    freed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    #[expect(
+        clippy::vec_box,
+        reason = "a reader is large, and each read moves one several times"
+    )]
+    idle: Vec<Box<Reader>>,
+    open: usize,
+}
+
+/// A borrowed reader. It returns to the pool when it is dropped, unless it was closed.
+#[derive(Debug)]
+pub(crate) struct PooledReader<'pool> {
+    readers: &'pool Readers,
+    reader: Option<Box<Reader>>,
+}
+
+impl PooledReader<'_> {
+    /// Closes the reader instead of giving it back.
+    pub(crate) fn close(mut self) {
+        self.reader = None;
+    }
+}
+
+impl Deref for PooledReader<'_> {
+    type Target = Reader;
+
+    fn deref(&self) -> &Reader {
+        self.reader.as_ref().expect("present until dropped")
+    }
+}
+
+impl DerefMut for PooledReader<'_> {
+    fn deref_mut(&mut self) -> &mut Reader {
+        self.reader.as_mut().expect("present until dropped")
+    }
+}
+
+impl Drop for PooledReader<'_> {
+    fn drop(&mut self) {
+        let reader = self.reader.take().filter(|_| !std::thread::panicking());
+        let mut state = self.readers.state.lock();
+        // A broken reader was closed above, outside the lock.
+        match reader {
+            Some(reader) => state.idle.push(reader),
+            None => state.open -= 1,
+        }
+        drop(state);
+        // This makes no system call unless a thread waits.
+        self.readers.freed.notify_one();
+    }
+}
+
+impl Readers {
+    /// Takes an idle reader, opens one, or waits for one. Returns `None` if all were busy until the deadline.
+    pub(crate) fn acquire(
+        &self,
+        shared: &Arc<Shared>,
+        control: &Control,
+    ) -> Result<Option<PooledReader<'_>>, EngineError> {
+        let mut state = self.state.lock();
+        loop {
+            // The reader that was used last has the warmest cache.
+            if let Some(reader) = state.idle.pop() {
+                return Ok(Some(PooledReader {
+                    readers: self,
+                    reader: Some(reader),
+                }));
+            }
+            if state.open < readers_max(&shared.options, control) {
+                state.open += 1;
+                drop(state);
+                // Dropping this decrements `open` if the reader cannot be opened.
+                let mut lease = PooledReader {
+                    readers: self,
+                    reader: None,
+                };
+                lease.reader = Some(Box::new(Reader::open(shared)?));
+                return Ok(Some(lease));
+            }
+            let wait = control.deadline.saturating_duration_since(Instant::now());
+            if wait.is_zero() {
+                return Ok(None);
+            }
+            self.freed.wait_for(&mut state, wait);
+        }
+    }
+
+    /// Takes an idle reader or opens one. It no longer counts against the pool's limit.
+    pub(crate) fn detach(&self, shared: &Arc<Shared>) -> Result<Reader, EngineError> {
+        let idle = {
+            let mut state = self.state.lock();
+            let idle = state.idle.pop();
+            state.open -= usize::from(idle.is_some());
+            idle
+        };
+        match idle {
+            Some(reader) => Ok(*reader),
+            None => Reader::open(shared),
+        }
+    }
+
+    /// Adds a reader without a transaction to the pool, or closes it if the pool is full.
+    pub(crate) fn attach(&self, reader: Reader, readers_max: usize) {
+        let mut state = self.state.lock();
+        if state.open >= readers_max {
+            // Closing does I/O, so it happens outside the lock.
+            drop(state);
+            drop(reader);
+            return;
+        }
+        state.open += 1;
+        state.idle.push(Box::new(reader));
+        drop(state);
+        self.freed.notify_one();
+    }
+}

@@ -1,0 +1,199 @@
+//! One applied state, for raw pages and for reads that report which pages they depend on.
+//!
+//! A view borrows a reader and pins the snapshot in its WAL, without SQLite's knowledge. SQLite can then begin and end many
+//! read transactions on that one state. Each is told that its cache is outdated, so it asks for every page that it needs.
+//! Clearing the page cache within one transaction would not do, because FTS5 has a cache of its own.
+
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::{PAGE_SIZE, PageNo, Position, Statement};
+
+use crate::database::{Database, read_error, read_on};
+use crate::error::{EngineError, ReadError};
+use crate::ffi::{self, Code, VirtualWal};
+use crate::read::read_queue::ReadPermit;
+use crate::read::reader_wal::ReaderWal;
+use crate::read::readers::Reader;
+use crate::sql::RunError;
+use crate::sql::run_control::Control;
+use crate::state::shared::Located;
+
+/// Where page 1 has the version of the schema.
+const SCHEMA_VERSION_AT: usize = 40;
+
+/// One applied state. Unlike a [`crate::Snapshot`], it usually opens no connection. The WAL cannot start over while it lives.
+#[derive(Debug)]
+pub struct View {
+    /// Only `drop` takes it.
+    borrowed: Mutex<Option<Borrowed>>,
+    wal: Arc<std::sync::Mutex<ReaderWal>>,
+    located: Located,
+    database: Arc<Database>,
+}
+
+#[derive(Debug)]
+struct Borrowed {
+    reader: Reader,
+    knows_schema: bool,
+    /// The reader could not be reset after a read.
+    is_broken: bool,
+}
+
+/// The outcome of a read, and what it depends on besides the version of the schema.
+#[derive(Debug)]
+pub struct Tracked {
+    pub result: Result<(), ReadError>,
+    /// The pages that it read, in order. Page 1 is left out, because every read has it and many writes change it.
+    pub pages: Vec<PageNo>,
+    /// It also depends on something else, such as the clock, chance or the file's header.
+    pub is_volatile: bool,
+}
+
+impl Database {
+    /// Takes a view of the state that readers see.
+    pub fn view(self: &Arc<Self>) -> Result<View, EngineError> {
+        let shared = self.shared();
+        shared.known.error().map_or(Ok(()), Err)?;
+        let database = shared.id;
+        shared
+            .position()
+            .ok_or(EngineError::Unidentified { database })?;
+        let reader = self.readers().detach(shared)?;
+        let wal = Arc::clone(&reader.wal);
+        let located = lock(&wal).pin();
+        Ok(View {
+            located: located.map_err(|code| EngineError::of_code("take a view", code))?,
+            borrowed: Mutex::new(Some(Borrowed {
+                reader,
+                knows_schema: false,
+                is_broken: false,
+            })),
+            wal,
+            database: Arc::clone(self),
+        })
+    }
+}
+
+impl View {
+    pub fn position(&self) -> Position {
+        self.located.position
+    }
+
+    pub fn page_count(&self) -> u32 {
+        self.located.pages
+    }
+
+    /// Reads a page, and fails unless it has its known hash.
+    pub fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
+        let read = match (1..=self.located.pages).contains(&page.0) {
+            true => lock(&self.wal).read_frame(page.0, into),
+            false => Err(Code(Code::MISUSE)),
+        };
+        read.map_err(|code| {
+            let damage = self.database.shared().known.error();
+            damage.unwrap_or_else(|| EngineError::of_code("read a page of a view", code))
+        })
+    }
+
+    /// The hash that every page of the files must have, page 1 first. It reads no page.
+    pub fn known_hashes(&self) -> Vec<u64> {
+        let Located { version, pages, .. } = self.located;
+        self.database.shared().known.all_at(version, pages)
+    }
+
+    /// Runs a read-only statement in a transaction of its own. The reads of one view run one after another.
+    pub fn read_tracked<S: ResultSink>(
+        &self,
+        statement: &Statement,
+        control: &Control,
+        sink: &mut S,
+    ) -> Tracked {
+        self.read_for(None, statement, control, sink)
+    }
+
+    /// Reads under a permit, as [`Database::read_in`] does.
+    pub fn read_tracked_in<S: ResultSink>(
+        &self,
+        permit: &ReadPermit,
+        run_max: Option<Duration>,
+        statement: &Statement,
+        sink: &mut S,
+    ) -> Tracked {
+        let control = Control::until(permit.until).within(run_max);
+        self.read_for(Some(permit), statement, &control, sink)
+    }
+
+    fn read_for<S: ResultSink>(
+        &self,
+        permit: Option<&ReadPermit>,
+        statement: &Statement,
+        control: &Control,
+        sink: &mut S,
+    ) -> Tracked {
+        let mut borrowed = self.borrowed.lock();
+        let borrowed = borrowed.as_mut().expect("present until dropped");
+        let shared = self.database.shared();
+        let ran = self.prepare(borrowed).map_err(RunError::Storage);
+
+        let reader = &mut borrowed.reader;
+        reader.sql.take_volatile();
+        ffi::take_clock_was_read();
+        lock(&self.wal).track();
+        let ran = ran.and_then(|()| {
+            let statements = std::slice::from_ref(statement);
+            let (ran, ended) = read_on(reader, shared, permit, statements, control, sink);
+            ended.map_err(RunError::Storage).and(ran)
+        });
+        let mut pages = lock(&self.wal).take_tracked();
+        pages.remove(&PageNo(1));
+
+        borrowed.is_broken |= matches!(ran, Err(RunError::Storage(_)));
+        Tracked {
+            result: ran.map_err(|error| {
+                sink.reset();
+                read_error(error, shared, control)
+            }),
+            pages: pages.into_iter().collect(),
+            is_volatile: reader.sql.take_volatile() | ffi::take_clock_was_read(),
+        }
+    }
+
+    fn prepare(&self, borrowed: &mut Borrowed) -> Result<(), EngineError> {
+        if borrowed.is_broken {
+            return Err(EngineError::of_code("reset a reader", Code(Code::MISUSE)));
+        }
+        if !borrowed.knows_schema {
+            let mut first = [0; PAGE_SIZE];
+            self.page(PageNo(1), &mut first)?;
+            let version = first[SCHEMA_VERSION_AT..]
+                .first_chunk()
+                .expect("a whole page");
+            borrowed.reader.sql.use_schema(u32::from_be_bytes(*version));
+            borrowed.knows_schema = true;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for View {
+    fn drop(&mut self) {
+        lock(&self.wal).unpin();
+        let borrowed = self.borrowed.get_mut().take();
+        let is_sound = |it: &Borrowed| !it.is_broken && !it.reader.sql.has_other_like();
+        if let Some(borrowed) = borrowed.filter(|it| is_sound(it) && !std::thread::panicking()) {
+            let readers_max = self.database.shared().options.readers_max;
+            self.database.readers().attach(borrowed.reader, readers_max);
+        }
+    }
+}
+
+/// After a panic SQLite's calls to this WAL fail, so the reader is closed.
+fn lock(wal: &std::sync::Mutex<ReaderWal>) -> MutexGuard<'_, ReaderWal> {
+    wal.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests;

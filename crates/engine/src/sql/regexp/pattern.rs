@@ -1,0 +1,174 @@
+//! A compiled regular expression, its bounds, and the cache of recent ones.
+
+use std::collections::VecDeque;
+use std::error::Error as _;
+use std::sync::Arc;
+
+use fancy_regex::{Captures, CompileError, Error, Expr, Regex, RegexBuilder};
+use parking_lot::Mutex;
+
+use super::syntax;
+use crate::ffi::Failure;
+
+/// The longest pattern. It is SQLite's limit for `LIKE`.
+const BYTES_MAX: usize = 50_000;
+/// How often one search may backtrack. PCRE2 has the same default.
+const BACKTRACKS_MAX: usize = 10_000_000;
+/// The largest [`size`] of a pattern. It admits `\w{1,1024}`.
+const SIZE_MAX: usize = 64 << 20;
+/// How many patterns the cache holds. Together they may have [`SIZE_MAX`].
+const CACHED_MAX: usize = 64;
+/// Characters of a pattern that an error shows.
+const SHOWN_MAX: usize = 60;
+
+/// Recent patterns, the last used first. SQLite forgets a pattern when its statement ends, and compiling one takes far
+/// longer than the `INSERT` whose `CHECK` has it.
+static CACHE: Mutex<VecDeque<Arc<Pattern>>> = Mutex::new(VecDeque::new());
+
+pub(crate) struct Pattern {
+    source: String,
+    regex: Regex,
+    size: usize,
+    /// Whether it is for texts that end in a newline or for the others. `None`: for both.
+    for_final_newline: Option<bool>,
+}
+
+impl Pattern {
+    /// Returns the pattern from the cache, or compiles it.
+    pub(crate) fn cached(source: &str, ends_in_newline: bool) -> Result<Arc<Self>, Failure> {
+        let is_it =
+            |pattern: &Arc<Self>| pattern.source == source && pattern.suits(ends_in_newline);
+        {
+            let mut cache = CACHE.lock();
+            if let Some(at) = cache.iter().position(is_it) {
+                cache.make_contiguous()[..=at].rotate_right(1);
+                return Ok(Arc::clone(&cache[0]));
+            }
+        }
+        let pattern = Arc::new(Self::compile(source, ends_in_newline)?);
+        let mut cache = CACHE.lock();
+        cache.push_front(Arc::clone(&pattern));
+        while cache.len() > CACHED_MAX || cache.iter().map(|it| it.size).sum::<usize>() > SIZE_MAX {
+            cache.pop_back();
+        }
+        Ok(pattern)
+    }
+
+    fn compile(source: &str, ends_in_newline: bool) -> Result<Self, Failure> {
+        if source.len() > BYTES_MAX {
+            let reason = format!("it has {} bytes, the limit is {BYTES_MAX}", source.len());
+            return Err(invalid(source, &reason));
+        }
+        let failed = |error| invalid(source, &reason(&error));
+        let rewritten = syntax::rewrite(source, ends_in_newline);
+        let tree = Expr::parse_tree(&rewritten.text).map_err(failed)?.expr;
+        let size = size(&tree).max(1);
+        if size > SIZE_MAX {
+            let reason = "it is too large; use smaller counts in {…}, or [0-9A-Za-z_] for \\w";
+            return Err(invalid(source, reason));
+        }
+        let mut builder = RegexBuilder::new(&rewritten.text);
+        builder
+            .backtrack_limit(BACKTRACKS_MAX)
+            .delegate_size_limit(SIZE_MAX)
+            // Otherwise every place where no match begins counts as a backtrack.
+            .seek(true);
+        if tree.has_descendant_or_self(|part| matches!(part, Expr::SubroutineCall(_))) {
+            // A group is copied to each place that calls it. No instruction is larger than the whole pattern.
+            builder.max_prog_size((SIZE_MAX / size).min(BYTES_MAX));
+        }
+        Ok(Self {
+            source: source.to_owned(),
+            regex: builder.build().map_err(failed)?,
+            size,
+            for_final_newline: rewritten.has_end.then_some(ends_in_newline),
+        })
+    }
+
+    /// Whether it can search a text that ends like this.
+    pub(crate) fn suits(&self, ends_in_newline: bool) -> bool {
+        self.for_final_newline != Some(!ends_in_newline)
+    }
+
+    pub(crate) fn is_match(&self, text: &str) -> Result<bool, Failure> {
+        self.regex.is_match(text).map_err(|_| self.gave_up(text))
+    }
+
+    /// The groups of the first match at the byte `from` or later.
+    pub(crate) fn groups<'t>(
+        &self,
+        text: &'t str,
+        from: usize,
+    ) -> Result<Option<Captures<'t, str>>, Failure> {
+        let found = self.regex.captures_from_pos(text, from);
+        found.map_err(|_| self.gave_up(text))
+    }
+
+    fn gave_up(&self, text: &str) -> Failure {
+        Failure::Message(format!(
+            "regexp pattern '{}' backtracks too much in a text of {} bytes; avoid nested repetitions, or anchor it with ^",
+            shown(&self.source),
+            text.len()
+        ))
+    }
+}
+
+/// Estimates the bytes of an expression once it is compiled. The library bounds each part of a pattern, but not their sum.
+fn size(expr: &Expr) -> usize {
+    /// A class such as `\w`, with hundreds of ranges of Unicode.
+    const WIDE_CLASS: usize = 56 << 10;
+    /// `\d`, which has the digits of all scripts.
+    const DIGITS: usize = 6 << 10;
+    const CLASS: usize = 1 << 10;
+    const CHARACTER: usize = 64;
+    if let Expr::Delegate { inner: class, .. } = expr {
+        let has = |escapes: &[&str]| escapes.iter().any(|escape| class.contains(escape));
+        return if has(&[r"\w", r"\W", r"\p", r"\P"]) {
+            WIDE_CLASS
+        } else if has(&[r"\d", r"\D"]) {
+            DIGITS
+        } else {
+            CLASS + class.len() * CHARACTER / 2
+        };
+    }
+    let is_any = matches!(expr, Expr::Any { .. });
+    let own = if is_any { CLASS } else { CHARACTER };
+    let copies = if let Expr::Repeat { lo, hi, .. } = *expr {
+        // An open end is a loop, and a count is written out.
+        if hi == usize::MAX { lo } else { hi }.max(1)
+    } else {
+        1
+    };
+    let parts = expr.children_iter().map(size);
+    parts
+        .fold(own, usize::saturating_add)
+        .saturating_mul(copies)
+}
+
+/// What is wrong with a pattern, without the library's positions, which are those of the rewritten text.
+fn reason(error: &Error) -> String {
+    if let Error::ParseError(_, error) = error {
+        return error.to_string();
+    }
+    if let Error::CompileError(error) = error
+        && let CompileError::InnerError(inner) = &**error
+        && let Some(cause) = inner.source()
+    {
+        let cause = cause.to_string();
+        let last = cause.lines().next_back().unwrap_or_default();
+        return last.trim_start_matches("error: ").to_owned();
+    }
+    error.to_string()
+}
+
+fn invalid(source: &str, reason: &str) -> Failure {
+    let source = shown(source);
+    Failure::Message(format!("invalid regexp pattern '{source}': {reason}"))
+}
+
+fn shown(source: &str) -> String {
+    match source.char_indices().nth(SHOWN_MAX) {
+        Some((end, _)) => format!("{}…", &source[..end]),
+        None => source.to_owned(),
+    }
+}

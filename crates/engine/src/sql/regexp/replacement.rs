@@ -1,0 +1,154 @@
+//! The third argument of `regexp_replace`, in the syntax of PCRE2.
+//!
+//! | text | stands for |
+//! |---|---|
+//! | `$1`, `${1}`, `$name`, `${name}` | a group |
+//! | `$$`, and `\` before punctuation | that character |
+//! | `\n`, `\r`, `\t`, `\f`, `\a`, `\e`, `\x41`, `\x{20ac}` | a character |
+//! | `\U`, `\L`, `\E` | upper or lower case from here on; the end of that |
+//! | `\u`, `\l` | the same for one character |
+//! | `\Q…\E` | literal text |
+
+use fancy_regex::Captures;
+
+use super::syntax::{skip, take};
+use crate::ffi::Failure;
+
+/// What to put in the place of each match.
+pub(crate) struct Replacement<'r> {
+    text: &'r str,
+    /// The longest result.
+    bytes_max: usize,
+}
+
+struct Output<'o> {
+    made: &'o mut String,
+    case: Option<Case>,
+    /// The case holds for the next character only.
+    is_once: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Case {
+    Upper,
+    Lower,
+}
+
+impl<'r> Replacement<'r> {
+    pub(crate) fn new(text: &'r str, bytes_max: usize) -> Self {
+        Self { text, bytes_max }
+    }
+
+    /// Appends the replacement of one match. Returns false if it is malformed or names a group that took no part.
+    pub(crate) fn append(
+        &self,
+        groups: &Captures<'_, str>,
+        made: &mut String,
+    ) -> Result<bool, Failure> {
+        let mut output = Output {
+            made,
+            case: None,
+            is_once: false,
+        };
+        let mut rest = self.text;
+        while let Some(next) = take(&mut rest) {
+            let written = match next {
+                '$' if !skip(&mut rest, "$") => {
+                    group(&mut rest, groups)?.map(|text| output.push_str(text))
+                }
+                '\\' => output.escape(&mut rest),
+                plain => {
+                    output.push(plain);
+                    Some(())
+                }
+            };
+            if written.is_none() {
+                return Ok(false);
+            }
+            if output.made.len() > self.bytes_max {
+                return Err(Failure::TooLong);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Reads what follows a dollar sign, and returns the text of that group.
+fn group<'t>(rest: &mut &str, groups: &Captures<'t, str>) -> Result<Option<&'t str>, Failure> {
+    let has_braces = skip(rest, "{");
+    let is_number = rest.starts_with(|first: char| first.is_ascii_digit());
+    let belongs =
+        |it: char| it.is_ascii_digit() || !is_number && (it.is_ascii_alphabetic() || it == '_');
+    let (name, after) = rest.split_at(rest.find(|it| !belongs(it)).unwrap_or(rest.len()));
+    *rest = after;
+    if has_braces && (rest.starts_with(":-") || rest.starts_with(":+")) {
+        return Err(Failure::Message(format!(
+            "regexp_replace does not support the condition in ${{{name}:…}}; use CASE with regexp_capture"
+        )));
+    }
+    if has_braces && !skip(rest, "}") {
+        return Ok(None);
+    }
+    let found = match name.parse() {
+        Ok(number) => groups.get(number),
+        Err(_) => groups.name(name),
+    };
+    Ok(found.map(|found| found.as_str()))
+}
+
+impl Output<'_> {
+    /// Reads and applies what follows a backslash.
+    fn escape(&mut self, rest: &mut &str) -> Option<()> {
+        match take(rest)? {
+            'E' => self.case = None,
+            letter @ ('U' | 'u') => (self.case, self.is_once) = (Some(Case::Upper), letter == 'u'),
+            letter @ ('L' | 'l') => (self.case, self.is_once) = (Some(Case::Lower), letter == 'l'),
+            'Q' => {
+                let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
+                *rest = after;
+                self.push_str(quoted);
+            }
+            'a' => self.push('\x07'),
+            'e' => self.push('\x1b'),
+            'f' => self.push('\x0c'),
+            'n' => self.push('\n'),
+            'r' => self.push('\r'),
+            't' => self.push('\t'),
+            'x' => {
+                let (digits, after) = match rest.strip_prefix('{') {
+                    Some(inside) => inside.split_once('}')?,
+                    None => rest.split_at_checked(2)?,
+                };
+                *rest = after;
+                self.push(char::from_u32(u32::from_str_radix(digits, 16).ok()?)?);
+            }
+            other if other.is_ascii_alphanumeric() => return None,
+            plain => self.push(plain),
+        }
+        Some(())
+    }
+
+    fn push_str(&mut self, text: &str) {
+        match self.case {
+            None => self.made.push_str(text),
+            Some(_) => text.chars().for_each(|plain| self.push(plain)),
+        }
+    }
+
+    fn push(&mut self, plain: char) {
+        // PCRE2 maps one character to one: `ß` does not become `SS`.
+        let changed = match self.case {
+            Some(Case::Upper) => single(plain.to_uppercase()),
+            Some(Case::Lower) => single(plain.to_lowercase()),
+            None => None,
+        };
+        self.made.push(changed.unwrap_or(plain));
+        if self.is_once {
+            self.case = None;
+        }
+    }
+}
+
+fn single(mut characters: impl ExactSizeIterator<Item = char>) -> Option<char> {
+    characters.next().filter(|_| characters.len() == 0)
+}

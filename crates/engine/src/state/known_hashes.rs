@@ -1,0 +1,313 @@
+//! The known hash of each page, for every state that a connection may still read.
+//!
+//! Every page from `main.db` or its WAL is compared with its hash before it is used. That covers SQLite's reads on all
+//! connections, snapshots, and the pages that a checkpoint copies. A page in SQLite's cache is not read again, so it costs
+//! nothing. The hashes come from the transactions' pages, or from [what opening identified](crate::files::hash_file).
+//!
+//! The first mismatch marks the database as damaged for as long as it is open. It then answers no statement. It still applies
+//! committed transactions, because they hold whole pages and do not depend on the files.
+//!
+//! # Why a sound page never differs
+//!
+//! Each apply makes a new *version*. The table has the hashes of the newest version. For each page that a version
+//! replaced or cut off, it also has the hash from before.
+//!
+//! 1. The owner adds a version **before** it writes the frames. So no connection sees a page whose hash is not here yet. If the
+//!    write fails, readers stay at the version before, and the owner refuses everything.
+//! 2. A reader learns its version together with its position ([`crate::state::shared`]). The hash of a page is the one that the first
+//!    later version replaced, or else the newest. This also holds while a version is half added: a page's old hash is stored under
+//!    the same lock that changes it.
+//! 3. SQLite gives a reader the page of its snapshot, whether from the WAL or the file. A checkpoint moves pages between the
+//!    two and changes no state. So the table does not care where a page lies.
+//! 4. The owner ends its transaction before each apply. It reads the files only for pages that its overlay lacks, so it
+//!    always expects the newest version.
+//! 5. A checkpoint copies a page as one of the states since the WAL began has it. Readers decide which. So it accepts any hash that
+//!    the table has for the page. A damaged frame has none of them, and does not reach the file.
+//! 6. Old hashes go when the WAL starts over. SQLite does that only when the file has every frame, and it copies no frame past
+//!    an open snapshot. So a snapshot that is still open has the last state of the old WAL, perhaps with dirty pages on
+//!    top. That version and all later ones stay.
+//!
+//! So the old hashes grow by at most one entry for each page of a transaction, until a checkpoint lets the WAL start over.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+use parking_lot::{RwLock, RwLockReadGuard};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo};
+
+use crate::error::EngineError;
+use crate::ffi::{Code, InnerWal};
+use crate::files::HASHES;
+use crate::files::hash::{Change, PageHashes, page_hash};
+use crate::sabotage;
+
+/// Pages that change under one hold of the lock. Readers run on threads that others need.
+const PAGES_AT_ONCE: usize = 1024;
+/// Hashes that are copied under one hold of the lock, for which the owner waits.
+const HASHES_AT_ONCE: usize = 16_384;
+/// The hash of a page that has no content: the lock page, or one beyond the end.
+const NO_PAGE: u64 = 0;
+
+/// Counts the applies since the database was opened.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct Version(u64);
+
+impl Version {
+    /// Stands for the newest version, whichever that is.
+    pub(crate) const NEWEST: Self = Self(u64::MAX);
+}
+
+/// The known hashes of one open database. Only its owner changes them.
+#[derive(Debug)]
+pub(crate) struct KnownHashes {
+    database: DatabaseId,
+    directory: PathBuf,
+    table: RwLock<Table>,
+    damage: OnceLock<String>,
+}
+
+/// The hashes of all versions that may be read.
+#[derive(Debug, Default)]
+pub(crate) struct Table {
+    /// The hashes of the acknowledged state, whether it is identified or not.
+    pub(crate) newest: PageHashes,
+    version: Version,
+    /// The hash that a page had before a version replaced it.
+    replaced: BTreeMap<(PageNo, Version), u64>,
+}
+
+impl KnownHashes {
+    /// Makes a table that knows no page yet.
+    pub(crate) fn new(database: DatabaseId, directory: PathBuf) -> Self {
+        Self {
+            database,
+            directory,
+            table: RwLock::default(),
+            damage: OnceLock::new(),
+        }
+    }
+
+    /// Sets the hashes of the content that was found at open.
+    pub(crate) fn begin(&self, hashes: PageHashes) {
+        self.table.write().newest = hashes;
+    }
+
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read()
+    }
+
+    pub(crate) fn version(&self) -> Version {
+        self.read().version
+    }
+
+    /// Returns the hashes of a version that has `pages` pages, page 1 first. The caller holds a snapshot of it.
+    pub(crate) fn all_at(&self, version: Version, pages: u32) -> Vec<u64> {
+        let mut all = vec![NO_PAGE; pages as usize];
+        let starts = (0_u32..).step_by(HASHES_AT_ONCE);
+        for (start, part) in starts.zip(all.chunks_mut(HASHES_AT_ONCE)) {
+            self.read().copy_at(version, start, part);
+        }
+        all
+    }
+
+    /// Adds the version that these transactions make together. Call it before their frames are written.
+    pub(crate) fn advance<'c>(&self, changes: impl IntoIterator<Item = &'c Change>) {
+        let version = Version(self.version().0 + 1);
+        for change in changes {
+            let pages_before = self.read().newest.page_count();
+            for page in (change.pages_after + 1..=pages_before).map(PageNo) {
+                self.table.write().replace(page, NO_PAGE, version);
+            }
+            self.table.write().newest.resize(change.pages_after);
+            for pages in change.pages.chunks(PAGES_AT_ONCE) {
+                let mut table = self.table.write();
+                for (page, hash) in pages {
+                    table.replace(*page, *hash, version);
+                }
+            }
+        }
+        self.table.write().version = version;
+    }
+
+    /// Returns the pages that changed since the last call, with their hashes in `version`, which has `pages` pages. The next
+    /// call also returns what later versions have changed.
+    pub(crate) fn take_changed(&self, version: Version, pages: u32) -> Vec<(PageNo, u64)> {
+        let changed = self.table.write().newest.take_changed();
+        let mut taken = Vec::new();
+        for page in changed {
+            let hash = (page.0 <= pages).then(|| self.read().hash_at(version, page));
+            let newest = self.read().newest.get(page);
+            if hash != Some(newest) {
+                self.table.write().newest.set(page, newest);
+            }
+            taken.extend(hash.map(|hash| (page, hash)));
+        }
+        taken
+    }
+
+    /// Drops the hashes that only versions before `oldest` have. Call it when the WAL has started over.
+    pub(crate) fn forget_before(&self, oldest: Version) {
+        let kept = {
+            let table = self.read();
+            let kept = table.replaced.iter().filter(|((_, by), _)| *by > oldest);
+            kept.map(|(key, hash)| (*key, *hash)).collect()
+        };
+        let dropped = std::mem::replace(&mut self.table.write().replaced, kept);
+        // Freeing may take long, so it happens without the lock.
+        drop(dropped);
+    }
+
+    /// Reads a page through a connection whose snapshot is at `version`, and fails unless it has its known hash.
+    pub(crate) fn read_page(
+        &self,
+        wal: &mut InnerWal,
+        version: Version,
+        page: PageNo,
+        into: &mut [u8],
+    ) -> Result<(), Code> {
+        // SQLite takes the size of pages from the file's first bytes, past the WAL.
+        let Ok(into) = <&mut [u8; PAGE_SIZE]>::try_from(into) else {
+            return Err(self.found("the header of main.db names another page size"));
+        };
+        match wal.read_page(page, into) {
+            Err(Code(Code::SHORT_READ | Code::CORRUPT)) => {
+                return Err(self.found(&format!("page {page} is missing from main.db-wal")));
+            }
+            read => read?,
+        }
+        let (expected, hash) = (self.read().hash_at(version, page), page_hash(page, into));
+        if expected == hash || expected == NO_PAGE || sabotage::keeps_old_pages() {
+            return Ok(());
+        }
+        let file = match wal.find_frame(page)? {
+            0 => "main.db",
+            _ => "main.db-wal",
+        };
+        Err(self.differs(page, file, hash, expected))
+    }
+
+    /// Fails unless a checkpoint may write this page to the database file.
+    pub(crate) fn check_copied(&self, page: PageNo, image: &[u8; PAGE_SIZE]) -> Result<(), Code> {
+        let hash = page_hash(page, image);
+        let table = self.read();
+        let newest = table.newest.get(page);
+        let mut older = table.replaced_since(Version::default(), page);
+        if newest == hash
+            || newest == NO_PAGE
+            || older.any(|old| old == hash)
+            || sabotage::keeps_old_pages()
+        {
+            return Ok(());
+        }
+        Err(self.differs(page, "main.db-wal", hash, newest))
+    }
+
+    /// Describes the first damage that was found.
+    pub(crate) fn damage(&self) -> Option<&str> {
+        self.damage.get().map(String::as_str)
+    }
+
+    /// Returns the damage as an error, if any was found.
+    pub(crate) fn error(&self) -> Option<EngineError> {
+        self.damage().map(|cause| EngineError::Damaged {
+            database: self.database,
+            cause: cause.to_owned(),
+        })
+    }
+
+    /// Marks the database as damaged. Returns the code that fails SQLite's call.
+    #[cold]
+    pub(crate) fn found(&self, cause: &str) -> Code {
+        if self.damage.set(cause.to_owned()).is_ok() {
+            let (database, directory) = (self.database, self.directory.display());
+            tracing::error!(%database, %directory, cause, "the files of a database are damaged");
+            // The next open then sees the damage. If the file stays, a read finds it again.
+            let _ = std::fs::remove_file(self.directory.join(HASHES));
+        }
+        Code(Code::DAMAGED)
+    }
+
+    #[cold]
+    fn differs(&self, page: PageNo, file: &str, hash: u64, expected: u64) -> Code {
+        self.found(&format!(
+            "page {page} in {file} has hash {hash:016x}, expected {expected:016x}"
+        ))
+    }
+}
+
+impl Table {
+    fn hash_at(&self, version: Version, page: PageNo) -> u64 {
+        let first = self.replaced_since(version, page).next();
+        first.unwrap_or_else(|| self.newest.get(page))
+    }
+
+    /// Fills `into` with the hashes of a version, without those of its first `skipped` pages.
+    pub(crate) fn copy_at(&self, version: Version, skipped: u32, into: &mut [u64]) {
+        let newest = self.newest.as_slice().get(skipped as usize..);
+        let newest = newest.unwrap_or_default();
+        let common = newest.len().min(into.len());
+        into[..common].copy_from_slice(&newest[..common]);
+        let count = u32::try_from(into.len()).expect("page numbers are 32 bits wide");
+        let first = (PageNo(skipped + 1), Version::default());
+        let last = (PageNo(skipped + count), Version::NEWEST);
+        // Backwards, so that the first version that replaced a page has the last word.
+        for ((page, by), hash) in self.replaced.range(first..=last).rev() {
+            if *by > version {
+                into[(page.0 - skipped - 1) as usize] = *hash;
+            }
+        }
+    }
+
+    /// Returns the hashes of a page that versions after `version` replaced, oldest first.
+    fn replaced_since(&self, version: Version, page: PageNo) -> impl Iterator<Item = u64> {
+        let next = Version(version.0.saturating_add(1));
+        let later = self.replaced.range((page, next)..=(page, Version::NEWEST));
+        later.map(|(_, hash)| *hash)
+    }
+
+    fn replace(&mut self, page: PageNo, hash: u64, version: Version) {
+        let old = self.newest.get(page);
+        // No older snapshot reads a page that it does not have.
+        if old != NO_PAGE {
+            // Several transactions of one version may write the page. Readers know it as it was before the first.
+            self.replaced.entry((page, version)).or_insert(old);
+        }
+        self.newest.set(page, hash);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(pages: &[(u32, u64)], pages_after: u32) -> Change {
+        let pages = pages.iter().map(|(page, hash)| (PageNo(*page), *hash));
+        Change {
+            pages: pages.collect(),
+            pages_after,
+        }
+    }
+
+    #[test]
+    fn each_version_keeps_its_hashes_until_the_wal_starts_over() {
+        let known = KnownHashes::new(DatabaseId::CATALOGUE, PathBuf::new());
+        let state = |version, pages: u32| -> Vec<u64> {
+            let hash = |page| known.read().hash_at(Version(version), PageNo(page));
+            let one_by_one: Vec<_> = (1..=pages).map(hash).collect();
+            assert_eq!(known.all_at(Version(version), pages), one_by_one);
+            one_by_one
+        };
+        known.begin(PageHashes::of(vec![10, 20, 30]));
+        known.advance(&[change(&[(2, 21)], 3), change(&[(2, 22)], 3)]);
+        known.advance(&[change(&[(1, 11)], 1)]);
+        known.advance(&[change(&[(1, 12), (2, 23), (3, 31), (4, 40)], 4)]);
+        assert_eq!(state(0, 3), [10, 20, 30]);
+        assert_eq!(state(1, 3), [10, 22, 30]);
+        known.forget_before(Version(2));
+        assert_eq!(state(2, 1), [11]);
+        assert_eq!(state(3, 4), [12, 23, 31, 40]);
+        assert_eq!(state(u64::MAX, 4), [12, 23, 31, 40]);
+        assert_eq!(known.read().replaced.len(), 1);
+    }
+}

@@ -1,0 +1,199 @@
+//! Tells listeners of the committed transactions that a copy applies.
+//!
+//! Voters and replicas apply through the same owner, so a listener hears the same on both, and nothing uncommitted. It hears
+//! of a [`Batch`] before any reader sees it. So it has heard of every state that it can view, unless the copy *jumped*: it
+//! took an image, or was repaired. A listener knows a jump by a published position that its batches do not lead to.
+//!
+//! Listeners belong to the node and not to the open files. So they keep no database open, and outlive its sleep.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Transaction};
+
+use crate::database::Database;
+use crate::error::EngineError;
+use crate::read::snapshot::Snapshot;
+use crate::state::shared::Shared;
+
+/// Both methods run on the owner's thread, while writes wait. They must be quick.
+pub trait Listener: Send + Sync + 'static {
+    /// Readers are about to see these transactions.
+    fn applying(&self, batch: &Arc<Batch>);
+
+    /// Readers now see this state. It is `None` for an unidentified copy.
+    fn published(&self, position: Option<Position>);
+}
+
+type List = Arc<Vec<Arc<dyn Listener>>>;
+
+/// The listeners of all databases of a node.
+#[derive(Default)]
+pub struct Listeners {
+    /// Saves the lookup while nobody listens.
+    count: AtomicUsize,
+    by_database: RwLock<HashMap<DatabaseId, List>>,
+}
+
+/// Removes a listener when it is dropped. A call that has begun may still reach it.
+pub struct Listening {
+    listeners: Arc<Listeners>,
+    database: DatabaseId,
+    listener: Arc<dyn Listener>,
+}
+
+impl Listeners {
+    /// Adds a listener for a local id. It misses an apply that has begun: see [`Database::wait_for_apply`].
+    pub fn listen(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        listener: Arc<dyn Listener>,
+    ) -> Listening {
+        let mut all = self.by_database.write();
+        Arc::make_mut(all.entry(database).or_default()).push(Arc::clone(&listener));
+        self.count.fetch_add(1, Ordering::SeqCst);
+        Listening {
+            listeners: Arc::clone(self),
+            database,
+            listener,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.count.load(Ordering::SeqCst) == 0
+    }
+}
+
+impl Drop for Listening {
+    fn drop(&mut self) {
+        let mut all = self.listeners.by_database.write();
+        let list = Arc::make_mut(all.entry(self.database).or_default());
+        if let Some(at) = list.iter().position(|it| Arc::ptr_eq(it, &self.listener)) {
+            list.remove(at);
+        }
+        if list.is_empty() {
+            all.remove(&self.database);
+        }
+        self.listeners.count.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl fmt::Debug for Listeners {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Listeners").field(&self.count).finish()
+    }
+}
+
+impl fmt::Debug for Listening {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Listening").field(&self.database).finish()
+    }
+}
+
+impl Database {
+    /// From now on the owner tells these listeners what it applies. Call it once, before the owner is used.
+    pub fn set_listeners(&self, listeners: &Arc<Listeners>) {
+        self.shared()
+            .listeners
+            .get_or_init(|| Arc::clone(listeners));
+        self.shared().publish_jump();
+    }
+
+    /// Blocks until an apply that has begun has ended. A listener that was added before hears of all later ones.
+    pub fn wait_for_apply(&self) {
+        drop(self.shared().applying.lock());
+    }
+}
+
+impl Shared {
+    /// Returns `None` if nobody listens to this database.
+    pub(crate) fn listening(&self) -> Option<List> {
+        let listeners = self.listeners.get().filter(|all| !all.is_empty())?;
+        listeners.by_database.read().get(&self.id).cloned()
+    }
+
+    /// Publishes the present position without a batch.
+    pub(crate) fn publish_jump(&self) {
+        for listener in self.listening().iter().flat_map(|list| list.iter()) {
+            listener.published(self.position());
+        }
+    }
+}
+
+/// Committed transactions that are applied at once, with the pages that they replace.
+#[derive(Debug)]
+pub struct Batch {
+    /// There is at least one.
+    pub(crate) transactions: Vec<Transaction>,
+    pub(crate) base_page_count: u32,
+    /// The pages of the base state that are written or cut off, in order.
+    pub(crate) replaced: Vec<PageNo>,
+    pub(crate) images: OldImages,
+}
+
+#[derive(Debug)]
+pub(crate) enum OldImages {
+    /// One for each replaced page.
+    Copied(Vec<u8>),
+    /// There are too many to copy.
+    Pinned(Box<Mutex<Snapshot>>),
+}
+
+impl Batch {
+    /// Returns the position before the first transaction.
+    pub fn base(&self) -> Position {
+        self.transactions[0].header().base
+    }
+
+    /// Returns the position after the last transaction.
+    pub fn next(&self) -> Position {
+        self.transactions[self.transactions.len() - 1].header().next
+    }
+
+    pub fn base_page_count(&self) -> u32 {
+        self.base_page_count
+    }
+
+    pub fn transactions(&self) -> &[Transaction] {
+        &self.transactions
+    }
+
+    /// Returns the pages of the base state that the batch writes or cuts off, in order.
+    pub fn replaced(&self) -> &[PageNo] {
+        &self.replaced
+    }
+
+    /// Reads a page as the base state has it. Returns `false` unless it is one of [`Self::replaced`].
+    pub fn old_page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<bool, EngineError> {
+        let Ok(index) = self.replaced.binary_search(&page) else {
+            return Ok(false);
+        };
+        match &self.images {
+            OldImages::Copied(images) => *into = images.as_chunks().0[index],
+            OldImages::Pinned(snapshot) => snapshot.lock().page(page, into)?,
+        }
+        Ok(true)
+    }
+
+    /// Returns the memory that it holds.
+    pub fn bytes(&self) -> usize {
+        let images = match &self.images {
+            OldImages::Copied(images) => images.len(),
+            OldImages::Pinned(_) => 0,
+        };
+        let records: usize = self
+            .transactions
+            .iter()
+            .map(Transaction::memory_bytes)
+            .sum();
+        images + records + size_of_val(&*self.replaced)
+    }
+
+    /// Whether it keeps the files open and the WAL from starting over. Then [`Self::old_page`] reads from disk.
+    pub fn pins_snapshot(&self) -> bool {
+        matches!(self.images, OldImages::Pinned(_))
+    }
+}

@@ -1,0 +1,362 @@
+//! The state that a database's owner and readers share: the applied position, and the position of each recent WAL snapshot.
+//!
+//! A [`WalKey`], the WAL's generation and last frame, identifies a snapshot. After each apply, the owner records the new key
+//! with its position, and readers look their key up. A snapshot becomes visible shortly before it is recorded. The owner
+//! announces that gap ([`Shared::inject`]), and a reader whose key may be too new waits for the next record. A key that is
+//! still missing is too old: the reader was suspended for more than [`SNAPSHOTS_KEPT`] applies, and takes a new snapshot. So
+//! the position of an answer is always exact.
+//!
+//! An apply that only adds [dirty pages](crate::state::dirty_pages) leaves the key as it is, and replaces its record. Once these pages
+//! are written, that key is too old as well.
+//!
+//! Readers share their threads with other work, including consensus. So they wait only for the record, not until the owner is
+//! done. The owner may continue straight into a checkpoint, which syncs the whole database.
+//!
+//! A key stays valid after a full backfill, because a reader of the database file keeps the last WAL header. The generation
+//! changes when an apply starts the WAL over, or in a truncating checkpoint, which the owner announces like an apply. A reader
+//! may see the new generation while it is empty, long before a large apply ends. It does not wait then: it sees the last state
+//! of the previous generation.
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+use tidemark_host::file_handles::Handles;
+use tidemark_protocol::{DatabaseId, Position, Seq};
+
+use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
+use crate::files;
+use crate::files::open_directory::OpenDirectory;
+use crate::options::Options;
+use crate::read::branch_view::BranchView;
+use crate::state::dirty_pages::DirtyPages;
+use crate::state::known_hashes::{KnownHashes, Version};
+use crate::state::listeners::Listeners;
+
+const SNAPSHOTS_KEPT: usize = 64;
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) id: DatabaseId,
+    pub(crate) path: PathBuf,
+    pub(crate) options: Options,
+    pub(crate) known: Arc<KnownHashes>,
+    visible: Mutex<Visible>,
+    /// Signalled when the owner records a snapshot or ends its change of the WAL.
+    recorded: Condvar,
+    /// The database file, once it was copied.
+    pub(crate) main_file: Mutex<Option<Arc<std::fs::File>>>,
+    pub(crate) listeners: OnceLock<Arc<Listeners>>,
+    /// The owner holds this while it applies, from before it looks for listeners.
+    pub(crate) applying: Mutex<()>,
+    _journal: Handles,
+    /// Keeps the directory marked as open until the last user of the files is gone.
+    _directory: OpenDirectory,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Located {
+    pub(crate) position: Position,
+    pub(crate) pages: u32,
+    /// Selects the known hashes of its pages.
+    pub(crate) version: Version,
+}
+
+#[derive(Debug, Default)]
+struct Visible {
+    /// The acknowledged position; `None` while unidentified.
+    position: Option<Position>,
+    /// Pages of the acknowledged state.
+    pages: u32,
+    /// Newest last. One whose dirty pages are gone has only its key.
+    snapshots: VecDeque<(WalKey, Option<Located>)>,
+    /// The dirty pages of the newest snapshot.
+    dirty: DirtyPages,
+    /// The owner is changing the WAL, so the newest snapshot may be missing from `snapshots`.
+    injecting: bool,
+    /// Counts the calls of `record`.
+    records: u64,
+    /// Readers that wait for the next record.
+    waiting: usize,
+    branch_view: Option<BranchView>,
+}
+
+/// Announces a change of the WAL until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Injecting<'s>(&'s Shared);
+
+impl Shared {
+    pub(crate) fn new(
+        id: DatabaseId,
+        path: PathBuf,
+        options: Options,
+        directory: OpenDirectory,
+    ) -> Self {
+        Self {
+            id,
+            known: Arc::new(KnownHashes::new(id, path.clone())),
+            path,
+            options,
+            visible: Mutex::default(),
+            recorded: Condvar::new(),
+            main_file: Mutex::default(),
+            listeners: OnceLock::new(),
+            applying: Mutex::default(),
+            _journal: Handles::of_database(1),
+            _directory: directory,
+        }
+    }
+
+    /// Opens a connection to the database's files through `wal`.
+    pub(crate) fn connect<W: VirtualWal>(
+        &self,
+        wal: Arc<std::sync::Mutex<W>>,
+        busy_timeout: Duration,
+    ) -> Result<Connection, Code> {
+        let setup = Setup {
+            exclusive: self.options.exclusive,
+            limits: &self.options.limits,
+            busy_timeout,
+        };
+        Connection::open(&files::main_path(&self.path), wal, &setup)
+    }
+
+    pub(crate) fn position(&self) -> Option<Position> {
+        self.visible.lock().position
+    }
+
+    /// Returns the applied position, or that of the branch view while the files are empty.
+    pub(crate) fn read_position(&self) -> Option<Position> {
+        let visible = self.visible.lock();
+        match (visible.position, &visible.branch_view) {
+            (Some(at), Some(branch_view)) if at.seq == Seq::ZERO => Some(branch_view.position),
+            (position, _) => position,
+        }
+    }
+
+    /// Whether a page was found that does not have its known hash.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.known.damage().is_some()
+    }
+
+    pub(crate) fn branch_view(&self) -> Option<BranchView> {
+        self.visible.lock().branch_view.clone()
+    }
+
+    /// Sets the branch view. Returns the previous one, so that the caller drops it outside the lock.
+    pub(crate) fn show(&self, branch_view: BranchView) -> Option<BranchView> {
+        self.visible.lock().branch_view.replace(branch_view)
+    }
+
+    /// Pages of the acknowledged state.
+    pub(crate) fn pages(&self) -> u32 {
+        self.visible.lock().pages
+    }
+
+    /// Announces that the WAL is about to change. Keep the guard until after [`Shared::record`]. There is only one owner, so
+    /// changes do not overlap.
+    pub(crate) fn inject(&self) -> Injecting<'_> {
+        self.visible.lock().injecting = true;
+        Injecting(self)
+    }
+
+    /// Whether the files lack applied pages.
+    pub(crate) fn has_dirty_pages(&self) -> bool {
+        !self.visible.lock().dirty.is_empty()
+    }
+
+    /// Records the position of the snapshot `key`, which has all applied pages. It is `None` for an unidentified state.
+    pub(crate) fn record(&self, key: WalKey, position: Option<Position>, pages: u32) {
+        self.record_dirty(key, position, pages, DirtyPages::default());
+    }
+
+    /// Records the position of the snapshot `key` with `dirty` on top of it.
+    pub(crate) fn record_dirty(
+        &self,
+        key: WalKey,
+        position: Option<Position>,
+        pages: u32,
+        dirty: DirtyPages,
+    ) {
+        let version = self.known.version();
+        let mut visible = self.visible.lock();
+        visible.record(key, position, pages, version);
+        let replaced = std::mem::replace(&mut visible.dirty, dirty);
+        self.wake(&visible);
+        // Freeing may take long, so it happens without the lock.
+        drop(visible);
+        drop(replaced);
+    }
+
+    /// Looks up a snapshot and its dirty pages. Returns `None` if it is too old to be remembered.
+    pub(crate) fn locate(&self, key: WalKey) -> Option<(Located, DirtyPages)> {
+        let mut visible = self.visible.lock();
+        let found = visible.find(key);
+        if found.is_some() || !visible.injecting || !visible.may_be_unrecorded(key) {
+            return found;
+        }
+        let before = visible.records;
+        visible.waiting += 1;
+        self.recorded.wait_while(&mut visible, |visible| {
+            visible.injecting && visible.records == before
+        });
+        visible.waiting -= 1;
+        visible.find(key)
+    }
+
+    fn wake(&self, visible: &Visible) {
+        if visible.waiting > 0 {
+            self.recorded.notify_all();
+        }
+    }
+}
+
+impl Visible {
+    fn record(&mut self, key: WalKey, position: Option<Position>, pages: u32, version: Version) {
+        self.records += 1;
+        self.position = position;
+        self.pages = pages;
+        let Some(position) = position else {
+            self.snapshots.clear();
+            return;
+        };
+        let located = Located {
+            position,
+            pages,
+            version,
+        };
+        match self.snapshots.back_mut() {
+            Some((newest, at)) if *newest == key => {
+                *at = Some(located);
+                return;
+            }
+            Some((_, at)) if !self.dirty.is_empty() => *at = None,
+            _ => {}
+        }
+        if self.snapshots.len() == SNAPSHOTS_KEPT {
+            self.snapshots.pop_front();
+        }
+        self.snapshots.push_back((key, Some(located)));
+    }
+
+    fn find(&self, key: WalKey) -> Option<(Located, DirtyPages)> {
+        let last = |is_it: &dyn Fn(WalKey) -> bool| {
+            self.snapshots.iter().rposition(|(known, _)| is_it(*known))
+        };
+        let index = last(&|known| known == key);
+        let index = index.or_else(|| last(&|known| key.begins_after(known)))?;
+        let located = self.snapshots[index].1?;
+        let is_newest = index + 1 == self.snapshots.len();
+        let dirty = is_newest.then(|| self.dirty.clone());
+        Some((located, dirty.unwrap_or_default()))
+    }
+
+    /// Whether the snapshot may be newer than all recorded ones.
+    fn may_be_unrecorded(&self, key: WalKey) -> bool {
+        let mut known = self.snapshots.iter();
+        !known.any(|(known, _)| key.is_within(*known))
+    }
+}
+
+impl Drop for Injecting<'_> {
+    fn drop(&mut self) {
+        let mut visible = self.0.visible.lock();
+        visible.injecting = false;
+        self.0.wake(&visible);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::{Epoch, Seq, StateChecksum};
+
+    use super::*;
+
+    fn at(seq: u64) -> Position {
+        Position {
+            epoch: Epoch::FIRST,
+            seq: Seq(seq),
+            checksum: StateChecksum(seq),
+        }
+    }
+
+    fn shared(directory: &std::path::Path) -> Shared {
+        let claim = OpenDirectory::claim(directory).expect("not open");
+        let path = directory.to_owned();
+        Shared::new(DatabaseId::CATALOGUE, path, Options::default(), claim)
+    }
+
+    fn locate(shared: &Shared, key: WalKey) -> Option<Located> {
+        shared.locate(key).map(|(located, _)| located)
+    }
+
+    /// At stake: readers run on the threads of consensus, and the owner may hold the files for as long as a slow disk
+    /// takes to sync them.
+    #[test]
+    fn a_reader_waits_for_a_record_and_not_for_the_checkpoint_behind_it() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let shared = shared(directory.path());
+        shared.record(WalKey::at(7, 3), Some(at(1)), 10);
+        let injecting = shared.inject();
+        std::thread::scope(|threads| {
+            let reader = threads.spawn(|| locate(&shared, WalKey::at(7, 9)));
+            while shared.visible.lock().waiting == 0 {
+                std::thread::yield_now();
+            }
+            shared.record(WalKey::at(7, 9), Some(at(2)), 11);
+            drop(injecting);
+            let checkpoint = shared.inject();
+            let seen = reader.join().expect("a reader").expect("recorded");
+            assert_eq!((seen.position, seen.pages), (at(2), 11));
+            assert_eq!(
+                locate(&shared, WalKey::at(7, 2)),
+                None,
+                "too old to wait for"
+            );
+            drop(checkpoint);
+        });
+        // What is never recorded is waited for until the owner is done.
+        let injecting = shared.inject();
+        std::thread::scope(|threads| {
+            let reader = threads.spawn(|| locate(&shared, WalKey::at(7, 12)));
+            while shared.visible.lock().waiting == 0 {
+                std::thread::yield_now();
+            }
+            drop(injecting);
+            assert_eq!(reader.join().expect("a reader"), None);
+        });
+    }
+
+    /// The reader must not wait here: its own thread holds the guard.
+    #[test]
+    fn an_empty_generation_is_the_state_that_the_one_before_ended_in() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let shared = shared(directory.path());
+        shared.record(WalKey::at(7, 3), Some(at(1)), 10);
+        shared.record(WalKey::at(7, 8), Some(at(2)), 11);
+
+        let injecting = shared.inject();
+        let seen = locate(&shared, WalKey::at(8, 0)).expect("known");
+        assert_eq!(
+            (seen.position, seen.pages),
+            (at(2), 11),
+            "while one is written"
+        );
+        shared.record(WalKey::at(8, 5), Some(at(3)), 12);
+        let seen = locate(&shared, WalKey::at(8, 0)).expect("known");
+        assert_eq!((seen.position, seen.pages), (at(2), 11), "and when it is");
+        let seen = locate(&shared, WalKey::at(9, 0)).expect("known");
+        assert_eq!(seen.position, at(3));
+        drop(injecting);
+
+        // Only the empty start of the next generation is inferred.
+        assert_eq!(locate(&shared, WalKey::at(9, 1)), None);
+        assert_eq!(locate(&shared, WalKey::at(10, 0)), None);
+        // A truncated WAL is recorded under its own key.
+        shared.record(WalKey::at(9, 0), Some(at(3)), 12);
+        let seen = locate(&shared, WalKey::at(9, 0)).expect("known");
+        assert_eq!(seen.position, at(3));
+    }
+}

@@ -1,0 +1,7 @@
+//! Work beside reading and writing: exports, advice on indexes, and checks.
+
+pub(crate) mod export;
+pub(crate) mod index_advice;
+pub(crate) mod inspect;
+pub(crate) mod layout;
+pub(crate) mod verify;

@@ -1,0 +1,119 @@
+//! Exports one applied state of a database as SQL text.
+//!
+//! An export runs in a read transaction on its own connection. Reads and writes do not wait for it, but the WAL cannot start
+//! over until it ends.
+
+mod dump;
+mod file;
+pub(crate) mod modules;
+mod plan;
+mod schema;
+mod search_indexes;
+
+use std::time::Instant;
+
+use tidemark_protocol::dump::{DumpOptions, DumpOutput};
+use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::{Position, Rules, Statement, Value, ValueRef};
+
+use self::dump::Dump;
+pub use self::file::{FileError, SqliteFile};
+use self::schema::SchemaReader;
+use crate::database::{Database, read_error};
+use crate::error::{ExportError, ReadError};
+use crate::ffi::Prepared;
+use crate::read::readers::Reader;
+use crate::sql::run_control::Control;
+use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
+
+impl Database {
+    /// Writes the newest applied state to `output`, and returns its position. Fails if the output refuses more, or if the
+    /// deadline passes while SQLite works. The output bounds its own waits.
+    pub fn export(
+        &self,
+        options: &DumpOptions,
+        deadline: Instant,
+        output: DumpOutput,
+    ) -> Result<Position, ExportError> {
+        let damaged = || ReadError::Damaged {
+            database: self.id(),
+        };
+        self.position().ok_or_else(damaged)?;
+        let shared = self.shared();
+        let control = Control::until(deadline);
+        let failed = |error| read_error(error, shared, &control);
+        let mut reader = Reader::open(shared).map_err(|error| failed(RunError::Storage(error)))?;
+        dump(&mut reader.sql, options, &control, output, failed)?;
+        if shared.is_damaged() {
+            return Err(damaged().into());
+        }
+        // One transaction, so one snapshot.
+        Ok(reader.position().ok_or_else(damaged)?)
+    }
+}
+
+/// Writes what the connection sees, in one transaction, which stays open.
+fn dump(
+    sql: &mut Sql,
+    options: &DumpOptions,
+    control: &Control,
+    output: DumpOutput,
+    failed: impl Fn(RunError) -> ReadError,
+) -> Result<(), ExportError> {
+    sql.begin_read().map_err(ReadError::from)?;
+    let mut schema = SchemaReader::default();
+    read(sql, &SchemaReader::statements(), control, &mut schema).map_err(&failed)?;
+    let mut literal = Literal::new(sql)?;
+    let mut dump = Dump::new(schema.finish(options)?, output, |text: &str| {
+        literal.read(text)
+    });
+    let statements = dump.statements();
+    if !statements.is_empty() {
+        let ran = read(sql, &statements, control, &mut dump);
+        if dump.is_unwanted() {
+            return Err(ExportError::Unwanted);
+        }
+        ran.map_err(failed)?;
+    }
+    if dump.finish() {
+        Ok(())
+    } else {
+        Err(ExportError::Unwanted)
+    }
+}
+
+/// Runs statements in the read transaction that is open.
+fn read<S: ResultSink>(
+    sql: &mut Sql,
+    statements: &[Statement],
+    control: &Control,
+    sink: &mut S,
+) -> Result<(), RunError> {
+    let options = RunOptions::new(Access::Read, Rules::Request, control);
+    sql.run(Texts::of(statements), options, sink).map(|_| ())
+}
+
+/// Asks SQLite how it parses a number. For some texts it returns a neighbour of the nearest double.
+struct Literal {
+    cast: Prepared,
+}
+
+impl Literal {
+    fn new(sql: &Sql) -> Result<Self, ReadError> {
+        let connection = sql.connection();
+        let compiled = connection.prepare_internal(c"SELECT CAST(?1 AS REAL)");
+        let cast = compiled
+            .map_err(|code| ReadError::from(engine_error(connection, code, "read numbers")))?;
+        Ok(Self { cast })
+    }
+
+    fn read(&mut self, text: &str) -> Option<f64> {
+        let value = [Value::Text(text.to_owned())];
+        let mut bound = self.cast.bind(&value).ok()?;
+        bound.step().ok()?;
+        match bound.column(0) {
+            ValueRef::Real(real) => Some(real),
+            ValueRef::Null | ValueRef::Integer(_) | ValueRef::Text(_) | ValueRef::Blob(_) => None,
+        }
+    }
+}

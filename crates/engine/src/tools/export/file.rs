@@ -1,0 +1,267 @@
+//! A plain SQLite file outside any node, which is read in place or created from SQL.
+//!
+//! An existing file is never written. It is read under SQLite's own locks, so other programs may use it meanwhile.
+
+use std::ffi::CStr;
+use std::fs::OpenOptions;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use tidemark_protocol::convert::SQLITE_MAGIC;
+use tidemark_protocol::dump::{DumpOptions, DumpOutput};
+use tidemark_protocol::render::{Discard, ResultSink};
+use tidemark_protocol::{Rules, Statement};
+
+use super::{dump, modules, read};
+use crate::error::{EngineError, ExportError, ReadError};
+use crate::ffi::{Code, Connection, Setup};
+use crate::options::Limits;
+use crate::sql::run_control::Control;
+use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
+
+/// How long another program may hold its lock.
+const LOCKED_MAX: Duration = Duration::from_secs(10);
+/// The deadline is very long, because the user is at the terminal and can interrupt.
+const FOREVER: Duration = Duration::from_secs(30 * 24 * 3600);
+/// For one that is made: most tables and their rows fit.
+const CACHE_KIB: u32 = 64 << 10;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FileError {
+    #[error("{path}: {source}", path = path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error("{path} is no SQLite database", path = path.display())]
+    Foreign { path: PathBuf },
+    /// SQLite cannot read it, or make it.
+    #[error("{path}: {reason}", path = path.display())]
+    Sqlite {
+        path: PathBuf,
+        /// In SQLite's words.
+        reason: String,
+    },
+}
+
+#[derive(Debug)]
+pub struct SqliteFile {
+    sql: Sql,
+    path: PathBuf,
+}
+
+impl SqliteFile {
+    pub fn open(path: &Path) -> Result<Self, FileError> {
+        let io = |source| FileError::Io {
+            path: path.to_owned(),
+            source,
+        };
+        let mut head = Vec::new();
+        let file = std::fs::File::open(path).map_err(io)?;
+        file.take(SQLITE_MAGIC.len() as u64)
+            .read_to_end(&mut head)
+            .map_err(io)?;
+        if head != SQLITE_MAGIC {
+            let path = path.to_owned();
+            return Err(FileError::Foreign { path });
+        }
+        let mut file = Self::connect(path)?;
+        let set = file.sql.set_read_only();
+        set.map_err(|error| file.failed(&error))?;
+        Ok(file)
+    }
+
+    /// Makes one, where there must be none, of this SQL: whole or not at all.
+    pub fn create(path: &Path, sql: &str) -> Result<Self, FileError> {
+        let made = OpenOptions::new().write(true).create_new(true).open(path);
+        made.map_err(|source| FileError::Io {
+            path: path.to_owned(),
+            source,
+        })?;
+        let mut file = Self::connect(path)?;
+        file.fill(sql).map_err(|error| file.failed(&error))?;
+        Ok(file)
+    }
+
+    fn connect(path: &Path) -> Result<Self, FileError> {
+        let limits = Limits {
+            // What a file holds was within bounds where it was made.
+            length: u32::MAX,
+            sql_length: u32::MAX,
+            ..Limits::default()
+        };
+        let setup = Setup {
+            exclusive: false,
+            limits: &limits,
+            busy_timeout: LOCKED_MAX,
+        };
+        let connection =
+            Connection::open_plain(path, &setup).map_err(|code| FileError::Sqlite {
+                path: path.to_owned(),
+                reason: code.name().to_owned(),
+            })?;
+        let mut file = Self {
+            sql: Sql::new(connection, 0),
+            path: path.to_owned(),
+        };
+        let set = file.sql.set_cache(CACHE_KIB);
+        set.map_err(|error| file.failed(&error))?;
+        Ok(file)
+    }
+
+    fn failed(&self, error: &EngineError) -> FileError {
+        FileError::Sqlite {
+            path: self.path.clone(),
+            reason: error.to_string(),
+        }
+    }
+
+    /// Runs what an export of ours says, which makes lines of the schema, as sqlite3 would.
+    fn fill(&mut self, sql: &str) -> Result<(), EngineError> {
+        self.set([c"SELECT tidemark_defensive(0)", c"PRAGMA writable_schema=1"])?;
+        let control = Control::until(Instant::now() + FOREVER);
+        let options = RunOptions::new(Access::Write, Rules::Script, &control);
+        // Of some tables they may lead to others that are left out.
+        self.sql.trust_references()?;
+        self.sql.begin_write()?;
+        let ran = self.sql.run(Texts::of_file(sql), options, &mut Discard);
+        ran.and_then(|ran| self.sql.commit(ran.count - 1))
+            .map_err(describe)?;
+        self.sql.reset_settings()?;
+        self.set([
+            c"PRAGMA writable_schema=RESET",
+            c"SELECT tidemark_defensive(1)",
+        ])
+    }
+
+    fn set(&self, statements: [&CStr; 2]) -> Result<(), EngineError> {
+        let connection = self.sql.connection();
+        for statement in statements {
+            let done = connection.run_internal(statement);
+            done.map_err(|code| engine_error(connection, code, "make a file"))?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the file has a virtual table whose module a database here cannot have.
+    pub fn check_modules(&self) -> Result<(), FileError> {
+        let connection = self.sql.connection();
+        let found = modules::first_unsupported(connection);
+        let found = found
+            .map_err(|code| self.failed(&engine_error(connection, code, "read the schema")))?;
+        found.map_or(Ok(()), |reason| {
+            let path = self.path.clone();
+            Err(FileError::Sqlite { path, reason })
+        })
+    }
+
+    /// Writes all of it as SQL, as [`crate::Database::export`] does.
+    pub fn export(&mut self, options: &DumpOptions, output: DumpOutput) -> Result<(), ExportError> {
+        let control = Control::until(Instant::now() + FOREVER);
+        let failed = |error| ReadError::from(describe(error));
+        let done = dump(&mut self.sql, options, &control, output, failed);
+        self.sql.roll_back().map_err(ReadError::from)?;
+        done
+    }
+
+    pub fn read<S: ResultSink>(&mut self, sql: &str, sink: &mut S) -> Result<(), FileError> {
+        let control = Control::until(Instant::now() + FOREVER);
+        let statement = Statement {
+            sql: sql.to_owned(),
+            params: Vec::new(),
+        };
+        let ran = read(&mut self.sql, &[statement], &control, sink);
+        ran.map_err(|error| self.failed(&describe(error)))
+    }
+}
+
+/// Describes a failure as text. The caller treats all kinds alike.
+fn describe(error: RunError) -> EngineError {
+    let message = match error {
+        RunError::Storage(error) => return error,
+        RunError::Sql(error) => error.message,
+        RunError::Answer(limit) => limit.to_string(),
+        RunError::NotReadOnly { .. } => "it would write".to_owned(),
+        RunError::Forbidden { right } => format!("it needs the right '{right}'"),
+        RunError::Budget | RunError::Deadline => "it takes too long".to_owned(),
+    };
+    EngineError::Sqlite {
+        doing: "run SQL",
+        message,
+        code: Code::ERROR,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::sync::{Arc, Mutex};
+
+    use bytes::Bytes;
+    use tidemark_protocol::dump::{LAST_LINE, SECOND_LINE};
+
+    use super::*;
+
+    fn exported(file: &mut SqliteFile) -> String {
+        let text = Arc::new(Mutex::new(Vec::new()));
+        let written = Arc::clone(&text);
+        let output = move |piece: Bytes| {
+            written.lock().unwrap().extend_from_slice(&piece);
+            true
+        };
+        file.export(&DumpOptions::default(), Box::new(output))
+            .unwrap();
+        let text = String::from_utf8(std::mem::take(&mut *text.lock().unwrap())).unwrap();
+        let text = text.strip_suffix(LAST_LINE).unwrap();
+        text.replacen(SECOND_LINE, "", 1)
+    }
+
+    #[test]
+    fn an_export_makes_a_file_whose_export_it_is() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("made.db");
+        let text = "PRAGMA defer_foreign_keys=TRUE;\n\
+            CREATE TABLE child(id INTEGER PRIMARY KEY AUTOINCREMENT, of REFERENCES parent(id));\n\
+            CREATE TABLE parent(id INTEGER PRIMARY KEY);\n\
+            PRAGMA writable_schema=ON;\n\
+            INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table','t','t',0,\
+            'CREATE VIRTUAL TABLE t USING fts5(a, content='''')');\n\
+            CREATE TABLE IF NOT EXISTS 't_data'(id INTEGER PRIMARY KEY, block BLOB);\n\
+            CREATE TABLE IF NOT EXISTS 't_idx'(segid, term, pgno, PRIMARY KEY(segid, term)) WITHOUT ROWID;\n\
+            CREATE TABLE IF NOT EXISTS 't_docsize'(id INTEGER PRIMARY KEY, sz BLOB);\n\
+            CREATE TABLE IF NOT EXISTS 't_config'(k PRIMARY KEY, v) WITHOUT ROWID;\n\
+            INSERT INTO \"child\" (\"id\",\"of\") VALUES(1,2);\n\
+            INSERT INTO \"parent\" (\"id\") VALUES(2);\n\
+            INSERT INTO \"t_data\" (\"id\",\"block\") VALUES(1,X'0101');\n\
+            INSERT INTO \"t_data\" (\"id\",\"block\") VALUES(10,X'000000000101010001010101');\n\
+            INSERT INTO \"t_data\" (\"id\",\"block\") VALUES(137438953473,X'0000000D05307175617905020204');\n\
+            INSERT INTO \"t_idx\" (\"segid\",\"term\",\"pgno\") VALUES(1,X'',2);\n\
+            INSERT INTO \"t_docsize\" (\"id\",\"sz\") VALUES(5,X'01');\n\
+            INSERT INTO \"t_config\" (\"k\",\"v\") VALUES('version',4);\n";
+        drop(SqliteFile::create(&path, text).unwrap());
+        let mut file = SqliteFile::open(&path).unwrap();
+        let again = exported(&mut file);
+        assert!(again.starts_with(text), "{again}");
+        file.read("SELECT rowid FROM t('quay')", &mut Discard)
+            .unwrap();
+        let error = file.read("DELETE FROM child", &mut Discard).unwrap_err();
+        assert!(error.to_string().ends_with("it would write"), "{error}");
+
+        let path = directory.path().join("part.db");
+        let part = "PRAGMA defer_foreign_keys=TRUE;\n\
+            CREATE TABLE child(id INTEGER PRIMARY KEY, of REFERENCES parent(id));\n\
+            INSERT INTO \"child\" (\"id\",\"of\") VALUES(1,2);\n";
+        let mut file = SqliteFile::create(&path, part).unwrap();
+        assert_eq!(exported(&mut file), part);
+
+        let there = SqliteFile::create(&path, "").unwrap_err();
+        assert!(matches!(there, FileError::Io { .. }), "{there}");
+        let text = directory.path().join("text");
+        std::fs::write(&text, "SELECT 1").unwrap();
+        let foreign = SqliteFile::open(&text).unwrap_err();
+        assert!(
+            foreign.to_string().ends_with("text is no SQLite database"),
+            "{foreign}"
+        );
+    }
+}

@@ -1,0 +1,168 @@
+//! Finds indexes that improve the plan of a query, by asking SQLite's planner.
+//!
+//! The schema and its statistics are copied to an empty database in memory ([`schema_copy`]). The query never runs, and
+//! nothing is written. For each statement:
+//!
+//! 1. Create all [`candidates`] at once, and keep those that the planner uses. A join may gain only from two together.
+//! 2. Add columns to each while that lowers the [`cost`] of the plan.
+//! 3. Drop each column, or whole index, without which the plan costs no more.
+//!
+//! SQLite's own adviser, `sqlite3expert`, is a part of its shell and not of the library.
+
+mod candidates;
+mod cost;
+mod schema_copy;
+
+use std::time::Instant;
+
+use tidemark_protocol::index_advice::{IndexAdvice, SuggestedIndex};
+use tidemark_protocol::sql::tokens;
+
+use self::candidates::{Candidates, Index};
+use self::cost::cost;
+use self::schema_copy::SchemaCopy;
+use crate::database::{Database, read_error};
+use crate::error::ReadError;
+use crate::read::readers::Reader;
+use crate::sql::RunError;
+use crate::sql::run_control::Control;
+
+/// Further columns seldom narrow a search enough to pay for their space.
+const KEYS_MAX: usize = 4;
+
+impl Database {
+    /// Suggests indexes for the statements of `sql`. Parameters need no values.
+    pub fn suggest_indexes(&self, sql: &str, deadline: Instant) -> Result<IndexAdvice, ReadError> {
+        let shared = self.shared();
+        let work = || {
+            let reader = Reader::open(shared).map_err(RunError::Storage)?;
+            let copy = SchemaCopy::of(reader, &shared.options.limits, deadline)?;
+            advise(&copy, &planned_statements(sql))
+        };
+        work().map_err(|error| read_error(error, shared, &Control::until(deadline)))
+    }
+}
+
+/// Returns the statements of a text that search for rows.
+fn planned_statements(sql: &str) -> Vec<&str> {
+    const VERBS: [&str; 6] = ["SELECT", "WITH", "UPDATE", "DELETE", "INSERT", "REPLACE"];
+    let tokens: Vec<_> = tokens(sql).collect();
+    let statements = tokens.split(|token| token.ends_statement);
+    let texts = statements.filter_map(|statement| {
+        let (first, last) = (statement.first()?, statement.last()?);
+        first.is_any(&VERBS).then(|| &sql[first.start..last.end()])
+    });
+    texts.collect()
+}
+
+fn advise(copy: &SchemaCopy, statements: &[&str]) -> Result<IndexAdvice, RunError> {
+    let whole_plan = || {
+        let plans: Result<Vec<_>, _> = statements.iter().map(|sql| copy.plan(sql)).collect();
+        plans.map(|plans| plans.concat())
+    };
+    let plan = whole_plan()?;
+    let mut created = Vec::new();
+    for sql in statements {
+        for index in best_indexes(copy, sql)? {
+            // It stays, so that the next statement does not get the same one.
+            let statement = index.statement(&copy.unused_name(&index.name())?);
+            copy.rows(&statement)?;
+            created.push((index.table, statement));
+        }
+    }
+    let improved = whole_plan()?;
+    let suggestion = |(table, statement)| SuggestedIndex {
+        table,
+        statement,
+        plan: improved.clone(),
+    };
+    let suggestions = created.into_iter().map(suggestion).collect();
+    Ok(IndexAdvice { plan, suggestions })
+}
+
+fn best_indexes(copy: &SchemaCopy, sql: &str) -> Result<Vec<Index>, RunError> {
+    let candidates = Candidates::of(copy, sql)?;
+    let mut best = Trial::run(copy, sql, &candidates.indexes)?;
+    while let Some(better) = best.with_more_keys(copy, sql, &candidates)? {
+        best = better;
+    }
+    if best.cost >= cost(&copy.plan(sql)?) {
+        return Ok(Vec::new());
+    }
+    while let Some(simpler) = best.with_fewer_keys(copy, sql)? {
+        best = simpler;
+    }
+    Ok(best.used)
+}
+
+/// What the planner makes of a statement when it has further indexes.
+struct Trial {
+    used: Vec<Index>,
+    cost: u64,
+}
+
+impl Trial {
+    /// Creates the indexes, plans the statement, and drops them again.
+    fn run(copy: &SchemaCopy, sql: &str, indexes: &[Index]) -> Result<Self, RunError> {
+        let mut created = Vec::new();
+        for (number, index) in indexes.iter().enumerate() {
+            let name = format!("tidemark_{number}_trial");
+            match copy.rows(&index.statement(&name)) {
+                Ok(_) => created.push((name, index)),
+                // A candidate may call a function that no index can have.
+                Err(RunError::Sql(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let plan = copy.plan(sql)?;
+        let mut used = Vec::new();
+        for (name, index) in created {
+            copy.rows(&format!("DROP INDEX {name}"))?;
+            if plan.iter().any(|line| line.contains(&name)) {
+                used.push(index.clone());
+            }
+        }
+        let cost = cost(&plan);
+        Ok(Self { used, cost })
+    }
+
+    /// Returns the cheapest trial in which one index has more keys. `None` if none is cheaper than this one.
+    fn with_more_keys(
+        &self,
+        copy: &SchemaCopy,
+        sql: &str,
+        candidates: &Candidates,
+    ) -> Result<Option<Self>, RunError> {
+        let mut best = None;
+        for (at, index) in self.used.iter().enumerate() {
+            if index.keys.len() >= KEYS_MAX {
+                continue;
+            }
+            for longer in candidates.extensions(index) {
+                let mut indexes = self.used.clone();
+                indexes[at] = longer;
+                let trial = Self::run(copy, sql, &indexes)?;
+                if trial.cost < best.as_ref().unwrap_or(self).cost {
+                    best = Some(trial);
+                }
+            }
+        }
+        Ok(best)
+    }
+
+    /// Returns a trial that lacks an index or its last keys, and costs no more than this one.
+    fn with_fewer_keys(&self, copy: &SchemaCopy, sql: &str) -> Result<Option<Self>, RunError> {
+        for (at, index) in self.used.iter().enumerate() {
+            for length in 0..index.keys.len() {
+                let mut indexes = self.used.clone();
+                indexes[at].keys.truncate(length);
+                indexes.retain(|index| !index.keys.is_empty());
+                let trial = Self::run(copy, sql, &indexes)?;
+                if trial.cost <= self.cost {
+                    return Ok(Some(trial));
+                }
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,102 @@
+//! The pages and positions in the files of a database, read without writing anything.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
+
+use super::wal::Frames;
+use super::{Content, read_if_there};
+use crate::files::finding::Severity;
+use crate::files::positions_journal;
+use crate::files::{MAIN, POSITIONS, WAL, is_marked, set_aside};
+
+/// The files of a database that no process has open. Only the checksum of the pages says which position they hold.
+pub struct Stored {
+    /// The sound entries of the journal, oldest first. Each was committed.
+    pub positions: Vec<Position>,
+    /// Whether the journal is missing or damaged, so that the pages may be newer than its entries.
+    pub is_journal_damaged: bool,
+    content: io::Result<Content>,
+}
+
+impl Stored {
+    /// Reads the journal and the WAL in `directory`. Of a database that is marked as damaged it reads the files that were set
+    /// aside. `None`: the database has no files.
+    pub fn open(directory: &Path, id: DatabaseId) -> Option<Self> {
+        let path = |name| match set_aside(directory, name) {
+            aside if is_marked(directory) && aside.exists() => aside,
+            _ => directory.join(name),
+        };
+        let (main, positions) = (path(MAIN), path(POSITIONS));
+        if !main.exists() && !positions.exists() {
+            return None;
+        }
+        let journal = read_if_there(&positions).ok().flatten();
+        let survey = positions_journal::survey(id, &journal.unwrap_or_default());
+        let is_journal_damaged = survey
+            .findings(&positions)
+            .any(|finding| finding.severity != Severity::Unfinished);
+        Some(Self {
+            positions: survey.entries,
+            is_journal_damaged,
+            content: content(&main, &path(WAL)),
+        })
+    }
+
+    /// The size of the database file and the WAL in `directory`, without reading them.
+    pub fn bytes(directory: &Path) -> u64 {
+        let bytes = |name| directory.join(name).metadata().map_or(0, |file| file.len());
+        bytes(MAIN) + bytes(WAL)
+    }
+
+    /// Whether the pages may be newer than the journal's last entry. A whole journal has an entry for the last checkpoint, and
+    /// one for each commit in the WAL.
+    pub fn may_be_ahead(&self) -> bool {
+        let has_more = |content: &Content| content.frames.commits >= self.positions.len();
+        self.is_journal_damaged || self.content.as_ref().is_ok_and(has_more)
+    }
+
+    /// Hands over each page as SQLite would see it, page 1 first.
+    pub fn each_page(
+        &self,
+        take: impl FnMut(PageNo, &[u8; PAGE_SIZE]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.content()?.each(take)
+    }
+
+    /// Reads all pages for their checksum.
+    pub fn checksum(&self) -> io::Result<StateChecksum> {
+        self.content()?.checksum()
+    }
+
+    fn content(&self) -> io::Result<&Content> {
+        let content = self.content.as_ref();
+        content.map_err(|error| io::Error::new(error.kind(), error.to_string()))
+    }
+}
+
+impl std::fmt::Debug for Stored {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Stored")
+            .field("positions", &self.positions)
+            .finish_non_exhaustive()
+    }
+}
+
+fn content(main: &Path, wal: &Path) -> io::Result<Content> {
+    let main = File::open(main)?;
+    let frames = match File::open(wal) {
+        Ok(file) => Frames::read(&file, wal)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Frames::default(),
+        Err(error) => return Err(error),
+    };
+    let whole = main.metadata()?.len() / PAGE_SIZE as u64;
+    let whole = u32::try_from(whole).map_err(io::Error::other)?;
+    Ok(Content {
+        pages: frames.pages.unwrap_or(whole),
+        main,
+        frames,
+    })
+}
