@@ -4,6 +4,7 @@
 //!
 //! - `voter` assembles the parts, starts and stops them, and takes the gateway's requests.
 //! - `cells` connects the leader to the crates for cells and moves.
+//! - `compat` has what only serves earlier releases.
 //! - `leader` has what only the leader does. Its `query` is the path of a request.
 //! - `membership` begins the cell, and adds and removes members.
 //! - `history` finds past states, and `recovered_cell` begins a cell from them. `rehearsal` keeps such a cell apart.
@@ -15,6 +16,7 @@
 
 mod catalogue;
 mod cells;
+mod compat;
 mod config;
 mod databases;
 mod error;

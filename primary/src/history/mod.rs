@@ -22,12 +22,12 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position};
 use tokio_util::sync::CancellationToken;
 
-use self::past_states::{copy_routes, origin_routes};
+use self::past_states::copy_routes;
 use crate::config::PrimaryConfig;
 use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;
 
-pub(crate) use self::past_states::{PastStates, VoterPast, present_position};
+pub(crate) use self::past_states::{BODY_BYTES_MAX, PastStates, VoterPast, present_position};
 
 /// The time between two checks whether the voter has caught up with the leader.
 const CATCH_UP_CHECK: Duration = Duration::from_millis(50);
@@ -110,7 +110,6 @@ pub(crate) fn history_routes(history: &Arc<PastStates>) -> Router {
     routes
         .merge(tidemark_moves::past::routes(own, secret, threads))
         .merge(copy_routes(Arc::clone(history)))
-        .merge(origin_routes(Arc::clone(history)))
 }
 
 #[async_trait]

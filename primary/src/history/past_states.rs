@@ -4,7 +4,6 @@ mod cell_history;
 mod changes;
 mod copies;
 mod deleted;
-mod origins;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,8 +30,7 @@ use crate::pipeline::DatabaseHandle;
 use crate::standstill::while_moving;
 
 pub(crate) use self::changes::VoterPast;
-pub(crate) use self::copies::copy_routes;
-pub(crate) use self::origins::origin_routes;
+pub(crate) use self::copies::{BODY_BYTES_MAX, copy_routes};
 
 /// The pause that a client should make while the history is busy.
 const BUSY_WAIT: Duration = Duration::from_secs(1);

@@ -1,9 +1,7 @@
 //! A branch is a database that begins with a present or past state of another one: its *origin*. [`super::create`] gives
 //! it that state before its name.
 //!
-//! The second 0.1.0 gave a large branch its name first. Such a branch is *pending* until [`fill`] commits its content.
-
-mod fill;
+//! The second 0.1.0 gave a large branch its name first. Such a branch is *pending* until `compat::fill` commits its content.
 
 #[cfg(test)]
 mod tests;

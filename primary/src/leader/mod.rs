@@ -54,22 +54,22 @@ pub(crate) use self::embedded::pull_timed_out;
 #[derive(Debug)]
 pub(crate) struct LeaderResources {
     config: Arc<PrimaryConfig>,
-    consensus: Consensus,
+    pub(crate) consensus: Consensus,
     context: Arc<PipelineContext>,
-    databases: Arc<Databases>,
-    tracker: Arc<LeaderTracker>,
-    catalogue: Arc<CatalogueView>,
+    pub(crate) databases: Arc<Databases>,
+    pub(crate) tracker: Arc<LeaderTracker>,
+    pub(crate) catalogue: Arc<CatalogueView>,
     membership: Arc<Membership>,
-    history: Arc<PastStates>,
+    pub(crate) history: Arc<PastStates>,
     shipper: Arc<Shipper>,
     pub(crate) cluster: Arc<Cluster>,
     /// The databases that requests are creating now.
-    creating: Mutex<HashSet<DatabaseId>>,
+    pub(crate) creating: Mutex<HashSet<DatabaseId>>,
     copying: Semaphore,
     /// Whether this node began with restored databases, and has not served yet.
     is_restored: AtomicBool,
     /// Notified when the catalogue was read again, or this node has begun to serve.
-    refreshed: Notify,
+    pub(crate) refreshed: Notify,
     embedded: EmbeddedReplicas,
 }
 
@@ -124,7 +124,7 @@ impl LeaderResources {
 #[derive(Clone, Copy)]
 pub(crate) struct Leader<'a> {
     resources: &'a LeaderResources,
-    term: Term,
+    pub(crate) term: Term,
 }
 
 impl Deref for Leader<'_> {

@@ -17,6 +17,7 @@ use tidemark_replication::stream::ancestry::PATH_SUFFIX;
 
 use super::Primary;
 use crate::cells::operations::VoterDatabases;
+use crate::compat::origin_routes;
 use crate::databases::ImageServer;
 use crate::history::history_routes;
 
@@ -42,6 +43,7 @@ impl Primary {
             .merge(self.membership.node_routes())
             .merge(self.resources.cluster.routes(self.clone()))
             .merge(history_routes(&self.history))
+            .merge(origin_routes(Arc::clone(&self.history)))
             .merge(self.moves.routes(self.config.cluster_secret.clone()))
             .merge(operations.node_routes())
             .merge(images);

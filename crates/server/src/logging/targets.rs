@@ -61,18 +61,20 @@ const MOVED: &str = "\
     primary::consensus::snapshot                consensus::state_machine::snapshot_receiver
     primary::consensus::spreading               consensus::proposal::interleave
     primary::consensus::state_machine           consensus::state_machine::adapter
+    primary::history::past_states::origins      primary::compat::origins
     primary::install                            primary::databases::install
     primary::install                            primary::databases::removal
     primary::install::old_pages                 primary::databases::install::fetch
     primary::install::repair                    primary::databases::repair
+    primary::leader::branch::fill               primary::compat::fill
     primary::machine                            primary::state_machine
     primary::members::admit                     primary::membership::changes
     primary::members::bootstrap                 primary::membership::bootstrap
     primary::members::join                      primary::membership::join
     primary::members::retire                    primary::membership::shutdown
     primary::node::branch::content              primary::history::past_states::copies
-    primary::node::branch::filling              primary::leader::branch::fill
-    primary::node::branch::members              primary::history::past_states::origins
+    primary::node::branch::filling              primary::compat::fill
+    primary::node::branch::members              primary::compat::origins
     primary::node::embedded                     primary::leader::embedded
     primary::node::history                      primary::history::past_states
     primary::node::history                      primary::leader::restore

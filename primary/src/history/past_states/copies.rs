@@ -12,7 +12,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode, request};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::stream;
@@ -20,12 +20,14 @@ use http_body_util::BodyExt as _;
 use tidemark_archive::Link;
 use tidemark_consensus::{MemberStatus, RequestTable, keep_fetched};
 use tidemark_host::Deadline;
+use tidemark_net::PeerClient;
+use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::contract::LONG_WORK_MAX;
-use tidemark_protocol::{Failure, FailureKind, with_causes};
+use tidemark_protocol::headers::{INCARNATION, VOTER};
+use tidemark_protocol::{Catalogue, Failure, FailureKind, with_causes};
 use tokio::time::{sleep, timeout};
 
 use super::PastStates;
-use super::origins::{BODY_BYTES_MAX, CHECK_EVERY};
 use crate::standstill::while_moving;
 
 const COPIES_PATH: &str = "/tidemark/v1/cell/copies";
@@ -33,8 +35,52 @@ const DONE: &str = "done";
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// The longest silence of a member, and the time that it has to apply what the leader had applied.
 const MEMBER_WAIT: Duration = Duration::from_secs(30);
+/// How often a member checks whether its copy has reached the origin.
+const CHECK_EVERY: Duration = Duration::from_millis(2);
+/// Largest body, of the request and of the answer.
+pub(crate) const BODY_BYTES_MAX: usize = 4096;
 
 impl PastStates {
+    /// Makes sure that this node's history has an origin and keeps it. Returns the number of its pages.
+    pub(crate) async fn keep_origin(
+        &self,
+        catalogue: &Catalogue,
+        origin: Origin,
+    ) -> Result<u32, Failure> {
+        let Origin { database, position } = origin;
+        self.archive()?.pins.request(origin);
+        if self.databases.position(database) == Some(position) {
+            // The history lacks this state if the database had no write since history is kept.
+            self.keep_present(catalogue, database, position).await?;
+        }
+        self.page_count(catalogue, database, position).await
+    }
+
+    /// Begins a request to another member.
+    pub(crate) fn request_to(
+        &self,
+        member: &MemberStatus,
+        path: &str,
+    ) -> (PeerClient, request::Builder) {
+        let connector = &self.databases.context.environment.connector;
+        let client = PeerClient::new(&self.config.cluster_secret, connector, 0);
+        let way = self.config.via.get(&member.node).unwrap_or(&member.address);
+        let url = format!("{}{path}", way.trim_end_matches('/'));
+        let request = client
+            .request(Method::POST, &url)
+            .header(VOTER, member.node.to_string())
+            .header(INCARNATION, member.incarnation.to_string());
+        (client, request)
+    }
+
+    /// Waits until this node's copy of the parent, if it has one, has reached the origin. The caller bounds the time.
+    pub(crate) async fn wait_applied(&self, origin: Origin) {
+        let position = || self.databases.position(origin.database);
+        while position().is_some_and(|at| !at.reached(&origin.position)) {
+            sleep(CHECK_EVERY).await;
+        }
+    }
+
     /// Gives an unfinished database its first state and begins its history, durably.
     pub(crate) async fn make_copy(&self, link: Link, clock_ms: u64) -> Result<(), Failure> {
         // The thread that copies stops when this is dropped.

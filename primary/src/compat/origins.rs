@@ -10,43 +10,22 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode, request};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::future::join_all;
 use tidemark_consensus::MemberStatus;
-use tidemark_net::PeerClient;
 use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::headers::{INCARNATION, VOTER};
-use tidemark_protocol::{Catalogue, Failure, FailureKind, NodeId};
-use tokio::time::{sleep, timeout};
+use tidemark_protocol::{Failure, FailureKind, NodeId};
+use tokio::time::timeout;
 
-use super::PastStates;
+use crate::history::{BODY_BYTES_MAX, PastStates};
 
 const ORIGINS_PATH: &str = "/tidemark/v1/cell/origins";
 /// Time for a member to answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// How often a member checks whether its copy has reached the origin.
-pub(super) const CHECK_EVERY: Duration = Duration::from_millis(2);
-/// Largest body, of the request and of the answer.
-pub(super) const BODY_BYTES_MAX: usize = 4096;
 
 impl PastStates {
-    /// Makes sure that this node's history has an origin and keeps it. Returns the number of its pages.
-    pub(crate) async fn keep_origin(
-        &self,
-        catalogue: &Catalogue,
-        origin: Origin,
-    ) -> Result<u32, Failure> {
-        let Origin { database, position } = origin;
-        self.archive()?.pins.request(origin);
-        if self.databases.position(database) == Some(position) {
-            // The history lacks this state if the database had no write since history is kept.
-            self.keep_present(catalogue, database, position).await?;
-        }
-        self.page_count(catalogue, database, position).await
-    }
-
     /// Another voter that confirms that it keeps an origin.
     pub(crate) async fn voter_that_keeps(&self, origin: Origin) -> Option<NodeId> {
         let mut answers = self.ask_members(origin).await.into_iter();
@@ -68,23 +47,6 @@ impl PastStates {
         join_all(answers).await
     }
 
-    /// Begins a request to another member.
-    pub(super) fn request_to(
-        &self,
-        member: &MemberStatus,
-        path: &str,
-    ) -> (PeerClient, request::Builder) {
-        let connector = &self.databases.context.environment.connector;
-        let client = PeerClient::new(&self.config.cluster_secret, connector, 0);
-        let way = self.config.via.get(&member.node).unwrap_or(&member.address);
-        let url = format!("{}{path}", way.trim_end_matches('/'));
-        let request = client
-            .request(Method::POST, &url)
-            .header(VOTER, member.node.to_string())
-            .header(INCARNATION, member.incarnation.to_string());
-        (client, request)
-    }
-
     async fn ask_to_keep(&self, member: &MemberStatus, origin: Origin) -> Result<(), String> {
         let (client, request) = self.request_to(member, ORIGINS_PATH);
         let body = origin.to_string().into();
@@ -96,14 +58,6 @@ impl PastStates {
                 "{status}: {}",
                 String::from_utf8_lossy(answer.body())
             )),
-        }
-    }
-
-    /// Waits until this node's copy of the parent, if it has one, has reached the origin. The caller bounds the time.
-    pub(super) async fn wait_applied(&self, origin: Origin) {
-        let position = || self.databases.position(origin.database);
-        while position().is_some_and(|at| !at.reached(&origin.position)) {
-            sleep(CHECK_EVERY).await;
         }
     }
 
