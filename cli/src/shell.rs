@@ -21,6 +21,7 @@ mod mode;
 mod pager;
 mod plan;
 mod render;
+mod row_reader;
 mod statement;
 mod statement_kind;
 mod statement_queue;

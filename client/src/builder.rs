@@ -62,6 +62,13 @@ pub struct ClientBuilder {
     root_certificates: Option<Vec<u8>>,
 }
 
+impl Client {
+    /// Sets up a client that asks the node at `url`, such as `http://127.0.0.1:8787`.
+    pub fn builder(url: impl Into<String>) -> ClientBuilder {
+        ClientBuilder::new(url.into())
+    }
+}
+
 impl ClientBuilder {
     pub(crate) fn new(url: String) -> Self {
         Self {

@@ -9,11 +9,8 @@ use tidemark_protocol::env::Random;
 use tidemark_protocol::{OnMiss, RequestId};
 use uuid::Builder;
 
-use crate::builder::ClientBuilder;
-use crate::database::Database;
 use crate::error::Error;
 use crate::nodes::Nodes;
-use crate::target::Target;
 
 /// A client of one cluster. Cheap to clone; clones share connections.
 ///
@@ -37,7 +34,7 @@ pub struct Client {
     settings: Arc<Settings>,
 }
 
-/// What a [`ClientBuilder`] has checked.
+/// What a [`crate::ClientBuilder`] has checked.
 pub(crate) struct Settings {
     pub(crate) http: reqwest::Client,
     pub(crate) nodes: Nodes,
@@ -52,16 +49,6 @@ pub(crate) struct Settings {
 }
 
 impl Client {
-    /// Sets up a client that asks the node at `url`, such as `http://127.0.0.1:8787`.
-    pub fn builder(url: impl Into<String>) -> ClientBuilder {
-        ClientBuilder::new(url.into())
-    }
-
-    /// The database of this name or UUID. Nothing is sent: whether it exists shows at the first query.
-    pub fn database(&self, name_or_uuid: impl Into<String>) -> Database {
-        Database::new(Target::new(self.clone(), name_or_uuid.into()))
-    }
-
     pub(crate) fn new(settings: Settings) -> Self {
         Self {
             settings: Arc::new(settings),

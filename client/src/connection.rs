@@ -75,6 +75,13 @@ struct Answer {
     state: TransactionState,
 }
 
+impl Session {
+    /// Opens a connection whose statements are a part of this session. Nothing is sent.
+    pub fn connect(&self) -> Connection {
+        Connection::new(self.target().clone())
+    }
+}
+
 impl Connection {
     pub(crate) fn new(target: Target) -> Self {
         Self {

@@ -4,9 +4,11 @@ use tidemark_protocol::Statement;
 use tidemark_protocol::changes::Since;
 
 use crate::changes::Changes;
+use crate::client::Client;
 use crate::connection::Connection;
 use crate::query::{Batch, Query};
-use crate::session::{Session, SessionStart};
+use crate::session::Session;
+use crate::session_state::SessionStart;
 use crate::target::Target;
 
 /// A database.
@@ -16,6 +18,13 @@ use crate::target::Target;
 #[derive(Clone, Debug)]
 pub struct Database {
     target: Target,
+}
+
+impl Client {
+    /// The database of this name or UUID. Nothing is sent: whether it exists shows at the first query.
+    pub fn database(&self, name_or_uuid: impl Into<String>) -> Database {
+        Database::new(Target::new(self.clone(), name_or_uuid.into()))
+    }
 }
 
 impl Database {

@@ -125,6 +125,7 @@ mod reconnect;
 mod request_body;
 mod row;
 mod session;
+mod session_state;
 mod target;
 mod time_travel;
 #[cfg(feature = "tls")]
@@ -171,7 +172,8 @@ pub use crate::moves::MoveTo;
 pub use crate::node_client::{AuditQuery, NodeClient, NodeError, Rejection};
 pub use crate::nodes::KnownNode;
 pub use crate::query::{Batch, Query};
-pub use crate::session::{Session, SessionStart};
+pub use crate::session::Session;
+pub use crate::session_state::SessionStart;
 pub use crate::time_travel::Restored;
 pub use crate::transaction::Transaction;
 pub use crate::transfer::{ExportFrom, ExportRequest, ImportRequest, JobReport, JobStatus};

@@ -2,27 +2,14 @@
 
 use std::sync::Arc;
 
-use tidemark_protocol::{Bookmark, Statement};
-use tokio::sync::watch;
+use tidemark_protocol::Statement;
 
-use crate::connection::Connection;
 use crate::error::Error;
 use crate::query::{Batch, Query};
+use crate::session_state::{SessionStart, SessionState};
 use crate::target::Target;
 use crate::transaction::Transaction;
 use crate::watch::{SharedSocket, Watch};
-
-/// How fresh the first read of a session must be.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum SessionStart {
-    /// Whatever the nearest node has: fastest, possibly old.
-    #[default]
-    Unconstrained,
-    /// Everything committed so far: the first request goes to the primary.
-    Primary,
-    /// Not before this state: the bookmark of an earlier session, perhaps another process's.
-    Bookmark(String),
-}
 
 /// A chain of requests to one database, each carrying the newest bookmark of those before it: it reads
 /// its own writes and never goes back in time, at whatever node each request arrives.
@@ -47,13 +34,16 @@ pub enum SessionStart {
 pub struct Session {
     target: Target,
     state: Arc<SessionState>,
+    socket: Arc<SharedSocket>,
 }
 
 impl Session {
     pub(crate) fn new(target: &Target, start: SessionStart) -> Self {
         let state = Arc::new(SessionState::new(start));
+        let target = target.in_session(Arc::clone(&state));
         Self {
-            target: target.in_session(Arc::clone(&state)),
+            socket: Arc::new(SharedSocket::new(target.clone(), Arc::clone(&state))),
+            target,
             state,
         }
     }
@@ -109,15 +99,10 @@ impl Session {
         }
     }
 
-    /// Opens a connection whose statements are a part of this session. Nothing is sent.
-    pub fn connect(&self) -> Connection {
-        Connection::new(self.target.clone())
-    }
-
     /// Makes a live query. Its answers include what this session has written and read. All watches of a session share one
     /// socket. As in a batch, only the statement of a [`Query`] counts, and not its options.
     pub fn watch(&self, query: impl Into<Statement>) -> Watch {
-        Watch::new(self.clone(), query.into(), None)
+        Watch::new(Arc::clone(&self.socket), query.into(), None)
     }
 
     pub(crate) fn target(&self) -> &Target {
@@ -132,68 +117,5 @@ impl Session {
     /// session that did not start from a bookmark.
     pub fn bookmark(&self) -> Option<String> {
         self.state.newest()
-    }
-}
-
-/// What the clones of a session share.
-#[derive(Debug)]
-pub(crate) struct SessionState {
-    start: SessionStart,
-    /// The greatest bookmark seen. Text order is age order.
-    newest: watch::Sender<Option<String>>,
-    pub(crate) socket: SharedSocket,
-}
-
-impl SessionState {
-    fn new(start: SessionStart) -> Self {
-        // A text that is no bookmark could be greater than every real one and would then hide them
-        // all. It is sent once, so that the server judges it, and forgotten at the first answer.
-        let newest = match &start {
-            SessionStart::Bookmark(text) if text.parse::<Bookmark>().is_ok() => Some(text.clone()),
-            SessionStart::Bookmark(_) | SessionStart::Unconstrained | SessionStart::Primary => None,
-        };
-        Self {
-            start,
-            newest: watch::Sender::new(newest),
-            socket: SharedSocket::default(),
-        }
-    }
-
-    /// The value of `x-d1-bookmark` for the next request.
-    pub(crate) fn constraint(&self) -> String {
-        self.newest().unwrap_or_else(|| match &self.start {
-            SessionStart::Unconstrained => "first-unconstrained".to_owned(),
-            SessionStart::Primary => "first-primary".to_owned(),
-            SessionStart::Bookmark(text) => text.clone(),
-        })
-    }
-
-    /// Takes note of an answer's bookmark. Answers may arrive out of order, so the greatest counts.
-    pub(crate) fn observe(&self, bookmark: &str) {
-        self.newest.send_if_modified(|newest| {
-            let is_newer = newest.as_deref().is_none_or(|held| held < bookmark);
-            if is_newer {
-                *newest = Some(bookmark.to_owned());
-            }
-            is_newer
-        });
-    }
-
-    pub(crate) fn bookmark(&self) -> Option<Bookmark> {
-        self.newest.borrow().as_deref()?.parse().ok()
-    }
-
-    /// Returns a receiver that wakes when the bookmark moves.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<String>> {
-        self.newest.subscribe()
-    }
-
-    /// Whether the session's start asks for something that no bookmark stands for yet.
-    pub(crate) fn needs_first_request(&self) -> bool {
-        self.start != SessionStart::Unconstrained && self.bookmark().is_none()
-    }
-
-    fn newest(&self) -> Option<String> {
-        self.newest.borrow().clone()
     }
 }

@@ -17,7 +17,7 @@ use crate::answer::{Answers, StatementResult};
 use crate::answer_stream::{self, AnswerStream, BEGINNING_BYTES};
 use crate::client::{Client, path_segment};
 use crate::error::Error;
-use crate::session::SessionState;
+use crate::session_state::SessionState;
 use crate::transport::{Call, Effect, Reply};
 use crate::unread_rows::UnreadResult;
 

@@ -39,7 +39,7 @@ use crate::error::Error;
 use crate::node_selection::NodeUrl;
 use crate::nodes::Fault;
 use crate::request_body::RequestBody;
-use crate::session::SessionState;
+use crate::session_state::SessionState;
 
 /// A try with less time than this would sooner end in doubt than in an answer, so it is not made.
 const TRY_MIN: Duration = Duration::from_millis(20);

@@ -29,7 +29,7 @@ pub(crate) use self::socket::SharedSocket;
 use crate::answer::{Answers, RawResult};
 use crate::answer_stream::AnswerStream;
 use crate::error::Error;
-use crate::session::Session;
+use crate::query::Query;
 
 type Item = Result<WatchEvent, Error>;
 /// The rows or the error of a query, with their ETag.
@@ -117,9 +117,13 @@ impl From<LiveAnswer> for AnswerStream {
 }
 
 impl Watch {
-    pub(crate) fn new(session: Session, statement: Statement, every: Option<Duration>) -> Self {
+    pub(crate) fn new(
+        socket: Arc<SharedSocket>,
+        statement: Statement,
+        every: Option<Duration>,
+    ) -> Self {
         let source = Arc::new(Source {
-            session,
+            socket,
             statement,
             every,
             registration: OnceLock::new(),
@@ -141,22 +145,22 @@ impl Watch {
     /// on chance. Its answers may lag behind the session.
     pub fn every(self, interval: Duration) -> Self {
         let Source {
-            session, statement, ..
+            socket, statement, ..
         } = &*self.source;
-        Self::new(session.clone(), statement.clone(), Some(interval))
+        Self::new(Arc::clone(socket), statement.clone(), Some(interval))
     }
 
     /// Waits until the answer includes all that the session has written and read, and returns it even if it has not changed.
     /// It takes no item from the stream. It fails after the client's deadline, and for a watch with an interval.
     pub async fn reach(&mut self) -> Result<LiveAnswer, Error> {
-        let Source { session, every, .. } = &*self.source;
+        let Source { socket, every, .. } = &*self.source;
         if every.is_some() {
             return Err(Error::config(
                 "a watch with an interval does not follow its session",
             ));
         }
         let mut latest = self.source.subscribe().await?;
-        let wanted = session.state().bookmark();
+        let wanted = socket.state.bookmark();
         let reached = async {
             loop {
                 if let Some((_, answer)) = latest.borrow_and_update().answer_at(wanted)? {
@@ -165,7 +169,7 @@ impl Watch {
                 latest.changed().await.map_err(|_| runtime_stopped())?;
             }
         };
-        let deadline = session.target().client().deadline();
+        let deadline = socket.target.client().deadline();
         timeout(deadline, reached).await.unwrap_or_else(|_| {
             let text =
                 format!("the live query has not reached the session's bookmark in {deadline:?}");
@@ -223,7 +227,7 @@ impl Latest {
 
 /// The query of a watch, and its place on the socket once it has begun.
 struct Source {
-    session: Session,
+    socket: Arc<SharedSocket>,
     statement: Statement,
     every: Option<Duration>,
     registration: OnceLock<(Registration, watch::Receiver<Latest>)>,
@@ -231,16 +235,13 @@ struct Source {
 
 impl Source {
     async fn subscribe(&self) -> Result<watch::Receiver<Latest>, Error> {
-        let state = self.session.state();
         // A socket takes only bookmarks. A request turns any other start of the session into one.
-        if state.needs_first_request() {
-            self.session.prepare("SELECT 1").run().await?;
+        if self.socket.state.needs_first_request() {
+            Query::new(self.socket.target.clone(), "SELECT 1".to_owned())
+                .run()
+                .await?;
         }
-        let register = || {
-            state
-                .socket
-                .register(&self.session, self.statement.clone(), self.every)
-        };
+        let register = || self.socket.register(self.statement.clone(), self.every);
         Ok(self.registration.get_or_init(register).1.clone())
     }
 }
@@ -300,7 +301,7 @@ impl Reader {
         let is_new = has_recovered || latest.answer.as_ref().map(|(etag, _)| *etag) != given;
         let follows = is_new && self.source.every.is_none();
         *wanted = wanted
-            .or_else(|| self.source.session.state().bookmark())
+            .or_else(|| self.source.socket.state.bookmark())
             .filter(|_| follows);
         if is_new && let Some((etag, answer)) = latest.answer_at(*wanted)? {
             return Ok(Some((Given::Answer(etag), answer.map(WatchEvent::Answer))));

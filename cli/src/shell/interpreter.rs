@@ -23,6 +23,7 @@ use super::dump::Dump;
 use super::editor::Wanted;
 use super::mode::Mode;
 use super::pager::Pager;
+use super::render::Read;
 use super::statement_queue::StatementQueue;
 use crate::commands::transfer::Target;
 use crate::output;
@@ -114,18 +115,6 @@ impl Open {
             (None, None) => self.database.exec(sql),
         }
     }
-}
-
-/// What the shell did with an answer.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Read {
-    pub(crate) rows: u64,
-    /// How long the node was waited for.
-    pub(crate) waited: Duration,
-    /// Whether the user stopped reading before the end.
-    pub(crate) is_in_part: bool,
-    /// This is shown after the rows, when the pager is closed.
-    pub(crate) note: Option<String>,
 }
 
 fn on_or_off(is_on: bool) -> &'static str {

@@ -6,8 +6,8 @@ use std::io::Write;
 
 use tidemark_client::Value;
 
-use super::mode::RowReader;
 use super::render;
+use super::row_reader::RowReader;
 use crate::output::fit::{Extent, column_widths, fitted, set_widths, terminal_width};
 use crate::terminal;
 

@@ -1,17 +1,14 @@
 //! The forms in which rows are written, each as soon as it is there: no result is ever held.
 
-use std::io::{self, BufWriter, Write};
-use std::time::{Duration, Instant};
-use std::vec::IntoIter;
+use std::io::{BufWriter, Write};
 
 use anyhow::bail;
 use clap::ValueEnum;
-use tidemark_client::{AnswerStream, Value};
+use tidemark_client::AnswerStream;
 use tidemark_convert::{RowFormat, RowWriter};
 
-use super::interrupt::Interrupt;
+use super::row_reader::RowReader;
 use super::{layout, render};
-use crate::output;
 use crate::terminal;
 
 /// Bytes of rows that are written at once. Fewer are where the next row is still on its way.
@@ -40,92 +37,6 @@ impl Mode {
     }
 }
 
-/// Reads the rows of a result, until they end or the user presses Ctrl-C.
-pub(crate) struct RowReader<'r> {
-    answer: &'r mut AnswerStream,
-    interrupt: &'r Interrupt,
-    columns: Vec<String>,
-    /// Rows that are here.
-    next: IntoIter<Vec<Value>>,
-    has_ended: bool,
-    count: u64,
-    waited: Duration,
-}
-
-impl<'r> RowReader<'r> {
-    /// The next result of an answer, if there is one.
-    pub(crate) async fn begin(
-        answer: &'r mut AnswerStream,
-        interrupt: &'r Interrupt,
-    ) -> anyhow::Result<Option<Self>> {
-        let begun = Instant::now();
-        let columns = tokio::select! {
-            biased;
-            columns = answer.next_result() => columns?,
-            () = interrupt.wait() => bail!("interrupted before the next result"),
-        };
-        let waited = begun.elapsed();
-        Ok(columns.map(|columns| Self {
-            answer,
-            interrupt,
-            columns,
-            next: Vec::new().into_iter(),
-            has_ended: false,
-            count: 0,
-            waited,
-        }))
-    }
-
-    pub(crate) fn columns(&self) -> &[String] {
-        &self.columns
-    }
-
-    /// How many rows there were so far.
-    pub(crate) fn count(&self) -> u64 {
-        self.count
-    }
-
-    /// How long they were waited for. What writing them takes is not in it.
-    pub(crate) fn waited(&self) -> Duration {
-        self.waited
-    }
-
-    /// Whether the last row was given.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.has_ended
-    }
-
-    pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Vec<Value>>> {
-        if self.interrupt.is_pressed() {
-            bail!("interrupted after {}", output::counted(self.count, "row"));
-        }
-        if self.next.len() == 0 {
-            let begun = Instant::now();
-            let rows = tokio::select! {
-                biased;
-                rows = self.answer.next_rows() => rows?,
-                () = self.interrupt.wait() => {
-                    bail!("interrupted after {}", output::counted(self.count, "row"))
-                }
-            };
-            self.waited += begun.elapsed();
-            self.has_ended = rows.is_empty();
-            self.next = rows.into_iter();
-        }
-        let row = self.next.next();
-        self.count += u64::from(row.is_some());
-        Ok(row)
-    }
-
-    /// Flushes the output if the next row has not arrived yet.
-    fn flush_if_waiting(&self, out: &mut impl Write) -> io::Result<()> {
-        if self.next.len() == 0 {
-            out.flush()?;
-        }
-        Ok(())
-    }
-}
-
 /// Writes the rows of a result, if it has columns. Returns a note if a spreadsheet would run some of them as formulas.
 pub(crate) async fn write(
     rows: &mut RowReader<'_>,
@@ -133,7 +44,7 @@ pub(crate) async fn write(
     escape_formulas: bool,
     out: &mut (dyn Write + Send),
 ) -> anyhow::Result<Option<String>> {
-    if rows.columns.is_empty() {
+    if rows.columns().is_empty() {
         return Ok(None);
     }
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
@@ -160,11 +71,11 @@ pub(crate) async fn begin_document(
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
     out.write_all(br#"{"success":true,"results":["#)?;
     while let Some(values) = rows.next().await? {
-        if rows.count > 1 {
+        if rows.count() > 1 {
             out.write_all(b",")?;
         }
         let row = render::Row {
-            columns: &rows.columns,
+            columns: rows.columns(),
             values: &values,
         };
         serde_json::to_writer(&mut out, &row)?;
@@ -193,7 +104,7 @@ async fn plain(
     rows: &mut RowReader<'_>,
     mut writer: RowWriter<impl Write>,
 ) -> anyhow::Result<Option<String>> {
-    writer.begin(rows.columns.clone())?;
+    writer.begin(rows.columns().to_vec())?;
     while let Some(values) = rows.next().await? {
         writer.row(&values)?;
         rows.flush_if_waiting(writer.out())?;
@@ -204,12 +115,12 @@ async fn plain(
 }
 
 async fn lines(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
-    let names = rows.columns.iter().map(|name| terminal::escape(name));
+    let names = rows.columns().iter().map(|name| terminal::escape(name));
     let names: Vec<String> = names.collect();
     let widths = names.iter().map(|name| name.chars().count());
     let width = widths.max().unwrap_or_default();
     while let Some(values) = rows.next().await? {
-        if rows.count > 1 {
+        if rows.count() > 1 {
             writeln!(out)?;
         }
         for (name, value) in names.iter().zip(&values) {
@@ -227,9 +138,9 @@ async fn markdown(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Res
             .map(|cell| cell.replace('|', "\\|").replace('\n', "<br>"));
         format!("| {} |", cells.collect::<Vec<_>>().join(" | "))
     };
-    let names = rows.columns.iter().map(|name| terminal::escape(name));
+    let names = rows.columns().iter().map(|name| terminal::escape(name));
     writeln!(out, "{}", line(names.collect()))?;
-    writeln!(out, "|{}", " --- |".repeat(rows.columns.len()))?;
+    writeln!(out, "|{}", " --- |".repeat(rows.columns().len()))?;
     while let Some(values) = rows.next().await? {
         let cells = values.iter().map(render::literal).collect();
         writeln!(out, "{}", line(cells))?;

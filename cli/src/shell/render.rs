@@ -9,12 +9,23 @@ use serde::{Serialize, Serializer};
 use tidemark_client::{Answers, Error, ExactJson, Meta, UnreadResult, Value};
 use tidemark_protocol::Bookmark;
 
-use super::interpreter::Read;
 use crate::output::{blank_table, counted};
 use crate::terminal;
 
 /// Bytes of a blob that a table shows. `hex(column)` shows all.
 const BLOB_BYTES_SHOWN: usize = 32;
+
+/// What the shell did with an answer.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Read {
+    pub(crate) rows: u64,
+    /// How long the node was waited for.
+    pub(crate) waited: Duration,
+    /// Whether the user stopped reading before the end.
+    pub(crate) is_in_part: bool,
+    /// This is shown after the rows, when the pager is closed.
+    pub(crate) note: Option<String>,
+}
 
 /// Rows as a table, with a header if their columns are named.
 pub(crate) fn table(columns: Option<&[String]>, rows: &[Vec<Value>]) -> Table {

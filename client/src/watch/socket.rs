@@ -6,6 +6,7 @@
 //! The session takes note of every state. Each new connection asks for the session's bookmark, so no answer goes back.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -27,15 +28,20 @@ use super::watches::{Entry, Watches};
 use crate::client::Client;
 use crate::error::Error;
 use crate::reconnect::{self, Break, Connected, Reconnect, SILENCE_MAX};
-use crate::session::Session;
+use crate::session_state::SessionState;
+use crate::target::Target;
 use crate::transport::{Call, Effect};
 
 /// The library's default is sixteen times this, which adds up in a program with many sessions.
 const READ_BUFFER_BYTES: usize = 8 << 10;
 
 /// A session's way to its task, if one runs.
-#[derive(Debug, Default)]
-pub(crate) struct SharedSocket(Mutex<Handle>);
+#[derive(Debug)]
+pub(crate) struct SharedSocket {
+    pub(super) target: Target,
+    pub(super) state: Arc<SessionState>,
+    handle: Mutex<Handle>,
+}
 
 #[derive(Debug, Default)]
 struct Handle {
@@ -64,14 +70,21 @@ impl Drop for Registration {
 }
 
 impl SharedSocket {
+    pub(crate) fn new(target: Target, state: Arc<SessionState>) -> Self {
+        Self {
+            target,
+            state,
+            handle: Mutex::default(),
+        }
+    }
+
     pub(super) fn register(
-        &self,
-        session: &Session,
+        self: &Arc<Self>,
         statement: Statement,
         every: Option<Duration>,
     ) -> (Registration, watch::Receiver<Latest>) {
         let (sender, latest) = watch::channel(Latest::default());
-        let mut handle = self.0.lock();
+        let mut handle = self.handle.lock();
         handle.last_id += 1;
         let id = handle.last_id;
         let mut add = Command::Add(id, Entry::new(statement, every, sender));
@@ -84,8 +97,8 @@ impl SharedSocket {
         let (commands, receiver) = mpsc::unbounded_channel();
         handle.commands = Some(commands.downgrade());
         let mut task = Task {
-            reconnect: Reconnect::new(session.target()),
-            session: session.clone(),
+            reconnect: Reconnect::new(&self.target),
+            shared: Arc::clone(self),
             commands: receiver,
             watches: Watches::default(),
             retry_at: None,
@@ -98,7 +111,7 @@ impl SharedSocket {
 }
 
 struct Task {
-    session: Session,
+    shared: Arc<SharedSocket>,
     commands: mpsc::UnboundedReceiver<Command>,
     reconnect: Reconnect,
     watches: Watches,
@@ -121,8 +134,8 @@ impl Task {
 
     /// Returns when no watch is left.
     async fn stay_connected(&mut self) -> Result<(), Error> {
-        let client = self.session.target().client().clone();
-        let path = reconnect::path(self.session.target(), "live")?;
+        let client = self.shared.target.client().clone();
+        let path = reconnect::path(&self.shared.target, "live")?;
         loop {
             tokio::select! {
                 command = self.commands.recv() => match command {
@@ -155,7 +168,7 @@ impl Task {
                 let _ = sink.flush().await;
             }
         });
-        let state = self.session.state();
+        let state = Arc::clone(&self.shared.state);
         let mut bookmarks = state.subscribe();
         let mut due = vec![ClientMessage::Hello {
             token: None,
@@ -211,7 +224,7 @@ impl Task {
                 // The session comes first: a request that follows an answer must not read an older state.
                 let own = answers.iter().filter_map(|answer| answer.bookmark);
                 for bookmark in own.chain([bookmark]) {
-                    self.session.state().observe(&bookmark.to_string());
+                    self.shared.state.observe(&bookmark.to_string());
                 }
                 let is_newer = self.watches.apply(bookmark, answers, stale.as_deref());
                 if stale.is_none() {
@@ -223,7 +236,7 @@ impl Task {
                 self.reconnect.record_stale();
                 self.watches.set_stale(&message);
                 // If all nodes are stale, it stays with one for a heartbeat. Otherwise a new watch would get no answer.
-                let nodes = self.session.target().client().nodes().count();
+                let nodes = self.shared.target.client().nodes().count();
                 self.stale_nodes = (self.stale_nodes + 1) % (nodes + 1);
                 if nodes > 1 && self.stale_nodes > 0 {
                     return Err(Break::stale(&message));
@@ -246,7 +259,7 @@ impl Task {
                     return Err(Break::Failed(error));
                 };
                 if self.watches.refuse(id, error) {
-                    let (_, pause) = self.session.target().client().backoff();
+                    let (_, pause) = self.shared.target.client().backoff();
                     self.retry_at.get_or_insert(Instant::now() + pause);
                 }
             }

@@ -9,8 +9,8 @@ use tidemark_client::{AnswerStream, Answers, Error, UnreadResult};
 use super::{Form, Interpreter, Read};
 use crate::output;
 use crate::shell::interrupt::Interrupt;
-use crate::shell::mode::{self, RowReader};
-use crate::shell::{render, statement};
+use crate::shell::row_reader::RowReader;
+use crate::shell::{mode, render, statement};
 use crate::terminal::{self, note};
 
 impl Interpreter {

@@ -1,0 +1,77 @@
+//! Where a session began, and the newest state that it has seen.
+
+use tidemark_protocol::Bookmark;
+use tokio::sync::watch;
+
+/// How fresh the first read of a session must be.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum SessionStart {
+    /// Whatever the nearest node has: fastest, possibly old.
+    #[default]
+    Unconstrained,
+    /// Everything committed so far: the first request goes to the primary.
+    Primary,
+    /// Not before this state: the bookmark of an earlier session, perhaps another process's.
+    Bookmark(String),
+}
+
+/// What the clones of a session share.
+#[derive(Debug)]
+pub(crate) struct SessionState {
+    start: SessionStart,
+    /// The greatest bookmark seen. Text order is age order.
+    newest: watch::Sender<Option<String>>,
+}
+
+impl SessionState {
+    pub(crate) fn new(start: SessionStart) -> Self {
+        // A text that is no bookmark could be greater than every real one and would then hide them
+        // all. It is sent once, so that the server judges it, and forgotten at the first answer.
+        let newest = match &start {
+            SessionStart::Bookmark(text) if text.parse::<Bookmark>().is_ok() => Some(text.clone()),
+            SessionStart::Bookmark(_) | SessionStart::Unconstrained | SessionStart::Primary => None,
+        };
+        Self {
+            start,
+            newest: watch::Sender::new(newest),
+        }
+    }
+
+    /// The value of `x-d1-bookmark` for the next request.
+    pub(crate) fn constraint(&self) -> String {
+        self.newest().unwrap_or_else(|| match &self.start {
+            SessionStart::Unconstrained => "first-unconstrained".to_owned(),
+            SessionStart::Primary => "first-primary".to_owned(),
+            SessionStart::Bookmark(text) => text.clone(),
+        })
+    }
+
+    /// Takes note of an answer's bookmark. Answers may arrive out of order, so the greatest counts.
+    pub(crate) fn observe(&self, bookmark: &str) {
+        self.newest.send_if_modified(|newest| {
+            let is_newer = newest.as_deref().is_none_or(|held| held < bookmark);
+            if is_newer {
+                *newest = Some(bookmark.to_owned());
+            }
+            is_newer
+        });
+    }
+
+    pub(crate) fn bookmark(&self) -> Option<Bookmark> {
+        self.newest.borrow().as_deref()?.parse().ok()
+    }
+
+    /// Returns a receiver that wakes when the bookmark moves.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<String>> {
+        self.newest.subscribe()
+    }
+
+    /// Whether the session's start asks for something that no bookmark stands for yet.
+    pub(crate) fn needs_first_request(&self) -> bool {
+        self.start != SessionStart::Unconstrained && self.bookmark().is_none()
+    }
+
+    pub(crate) fn newest(&self) -> Option<String> {
+        self.newest.borrow().clone()
+    }
+}
