@@ -1,10 +1,11 @@
 //! Failures that several parts of a voter report in the same words.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use tidemark_engine::{EngineError, ReadError};
 use tidemark_host::Deadline;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId};
+use tidemark_protocol::{Failure, FailureKind, RequestId};
 
 /// A request ran out of time and had no effect.
 pub(crate) fn timed_out(limit: Duration) -> Failure {
@@ -14,7 +15,7 @@ pub(crate) fn timed_out(limit: Duration) -> Failure {
     )
 }
 
-pub(crate) fn no_database(name: DatabaseId) -> Failure {
+pub(crate) fn no_database(name: impl Display) -> Failure {
     Failure::new(
         FailureKind::NoDatabase,
         format!("The database {name} could not be found"),

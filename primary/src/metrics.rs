@@ -13,7 +13,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 
 /// Databases with a counter of commits of their own.
 const METERED_DATABASES_MAX: usize = 64;
@@ -78,7 +78,7 @@ pub(crate) struct Metrics {
 struct Metered {
     commits: Family<DatabaseLabel, Counter>,
     /// The number of meters of each database. One that is reopened can have two for a moment.
-    meters: Mutex<HashMap<DatabaseId, u32>>,
+    meters: Mutex<HashMap<LocalId, u32>>,
 }
 
 impl Metrics {
@@ -176,7 +176,7 @@ impl Metrics {
         self.stage(Stage::Apply, took);
     }
 
-    pub(crate) fn meter(&self, database: DatabaseId) -> DatabaseMeter {
+    pub(crate) fn meter(&self, database: LocalId) -> DatabaseMeter {
         let (slot, commits) = Metered::take(&self.metered, database);
         DatabaseMeter {
             commits,
@@ -215,7 +215,7 @@ fn add(registry: &mut Registry, name: &str, help: &str, metric: &(impl Metric + 
 
 impl Metered {
     /// Returns a counter for a database. It is the database's own if fewer than the maximum have one.
-    fn take(metered: &Arc<Self>, database: DatabaseId) -> (Option<Slot>, Counter) {
+    fn take(metered: &Arc<Self>, database: LocalId) -> (Option<Slot>, Counter) {
         let mut meters = metered.meters.lock();
         let own = meters.contains_key(&database) || meters.len() < METERED_DATABASES_MAX;
         let slot = own.then(|| {
@@ -238,7 +238,7 @@ impl Metered {
 #[derive(Debug)]
 struct Slot {
     metered: Arc<Metered>,
-    database: DatabaseId,
+    database: LocalId,
 }
 
 impl Drop for Slot {
@@ -305,8 +305,8 @@ mod tests {
         text
     }
 
-    fn database(number: usize) -> DatabaseId {
-        DatabaseId::from_bytes((number as u128).to_be_bytes())
+    fn database(number: usize) -> LocalId {
+        LocalId::from_bytes((number as u128).to_be_bytes())
     }
 
     #[test]

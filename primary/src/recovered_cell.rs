@@ -27,7 +27,7 @@ use tidemark_consensus::{ConsensusConfig, Disk, Manifest, ManifestFile, SEED_IND
 use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
 use tidemark_history::RestoredCell;
 use tidemark_protocol::catalogue::{EpochEnd, READ_WHOLE_AGAIN};
-use tidemark_protocol::{Catalogue, DatabaseId, Epoch, PageNo, Position, Seq, Statement, Term};
+use tidemark_protocol::{Catalogue, Epoch, LocalId, PageNo, Position, Seq, Statement, Term};
 
 use crate::catalogue::{read_whole, statement, text};
 use crate::config::PrimaryConfig;
@@ -60,7 +60,7 @@ pub fn restore_is_unfinished(directory: &Path) -> bool {
 /// A database that the catalogue lists and `old` lacks begins empty, and its old epoch ends at zero.
 pub fn end_restore(
     directory: &Path,
-    mut old: HashMap<DatabaseId, Position>,
+    mut old: HashMap<LocalId, Position>,
     epoch: Epoch,
 ) -> io::Result<()> {
     if let Some((database, at)) = old.iter().find(|(_, at)| at.epoch >= epoch) {
@@ -69,10 +69,10 @@ pub fn end_restore(
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
     old.retain(|_, at| at.seq != Seq::ZERO);
-    let begins = |(database, at): (&DatabaseId, &Position)| (*database, Position { epoch, ..*at });
+    let begins = |(database, at): (&LocalId, &Position)| (*database, Position { epoch, ..*at });
     let mut positions: HashMap<_, _> = old.iter().map(begins).collect();
-    let files_of = |database: DatabaseId| directory.join("databases").join(database.to_string());
-    let (_, catalogue) = read_catalogue(&files_of(DatabaseId::CATALOGUE))?;
+    let files_of = |database: LocalId| directory.join("databases").join(database.to_string());
+    let (_, catalogue) = read_catalogue(&files_of(LocalId::CATALOGUE))?;
     for database in catalogue
         .finished()
         .chain(catalogue.hidden())
@@ -102,12 +102,10 @@ pub fn end_restore(
 pub fn inherit_history(
     data: &Path,
     sources: &[PathBuf],
-    old_positions: &HashMap<DatabaseId, Position>,
+    old_positions: &HashMap<LocalId, Position>,
     now_ms: u64,
 ) -> io::Result<Vec<String>> {
-    let files = data
-        .join("databases")
-        .join(DatabaseId::CATALOGUE.to_string());
+    let files = data.join("databases").join(LocalId::CATALOGUE.to_string());
     let (begins, catalogue) = read_catalogue(&files)?;
     let cell = RestoredCell {
         data,
@@ -121,7 +119,7 @@ pub fn inherit_history(
 
 /// Reads the catalogue of a directory in which no node runs. Returns its position too.
 fn read_catalogue(directory: &Path) -> io::Result<(Position, Catalogue)> {
-    let opened = Database::open(directory, DatabaseId::CATALOGUE, &Options::default());
+    let opened = Database::open(directory, LocalId::CATALOGUE, &Options::default());
     let Opened { database, owner } = opened.map_err(io::Error::other)?;
     let read = read_whole(&database);
     drop(database);
@@ -140,7 +138,7 @@ fn empty_position(epoch: Epoch) -> Position {
 
 /// Makes the files of a database without content. It has to enter the new epoch too, or its next writes would get the
 /// positions of lost ones. Its sequence number is 1, because zero stands for the one position that needs no files.
-fn begin_empty(directory: &Path, database: DatabaseId, epoch: Epoch) -> io::Result<Position> {
+fn begin_empty(directory: &Path, database: LocalId, epoch: Epoch) -> io::Result<Position> {
     let position = empty_position(epoch);
     std::fs::create_dir_all(directory)?;
     let built = Rebuild::begin(directory, database, position, 1).and_then(|mut file| {

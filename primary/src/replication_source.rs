@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tidemark_consensus::Consensus;
 use tidemark_engine::Database;
 use tidemark_history::Archive;
-use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Term};
+use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tidemark_replication::{OpenDatabase, Source, Withheld};
 use tokio::sync::watch;
 
@@ -50,24 +50,19 @@ impl Source for VoterSource {
         voters.map(|voter| (voter.node, voter.address)).collect()
     }
 
-    fn follow(
-        &self,
-        database: DatabaseId,
-        _: Option<Position>,
-        _: &Region,
-    ) -> Result<(), Withheld> {
+    fn follow(&self, database: LocalId, _: Option<Position>, _: &Region) -> Result<(), Withheld> {
         let is_here = self.databases.has(database);
         is_here.then_some(()).ok_or(Withheld::Dropped)
     }
 
-    async fn open(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>> {
+    async fn open(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {
         let open: Arc<dyn OpenDatabase> = self.databases.wake(database).await?;
         Some(open)
     }
 
     async fn went_through(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         state: Position,
         end: Option<Position>,
     ) -> Option<bool> {

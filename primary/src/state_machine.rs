@@ -24,7 +24,7 @@ use tidemark_consensus::{
 use tidemark_engine::genesis_position;
 use tidemark_history::Archive;
 use tidemark_host::{Threads, on_thread};
-use tidemark_protocol::{DatabaseId, Position, Transaction};
+use tidemark_protocol::{LocalId, Position, Transaction};
 
 use crate::databases::{Databases, DatabasesError, Installer};
 use crate::pipeline::DatabaseHandle;
@@ -57,7 +57,7 @@ pub(crate) struct StateMachine {
 #[derive(Debug, thiserror::Error)]
 #[error("database {database} is not open, expected at {committed}")]
 struct NotOpen {
-    database: DatabaseId,
+    database: LocalId,
     committed: Position,
 }
 
@@ -67,7 +67,7 @@ struct NotOpen {
     "database {database} is durable at {durable}, expected {committed}: its copy is damaged or closing"
 )]
 struct NotDurable {
-    database: DatabaseId,
+    database: LocalId,
     durable: Position,
     committed: Position,
 }
@@ -247,7 +247,7 @@ impl Machine for StateMachine {
         Ok(())
     }
 
-    fn position(&self, database: DatabaseId) -> Option<Position> {
+    fn position(&self, database: LocalId) -> Option<Position> {
         self.committed.positions.get(&database).copied()
     }
 
@@ -261,8 +261,7 @@ impl Machine for StateMachine {
         let threads = Arc::clone(&self.databases.context.environment.threads);
         let (handles, asleep) = self.databases.all_and_asleep();
         let open: HashSet<_> = handles.iter().map(|handle| handle.id()).collect();
-        let durable =
-            |id: &DatabaseId, at: &Position| asleep.get(id).is_some_and(|d| d.reached(at));
+        let durable = |id: &LocalId, at: &Position| asleep.get(id).is_some_and(|d| d.reached(at));
         // A database that is being replaced, or whose replacement failed, may still need its part of the log.
         let missing = committed
             .positions

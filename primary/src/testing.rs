@@ -15,8 +15,8 @@ use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    DatabaseId, Execute, FailureKind, Freshness, Incarnation, Leader as _, NodeId, OnMiss,
-    Position, ReadContract, Rights, Rules, Seq, Term,
+    Execute, FailureKind, Freshness, Incarnation, Leader as _, LocalId, NodeId, OnMiss, Position,
+    ReadContract, Rights, Rules, Seq, Term,
 };
 use tokio::runtime::Handle;
 
@@ -157,12 +157,16 @@ pub(crate) async fn database_in(
         request: None,
     };
     let created = primary.create(create).await.unwrap();
-    primary.databases.handle(created.uuid).await.unwrap()
+    primary
+        .databases
+        .handle(LocalId::first(created.uuid))
+        .await
+        .unwrap()
 }
 
-pub(crate) fn request(database: DatabaseId, sql: &str) -> Execute {
+pub(crate) fn request(database: LocalId, sql: &str) -> Execute {
     Execute {
-        database,
+        database: database.uuid_if_first(),
         statements: vec![statement(sql, [])],
         request: None,
         read: ReadContract::Primary,

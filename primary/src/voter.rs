@@ -24,7 +24,7 @@ use tidemark_consensus::{
 use tidemark_directory::Directory;
 use tidemark_host::{Environment, Tasks};
 use tidemark_moves::Moves;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 use tidemark_replication::{Shipper, ShipperConfig};
 use tokio_util::sync::CancellationToken;
 
@@ -107,7 +107,7 @@ impl Primary {
             slow: environment.slow_disk.clone(),
         };
         seed_cell(&config, &group, &disk).await?;
-        databases.open(DatabaseId::CATALOGUE).await?;
+        databases.open(LocalId::CATALOGUE).await?;
         let (file, manifest) =
             ManifestFile::load(&config.directory).map_err(PrimaryError::Manifest)?;
         databases.recover(&manifest.positions).await?;

@@ -16,7 +16,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use siphasher::sip::SipHasher24;
 
-use crate::id::{ClusterId, DatabaseId};
+use crate::id::{ClusterId, DatabaseId, LocalId};
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
 /// The key that signs bookmarks. A cluster has one, which is stored and shipped in the catalogue.
@@ -139,6 +139,20 @@ impl Bookmark {
             });
         }
         Ok(position)
+    }
+
+    /// Like [`Self::issue`], by local id. A bookmark has only the tag, so it stays valid when its database moves.
+    pub fn issue_local(key: &BookmarkKey, database: LocalId, position: Position) -> Self {
+        Self::issue(key, database.uuid_if_first(), position)
+    }
+
+    /// Like [`Self::verify`], by local id.
+    pub fn verify_local(
+        &self,
+        key: &BookmarkKey,
+        database: LocalId,
+    ) -> Result<Position, BookmarkError> {
+        self.verify(key, database.uuid_if_first())
     }
 
     /// The text form.

@@ -26,7 +26,7 @@ pub use self::reader::{CatalogueReader, CatalogueReading};
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
 use crate::error::Failure;
-use crate::id::{ClusterId, DatabaseId, Incarnation, NodeId, Region};
+use crate::id::{ClusterId, DatabaseId, Incarnation, LocalId, NodeId, Region};
 use crate::node::RevokedToken;
 use crate::placement::Cells;
 use crate::position::Position;
@@ -111,7 +111,7 @@ const UNFINISHED: char = '/';
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CatalogueEntry {
     /// The local id, under which this cell keeps its files, log entries and history. It is the UUID until the first move.
-    pub id: DatabaseId,
+    pub id: LocalId,
     /// The identifier that clients know. It never changes.
     pub uuid: DatabaseId,
     /// How often it has moved.
@@ -131,8 +131,13 @@ pub struct CatalogueEntry {
 impl CatalogueEntry {
     /// What a database is called until it has the content that it begins with: `/UUID/NAME`. Nodes hold it by then, and
     /// no request finds it.
-    pub fn unfinished_name(database: DatabaseId, name: &str) -> String {
+    pub fn unfinished_name(database: LocalId, name: &str) -> String {
         format!("{UNFINISHED}{database}{UNFINISHED}{name}")
+    }
+
+    /// Whether it has moved, so that its local id is not its UUID.
+    pub fn has_moved(&self) -> bool {
+        self.id != LocalId::first(self.uuid)
     }
 
     /// Whether it lacks its content.
@@ -175,10 +180,10 @@ pub struct MemberEntry {
 /// The catalogue at one position, in memory.
 #[derive(Clone, Debug)]
 pub struct Catalogue {
-    by_id: HashMap<DatabaseId, Arc<CatalogueEntry>, FixedState>,
+    by_id: HashMap<LocalId, Arc<CatalogueEntry>, FixedState>,
     by_name: BTreeMap<Arc<str>, Arc<CatalogueEntry>>,
     /// The local ids of the visible databases that have moved, by UUID.
-    moved: BTreeMap<DatabaseId, DatabaseId>,
+    moved: BTreeMap<DatabaseId, LocalId>,
     ends: Arc<Ends>,
     /// The number of databases of each jurisdiction that has any.
     jurisdictions: BTreeMap<String, usize>,
@@ -199,33 +204,33 @@ struct Rest {
     /// By the name of the database.
     embedded: BTreeMap<String, Generations>,
     /// By the undeleted database.
-    former: BTreeMap<DatabaseId, Former>,
+    former: BTreeMap<LocalId, Former>,
     /// By the branch.
-    origins: BTreeMap<DatabaseId, Origin>,
+    origins: BTreeMap<LocalId, Origin>,
 }
 
 /// What an undeleted database was before it was deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Former {
-    /// The UUID that it had, under which that part of its history is kept.
-    pub uuid: DatabaseId,
-    /// When it got that UUID, in ISO 8601.
+    /// The local id that it had, under which that part of its history is kept.
+    pub id: LocalId,
+    /// When it was created, in ISO 8601.
     pub created_at: String,
-    /// When it was undeleted, in milliseconds since 1970. Every state under that UUID is older.
+    /// When it was undeleted, in milliseconds since 1970. Every state under that id is older.
     pub undeleted_ms: u64,
 }
 
 /// The value of the setting.
 impl std::fmt::Display for Former {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {} {}", self.uuid, self.created_at, self.undeleted_ms)
+        write!(f, "{} {} {}", self.id, self.created_at, self.undeleted_ms)
     }
 }
 
 /// What is different in a newer catalogue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CatalogueChanges {
-    databases: Vec<(DatabaseId, Option<Arc<CatalogueEntry>>)>,
+    databases: Vec<(LocalId, Option<Arc<CatalogueEntry>>)>,
     rest: Rest,
 }
 
@@ -236,7 +241,7 @@ impl CatalogueChanges {
     }
 
     /// Databases that were made, edited or deleted, with what is listed of them now. One may be named twice.
-    pub fn databases(&self) -> impl Iterator<Item = (DatabaseId, Option<&CatalogueEntry>)> {
+    pub fn databases(&self) -> impl Iterator<Item = (LocalId, Option<&CatalogueEntry>)> {
         self.databases
             .iter()
             .map(|(database, entry)| (*database, entry.as_deref()))
@@ -289,7 +294,7 @@ impl Catalogue {
         }
         self.by_name
             .insert(entry.name.as_str().into(), Arc::clone(&entry));
-        if entry.id != entry.uuid && entry.is_visible() {
+        if entry.has_moved() && entry.is_visible() {
             self.moved.insert(entry.uuid, entry.id);
         }
         self.by_id.insert(entry.id, entry);
@@ -326,12 +331,12 @@ impl Catalogue {
     }
 
     /// The entry of a database, by its local id.
-    pub fn get(&self, database: DatabaseId) -> Option<&CatalogueEntry> {
+    pub fn get(&self, database: LocalId) -> Option<&CatalogueEntry> {
         self.by_id.get(&database).map(|entry| &**entry)
     }
 
     /// Like [`Self::get`], but not for a hidden row.
-    pub fn owned(&self, database: DatabaseId) -> Option<&CatalogueEntry> {
+    pub fn owned(&self, database: LocalId) -> Option<&CatalogueEntry> {
         let entry = self.get(database);
         entry.filter(|entry| !entry.name.starts_with(HIDDEN))
     }
@@ -345,18 +350,22 @@ impl Catalogue {
     }
 
     /// The local id of a visible database, by UUID or name.
-    pub fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
+    pub fn resolve(&self, name_or_id: &str) -> Option<LocalId> {
         Some(self.find(name_or_id)?.id)
     }
 
     /// The local id of a visible database. Any other UUID is returned as it is.
-    pub fn local(&self, uuid: DatabaseId) -> DatabaseId {
-        self.moved.get(&uuid).copied().unwrap_or(uuid)
+    pub fn local(&self, uuid: DatabaseId) -> LocalId {
+        self.moved
+            .get(&uuid)
+            .copied()
+            .unwrap_or(LocalId::first(uuid))
     }
 
     /// The UUID of a listed database. Any other local id is returned as it is.
-    pub fn uuid_of(&self, database: DatabaseId) -> DatabaseId {
-        self.get(database).map_or(database, |entry| entry.uuid)
+    pub fn uuid_of(&self, database: LocalId) -> DatabaseId {
+        self.get(database)
+            .map_or(database.uuid_if_first(), |entry| entry.uuid)
     }
 
     /// The cells of the cluster, unless it never had more than one.
@@ -365,11 +374,11 @@ impl Catalogue {
     }
 
     /// Where the old epochs of a database ended.
-    pub fn epoch_ends(&self, database: DatabaseId) -> Vec<EpochEnd> {
+    pub fn epoch_ends(&self, database: LocalId) -> Vec<EpochEnd> {
         self.ends.of_database(database)
     }
 
-    fn get_named(&self, name: &str) -> Option<DatabaseId> {
+    fn get_named(&self, name: &str) -> Option<LocalId> {
         self.by_name.get(name).map(|entry| entry.id)
     }
 
@@ -453,43 +462,43 @@ impl Catalogue {
     }
 
     /// What a database was before each time that it was undeleted, newest first.
-    pub fn former(&self, database: DatabaseId) -> impl Iterator<Item = &Former> {
+    pub fn former(&self, database: LocalId) -> impl Iterator<Item = &Former> {
         let all = &self.rest.former;
-        std::iter::successors(all.get(&database), |former| all.get(&former.uuid)).take(all.len())
+        std::iter::successors(all.get(&database), |former| all.get(&former.id)).take(all.len())
     }
 
     /// All databases that were undeleted, also those that are deleted again, with what each was before.
-    pub fn undeleted(&self) -> impl Iterator<Item = (DatabaseId, &Former)> {
+    pub fn undeleted(&self) -> impl Iterator<Item = (LocalId, &Former)> {
         let all = self.rest.former.iter();
         all.map(|(database, former)| (*database, former))
     }
 
     /// What a branch begins with, if it got its name before its content. A copy of it that is empty must not be read.
-    pub fn origin(&self, database: DatabaseId) -> Option<Origin> {
+    pub fn origin(&self, database: LocalId) -> Option<Origin> {
         self.rest.origins.get(&database).copied()
     }
 
     /// The listed databases that have an [`Origin`], whether or not they have their content by now.
-    pub fn origins(&self) -> impl Iterator<Item = (DatabaseId, Origin)> {
+    pub fn origins(&self) -> impl Iterator<Item = (LocalId, Origin)> {
         let origins = self.rest.origins.iter();
         let listed = origins.filter(|(branch, _)| self.by_id.contains_key(branch));
         listed.map(|(branch, origin)| (*branch, *origin))
     }
 
     /// Returns what the restores of the cluster did to a state of a database.
-    pub fn fate(&self, database: DatabaseId, state: Position) -> Fate {
+    pub fn fate(&self, database: LocalId, state: Position) -> Fate {
         self.ends.fate(database, state)
     }
 
     /// Returns what the history must confirm before a state counts as kept. `None`: [`Self::fate`] says all that can be known.
-    pub fn ancestry_query(&self, database: DatabaseId, state: Position) -> Option<AncestryQuery> {
+    pub fn ancestry_query(&self, database: LocalId, state: Position) -> Option<AncestryQuery> {
         AncestryQuery::between(database, state, self.ends.end_for(database, state)?)
     }
 
     /// Fails if the recovery of the cell lost this position. For an older position, returns the ancestry query that decides.
     pub fn check_kept(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         wanted: Position,
     ) -> Result<Option<AncestryQuery>, Failure> {
         let Some(end) = self.ends.end_for(database, wanted) else {

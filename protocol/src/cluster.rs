@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalogue::Catalogue;
 use crate::cell::CellMember;
-use crate::id::{ClusterId, DatabaseId, NodeId, Region, Term};
+use crate::id::{ClusterId, DatabaseId, LocalId, NodeId, Region, Term};
 use crate::node::{NodeStatus, ReplicaStatus, Role};
 use crate::placement::{CellId, CellState};
 
@@ -113,7 +113,7 @@ impl Counted<'_> {
         self,
         catalogue: Option<&Catalogue>,
         total: u64,
-        seq: impl Fn(DatabaseId) -> Option<u64>,
+        seq: impl Fn(LocalId) -> Option<u64>,
     ) -> u64 {
         match self {
             Self::All => {
@@ -121,7 +121,7 @@ impl Counted<'_> {
                 total.saturating_sub(hidden.filter_map(|entry| seq(entry.id)).sum())
             }
             Self::Listed(listed) => {
-                let local = |&uuid| catalogue.map_or(uuid, |catalogue| catalogue.local(uuid));
+                let local = |&uuid| catalogue.map_or(LocalId::first(uuid), |it| it.local(uuid));
                 listed.iter().map(local).filter_map(seq).sum()
             }
             Self::Matching(matches) => {

@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::id::DatabaseId;
+use crate::id::{DatabaseId, LocalId};
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
 /// What a client asks for to keep its copy up to date.
@@ -54,7 +54,7 @@ pub enum Pulled {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Generations {
     /// The database that has the name.
-    pub database: DatabaseId,
+    pub database: LocalId,
     /// A client that enters this generation gets all pages.
     pub full: u32,
     /// The newest one.
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn generations_are_read_as_they_were_written() {
         let generations = Generations {
-            database: DatabaseId::from_bytes([7; 16]),
+            database: LocalId::from_bytes([7; 16]),
             full: 3,
             newest: u32::MAX,
             since: Position {

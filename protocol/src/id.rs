@@ -61,6 +61,65 @@ impl FromStr for DatabaseId {
     }
 }
 
+/// What one cell calls a database in its log, its files and its history. A database gets a new one with each move.
+///
+/// The [`Catalogue`](crate::Catalogue) converts between this and the [`DatabaseId`] that clients know.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct LocalId(DatabaseId);
+
+impl LocalId {
+    /// The catalogue: the cell's own database, which lists all others.
+    pub const CATALOGUE: Self = Self(DatabaseId::CATALOGUE);
+    /// The home's registry of all names.
+    pub const REGISTRY: Self = Self(DatabaseId::REGISTRY);
+
+    /// Returns the local id that a database has until its first move.
+    pub const fn first(uuid: DatabaseId) -> Self {
+        Self(uuid)
+    }
+
+    /// Returns the UUID of a database that has never moved. For any other, ask the catalogue.
+    pub const fn uuid_if_first(self) -> DatabaseId {
+        self.0
+    }
+
+    /// Returns the sixteen bytes that are written in records.
+    pub const fn to_bytes(self) -> [u8; 16] {
+        self.0.to_bytes()
+    }
+
+    /// Reads back [`LocalId::to_bytes`].
+    pub const fn from_bytes(bytes: [u8; 16]) -> Self {
+        Self(DatabaseId::from_bytes(bytes))
+    }
+
+    /// Returns the [tag](DatabaseId::tag) of the database's UUID, which all its local ids share.
+    pub fn tag(self) -> u32 {
+        self.0.tag()
+    }
+}
+
+impl fmt::Display for LocalId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
+    }
+}
+
+impl fmt::Debug for LocalId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl FromStr for LocalId {
+    type Err = uuid::Error;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self)
+    }
+}
+
 /// One request of a client, the same on every retry: what makes a repeated write count once.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -46,7 +46,7 @@ pub use connection_state::ConnectionState;
 pub use contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 pub use error::{Failure, FailureKind, with_causes};
 pub use id::{
-    ClusterId, DatabaseId, Incarnation, IncarnationError, NodeId, Region, RequestId, Term,
+    ClusterId, DatabaseId, Incarnation, IncarnationError, LocalId, NodeId, Region, RequestId, Term,
 };
 pub use moment::{Moment, MomentError, ShortBookmark};
 pub use node::{Execute, Executed, Exported, Leader, Node, Rules};

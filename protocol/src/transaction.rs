@@ -16,7 +16,7 @@ pub use self::buffer::Backing;
 pub use self::builder::TransactionBuilder;
 pub use self::reassembly::Arriving;
 
-use crate::id::{DatabaseId, RequestId};
+use crate::id::{LocalId, RequestId};
 use crate::position::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
 
 const MAGIC: [u8; 4] = *b"TMTX";
@@ -43,7 +43,7 @@ pub const ANSWER_BYTES_MAX: usize = 16 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransactionHeader {
     /// The database it changes.
-    pub database: DatabaseId,
+    pub database: LocalId,
     /// The state that it was executed on. It applies to no other.
     pub base: Position,
     /// The state it leads to.
@@ -377,7 +377,7 @@ fn get_header(from: &mut impl Buf) -> TransactionHeader {
     let mut request = [0; 16];
     from.copy_to_slice(&mut request);
     TransactionHeader {
-        database: DatabaseId::from_bytes(database),
+        database: LocalId::from_bytes(database),
         base,
         next,
         request: (request != [0; 16]).then(|| RequestId::from_bytes(request)),

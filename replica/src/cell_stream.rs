@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Region};
+use tidemark_protocol::{LocalId, Region};
 use tidemark_replication::stream::Introduction;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -44,7 +44,7 @@ pub(crate) struct CellStream {
     /// The number of [`StreamUse`]s.
     uses: watch::Sender<usize>,
     /// A database of which a source lacked the state here. No source is followed until one has that state.
-    disputed: Mutex<Option<DatabaseId>>,
+    disputed: Mutex<Option<LocalId>>,
     /// The outbox of the current connection.
     outbox: Mutex<Option<Arc<Outbox>>>,
     source_region: Mutex<Option<Region>>,
@@ -139,12 +139,12 @@ impl CellStream {
     }
 
     /// The database of which a source lacked the state here.
-    pub(crate) fn disputed(&self) -> Option<DatabaseId> {
+    pub(crate) fn disputed(&self) -> Option<LocalId> {
         *self.disputed.lock()
     }
 
     /// Notes that a source lacked the state of a database, or with `None` that a source was accepted.
-    pub(crate) fn dispute(&self, database: Option<DatabaseId>) {
+    pub(crate) fn dispute(&self, database: Option<LocalId>) {
         *self.disputed.lock() = database;
     }
 

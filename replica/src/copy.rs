@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use tidemark_engine::Database;
 use tidemark_host::Strand;
-use tidemark_protocol::{Catalogue, DatabaseId, Position, Transaction};
+use tidemark_protocol::{Catalogue, LocalId, Position, Transaction};
 use tidemark_replication::stream::{Pages, ReplicaMessage};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
@@ -55,7 +55,7 @@ const STRAND_JOBS_MAX: usize = 4;
 /// One database of a replica.
 #[derive(Debug)]
 pub(crate) struct DatabaseCopy {
-    id: DatabaseId,
+    id: LocalId,
     resources: Arc<Resources>,
     stream: Arc<CellStream>,
     slot: RwLock<Option<Arc<OpenCopy>>>,
@@ -145,7 +145,7 @@ impl DatabaseCopy {
     /// Creates a copy, which opens its files and then follows the source if there is a connection. It first waits until the
     /// `former` copies of the same database are closed. `is_new` says that the replica had a catalogue without it.
     pub(crate) fn new(
-        id: DatabaseId,
+        id: LocalId,
         resources: Arc<Resources>,
         stream: Arc<CellStream>,
         outbox: Option<&Arc<Outbox>>,
@@ -198,7 +198,7 @@ impl DatabaseCopy {
         copy
     }
 
-    pub(crate) fn id(&self) -> DatabaseId {
+    pub(crate) fn id(&self) -> LocalId {
         self.id
     }
 

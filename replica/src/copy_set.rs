@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use tidemark_host::on_thread;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 use tokio::sync::{oneshot, watch};
 
 use crate::cell_stream::CellStream;
@@ -22,9 +22,9 @@ use crate::resources::Resources;
 #[derive(Debug)]
 pub(crate) struct CopySet {
     resources: Arc<Resources>,
-    copies: RwLock<HashMap<DatabaseId, Arc<DatabaseCopy>>>,
+    copies: RwLock<HashMap<LocalId, Arc<DatabaseCopy>>>,
     /// The last user of each directory that has no copy. It is done when it is closed or gone.
-    leaving: Mutex<HashMap<DatabaseId, watch::Receiver<Status>>>,
+    leaving: Mutex<HashMap<LocalId, watch::Receiver<Status>>>,
 }
 
 impl CopySet {
@@ -36,7 +36,7 @@ impl CopySet {
         }
     }
 
-    pub(crate) fn get(&self, database: DatabaseId) -> Option<Arc<DatabaseCopy>> {
+    pub(crate) fn get(&self, database: LocalId) -> Option<Arc<DatabaseCopy>> {
         self.copies.read().get(&database).cloned()
     }
 
@@ -48,7 +48,7 @@ impl CopySet {
     pub(crate) fn add(
         &self,
         stream: &Arc<CellStream>,
-        id: DatabaseId,
+        id: LocalId,
         is_new: bool,
     ) -> Arc<DatabaseCopy> {
         let outbox = stream.outbox();
@@ -64,19 +64,19 @@ impl CopySet {
     }
 
     /// Stops following a database, and deletes its files.
-    pub(crate) fn delete(&self, id: DatabaseId) {
+    pub(crate) fn delete(&self, id: LocalId) {
         self.remove(id, Command::Delete);
     }
 
     /// Stops following a database, and keeps its files. Returns whether there was a copy.
-    pub(crate) fn close(&self, id: DatabaseId) -> bool {
+    pub(crate) fn close(&self, id: LocalId) -> bool {
         self.remove(id, Command::Close(oneshot::channel().0))
     }
 
     /// Queues blocking work on the directories of databases, behind their other users. Does nothing if one of them has a copy.
     pub(crate) fn on_files<const N: usize>(
         &self,
-        ids: [DatabaseId; N],
+        ids: [LocalId; N],
         work: impl FnOnce([PathBuf; N]) -> io::Result<()> + Send + 'static,
     ) {
         let mut leaving = self.leaving.lock();
@@ -104,7 +104,7 @@ impl CopySet {
     }
 
     /// Returns whether there was a copy.
-    fn remove(&self, id: DatabaseId, last: Command) -> bool {
+    fn remove(&self, id: LocalId, last: Command) -> bool {
         let mut leaving = self.leaving.lock();
         let Some(copy) = self.get(id) else {
             return false;
@@ -178,7 +178,7 @@ mod tests {
         let sources = Sources::new(&["http://voter".to_owned()], HashMap::new()).expect("a URL");
         let stream = CellStream::open(data.path(), None, false, sources).expect("no files");
         let (set, outbox) = (busy_set(data.path().into()), Arc::new(Outbox::new(1)));
-        let ids = [DatabaseId::CATALOGUE, DatabaseId::REGISTRY];
+        let ids = [LocalId::CATALOGUE, LocalId::REGISTRY];
         let [kept, removed] = ids.map(|id| set.add(&stream, id, true));
         assert!(set.close(removed.id()));
         for copy in [&kept, &removed] {

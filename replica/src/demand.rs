@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Epoch, Position};
+use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Epoch, LocalId, Position};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -127,7 +127,7 @@ impl Demand {
     }
 
     /// Returns the cell that the files with this local id came from.
-    pub(crate) fn cell_of(&self, id: DatabaseId) -> Option<CellId> {
+    pub(crate) fn cell_of(&self, id: LocalId) -> Option<CellId> {
         Some(self.table.read().get(id)?.listing.cell)
     }
 
@@ -167,18 +167,18 @@ impl Demand {
     }
 
     /// Notes that an accepted source does not ship this local id.
-    pub(crate) fn dropped(&self, id: DatabaseId) {
+    pub(crate) fn dropped(&self, id: LocalId) {
         self.check(id, |held| {
             (held.is_doubted, held.was_dropped) = (true, true)
         });
     }
 
     /// Has the listing of this local id fetched again.
-    pub(crate) fn refresh(&self, id: DatabaseId) {
+    pub(crate) fn refresh(&self, id: LocalId) {
         self.check(id, |_| ());
     }
 
-    fn check(&self, id: DatabaseId, note: impl FnOnce(&mut Held)) {
+    fn check(&self, id: LocalId, note: impl FnOnce(&mut Held)) {
         let mut table = self.table.write();
         if let Some(held) = table.get_mut(id) {
             note(held);

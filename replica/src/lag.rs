@@ -16,7 +16,7 @@ use std::time::Duration;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tidemark_protocol::{Failure, FailureKind, LocalId};
 
 use crate::config::SUCCESSOR_WAIT;
 use crate::freshness::Behind;
@@ -43,7 +43,7 @@ pub(crate) fn keeps_up(state: &ReplicaState) -> Result<(), Failure> {
 
 fn copies_behind(state: &ReplicaState) -> Vec<Behind> {
     let mut all = Vec::new();
-    let is_behind = |database: &DatabaseId| {
+    let is_behind = |database: &LocalId| {
         let behind = state.copy(*database).and_then(|copy| {
             let mut behind = copy.behind()?;
             behind.is_shared |= !copy.stream().holds_catalogue;

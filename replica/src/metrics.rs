@@ -17,7 +17,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::age::Age;
@@ -68,7 +68,7 @@ pub(crate) struct Metrics {
 struct Metered {
     applied_seq: Family<DatabaseLabel, Gauge>,
     /// The number of meters of each database. A copy may still be closing when the next one begins.
-    meters: Mutex<HashMap<DatabaseId, u32>>,
+    meters: Mutex<HashMap<LocalId, u32>>,
 }
 
 impl Metrics {
@@ -146,7 +146,7 @@ impl Metrics {
     }
 
     /// The gauge of one more database, while there is room.
-    pub(crate) fn meter(&self, database: DatabaseId) -> Option<DatabaseMeter> {
+    pub(crate) fn meter(&self, database: LocalId) -> Option<DatabaseMeter> {
         let mut meters = self.metered.meters.lock();
         if !meters.contains_key(&database) && meters.len() >= METERED_DATABASES_MAX {
             return None;
@@ -166,7 +166,7 @@ impl Metrics {
 pub(crate) struct DatabaseMeter {
     gauge: Gauge,
     metered: Arc<Metered>,
-    database: DatabaseId,
+    database: LocalId,
 }
 
 impl DatabaseMeter {
@@ -229,8 +229,8 @@ impl Collector for ScrapeCollector {
 mod tests {
     use super::*;
 
-    fn database(number: usize) -> DatabaseId {
-        DatabaseId::from_bytes((number as u128).to_be_bytes())
+    fn database(number: usize) -> LocalId {
+        LocalId::from_bytes((number as u128).to_be_bytes())
     }
 
     #[test]
@@ -238,7 +238,7 @@ mod tests {
         let metrics = Metrics::default();
         let mut registry = Registry::default();
         metrics.register(&mut registry);
-        let shown = |id: DatabaseId| {
+        let shown = |id: LocalId| {
             let mut text = String::new();
             prometheus_client::encoding::text::encode(&mut text, &registry)
                 .expect("it is a string");

@@ -187,7 +187,7 @@ impl Node for Replica {
                     .and_then(|open| open.database.damage().map(str::to_owned));
                 let status = copy.status();
                 DatabaseStatus {
-                    uuid: entry(copy.id()).map_or(copy.id(), |entry| entry.uuid),
+                    uuid: entry(copy.id()).map_or(copy.id().uuid_if_first(), |entry| entry.uuid),
                     name: name_of(copy.id()).unwrap_or_default(),
                     position: status.position.unwrap_or(NO_POSITION),
                     damaged: found.or_else(|| status.damage().map(str::to_owned)),

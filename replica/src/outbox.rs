@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_protocol::node::ReplicaStatus;
-use tidemark_protocol::{DatabaseId, NodeId, PageNo, Position, Region};
+use tidemark_protocol::{LocalId, NodeId, PageNo, Position, Region};
 use tidemark_replication::stream::{
     CONFIRMATIONS_PER_MESSAGE_MAX, HASHES_PER_MESSAGE_MAX, Introduction, ReplicaMessage,
 };
@@ -50,17 +50,17 @@ struct Waiting {
     hashes: VecDeque<HashList>,
     /// The newest list of children, and whether it has yet to be sent.
     children: (Vec<ReplicaStatus>, bool),
-    confirmations: HashMap<DatabaseId, Position>,
+    confirmations: HashMap<LocalId, Position>,
     /// The first protocol error, for which the connection must end.
     complaint: Option<String>,
     /// A database of which the source lacks the state here.
-    lacking: Option<DatabaseId>,
+    lacking: Option<LocalId>,
 }
 
 /// Hashes on their way, sent piece by piece.
 #[derive(Debug)]
 struct HashList {
-    database: DatabaseId,
+    database: LocalId,
     hashes: Arc<Vec<u64>>,
     sent: usize,
 }
@@ -98,7 +98,7 @@ impl Outbox {
     }
 
     /// Queues the hashes of all pages of a database.
-    pub(crate) fn hashes(&self, database: DatabaseId, hashes: Arc<Vec<u64>>) {
+    pub(crate) fn hashes(&self, database: LocalId, hashes: Arc<Vec<u64>>) {
         self.put(|waiting| {
             waiting.hashes.push_back(HashList {
                 database,
@@ -109,7 +109,7 @@ impl Outbox {
     }
 
     /// Queues the confirmation that readers of the database see this state.
-    pub(crate) fn confirm(&self, database: DatabaseId, position: Position) {
+    pub(crate) fn confirm(&self, database: LocalId, position: Position) {
         self.put(|waiting| waiting.confirmations.insert(database, position));
     }
 
@@ -140,13 +140,13 @@ impl Outbox {
     }
 
     /// The source lacks the state of this database here: the connection must end.
-    pub(crate) fn lacks(&self, database: DatabaseId) {
+    pub(crate) fn lacks(&self, database: LocalId) {
         self.waiting.lock().lacking = Some(database);
         self.broken.cancel();
     }
 
     /// The database that [`Outbox::lacks`] named.
-    pub(crate) fn lacking(&self) -> Option<DatabaseId> {
+    pub(crate) fn lacking(&self) -> Option<LocalId> {
         self.waiting.lock().lacking
     }
 
@@ -240,10 +240,10 @@ mod tests {
         }
     }
 
-    fn database(number: u32) -> DatabaseId {
+    fn database(number: u32) -> LocalId {
         let mut bytes = [0; 16];
         bytes[..4].copy_from_slice(&number.to_le_bytes());
-        DatabaseId::from_bytes(bytes)
+        LocalId::from_bytes(bytes)
     }
 
     #[test]

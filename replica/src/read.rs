@@ -15,8 +15,8 @@ use tidemark_engine::ReadError;
 use tidemark_host::file_handles::Handles;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
-    Bookmark, BookmarkError, Catalogue, DatabaseId, Delivered, Epoch, Execute, Executed, Failure,
-    FailureKind, Freshness, OnMiss, Position, Seq, Why,
+    Bookmark, BookmarkError, Catalogue, Delivered, Epoch, Execute, Executed, Failure, FailureKind,
+    Freshness, LocalId, OnMiss, Position, Seq, Why,
 };
 use tidemark_replication::read::{self, Declined, LocalCopy, Readers, Ready, Target};
 use tokio::time::{sleep_until, timeout_at};
@@ -37,8 +37,6 @@ const RECHECK_EVERY: Duration = Duration::from_millis(10);
 struct ReplicaCopy<'a> {
     state: &'a ReplicaState,
     copy: Arc<DatabaseCopy>,
-    /// What clients call the database. The request has the local id.
-    uuid: DatabaseId,
     /// See [`Serving::listed_in`].
     listed_in: Option<Epoch>,
     /// The oldest state that the read accepts.
@@ -71,20 +69,17 @@ async fn answer(state: &ReplicaState, request: &mut Execute) -> Result<Answer, D
     if let Some(why) = read::needs_leader(request) {
         return Err(Declined::Forward(why));
     }
-    let uuid = request.database;
     let Some(Serving {
         copy,
         catalogue,
         listed_in,
-    }) = state.serving(uuid)
+    }) = state.serving(request.database)
     else {
         return Err(Declined::Forward(Why::UnknownDatabase));
     };
-    request.database = copy.id();
     let mut copy = ReplicaCopy {
         state,
         copy,
-        uuid,
         listed_in,
         wanted: None,
         begun,
@@ -101,6 +96,10 @@ async fn answer(state: &ReplicaState, request: &mut Execute) -> Result<Answer, D
 
 impl LocalCopy for ReplicaCopy<'_> {
     type Open = OpenCopy;
+
+    fn id(&self) -> LocalId {
+        self.copy.id()
+    }
 
     fn bad_bookmark(request: &Execute, bookmark: Bookmark, error: BookmarkError) -> Declined {
         // It may be of a newer database with the same name, which this catalogue lacks.
@@ -161,7 +160,7 @@ impl LocalCopy for ReplicaCopy<'_> {
                     return Err(Declined::Forward(Why::Predicted));
                 }
                 Decision::Wait | Decision::Wake => {
-                    let span = read::wait_span(request, self.wanted);
+                    let span = read::wait_span(self.id(), request, self.wanted);
                     let decision = self.wait_for_copy(request).instrument(span.clone()).await;
                     span.record("met", decision == Decision::Read);
                     decision
@@ -224,7 +223,7 @@ impl LocalCopy for ReplicaCopy<'_> {
     async fn check(&self, request: &Execute, position: Position) -> Result<(), Declined> {
         if let Some(miss) = shortfall(position, self.wanted, request.on_miss) {
             // The copy was replaced between the wait and the read.
-            tracing::warn!(db = %request.database, %position, wanted = ?self.wanted, "read went back");
+            tracing::warn!(db = %self.id(), %position, wanted = ?self.wanted, "read went back");
             return Err(self.refused(request, miss));
         }
         // The recovery of a lost cell begins a new epoch, and may have lost the bookmark's state.
@@ -347,7 +346,7 @@ impl ReplicaCopy<'_> {
 
     /// Forwards or fails a read that missed its contract.
     fn refused(&self, request: &Execute, miss: Miss) -> Declined {
-        let database = self.uuid;
+        let database = request.database;
         if miss == Miss::Gone {
             return Declined::Forward(Why::UnknownDatabase);
         }

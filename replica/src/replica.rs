@@ -13,7 +13,7 @@ use tidemark_directory::Directory;
 use tidemark_engine::IdleRule;
 use tidemark_host::file_handles;
 use tidemark_host::{Environment, TaskFailure, Tasks, on_thread};
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 use tidemark_replication::read::EXPORTS_MAX;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
@@ -244,9 +244,8 @@ async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
         let now = state.resources.idle_ticks.fetch_add(1, Ordering::Relaxed) + 1;
         state.copy_set.tidy();
         let copies = state.copies().into_iter();
-        let awake = copies.filter(|copy| {
-            copy.id() != DatabaseId::CATALOGUE && copy.with_status(Status::readable)
-        });
+        let awake = copies
+            .filter(|copy| copy.id() != LocalId::CATALOGUE && copy.with_status(Status::readable));
         let awake: Vec<_> = awake.map(|copy| (copy.used_at(), copy)).collect();
         let files = (
             file_handles::of_databases(),

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use parking_lot::Mutex;
 use tidemark_engine::{Listeners, Options};
 use tidemark_host::{Tasks, Threads};
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -35,7 +35,7 @@ pub(crate) struct Resources {
     /// One with a large image holds a permit of these instead, if it gets one.
     pub(crate) large_resyncs: Arc<Semaphore>,
     /// The copies that needed an image, until [`crate::lag`] sees that they have caught up.
-    pub(crate) catching_up: Mutex<BTreeSet<DatabaseId>>,
+    pub(crate) catching_up: Mutex<BTreeSet<LocalId>>,
     /// The number of checks for idle copies so far. Copies record their last use by this clock.
     pub(crate) idle_ticks: AtomicU64,
     /// The sum of the published sequence numbers of all copies. A closed copy has none.
@@ -48,16 +48,16 @@ pub(crate) struct Resources {
 
 impl Resources {
     /// The files of one database.
-    pub(crate) fn directory_of(&self, database: DatabaseId) -> PathBuf {
+    pub(crate) fn directory_of(&self, database: LocalId) -> PathBuf {
         self.directory.join(database.to_string())
     }
 
     /// Lists the databases that have files, without the catalogue. Blocks.
-    pub(crate) fn on_disk(&self) -> io::Result<Vec<DatabaseId>> {
+    pub(crate) fn on_disk(&self) -> io::Result<Vec<LocalId>> {
         let mut databases = Vec::new();
         for entry in std::fs::read_dir(&self.directory)? {
             let database = entry?.file_name().to_string_lossy().parse().ok();
-            databases.extend(database.filter(|id: &DatabaseId| *id != DatabaseId::CATALOGUE));
+            databases.extend(database.filter(|id: &LocalId| *id != LocalId::CATALOGUE));
         }
         databases.sort_unstable();
         Ok(databases)

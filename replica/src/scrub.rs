@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tidemark_replication::scrub::{Copies, Scrub};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -42,18 +42,18 @@ struct ReplicaCopies {
 impl Copies for ReplicaCopies {
     type Open = Arc<OpenCopy>;
 
-    fn list(&self) -> Vec<DatabaseId> {
+    fn list(&self) -> Vec<LocalId> {
         self.state.copies().iter().map(|copy| copy.id()).collect()
     }
 
-    fn asleep(&self, database: DatabaseId) -> Option<(PathBuf, Position)> {
+    fn asleep(&self, database: LocalId) -> Option<(PathBuf, Position)> {
         let copy = self.state.copy(database)?;
         let status = copy.status();
         let sleeps = matches!(status.condition, Condition::Asleep { .. });
         sleeps.then(|| copy.directory()).zip(status.position)
     }
 
-    async fn open(&self, database: DatabaseId) -> Option<Self::Open> {
+    async fn open(&self, database: LocalId) -> Option<Self::Open> {
         let copy = self.state.copy(database)?;
         match copy.peek() {
             Some(open) => Some(open),
@@ -61,7 +61,7 @@ impl Copies for ReplicaCopies {
         }
     }
 
-    fn report_failure(&self, database: DatabaseId) {
+    fn report_failure(&self, database: LocalId) {
         if let Some(copy) = self.state.copy(database) {
             copy.send(Command::Verify);
         }

@@ -11,7 +11,7 @@ use tidemark_protocol::catalogue::{Catalogue, CatalogueEntry, CatalogueReading};
 use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::placement::{CellId, Cells};
 use tidemark_protocol::render::ServedBy;
-use tidemark_protocol::{BookmarkKey, ClusterId, DatabaseId, NodeId, Position, Region};
+use tidemark_protocol::{BookmarkKey, ClusterId, DatabaseId, LocalId, NodeId, Position, Region};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -59,7 +59,7 @@ impl ReplicaState {
         let copy_set = CopySet::new(Arc::clone(&resources));
         let catalogue_copy = own
             .holds_catalogue
-            .then(|| copy_set.add(&own, DatabaseId::CATALOGUE, false));
+            .then(|| copy_set.add(&own, LocalId::CATALOGUE, false));
         let served_by = ServedBy {
             region: config.region.to_string(),
             primary: false,
@@ -95,7 +95,7 @@ impl ReplicaState {
     }
 
     /// Returns the copy with this local id.
-    pub(crate) fn copy(&self, database: DatabaseId) -> Option<Arc<DatabaseCopy>> {
+    pub(crate) fn copy(&self, database: LocalId) -> Option<Arc<DatabaseCopy>> {
         self.copy_set.get(database)
     }
 
@@ -110,7 +110,7 @@ impl ReplicaState {
     }
 
     /// Whether the files of this database came by this stream.
-    pub(crate) fn is_from(&self, stream: &CellStream, database: DatabaseId) -> bool {
+    pub(crate) fn is_from(&self, stream: &CellStream, database: LocalId) -> bool {
         let cell = self.demand.cell_of(database);
         cell.map_or(stream.cell.is_none(), |cell| cell == self.cell_of(stream))
     }
@@ -133,7 +133,7 @@ impl ReplicaState {
     pub(crate) fn copy_by_uuid(&self, uuid: DatabaseId) -> Option<Arc<DatabaseCopy>> {
         let listed = self
             .catalogue()
-            .map_or(uuid, |catalogue| catalogue.local(uuid));
+            .map_or(LocalId::first(uuid), |catalogue| catalogue.local(uuid));
         self.copy(listed)
             .or_else(|| self.copy(self.demand.entry(uuid, |entry| entry.id)?))
     }
@@ -244,7 +244,7 @@ impl ReplicaState {
     }
 
     /// The database of which a source lacked the state here, and that state.
-    pub(crate) fn disputed(&self, stream: &CellStream) -> Option<(DatabaseId, Position)> {
+    pub(crate) fn disputed(&self, stream: &CellStream) -> Option<(LocalId, Position)> {
         let database = stream.disputed()?;
         let position = self.copy(database)?.with_status(|status| status.position);
         Some((database, position?))
@@ -279,7 +279,7 @@ impl ReplicaState {
             CatalogueReading::Whole(catalogue) => {
                 self.set_cells(catalogue.cells());
                 for copy in self.copies_of(&self.own) {
-                    if copy.id() != DatabaseId::CATALOGUE {
+                    if copy.id() != LocalId::CATALOGUE {
                         self.place(copy.id(), catalogue.get(copy.id()));
                     }
                 }
@@ -305,7 +305,7 @@ impl ReplicaState {
     }
 
     /// Adds or removes one copy, according to its entry in the next catalogue.
-    fn place(&self, id: DatabaseId, entry: Option<&CatalogueEntry>) {
+    fn place(&self, id: LocalId, entry: Option<&CatalogueEntry>) {
         let has_cells = self.directory.has_cells();
         if let Some(entry) = entry.filter(|entry| self.may_hold(entry)) {
             if entry.moves > 0 || has_cells {
@@ -314,7 +314,9 @@ impl ReplicaState {
             let is_new = self.catalogue.read().is_some();
             self.copy_set.add(&self.own, id, is_new);
         } else if has_cells && entry.is_none_or(|entry| entry.hidden().is_some()) {
-            let uuid = self.catalogue().map_or(id, |before| before.uuid_of(id));
+            let uuid = self
+                .catalogue()
+                .map_or(id.uuid_if_first(), |before| before.uuid_of(id));
             demand::departed(self, id, uuid);
         } else {
             self.copy_set.delete(id);

@@ -32,7 +32,7 @@ use std::time::Duration;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
 use tidemark_host::{Backoff, Environment, Io};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, Term};
+use tidemark_protocol::{LocalId, PAGE_SIZE, Term};
 use tidemark_replication::stream::{self, CLOSE_LACKS, Introduction, SourceMessage};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, timeout};
@@ -397,12 +397,12 @@ impl StreamClient {
         Ok(())
     }
 
-    fn copy(&self, database: DatabaseId) -> Option<Arc<DatabaseCopy>> {
+    fn copy(&self, database: LocalId) -> Option<Arc<DatabaseCopy>> {
         let copy = self.state.copy(database);
         copy.filter(|copy| Arc::ptr_eq(copy.stream(), &self.stream))
     }
 
-    fn deliver(&self, database: DatabaseId, command: Command) {
+    fn deliver(&self, database: LocalId, command: Command) {
         // The source may still send a database that this replica has dropped.
         if let Some(copy) = self.copy(database) {
             copy.send(command);
@@ -410,7 +410,7 @@ impl StreamClient {
     }
 
     /// Waits for a permit to resynchronise. The source sends nothing of this database meanwhile, so no message is overtaken.
-    fn need_hashes(&self, database: DatabaseId, outbox: &Arc<Outbox>) {
+    fn need_hashes(&self, database: LocalId, outbox: &Arc<Outbox>) {
         let Some(copy) = self.copy(database) else {
             return;
         };

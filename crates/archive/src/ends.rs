@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::{Buf, BufMut};
-use tidemark_protocol::{DatabaseId, Epoch, Seq};
+use tidemark_protocol::{Epoch, LocalId, Seq};
 
 use crate::Salvage;
 use crate::error::ArchiveError;
@@ -28,7 +28,7 @@ pub struct Ends {
     /// Whether it lists every history that has a write.
     pub is_whole: bool,
     /// The last position of each history. In a record of changes, sequence number 0 says that the history has expired.
-    pub positions: BTreeMap<DatabaseId, (Epoch, Seq)>,
+    pub positions: BTreeMap<LocalId, (Epoch, Seq)>,
 }
 
 impl Ends {
@@ -98,7 +98,7 @@ impl Ends {
         }
         *records = rest;
         let entries = record[HEADER_BYTES..].chunks(ENTRY_BYTES).map(|mut from| {
-            let database = DatabaseId::from_bytes(from.get_u128().to_be_bytes());
+            let database = LocalId::from_bytes(from.get_u128().to_be_bytes());
             (database, (Epoch(from.get_u32_le()), Seq(from.get_u64_le())))
         });
         Ok(Self {
@@ -118,7 +118,7 @@ mod tests {
     const GOLDEN: &[u8] = include_bytes!("../testdata/ends-1");
 
     fn list(complete_ms: u64, is_whole: bool, ends: &[(u8, u64)]) -> Ends {
-        let entry = |&(id, seq)| (DatabaseId::from_bytes([id; 16]), (Epoch(7), Seq(seq)));
+        let entry = |&(id, seq)| (LocalId::from_bytes([id; 16]), (Epoch(7), Seq(seq)));
         Ends {
             complete_ms,
             is_whole,

@@ -1,7 +1,7 @@
 //! The header of images and segments: magic, version, database, the fields of that kind of file, and a CRC of all that.
 
 use bytes::{Buf, BufMut};
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 
 /// The magic and version of a kind of file.
 #[derive(Clone, Copy, Debug)]
@@ -14,7 +14,7 @@ impl FileKind {
     /// Encodes a header of `N` bytes. `put` adds the fields of this kind, which must fill it exactly.
     pub(crate) fn header<const N: usize>(
         self,
-        database: DatabaseId,
+        database: LocalId,
         put: impl FnOnce(&mut Vec<u8>),
     ) -> [u8; N] {
         let mut to = Vec::with_capacity(N);
@@ -29,10 +29,7 @@ impl FileKind {
     }
 
     /// Decodes a header into the database and the fields of this kind. The error says what is wrong.
-    pub(crate) fn read<const N: usize>(
-        self,
-        bytes: &[u8; N],
-    ) -> Result<(DatabaseId, &[u8]), String> {
+    pub(crate) fn read<const N: usize>(self, bytes: &[u8; N]) -> Result<(LocalId, &[u8]), String> {
         let Self { magic, version } = self;
         let (mut from, mut crc) = bytes.split_at(N - 4);
         let (crc_got, crc_expected) = (crc32fast::hash(from), crc.get_u32_le());
@@ -56,6 +53,6 @@ impl FileKind {
         }
         let mut database = [0; 16];
         from.copy_to_slice(&mut database);
-        Ok((DatabaseId::from_bytes(database), from))
+        Ok((LocalId::from_bytes(database), from))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Seq};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Seq};
 
 use crate::block::{BlockHeader, Point};
 use crate::error::ArchiveError;
@@ -100,7 +100,7 @@ impl History {
     }
 
     /// Returns the database, or `None` if the history is empty.
-    pub fn database(&self) -> Option<DatabaseId> {
+    pub fn database(&self) -> Option<LocalId> {
         let of_segment = self.segments.first().map(|segment| segment.start.database);
         of_segment.or_else(|| self.images.first().map(|(_, header)| header.database))
     }

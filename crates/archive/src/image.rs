@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, BufMut};
 use tidemark_host::rename_durably;
 use tidemark_protocol::transaction::{get_position, put_position};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::PageFormat;
 use crate::error::{ArchiveError, at, damaged};
@@ -38,7 +38,7 @@ const SYNCED_BYTES: usize = 2 << 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ImageHeader {
     /// The database of the state.
-    pub database: DatabaseId,
+    pub database: LocalId,
     /// The position of the state.
     pub position: Position,
     /// The number of pages.

@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut};
 use tidemark_host::{replace_file, sync_directory};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::transaction::{get_position, put_position};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo};
 
 use crate::error::{ArchiveError, at, damaged};
 use crate::files::{self, IMAGE};
@@ -33,7 +33,7 @@ const CHAIN_MAX: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Link {
     /// The branch.
-    pub database: DatabaseId,
+    pub database: LocalId,
     /// The state that it begins with.
     pub origin: Origin,
     /// The number of pages of that state.
@@ -62,7 +62,7 @@ impl Link {
         let mut parent = [0; 16];
         fields.copy_to_slice(&mut parent);
         let origin = Origin {
-            database: DatabaseId::from_bytes(parent),
+            database: LocalId::from_bytes(parent),
             position: get_position(&mut fields),
         };
         let pages = fields.get_u32_le();
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn stored_link_is_read_and_damage_is_refused() {
         let link = Link {
-            database: DatabaseId::from_bytes([2; 16]),
+            database: LocalId::from_bytes([2; 16]),
             origin: Origin::parse("01010101-0101-0101-0101-010101010101 7 12 00000000000000ff")
                 .unwrap(),
             pages: 300,

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
 use tidemark_protocol::transaction::{get_position, put_position};
-use tidemark_protocol::{DatabaseId, Position, Transaction};
+use tidemark_protocol::{LocalId, Position, Transaction};
 
 use crate::block::{self, Block, BlockHeader};
 use crate::error::{ArchiveError, at, damaged};
@@ -32,7 +32,7 @@ const LARGE_PAGES: usize = 2048;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Start {
     /// The database of the segment.
-    pub database: DatabaseId,
+    pub database: LocalId,
     /// The state that its first transaction was made on.
     pub base: Position,
     /// A moment at which that was the newest state, in milliseconds since 1970.

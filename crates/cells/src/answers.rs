@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::node::{FirstAnswer, Outcome};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, RequestId, Statement, Value,
+    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, RequestId, Statement, Value,
 };
 
 use crate::cluster::{Cluster, malformed};
@@ -156,7 +156,7 @@ pub fn reword(failure: Failure) -> Failure {
 /// Reads the newest rows of a name from the catalogue or the registry.
 pub async fn of_name(
     voter: &dyn Voter,
-    database: DatabaseId,
+    database: LocalId,
     name: &str,
 ) -> Result<Vec<AnswerRow>, Failure> {
     let condition = format!(
@@ -170,7 +170,7 @@ pub async fn of_name(
 pub async fn last_deletion_ms(voter: &dyn Voter, name: &str) -> Result<Option<u64>, Failure> {
     let last = "rowid IN (SELECT rowid FROM answers WHERE name = ? AND outcome = ? ORDER BY at_ms DESC LIMIT 1)";
     let params = [text(name), json(&Outcome::Deleted)];
-    let mut rows = select(voter, DatabaseId::CATALOGUE, last, "rowid", params).await?;
+    let mut rows = select(voter, LocalId::CATALOGUE, last, "rowid", params).await?;
     Ok(rows.pop().map(|(_, row)| row.at_ms))
 }
 
@@ -179,7 +179,7 @@ pub async fn earlier_writes(voter: &dyn Voter, name: &str) -> Result<Vec<Request
     let condition = "name = ? AND writes IS NOT NULL";
     let rows = select(
         voter,
-        DatabaseId::CATALOGUE,
+        LocalId::CATALOGUE,
         condition,
         "at_ms DESC",
         [text(name)],
@@ -199,14 +199,14 @@ pub(crate) async fn of_databases(
     let condition =
         "(name, uuid) IN (SELECT value ->> 0, value ->> 1 FROM json_each(?)) AND +rowid > ?";
     let params = [json(&databases), Value::Integer(after)];
-    select(voter, DatabaseId::CATALOGUE, condition, "rowid", params).await
+    select(voter, LocalId::CATALOGUE, condition, "rowid", params).await
 }
 
 /// Reads the rows that meet a condition, as far as the first ones in `order` fit into [`BYTES_MAX`]. Returns them with their
 /// numbers, in the order of those.
 async fn select<const N: usize>(
     voter: &dyn Voter,
-    database: DatabaseId,
+    database: LocalId,
     condition: &str,
     order: &str,
     params: [Value; N],
@@ -257,8 +257,8 @@ impl Cluster {
         request: RequestId,
     ) -> Result<Option<AnswerRow>, Failure> {
         let has_registry = self.uses_registry() && self.own() == CellId::HOME;
-        let registry = has_registry.then_some(DatabaseId::REGISTRY);
-        for database in [DatabaseId::CATALOGUE].into_iter().chain(registry) {
+        let registry = has_registry.then_some(LocalId::REGISTRY);
+        for database in [LocalId::CATALOGUE].into_iter().chain(registry) {
             let rows = select(
                 &*self.voter,
                 database,

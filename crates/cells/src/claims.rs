@@ -18,7 +18,7 @@ use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::node::{DatabaseInfo, Outcome};
 use tidemark_protocol::placement::{CellId, CellState};
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Epoch, Failure, FailureKind, RequestId, Statement, Term,
+    CatalogueEntry, Epoch, Failure, FailureKind, LocalId, RequestId, Statement, Term,
 };
 use tokio::sync::RwLockReadGuard;
 use tokio::time::sleep;
@@ -87,7 +87,7 @@ impl Cluster {
     pub async fn claim(
         &self,
         term: Term,
-        database: DatabaseId,
+        database: LocalId,
         created_at: &str,
         request: Option<RequestId>,
     ) -> Result<Claimed, Failure> {
@@ -104,7 +104,7 @@ impl Cluster {
             let asked = self.ask_home(term, Question::Claim(claim.clone()), deadline);
             let verdict: Verdict = asked.await.map_err(failed)?;
             match verdict.holder {
-                Some(ref holder) if holder.entry.uuid == database => {
+                Some(ref holder) if holder.entry.uuid == claim.entry.uuid => {
                     fail_point!("cells::after_claim");
                     let earlier = verdict.answers.iter().find(|row| row.is_of(request));
                     if let Some(created) = earlier.and_then(|row| created(row, name)) {
@@ -135,7 +135,7 @@ impl Cluster {
 
     fn claim_of(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         created_at: &str,
         request: Option<RequestId>,
     ) -> Result<Claim, Failure> {
@@ -164,7 +164,7 @@ impl Cluster {
             let sql = "UPDATE databases SET name = name WHERE uuid = ?";
             let touch = vec![statement(sql, [text(entry.id)])];
             self.voter
-                .write(term, DatabaseId::CATALOGUE, touch, verdict.deleted_by)
+                .write(term, LocalId::CATALOGUE, touch, verdict.deleted_by)
                 .await?;
         }
         let own = self.catalogue()?.generations(&entry.name);
@@ -246,7 +246,7 @@ impl Cluster {
             .as_ref()
             .is_some_and(|it| it.entry.uuid == claim.entry.uuid)
         {
-            for database in [DatabaseId::CATALOGUE, DatabaseId::REGISTRY] {
+            for database in [LocalId::CATALOGUE, LocalId::REGISTRY] {
                 answers.extend(answers::of_name(&*self.voter, database, name).await?);
             }
         }

@@ -15,7 +15,7 @@ use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::placement::{CellId, CellVoter, Cells};
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Failure, FailureKind, Position, Region, Statement, Term,
+    Catalogue, Failure, FailureKind, LocalId, Position, Region, Statement, Term,
 };
 use tokio::sync::{RwLock, watch};
 use tokio::time::{Instant, sleep};
@@ -43,7 +43,7 @@ pub trait OwnCell: Debug + Send + Sync + 'static {
     async fn begin_cells(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure>;
 
     /// Describes a visible database, by its local id.
-    async fn listing(&self, database: DatabaseId) -> Result<Listing, Failure>;
+    async fn listing(&self, database: LocalId) -> Result<Listing, Failure>;
 
     /// Reads the deletions that the catalogue records.
     async fn deletions(&self) -> Result<Vec<Deletion>, Failure>;
@@ -204,9 +204,7 @@ impl Cluster {
         term: Term,
         statements: Vec<Statement>,
     ) -> Result<(), Failure> {
-        let written = self
-            .voter
-            .write(term, DatabaseId::CATALOGUE, statements, None);
+        let written = self.voter.write(term, LocalId::CATALOGUE, statements, None);
         written.await.map(drop)
     }
 

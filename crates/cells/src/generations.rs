@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::catalogue::EMBEDDED;
 use tidemark_protocol::embedded::Generations;
-use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Statement};
+use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Statement};
 
 use crate::statements::set_setting;
 
@@ -42,7 +42,7 @@ impl GenerationRange {
     pub fn record(self, name: &str, position: Position) -> [Statement; 2] {
         let epoch = self.first.map_or(Epoch(u32::MAX), |_| position.epoch);
         let at = |number| Generations {
-            database: DatabaseId::CATALOGUE,
+            database: LocalId::CATALOGUE,
             full: number,
             newest: number,
             since: Position { epoch, ..position },

@@ -18,7 +18,7 @@ use tidemark_host::{Deadline, timestamp};
 use tidemark_protocol::catalogue::{Hidden, OWN_CELL, PLACEMENT_SCHEMA};
 use tidemark_protocol::placement::{CellEntry, CellId, CellState, CellVoter};
 use tidemark_protocol::{
-    BookmarkKey, DatabaseId, Failure, FailureKind, Incarnation, Region, Statement, Term,
+    BookmarkKey, Failure, FailureKind, Incarnation, LocalId, Region, Statement, Term,
 };
 
 use crate::cluster::{Cluster, HOME_WAIT};
@@ -93,7 +93,7 @@ impl Cluster {
             let _changing = self.lock_cells(term).await?;
             let key = text(format!("{FOUNDER}{}", join.founder));
             let known = statement("SELECT value FROM settings WHERE key = ?", [key]);
-            let cell = match read_json(&*self.voter, DatabaseId::CATALOGUE, known)
+            let cell = match read_json(&*self.voter, LocalId::CATALOGUE, known)
                 .await?
                 .pop()
             {
@@ -182,8 +182,8 @@ impl Cluster {
     pub(crate) fn list_registry(&self) -> Statement {
         let sql = "INSERT INTO databases(uuid, name, created_at, replicated) VALUES (?, ?, ?, 0) ON CONFLICT DO NOTHING";
         let registry = [
-            text(DatabaseId::REGISTRY),
-            text(Hidden::Registry.name(DatabaseId::REGISTRY, "registry")),
+            text(LocalId::REGISTRY),
+            text(Hidden::Registry.name(LocalId::REGISTRY, "registry")),
             text(timestamp(self.clock.unix_ms())),
         ];
         statement(sql, registry)

@@ -8,7 +8,7 @@
 //! Every statement names the state that it changes. So one that runs twice or late changes nothing.
 
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, Statement, Value};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Position, Statement, Value};
 
 use crate::statements::{integer, statement, text};
 use crate::voter::Voter;
@@ -70,9 +70,9 @@ impl RowState {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MoveRow {
     /// The local id at the target. It names the attempt.
-    pub target: DatabaseId,
+    pub target: LocalId,
     /// The local id at the source.
-    pub source: DatabaseId,
+    pub source: LocalId,
     pub uuid: DatabaseId,
     pub name: String,
     /// How often the database has moved if this attempt succeeds.
@@ -125,7 +125,7 @@ pub async fn select<const N: usize>(
     }
     let sql = format!("SELECT * FROM moves WHERE {condition} ORDER BY rowid DESC");
     let rows = voter
-        .read(DatabaseId::CATALOGUE, statement(&sql, params))
+        .read(LocalId::CATALOGUE, statement(&sql, params))
         .await?;
     let parse = |row: &Vec<Value>| {
         let bad = || format!("the catalogue lists a move badly: {row:?}");
@@ -145,12 +145,12 @@ pub async fn newest(
 }
 
 /// Returns this cell's row of an attempt.
-pub async fn attempt(voter: &dyn Voter, target: DatabaseId) -> Result<Option<MoveRow>, Failure> {
+pub async fn attempt(voter: &dyn Voter, target: LocalId) -> Result<Option<MoveRow>, Failure> {
     newest(voter, "target = ?1", text(target)).await
 }
 
 /// Returns the move that brought the database of this local id here.
-pub async fn arrival(voter: &dyn Voter, local: DatabaseId) -> Result<Option<MoveRow>, Failure> {
+pub async fn arrival(voter: &dyn Voter, local: LocalId) -> Result<Option<MoveRow>, Failure> {
     newest(
         voter,
         "target = ?1 AND +state IN ('open', 'done')",
@@ -167,7 +167,7 @@ pub async fn unfinished(voter: &dyn Voter) -> Result<Vec<MoveRow>, Failure> {
 }
 
 /// At the source: decides that the database stays, unless the attempt is decided.
-pub fn refuse(target: DatabaseId, reason: &str, now_ms: u64) -> Vec<Statement> {
+pub fn refuse(target: LocalId, reason: &str, now_ms: u64) -> Vec<Statement> {
     let sql = "UPDATE moves SET state = 'refused', reason = ?, at_ms = ? WHERE target = ? AND state = 'leaving'";
     vec![statement(
         sql,
@@ -176,7 +176,7 @@ pub fn refuse(target: DatabaseId, reason: &str, now_ms: u64) -> Vec<Statement> {
 }
 
 /// At the target: deletes the copy, unless it is open.
-pub fn drop_copy(target: DatabaseId, reason: &str, now_ms: u64) -> Vec<Statement> {
+pub fn drop_copy(target: LocalId, reason: &str, now_ms: u64) -> Vec<Statement> {
     let delete = "DELETE FROM databases WHERE uuid = (SELECT target FROM moves WHERE target = ? AND state = 'copying')";
     let note = "UPDATE moves SET state = 'dropped', reason = ?, at_ms = ? WHERE target = ? AND state = 'copying'";
     vec![

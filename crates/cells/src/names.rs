@@ -3,7 +3,9 @@
 use tidemark_directory::Whereabouts;
 use tidemark_protocol::node::{DatabaseInfo, DatabaseList, ListDatabases};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, FailureKind, Node, PAGE_SIZE};
+use tidemark_protocol::{
+    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Node, PAGE_SIZE,
+};
 
 use crate::cluster::{Cluster, HOME_WAIT};
 use crate::registry::{Row, read_json};
@@ -52,7 +54,7 @@ impl Cluster {
     }
 
     /// Finds a database of this cell by its local id.
-    pub(crate) async fn here(&self, database: Option<DatabaseId>) -> Result<Whereabouts, Failure> {
+    pub(crate) async fn here(&self, database: Option<LocalId>) -> Result<Whereabouts, Failure> {
         let Some(database) = database else {
             return Ok(Whereabouts::Unknown);
         };
@@ -86,8 +88,8 @@ impl Cluster {
     ) -> Result<Vec<String>, Failure> {
         self.require_home()?;
         let (database, visible) = match self.uses_registry() {
-            true => (DatabaseId::REGISTRY, "names WHERE forget_ms IS NULL"),
-            false => (DatabaseId::CATALOGUE, "databases WHERE name GLOB '[^!/]*'"),
+            true => (LocalId::REGISTRY, "names WHERE forget_ms IS NULL"),
+            false => (LocalId::CATALOGUE, "databases WHERE name GLOB '[^!/]*'"),
         };
         let sql = format!(
             "SELECT json_quote(name) FROM {visible} AND name >= ? AND name < ? AND name <> ? ORDER BY name LIMIT {PAGE}"
@@ -108,7 +110,7 @@ impl Cluster {
 
     /// Reads all that this voter has on record about names.
     pub async fn names(&self) -> Result<Names, Failure> {
-        let is_database = |entry: &&CatalogueEntry| entry.id != DatabaseId::REGISTRY;
+        let is_database = |entry: &&CatalogueEntry| entry.id != LocalId::REGISTRY;
         let mut names = Names {
             invisible: self.catalogue()?.invisible().filter(is_database).count(),
             ..Names::default()
@@ -117,7 +119,7 @@ impl Cluster {
             return Ok(names);
         }
         let count = statement("SELECT json(count(*)) FROM untold", []);
-        let count = read_json(&*self.voter, DatabaseId::CATALOGUE, count);
+        let count = read_json(&*self.voter, LocalId::CATALOGUE, count);
         names.untold = count.await?.pop().unwrap_or(0);
         if self.own() == CellId::HOME {
             let all = ListDatabases {

@@ -18,7 +18,7 @@ use tidemark_directory::{ClusterSettings, reply};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState, MoveAction, MoveStatus};
 use tidemark_protocol::{
-    ClusterId, DatabaseId, Epoch, Failure, FailureKind, Regions, Statement, Term,
+    ClusterId, DatabaseId, Epoch, Failure, FailureKind, LocalId, Regions, Statement, Term,
 };
 
 use crate::cluster::{Cluster, HOME_WAIT, malformed};
@@ -89,7 +89,7 @@ pub trait OwnDatabases: Send + Sync + 'static {
     ) -> Result<MoveStatus, Failure>;
 
     /// Makes the history of a hidden copy durable, and returns the statements that record its deletion.
-    async fn record_removal(&self, local: DatabaseId) -> Result<Vec<Statement>, Failure>;
+    async fn record_removal(&self, local: LocalId) -> Result<Vec<Statement>, Failure>;
 
     fn regions(&self) -> &Regions;
 }
@@ -360,7 +360,7 @@ impl Operations {
         &self,
         query: Statement,
     ) -> Result<Vec<T>, Failure> {
-        read_json(&*self.cluster.voter, DatabaseId::CATALOGUE, query).await
+        read_json(&*self.cluster.voter, LocalId::CATALOGUE, query).await
     }
 }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::node::ListDatabases;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Epoch, Failure, RequestId, Statement, Term, Value,
+    CatalogueEntry, DatabaseId, Epoch, Failure, LocalId, RequestId, Statement, Term, Value,
 };
 
 use crate::answers::{self, AnswerRow};
@@ -260,7 +260,7 @@ impl Registry<'_> {
     }
 
     async fn write(self, term: Term, statements: Vec<Statement>) -> Result<(), Failure> {
-        let written = self.0.write(term, DatabaseId::REGISTRY, statements, None);
+        let written = self.0.write(term, LocalId::REGISTRY, statements, None);
         written.await.map(drop)
     }
 
@@ -269,7 +269,7 @@ impl Registry<'_> {
         sql: &str,
         params: [Value; N],
     ) -> Result<Vec<T>, Failure> {
-        read_json(self.0, DatabaseId::REGISTRY, statement(sql, params)).await
+        read_json(self.0, LocalId::REGISTRY, statement(sql, params)).await
     }
 
     async fn one<T: DeserializeOwned, const N: usize>(
@@ -284,7 +284,7 @@ impl Registry<'_> {
 /// Runs a query whose one column is JSON.
 pub(crate) async fn read_json<T: DeserializeOwned>(
     voter: &dyn Voter,
-    database: DatabaseId,
+    database: LocalId,
     query: Statement,
 ) -> Result<Vec<T>, Failure> {
     let parse = |row: &Vec<Value>| match row.as_slice() {

@@ -29,7 +29,7 @@ use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::placement::{CellId, CellState};
-use tidemark_protocol::{DatabaseId, Epoch, Failure, FailureKind, Statement, Term};
+use tidemark_protocol::{DatabaseId, Epoch, Failure, FailureKind, LocalId, Statement, Term};
 use tokio::time::timeout;
 
 pub(crate) use self::changes::Change;
@@ -362,14 +362,14 @@ impl Operations {
         &self,
         query: Statement,
     ) -> Result<Vec<T>, Failure> {
-        read_json(&*self.cluster.voter, DatabaseId::REGISTRY, query).await
+        read_json(&*self.cluster.voter, LocalId::REGISTRY, query).await
     }
 
     async fn write_registry(&self, term: Term, change: Statement) -> Result<(), Failure> {
         let written = self
             .cluster
             .voter
-            .write(term, DatabaseId::REGISTRY, vec![change], None);
+            .write(term, LocalId::REGISTRY, vec![change], None);
         written.await.map(drop)
     }
 }

@@ -14,7 +14,7 @@ mod rounds;
 
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
-use tidemark_protocol::{DatabaseId, Epoch, Failure, Statement, Term};
+use tidemark_protocol::{Epoch, Failure, LocalId, Statement, Term};
 
 pub use self::check::ReplacementCheck;
 pub(crate) use self::rounds::Answers;
@@ -49,7 +49,7 @@ impl Cluster {
             let sql = "SELECT json_quote(value) FROM settings WHERE key = ?";
             let reason = statement(sql, [text(format!("{OUTDATED}{epoch}"))]);
             let mut reason: Vec<String> =
-                read_json(&*self.voter, DatabaseId::CATALOGUE, reason).await?;
+                read_json(&*self.voter, LocalId::CATALOGUE, reason).await?;
             self.check.fail(match reason.pop() {
                 Some(reason) => outdated(own, &reason),
                 None => replaced(own),
@@ -178,7 +178,7 @@ impl Cluster {
         let sql =
             "SELECT json(value) FROM settings WHERE key IN (?, ?) AND value > ? ORDER BY value";
         let later = statement(sql, [reported, fenced, epoch.0.into()]);
-        Ok(read_json(&*self.voter, DatabaseId::CATALOGUE, later)
+        Ok(read_json(&*self.voter, LocalId::CATALOGUE, later)
             .await?
             .pop())
     }

@@ -178,15 +178,14 @@ async fn name(
     Query(asked): Query<Parameters>,
     headers: HeaderMap,
 ) -> Response {
-    let id = name.parse().ok();
     let found = async {
         if asked.cells && !cluster.directory.has_cells() {
             let text = "the node at the home's address knows no other cell; if it has lost its disk, recover the home";
             return Err(Failure::new(FailureKind::Unavailable, text));
         }
         match (asked.local, asked.deleted) {
-            (true, _) => cluster.here(id).await,
-            (false, true) => cluster.last_whereabouts(id).await,
+            (true, _) => cluster.here(name.parse().ok()).await,
+            (false, true) => cluster.last_whereabouts(name.parse().ok()).await,
             (false, false) => cluster.whereabouts(&*node, &name).await,
         }
     };

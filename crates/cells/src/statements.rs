@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use tidemark_protocol::{DatabaseId, Failure, Statement, Value};
+use tidemark_protocol::{Failure, LocalId, Statement, Value};
 
 pub fn statement<const N: usize>(sql: &str, params: [Value; N]) -> Statement {
     Statement {
@@ -36,7 +36,7 @@ pub fn require(query: &str, parameter: Value) -> Statement {
 }
 
 /// Requires that the database of this local id has its name: it is neither deleted nor given to another cell.
-pub fn require_owned(database: DatabaseId) -> Statement {
+pub fn require_owned(database: LocalId) -> Statement {
     let query = "SELECT 1 FROM databases WHERE uuid = ? AND name GLOB '[^!/]*'";
     require(query, text(database))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use fail::fail_point;
 use tidemark_host::Deadline;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Statement, Term};
+use tidemark_protocol::{Failure, FailureKind, LocalId, RequestId, Statement, Term};
 
 use crate::answers;
 use crate::cluster::{Cluster, HOME_WAIT, not_serving};
@@ -69,7 +69,7 @@ fn entry_json(row: &str) -> String {
 
 /// Returns the statement that adds the request to the notice of a deletion. It runs after the deletion. Cells that run 0.2.0
 /// have no table `answers`, and recognize a retry by this.
-pub fn note_deleted_by(database: DatabaseId, request: RequestId) -> Statement {
+pub fn note_deleted_by(database: LocalId, request: RequestId) -> Statement {
     let sql = "UPDATE untold SET deleted_by = ? WHERE id = ?";
     statement(sql, [text(request), text(database)])
 }
@@ -124,7 +124,7 @@ impl Cluster {
             "SELECT json_array(number, json_object('entry', json(entry), 'state', state, 'change', {CHANGE}, \
              'deleted_by', deleted_by)) FROM untold ORDER BY number LIMIT {BATCH}"
         );
-        let rows = read_json(&*self.voter, DatabaseId::CATALOGUE, statement(&sql, []));
+        let rows = read_json(&*self.voter, LocalId::CATALOGUE, statement(&sql, []));
         let (numbers, notices): (Vec<u64>, Vec<Notice>) =
             Vec::<(u64, Notice)>::into_iter(rows.await?).unzip();
         let Some(last) = numbers.last() else {
@@ -191,10 +191,10 @@ impl Cluster {
             "SELECT json_object('entry', {entry}, 'state', 'named', 'change', {CHANGE}) FROM databases \
              WHERE uuid > ? AND name GLOB '[^!/]*' ORDER BY uuid LIMIT {BATCH}"
         );
-        let mut after = DatabaseId::CATALOGUE;
+        let mut after = LocalId::CATALOGUE;
         loop {
             let page = statement(&sql, [text(after)]);
-            let notices: Vec<Notice> = read_json(&*self.voter, DatabaseId::CATALOGUE, page).await?;
+            let notices: Vec<Notice> = read_json(&*self.voter, LocalId::CATALOGUE, page).await?;
             let Some(last) = notices.last() else {
                 return Ok(());
             };
@@ -223,7 +223,7 @@ impl Cluster {
             });
             self.tell(term, notices.collect()).await?;
         }
-        let given = read_json(&*self.voter, DatabaseId::CATALOGUE, statement(GIVEN, []));
+        let given = read_json(&*self.voter, LocalId::CATALOGUE, statement(GIVEN, []));
         except.append(&mut given.await?);
         let sweep = Question::Sweep(Sweep { change, except });
         self.ask_home(term, sweep, Deadline::after(SWEEP_WAIT))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tidemark_host::Deadline;
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Failure, NodeId, Position, RequestId, Statement, Term, Value,
+    Catalogue, Failure, LocalId, NodeId, Position, RequestId, Statement, Term, Value,
 };
 use tokio::sync::watch;
 
@@ -29,18 +29,14 @@ pub trait Voter: Debug + Send + Sync + 'static {
     fn catalogue_position(&self) -> watch::Receiver<Option<Position>>;
 
     /// Runs a query on this node's copy of the catalogue or the registry. It sees only what is committed.
-    async fn read(
-        &self,
-        database: DatabaseId,
-        query: Statement,
-    ) -> Result<Vec<Vec<Value>>, Failure>;
+    async fn read(&self, database: LocalId, query: Statement) -> Result<Vec<Vec<Value>>, Failure>;
 
     /// Commits one transaction to the catalogue or the registry, as the leader of `term`. After a success,
     /// [`Self::catalogue`] and [`Self::read`] show it and all transactions before it.
     async fn write(
         &self,
         term: Term,
-        database: DatabaseId,
+        database: LocalId,
         statements: Vec<Statement>,
         request: Option<RequestId>,
     ) -> Result<Written, Failure>;

@@ -13,7 +13,7 @@ use openraft::raft::{
 };
 use tidemark_protocol::transaction::TransactionBuilder;
 use tidemark_protocol::{
-    DatabaseId, Epoch, Incarnation, NodeId, PAGE_SIZE, PageNo, Position, Seq, StateChecksum,
+    Epoch, Incarnation, LocalId, NodeId, PAGE_SIZE, PageNo, Position, Seq, StateChecksum,
     Transaction, TransactionHeader,
 };
 
@@ -132,7 +132,7 @@ pub fn manifests() -> Vec<Vec<u8>> {
         checksum: StateChecksum(!seq),
     };
     // Only one database: several would be encoded in any order.
-    let positions = [(DatabaseId::from_bytes([7; 16]), position(9))];
+    let positions = [(LocalId::from_bytes([7; 16]), position(9))];
     let manifest = Manifest {
         index: Some(crate::LogIndex(12)),
         positions: positions.into(),
@@ -230,7 +230,7 @@ fn transaction() -> Transaction {
         checksum: StateChecksum(seq),
     };
     let header = TransactionHeader {
-        database: DatabaseId::from_bytes([7; 16]),
+        database: LocalId::from_bytes([7; 16]),
         base: position(3),
         next: position(4),
         request: None,

@@ -8,7 +8,7 @@
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState, alias};
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tokio::sync::oneshot;
 
 use crate::Consensus;
@@ -34,7 +34,7 @@ impl Pause {
 
 impl Consensus {
     /// Pauses the state machine for the repair of a database. Returns `None` if consensus has stopped.
-    pub async fn pause(&self, database: DatabaseId) -> Option<Pause> {
+    pub async fn pause(&self, database: LocalId) -> Option<Pause> {
         let (raft, stopping) = (self.inner.raft.clone(), self.inner.stopping.clone());
         let metrics = raft.metrics();
         let (begun, pause) = oneshot::channel();

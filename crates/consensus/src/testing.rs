@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use openraft::raft::VoteRequest;
 use tidemark_protocol::{
-    DatabaseId, Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Term, Transaction,
+    Epoch, LocalId, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Term, Transaction,
     TransactionBuilder, TransactionHeader,
 };
 
@@ -30,7 +30,7 @@ pub fn transaction(seq: u64, pages: u32) -> Transaction {
         checksum: StateChecksum(seq),
     };
     let header = TransactionHeader {
-        database: DatabaseId::CATALOGUE,
+        database: LocalId::CATALOGUE,
         base: position(seq),
         next: position(seq + 1),
         request: None,

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Rules, Seq, Statement, ValueRef};
+use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Seq, Statement, ValueRef};
 
 use crate::error::{EngineError, OpenError, ReadError};
 use crate::files::genesis;
@@ -45,7 +45,7 @@ pub struct Database {
 impl Database {
     /// Opens or creates the database in `directory`, and identifies its position by the checksum of its pages. If no position
     /// fits, no read is served. A large database is not read if it has stored hashes, so its damage shows only later.
-    pub fn open(directory: &Path, id: DatabaseId, options: &Options) -> Result<Opened, OpenError> {
+    pub fn open(directory: &Path, id: LocalId, options: &Options) -> Result<Opened, OpenError> {
         fs::create_dir_all(directory).map_err(at("create", directory))?;
         let path = fs::canonicalize(directory).map_err(at("resolve", directory))?;
         let open = || -> Result<_, OpenError> {
@@ -86,7 +86,7 @@ impl Database {
         &self.read_queue
     }
 
-    pub fn id(&self) -> DatabaseId {
+    pub fn id(&self) -> LocalId {
         self.shared.id
     }
 

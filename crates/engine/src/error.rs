@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use tidemark_protocol::render::AnswerLimit;
 use tidemark_protocol::{
-    ConnectionState, DatabaseId, Failure, FailureKind, Position, Right, StateChecksum,
+    ConnectionState, Failure, FailureKind, LocalId, Position, Right, StateChecksum,
 };
 
 use crate::ffi::Code;
@@ -33,20 +33,17 @@ pub enum EngineError {
     },
     /// An earlier failure left the state of the files in doubt. Close and open the database again.
     #[error("database {database} is closed to writes since an earlier failure: {reason}")]
-    Poisoned {
-        database: DatabaseId,
-        reason: String,
-    },
+    Poisoned { database: LocalId, reason: String },
     /// The files no longer hold what was written to them. A whole copy has to replace them.
     #[error("the copy of database {database} on this node is damaged: {cause}")]
     Damaged {
-        database: DatabaseId,
+        database: LocalId,
         /// The page and the file that differ.
         cause: String,
     },
     /// The content of the files is not a known state; it must be replayed or rebuilt first.
     #[error("the content of database {database} is not at a known position")]
-    Unidentified { database: DatabaseId },
+    Unidentified { database: LocalId },
 }
 
 impl EngineError {
@@ -135,7 +132,7 @@ pub enum ReadError {
     Busy { readers_max: usize },
     /// The content of the files is not a known state, or a page does not have its known hash.
     #[error("the copy of database {database} on this node is damaged or incomplete")]
-    Damaged { database: DatabaseId },
+    Damaged { database: LocalId },
     #[error(transparent)]
     Storage(#[from] EngineError),
 }
@@ -186,10 +183,10 @@ pub enum ExecuteError {
     Backlog { bytes: usize, max: usize },
     /// The transaction that stays open has ended, or there was none.
     #[error("no transaction is open in database {database}")]
-    NotOpen { database: DatabaseId },
+    NotOpen { database: LocalId },
     /// The content of the files is not a known state, or a page does not have its known hash.
     #[error("the copy of database {database} on this node is damaged or incomplete")]
-    Damaged { database: DatabaseId },
+    Damaged { database: LocalId },
     #[error(transparent)]
     Storage(#[from] EngineError),
 }
@@ -200,7 +197,7 @@ pub enum ExecuteError {
 pub enum ApplyError {
     #[error("transaction starts at {base}, database {database} stands at {current}")]
     Base {
-        database: DatabaseId,
+        database: LocalId,
         base: Position,
         /// Where the database, or the transaction before it, stands.
         current: Position,
@@ -208,19 +205,16 @@ pub enum ApplyError {
     /// This copy has diverged.
     #[error("transaction to {next} gives checksum {computed} on database {database}")]
     Checksum {
-        database: DatabaseId,
+        database: LocalId,
         next: Position,
         /// What its pages give on this copy.
         computed: StateChecksum,
     },
     #[error("transaction belongs to database {got}, this is {expected}")]
-    Foreign {
-        got: DatabaseId,
-        expected: DatabaseId,
-    },
+    Foreign { got: LocalId, expected: LocalId },
     /// Transactions of this node await acknowledgement: acknowledge or discard them first.
     #[error("{count} transactions of database {database} await acknowledgement")]
-    Pending { database: DatabaseId, count: usize },
+    Pending { database: LocalId, count: usize },
     /// The machine failed, or the content of the files is not a known state.
     #[error(transparent)]
     Storage(#[from] EngineError),

@@ -5,33 +5,33 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tidemark_engine::Database;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Failure, Position};
+use tidemark_protocol::{Failure, LocalId, Position};
 
 /// The databases of a voter, open or asleep.
 #[async_trait]
 pub trait Databases: Send + Sync + 'static {
     /// Whether the voter has this database. It does not have a deleted one.
-    fn has(&self, database: DatabaseId) -> bool;
+    fn has(&self, database: LocalId) -> bool;
 
     /// Returns the position of a database without waking it. `None` means that it is absent or damaged.
-    fn position(&self, database: DatabaseId) -> Option<Position>;
+    fn position(&self, database: LocalId) -> Option<Position>;
 
     /// Returns every position that is known, in any order.
-    fn positions(&self) -> Vec<(DatabaseId, Position)>;
+    fn positions(&self) -> Vec<(LocalId, Position)>;
 
     /// Returns a database, and opens it if it sleeps. `None` means that it is absent or cannot be opened now.
-    async fn wake(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>>;
+    async fn wake(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>>;
 
     /// Returns the jurisdiction of a database, even of a deleted one. It decides which store gets the backup.
-    async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure>;
+    async fn jurisdiction(&self, database: LocalId) -> Result<Option<String>, Failure>;
 
     /// Returns the jurisdiction of a database that the catalogue lists now, without waiting.
-    fn listed_jurisdiction(&self, _database: DatabaseId) -> Option<String> {
+    fn listed_jurisdiction(&self, _database: LocalId) -> Option<String> {
         None
     }
 
     /// Whether this voter may store the history of a database. It may not if it is outside a deleted one's jurisdiction.
-    async fn may_hold(&self, _database: DatabaseId) -> Result<bool, Failure> {
+    async fn may_hold(&self, _database: LocalId) -> Result<bool, Failure> {
         Ok(true)
     }
 
@@ -44,7 +44,7 @@ pub trait Databases: Send + Sync + 'static {
     }
 
     /// Whether this was the copy for a move that was cancelled. No request can reach its history.
-    async fn is_cancelled_copy(&self, _database: DatabaseId) -> bool {
+    async fn is_cancelled_copy(&self, _database: LocalId) -> bool {
         false
     }
 }

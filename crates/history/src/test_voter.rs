@@ -16,7 +16,7 @@ use tidemark_engine::{Control, Database, Opened, Options, Owner, Stamp};
 use tidemark_host::{Environment, Pool, TcpConnector};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::Discard;
-use tidemark_protocol::{DatabaseId, Failure, Incarnation, Position, Seq, Statement, Transaction};
+use tidemark_protocol::{Failure, Incarnation, LocalId, Position, Seq, Statement, Transaction};
 
 use crate::{Archive, ArchiveConfig, Databases, OpenDatabase, PastPages};
 
@@ -63,9 +63,9 @@ pub(crate) fn open_archive(directory: &Path, index: Option<u64>) -> Arc<Archive>
 pub(crate) struct Voter {
     pub(crate) archive: Arc<Archive>,
     directory: PathBuf,
-    databases: Mutex<HashMap<DatabaseId, Arc<TestDatabase>>>,
+    databases: Mutex<HashMap<LocalId, Arc<TestDatabase>>>,
     /// Deleted databases stay in this map.
-    pub(crate) jurisdictions: Mutex<HashMap<DatabaseId, Option<String>>>,
+    pub(crate) jurisdictions: Mutex<HashMap<LocalId, Option<String>>>,
 }
 
 pub(crate) struct TestDatabase {
@@ -74,7 +74,7 @@ pub(crate) struct TestDatabase {
 }
 
 impl TestDatabase {
-    pub(crate) fn id(&self) -> DatabaseId {
+    pub(crate) fn id(&self) -> LocalId {
         self.database.id()
     }
 }
@@ -88,12 +88,12 @@ impl Voter {
             databases: Mutex::default(),
             jurisdictions: Mutex::default(),
         };
-        voter.write(&voter.open(DatabaseId::CATALOGUE), TABLE).await;
+        voter.write(&voter.open(LocalId::CATALOGUE), TABLE).await;
         Arc::new(voter)
     }
 
     pub(crate) async fn create(&self, jurisdiction: Option<&str>) -> Arc<TestDatabase> {
-        let id = DatabaseId::from_bytes(self.archive.random_bytes());
+        let id = LocalId::from_bytes(self.archive.random_bytes());
         self.jurisdictions
             .lock()
             .insert(id, jurisdiction.map(str::to_owned));
@@ -101,7 +101,7 @@ impl Voter {
         self.open(id)
     }
 
-    pub(crate) async fn delete(&self, database: DatabaseId) {
+    pub(crate) async fn delete(&self, database: LocalId) {
         self.change_catalogue().await;
         self.databases.lock().remove(&database);
     }
@@ -165,7 +165,7 @@ impl Voter {
         position
     }
 
-    fn open(&self, id: DatabaseId) -> Arc<TestDatabase> {
+    fn open(&self, id: LocalId) -> Arc<TestDatabase> {
         let opened = Database::open(
             &self.directory.join(id.to_string()),
             id,
@@ -179,33 +179,33 @@ impl Voter {
     }
 
     async fn change_catalogue(&self) {
-        let catalogue = Arc::clone(&self.databases.lock()[&DatabaseId::CATALOGUE]);
+        let catalogue = Arc::clone(&self.databases.lock()[&LocalId::CATALOGUE]);
         self.write(&catalogue, INSERT).await;
     }
 }
 
 #[async_trait]
 impl Databases for Voter {
-    fn has(&self, database: DatabaseId) -> bool {
+    fn has(&self, database: LocalId) -> bool {
         self.databases.lock().contains_key(&database)
     }
 
-    fn position(&self, database: DatabaseId) -> Option<Position> {
+    fn position(&self, database: LocalId) -> Option<Position> {
         self.databases.lock().get(&database)?.database.position()
     }
 
-    fn positions(&self) -> Vec<(DatabaseId, Position)> {
+    fn positions(&self) -> Vec<(LocalId, Position)> {
         let all = self.databases.lock();
         all.iter()
             .map(|(id, open)| (*id, open.database.position().unwrap()))
             .collect()
     }
 
-    async fn wake(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>> {
+    async fn wake(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {
         Some(self.databases.lock().get(&database)?.clone())
     }
 
-    async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure> {
+    async fn jurisdiction(&self, database: LocalId) -> Result<Option<String>, Failure> {
         let known = self.jurisdictions.lock().get(&database).cloned();
         known.ok_or_else(|| Failure::new(tidemark_protocol::FailureKind::Unavailable, "not listed"))
     }

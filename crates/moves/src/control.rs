@@ -10,7 +10,8 @@ use tidemark_host::Deadline;
 use tidemark_protocol::node::Outcome;
 use tidemark_protocol::placement::{Destination, MoveAction, MoveState, MoveStatus};
 use tidemark_protocol::{
-    CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, PAGE_SIZE, RequestId, Statement,
+    CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, RequestId,
+    Statement,
 };
 use tokio::time::timeout;
 
@@ -230,7 +231,7 @@ impl Leader {
         // A bookmark names the last four bytes of its database.
         let mut id = self.environment.random.bytes16();
         id[12..].copy_from_slice(&entry.uuid.tag().to_be_bytes());
-        let attempt = DatabaseId::from_bytes(id);
+        let attempt = LocalId::from_bytes(id);
         let queued = MoveStatus {
             state: MoveState::Queued,
             to_cell: Some(to),
@@ -266,7 +267,7 @@ impl Leader {
     }
 
     /// Returns the row once the target has answered the offer, or has failed to.
-    async fn first_answer(&self, attempt: DatabaseId) -> Option<MoveRow> {
+    async fn first_answer(&self, attempt: LocalId) -> Option<MoveRow> {
         let mut changes = self.progress.subscribe();
         loop {
             let progress = self.progress_of(attempt);

@@ -7,21 +7,21 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tidemark_consensus::TableSnapshot;
 use tidemark_engine::Database;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, Statement, Term, Transaction};
+use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Statement, Term, Transaction};
 
 /// The databases of one voter, by local id.
 #[async_trait]
 pub trait Copies: Debug + Send + Sync + 'static {
     /// Opens a listed database, with all that is committed. Fails while it is a branch that lacks its content.
-    async fn open(&self, database: DatabaseId) -> Result<Arc<Database>, Failure>;
+    async fn open(&self, database: LocalId) -> Result<Arc<Database>, Failure>;
 
-    fn directory(&self, database: DatabaseId) -> PathBuf;
+    fn directory(&self, database: LocalId) -> PathBuf;
 
     /// Returns the request table. It has the requests of every state that readers have seen.
-    async fn requests(&self, database: DatabaseId) -> Result<TableSnapshot, Failure>;
+    async fn requests(&self, database: LocalId) -> Result<TableSnapshot, Failure>;
 
     /// Waits until all earlier writes are committed, and keeps later ones waiting.
-    async fn hold(&self, term: Term, database: DatabaseId) -> Result<Held, Failure>;
+    async fn hold(&self, term: Term, database: LocalId) -> Result<Held, Failure>;
 
     /// Commits a record. It changes nothing unless its base is the committed position. After
     /// [`FailureKind::Unavailable`] it is certainly not committed.
@@ -37,7 +37,7 @@ pub trait Copies: Debug + Send + Sync + 'static {
     ) -> Result<(), Failure>;
 
     /// Prepares the history for the deletion of a given copy. Returns the statements that must precede it.
-    async fn record_removal(&self, database: DatabaseId) -> Result<Vec<Statement>, Failure>;
+    async fn record_removal(&self, database: LocalId) -> Result<Vec<Statement>, Failure>;
 }
 
 /// A database whose writes wait.

@@ -7,7 +7,7 @@ use tidemark_consensus::RequestTable;
 use tidemark_engine::{Database, Spill, page_hash};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
-    DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Transaction, TransactionBuilder,
+    Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Transaction, TransactionBuilder,
     TransactionHeader,
 };
 use tidemark_replication::stream::SourceMessage;
@@ -25,7 +25,7 @@ const IN_MEMORY_MAX: usize = 4 << 20;
 /// that change it block.
 #[derive(Debug)]
 pub(crate) struct Incoming {
-    database: DatabaseId,
+    database: LocalId,
     directory: PathBuf,
     /// The committed state of the copy.
     pub(crate) base: Position,

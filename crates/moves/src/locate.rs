@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidemark_cells::moves_table::{self, RowState};
 use tidemark_cells::{statement, text};
 use tidemark_host::Deadline;
-use tidemark_protocol::{CellId, DatabaseId, Failure};
+use tidemark_protocol::{CellId, Failure, LocalId};
 use tokio::time::sleep_until;
 
 use crate::moves::{Moves, Progress, Stage, unavailable};
@@ -74,11 +74,11 @@ impl Moves {
     }
 
     /// Whether a database that arrived here is gone without another move.
-    async fn was_deleted(&self, local: DatabaseId) -> Result<bool, Failure> {
+    async fn was_deleted(&self, local: LocalId) -> Result<bool, Failure> {
         let sql = "SELECT 1 FROM databases WHERE uuid = ?1 UNION ALL SELECT 1 FROM moves WHERE source = ?1 AND +state = 'given'";
         let rows = self
             .voter
-            .read(DatabaseId::CATALOGUE, statement(sql, [text(local)]));
+            .read(LocalId::CATALOGUE, statement(sql, [text(local)]));
         Ok(rows.await?.is_empty())
     }
 }

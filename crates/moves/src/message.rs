@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_cells::GenerationRange;
 use tidemark_cells::answers::AnswerRow;
 use tidemark_protocol::catalogue::EpochEnd;
-use tidemark_protocol::{CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position};
+use tidemark_protocol::{CatalogueEntry, CellId, Failure, FailureKind, LocalId, Position};
 
 use crate::frame::{self, Kind, malformed};
 
@@ -16,7 +16,7 @@ pub struct Question {
     /// The cell that must answer. Another one would not know the attempt, and refuse it.
     pub(crate) to: CellId,
     /// The local id at the target.
-    pub(crate) attempt: DatabaseId,
+    pub(crate) attempt: LocalId,
     pub(crate) ask: Ask,
     /// The hashes of the target's pages, with [`Ask::Pages`].
     #[serde(skip)]

@@ -14,7 +14,7 @@ use tidemark_directory::Directory;
 use tidemark_host::{Backoff, Deadline, Environment, on_thread};
 use tidemark_protocol::placement::{CellState, Cells};
 use tidemark_protocol::{
-    CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position, Regions, Statement, Term,
+    CatalogueEntry, CellId, Failure, FailureKind, LocalId, Position, Regions, Statement, Term,
 };
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -44,7 +44,7 @@ pub struct Moves {
     pub(crate) regions: Regions,
     pub(crate) metrics: Metrics,
     /// The attempts on which this node works now.
-    pub(crate) progress: watch::Sender<BTreeMap<DatabaseId, Progress>>,
+    pub(crate) progress: watch::Sender<BTreeMap<LocalId, Progress>>,
     pub(crate) copying: Semaphore,
 }
 
@@ -137,15 +137,15 @@ impl Moves {
     }
 
     /// Returns the row of `databases` for a local id, hidden or not.
-    pub(crate) fn entry(&self, local: DatabaseId) -> Option<CatalogueEntry> {
+    pub(crate) fn entry(&self, local: LocalId) -> Option<CatalogueEntry> {
         self.voter.catalogue()?.get(local).cloned()
     }
 
-    pub(crate) async fn row(&self, attempt: DatabaseId) -> Result<Option<MoveRow>, Failure> {
+    pub(crate) async fn row(&self, attempt: LocalId) -> Result<Option<MoveRow>, Failure> {
         moves_table::attempt(&*self.voter, attempt).await
     }
 
-    pub(crate) fn progress_of(&self, attempt: DatabaseId) -> Progress {
+    pub(crate) fn progress_of(&self, attempt: LocalId) -> Progress {
         self.progress
             .borrow()
             .get(&attempt)
@@ -153,7 +153,7 @@ impl Moves {
             .unwrap_or_default()
     }
 
-    pub(crate) fn note(&self, attempt: DatabaseId, change: impl FnOnce(&mut Progress)) {
+    pub(crate) fn note(&self, attempt: LocalId, change: impl FnOnce(&mut Progress)) {
         self.progress
             .send_if_modified(|all| all.get_mut(&attempt).map(change).is_some());
     }
@@ -254,13 +254,13 @@ impl Leader {
 
     async fn expire(&self) -> Result<(), Failure> {
         let exists = statement("SELECT 1 FROM sqlite_schema WHERE name = 'deletions'", []);
-        let tables = self.voter.read(DatabaseId::CATALOGUE, exists).await?;
+        let tables = self.voter.read(LocalId::CATALOGUE, exists).await?;
         self.write(statements::expire(!tables.is_empty(), self.now_ms()))
             .await
     }
 
     /// Takes the step that the row of an attempt calls for, until it calls for none.
-    async fn drive(&self, attempt: DatabaseId) {
+    async fn drive(&self, attempt: LocalId) {
         let (mut arrival, mut backoff) = (Arrival::new(self), pauses());
         loop {
             let stepped = match self.row(attempt).await {
@@ -296,7 +296,7 @@ impl Leader {
     pub(crate) async fn write(&self, statements: Vec<Statement>) -> Result<(), Failure> {
         let written = self
             .voter
-            .write(self.term, DatabaseId::CATALOGUE, statements, None);
+            .write(self.term, LocalId::CATALOGUE, statements, None);
         written.await.map(drop)
     }
 

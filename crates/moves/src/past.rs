@@ -27,8 +27,7 @@ use tidemark_host::{Deadline, timestamp};
 use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, CatalogueEntry, DatabaseId, Failure, FailureKind, Position,
-    ShortBookmark,
+    Bookmark, BookmarkKey, CatalogueEntry, Failure, FailureKind, LocalId, Position, ShortBookmark,
 };
 
 pub use self::lineage::{Lineage, Next};
@@ -56,7 +55,7 @@ pub trait CellHistory: Send + Sync + 'static {
     fn refuse(&self, headers: &HeaderMap) -> Option<Response>;
 
     /// Returns the position of its copy with this local id, if it has an intact one.
-    fn applied(&self, database: DatabaseId) -> Option<Position>;
+    fn applied(&self, database: LocalId) -> Option<Position>;
 
     /// Tells a client why a state cannot be had.
     fn explain(&self, state: &FoundState, error: HistoryError) -> Failure;

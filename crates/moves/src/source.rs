@@ -6,7 +6,7 @@ use fail::fail_point;
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
 use tidemark_cells::{GenerationRange, answers};
 use tidemark_protocol::placement::CellState;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, Position, Seq, Statement};
+use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, Position, Seq, Statement};
 use tidemark_replication::ImageSender;
 use tidemark_replication::stream::SourceMessage;
 use tokio::time::{Instant, sleep, timeout};
@@ -53,7 +53,7 @@ impl Leader {
     }
 
     /// Decides that the database stays, unless the attempt is decided.
-    pub(crate) async fn refuse(&self, attempt: DatabaseId, reason: &str) -> Result<(), Failure> {
+    pub(crate) async fn refuse(&self, attempt: LocalId, reason: &str) -> Result<(), Failure> {
         self.write_refusal(moves_table::refuse(attempt, reason, self.now_ms()))
             .await
     }
@@ -66,7 +66,7 @@ impl Leader {
     }
 
     /// Returns what is committed about an attempt.
-    pub(crate) async fn verdict(&self, attempt: DatabaseId) -> Result<Answer, Failure> {
+    pub(crate) async fn verdict(&self, attempt: LocalId) -> Result<Answer, Failure> {
         let row = self.row(attempt).await?;
         // A later leader may know an attempt that this one does not.
         self.confirm().await?;
@@ -89,7 +89,7 @@ impl Leader {
     }
 
     async fn belongings(&self, row: &MoveRow) -> Result<Belongings, Failure> {
-        let answers = answers::of_name(&*self.voter, DatabaseId::CATALOGUE, &row.name).await?;
+        let answers = answers::of_name(&*self.voter, LocalId::CATALOGUE, &row.name).await?;
         let catalogue = self.voter.catalogue().ok_or_else(not_leading)?;
         let entry = catalogue.get(row.source);
         let entry = entry.ok_or_else(|| {
@@ -110,7 +110,7 @@ impl Leader {
     /// Steps 2 to 5. The target's copy is committed at `base`, and has pages with the hashes `theirs`.
     pub(crate) async fn on_pages(
         &self,
-        attempt: DatabaseId,
+        attempt: LocalId,
         base: Position,
         theirs: Vec<u64>,
         wish: Wish,
@@ -308,7 +308,7 @@ impl Leader {
     /// Step 7.
     pub(crate) async fn on_done(
         &self,
-        attempt: DatabaseId,
+        attempt: LocalId,
         opened: Position,
     ) -> Result<Answer, Failure> {
         let row = self.row(attempt).await?;

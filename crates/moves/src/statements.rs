@@ -3,7 +3,7 @@
 use tidemark_cells::moves_table::{self, MoveRow};
 use tidemark_cells::{answers, integer, statement, text};
 use tidemark_protocol::catalogue::{EpochEnd, Hidden, ORIGIN, READ_WHOLE_AGAIN};
-use tidemark_protocol::{CatalogueEntry, CellId, DatabaseId, Position, Statement, Value};
+use tidemark_protocol::{CatalogueEntry, CellId, LocalId, Position, Statement, Value};
 
 use crate::message::Belongings;
 
@@ -15,7 +15,7 @@ pub(crate) const KEPT_MS: u64 = 24 * 3600 * 1000;
 
 /// Step 1 at the source. It does nothing if the database is gone or leaving, or too many others are leaving.
 pub(crate) fn leave(
-    attempt: DatabaseId,
+    attempt: LocalId,
     to: CellId,
     entry: &CatalogueEntry,
     now_ms: u64,
@@ -29,7 +29,7 @@ pub(crate) fn leave(
 
 /// Step 1 at the target. `entry` is the source's.
 pub(crate) fn accept(
-    attempt: DatabaseId,
+    attempt: LocalId,
     from: CellId,
     entry: &CatalogueEntry,
     now_ms: u64,
@@ -61,7 +61,7 @@ pub(crate) fn accept(
 fn insert(
     state: &str,
     condition: &str,
-    attempt: DatabaseId,
+    attempt: LocalId,
     other: CellId,
     entry: &CatalogueEntry,
     now_ms: u64,
@@ -150,7 +150,7 @@ pub(crate) fn delete_given(row: &MoveRow, opened: Position) -> Vec<Statement> {
 }
 
 /// Step 7 at the target.
-pub(crate) fn done(attempt: DatabaseId) -> Vec<Statement> {
+pub(crate) fn done(attempt: LocalId) -> Vec<Statement> {
     let sql = "UPDATE moves SET state = 'done' WHERE target = ? AND state = 'open'";
     vec![statement(sql, [text(attempt)])]
 }

@@ -7,7 +7,7 @@ use tidemark_cells::moves_table::{self, MoveRow, RowState};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellState;
 use tidemark_protocol::{
-    CatalogueEntry, CellId, DatabaseId, Failure, FailureKind, Position, RequestId, Transaction,
+    CatalogueEntry, CellId, Failure, FailureKind, LocalId, Position, RequestId, Transaction,
 };
 use tokio::sync::SemaphorePermit;
 use tokio::time::sleep;
@@ -29,7 +29,7 @@ impl Leader {
     /// Step 1.
     pub(crate) async fn on_offer(
         &self,
-        attempt: DatabaseId,
+        attempt: LocalId,
         from: CellId,
         entry: &CatalogueEntry,
     ) -> Result<Answer, Failure> {
@@ -110,7 +110,7 @@ impl Leader {
         let request = Some(RequestId::from_bytes(row.target.to_bytes()));
         fail_point!("moves::before_open");
         self.voter
-            .write(self.term, DatabaseId::CATALOGUE, statements, request)
+            .write(self.term, LocalId::CATALOGUE, statements, request)
             .await?;
         fail_point!("moves::after_open");
         self.metrics.arrived.inc();
@@ -249,7 +249,7 @@ impl<'a> Arrival<'a> {
         })
     }
 
-    async fn take_incoming(&mut self, attempt: DatabaseId) -> Result<Incoming, Failure> {
+    async fn take_incoming(&mut self, attempt: LocalId) -> Result<Incoming, Failure> {
         if let Some(incoming) = self.incoming.take() {
             return Ok(incoming);
         }
@@ -263,7 +263,7 @@ impl<'a> Arrival<'a> {
     /// Receives the pages and the requests, and commits them. Returns the position of the copy, and the size of the record.
     async fn commit_pages(
         &mut self,
-        attempt: DatabaseId,
+        attempt: LocalId,
         mut frames: Frames,
     ) -> Result<(Position, usize), Failure> {
         let leader = self.leader;

@@ -15,7 +15,7 @@ use tidemark_cells::{Voter, integer, statement, text};
 use tidemark_engine::genesis_position;
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{Destination, MoveAction, MoveState, MoveStatus};
-use tidemark_protocol::{CellId, DatabaseId, Failure, FailureKind, RequestId, Value};
+use tidemark_protocol::{CellId, DatabaseId, Failure, FailureKind, LocalId, RequestId, Value};
 use tokio::time::sleep;
 
 use self::cell::{Cell, Delivery, Fault, World};
@@ -85,7 +85,7 @@ impl Cluster {
     }
 
     /// Returns the cell that serves `db1`, and its local id there. Panics if two do.
-    fn owner(&self) -> Option<(usize, DatabaseId)> {
+    fn owner(&self) -> Option<(usize, LocalId)> {
         let owns = |(at, cell): (_, &Arc<Cell>)| Some((at, cell.catalogue()?.resolve("db1")?));
         let mut owners = self.cells.iter().enumerate().filter_map(owns);
         let owner = owners.next();

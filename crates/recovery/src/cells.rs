@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use anyhow::{bail, ensure};
 use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{CatalogueEntry, ClusterId, DatabaseId};
+use tidemark_protocol::{CatalogueEntry, ClusterId, LocalId};
 
 use super::{Remains, Source};
 
@@ -81,7 +81,7 @@ pub(super) fn narrow(replica: &mut Source, cluster: ClusterId, cell: CellId) -> 
 
 impl Remains<'_> {
     /// Finds the local id of a copy on demand by its listing, for sources that have no catalogue.
-    pub(crate) fn listed_copy(&self, name_or_id: &str) -> anyhow::Result<Option<DatabaseId>> {
+    pub(crate) fn listed_copy(&self, name_or_id: &str) -> anyhow::Result<Option<LocalId>> {
         let (uuid, mut found) = (name_or_id.parse().ok(), Vec::new());
         for source in self.sources.iter().filter(|it| it.is_replica()) {
             let databases = source.all_databases()?.into_iter();

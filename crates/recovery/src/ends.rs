@@ -11,7 +11,7 @@ use tidemark_archive::Ends;
 use tidemark_host::SystemClock;
 use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::env::Clock as _;
-use tidemark_protocol::{Catalogue, DatabaseId};
+use tidemark_protocol::{Catalogue, LocalId};
 
 use super::evidence::{Evidence, Goal, age, text};
 use super::{Found, Remains, Source};
@@ -62,10 +62,10 @@ impl Remains<'_> {
         &self,
         listing: &Found<'_>,
         catalogue: &Catalogue,
-    ) -> anyhow::Result<Vec<(DatabaseId, String)>> {
+    ) -> anyhow::Result<Vec<(LocalId, String)>> {
         let current = self.sources.iter().filter(|it| !self.is_earlier(it));
         let mut unlisted = BTreeSet::from_iter(current.flat_map(|it| it.ends.positions.keys()));
-        unlisted.retain(|it| **it != DatabaseId::CATALOGUE && catalogue.get(**it).is_none());
+        unlisted.retain(|it| **it != LocalId::CATALOGUE && catalogue.get(**it).is_none());
         let mut lost = Vec::new();
         for &local in unlisted {
             let deletion = listing.deletions.iter().rfind(|it| it.entry.id == local);

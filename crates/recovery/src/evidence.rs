@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use tidemark_archive::Salvage;
 use tidemark_consensus::{LoggedTransaction, Replay};
 use tidemark_engine::{Stored, genesis_position};
-use tidemark_protocol::{DatabaseId, Epoch, Position, Seq, ShortBookmark, StateChecksum};
+use tidemark_protocol::{Epoch, LocalId, Position, Seq, ShortBookmark, StateChecksum};
 
 use super::Source;
 
@@ -52,7 +52,7 @@ pub(super) struct DatabaseLogs<'s> {
 /// All that is known of one database.
 #[derive(Debug)]
 pub(super) struct Evidence<'s> {
-    pub(super) database: DatabaseId,
+    pub(super) database: LocalId,
     pub(super) files: Vec<(&'s Source, Stored)>,
     pub(super) histories: Vec<(&'s Source, Salvage)>,
     pub(super) logs: Vec<DatabaseLogs<'s>>,
@@ -71,7 +71,7 @@ pub(super) struct Mention<'s> {
 
 impl<'s> Evidence<'s> {
     pub(super) fn gather(
-        database: DatabaseId,
+        database: LocalId,
         sources: &[&'s Source],
         logs: &'s [Logs<'s>],
     ) -> anyhow::Result<Self> {

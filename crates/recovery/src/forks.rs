@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use tidemark_protocol::{DatabaseId, Position, Seq};
+use tidemark_protocol::{LocalId, Position, Seq};
 
 use super::evidence::{Age, Evidence, Goal, Logs, age, text};
 use super::{Found, Remains, Source};
@@ -19,7 +19,7 @@ pub(super) struct Link {
 }
 
 /// The transactions in the log of a lone source. Merged logs keep only one side of a fork.
-pub(super) fn links(logs: &[Logs<'_>]) -> HashMap<DatabaseId, Vec<Link>> {
+pub(super) fn links(logs: &[Logs<'_>]) -> HashMap<LocalId, Vec<Link>> {
     let mut links: HashMap<_, Vec<_>> = HashMap::new();
     for (database, all) in logs.iter().flat_map(|logs| &logs.replay.transactions) {
         let all = all.iter().map(|logged| Link {

@@ -16,7 +16,7 @@
 use tidemark_engine::genesis_position;
 use tidemark_history::backup::BatchGap;
 use tidemark_protocol::catalogue::Fate;
-use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq, StateChecksum};
+use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq, StateChecksum};
 
 use super::evidence::{Age, DatabaseLogs, Evidence, Goal, age, begins_with, text, timestamp};
 use super::{Found, Remains, Source};
@@ -55,7 +55,7 @@ pub(super) fn is_abandoned(evidence: &Evidence<'_>, catalogue: &Catalogue, mut a
 }
 
 /// Whether the catalogue has on record that a restore brought this database back.
-pub(super) fn was_restored(catalogue: &Catalogue, database: DatabaseId) -> bool {
+pub(super) fn was_restored(catalogue: &Catalogue, database: LocalId) -> bool {
     catalogue.fate(database, FIRST_WRITE) != Fate::Unrecorded
 }
 
@@ -165,7 +165,7 @@ impl Remains<'_> {
     }
 
     /// Whether a source that would have every write to the database knows the database, and has none.
-    pub(super) fn is_known_empty(&self, database: DatabaseId) -> bool {
+    pub(super) fn is_known_empty(&self, database: LocalId) -> bool {
         // The record of a restore shows that the database had content then.
         let may_be_empty = |own: &Catalogue| {
             own.get(database).is_some() && own.fate(database, FIRST_WRITE) != Fate::Kept

@@ -8,7 +8,7 @@ use tidemark_cells::statement;
 use tidemark_engine::{Control, Database, Options, Prepared};
 use tidemark_host::timestamp;
 use tidemark_protocol::render::RowCollector;
-use tidemark_protocol::{DatabaseId, Seq, ShortBookmark};
+use tidemark_protocol::{DatabaseId, LocalId, Seq, ShortBookmark};
 
 use crate::{Goal, Remains};
 
@@ -21,7 +21,7 @@ pub(crate) struct Moves(Vec<MoveRow>);
 impl Moves {
     /// Reads them from the newest catalogue. It also knows where a database was before it came here.
     pub(crate) fn read(remains: &Remains<'_>) -> anyhow::Result<Self> {
-        let (directory, id) = (remains.workspace.new_path(), DatabaseId::CATALOGUE);
+        let (directory, id) = (remains.workspace.new_path(), LocalId::CATALOGUE);
         std::fs::create_dir(&directory)?;
         let file = Prepared::path_in(&directory);
         let position = remains
@@ -52,9 +52,9 @@ impl Moves {
         rows.map(Self).context("a row is malformed")
     }
 
-    pub(crate) fn uuid_of(&self, local: DatabaseId) -> DatabaseId {
+    pub(crate) fn uuid_of(&self, local: LocalId) -> DatabaseId {
         let arrival = self.0.iter().find(|row| row.target == local);
-        arrival.map_or(local, |row| row.uuid)
+        arrival.map_or(local.uuid_if_first(), |row| row.uuid)
     }
 
     /// The last database of this name that moved, if it was in another cell at `goal`.
@@ -64,7 +64,7 @@ impl Moves {
     }
 
     /// Fails if the state is another cell's. Both cells of a move have the state that was handed over.
-    pub(super) fn local(&self, uuid: DatabaseId, goal: Goal) -> anyhow::Result<DatabaseId> {
+    pub(super) fn local(&self, uuid: DatabaseId, goal: Goal) -> anyhow::Result<LocalId> {
         let is_departure = |row: &MoveRow| row.state == RowState::Given;
         let handed_over = |row: &MoveRow| row.position.map(ShortBookmark::from);
         let has_happened = |row: &&MoveRow| match goal {
@@ -75,7 +75,7 @@ impl Moves {
         };
         let rows = || self.0.iter().filter(|row| row.uuid == uuid);
         let (row, way, side) = match (rows().take_while(has_happened).last(), rows().next()) {
-            (None, None) => return Ok(uuid),
+            (None, None) => return Ok(LocalId::first(uuid)),
             (Some(last), _) if is_departure(last) => (last, "to", "later"),
             (Some(last), _) => return Ok(last.target),
             (None, Some(first)) if is_departure(first) => return Ok(first.source),

@@ -14,7 +14,7 @@ use tidemark_consensus::{RestoredRequests, is_copy};
 use tidemark_engine::Prepared;
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
+use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq};
 
 use super::evidence::{Goal, age, begins_with};
 use super::moves::Moves;
@@ -127,7 +127,7 @@ struct Target<'t> {
 }
 
 impl Target<'_> {
-    fn directory(&self, database: DatabaseId) -> PathBuf {
+    fn directory(&self, database: LocalId) -> PathBuf {
         self.data.join("databases").join(database.to_string())
     }
 }
@@ -171,7 +171,7 @@ fn find_all(
     remains: &Remains<'_>,
     recovery: Recovery<'_>,
     target: Option<&Target<'_>>,
-) -> anyhow::Result<(HashMap<DatabaseId, Position>, String)> {
+) -> anyhow::Result<(HashMap<LocalId, Position>, String)> {
     let Recovery {
         options,
         goal,
@@ -188,7 +188,7 @@ fn find_all(
         .chain(catalogue.hidden())
         .map(|it| (it.id, cells::label(it)));
     let all =
-        std::iter::once((DatabaseId::CATALOGUE, ("the catalogue".to_owned(), true))).chain(listed);
+        std::iter::once((LocalId::CATALOGUE, ("the catalogue".to_owned(), true))).chain(listed);
     let (mut positions, mut lacking) = (HashMap::new(), Vec::new());
     let out = recovery.output;
     for (database, (name, is_needed)) in all {
@@ -196,14 +196,12 @@ fn find_all(
         let found = found.with_context(|| format!("recover {name}"))?;
         let mut losses = remains.losses(&found);
         match (remains.abandoned(&found, &catalogue), abandoned) {
-            (Some(text), Abandoned::IsLoss) if database != DatabaseId::CATALOGUE => {
-                losses.push(text)
-            }
+            (Some(text), Abandoned::IsLoss) if database != LocalId::CATALOGUE => losses.push(text),
             (Some(text), _) => remains.workspace.note(format!("{name}: {text}")),
             (None, _) => {}
         }
         writeln!(out, "{name}: {}", found.describe(!losses.is_empty()))?;
-        if database == DatabaseId::CATALOGUE && remains.has_cells && catalogue.cells().is_none() {
+        if database == LocalId::CATALOGUE && remains.has_cells && catalogue.cells().is_none() {
             losses.push(BEFORE_CELLS.to_owned());
         }
         losses.retain(|_| is_needed);
@@ -240,6 +238,7 @@ fn find_all(
         let uuids = gone.into_iter().map(|local| moves.uuid_of(local));
         gone = uuids
             .filter(|uuid| catalogue.get(catalogue.local(*uuid)).is_none())
+            .map(LocalId::first)
             .collect();
     }
     if !gone.is_empty() {
@@ -304,7 +303,7 @@ fn find_all(
 
 fn find<'s>(
     remains: &'s Remains<'s>,
-    database: DatabaseId,
+    database: LocalId,
     catalogue: &Catalogue,
     goal: Goal,
     target: Option<&Target<'_>>,
@@ -343,12 +342,12 @@ fn no_catalogue(remains: &Remains<'_>, found: &Found<'_>) -> anyhow::Result<anyh
 }
 
 /// The databases of which any source has files or a history, without the catalogue.
-fn databases(remains: &Remains<'_>) -> anyhow::Result<BTreeSet<DatabaseId>> {
+fn databases(remains: &Remains<'_>) -> anyhow::Result<BTreeSet<LocalId>> {
     let mut all = BTreeSet::new();
     for source in &remains.sources {
         all.append(&mut source.all_databases()?);
     }
-    all.remove(&DatabaseId::CATALOGUE);
+    all.remove(&LocalId::CATALOGUE);
     Ok(all)
 }
 
@@ -441,7 +440,7 @@ fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<PathBuf>> {
     let backups: Vec<_> = remains.sources.iter().filter(|it| it.is_backup()).collect();
     let cells: BTreeSet<_> = backups.iter().map(|backup| backup.epoch).collect();
     let mut all = databases(remains)?;
-    all.insert(DatabaseId::CATALOGUE);
+    all.insert(LocalId::CATALOGUE);
     for &database in &all {
         for cell in &cells {
             let mut ends = Vec::new();

@@ -15,7 +15,7 @@ use tidemark_engine::Stored;
 use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup};
 use tidemark_history::history_is_whole;
 use tidemark_primary::restore_is_unfinished;
-use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Epoch, Position};
+use tidemark_protocol::{Catalogue, CatalogueEntry, Epoch, LocalId, Position};
 use tidemark_server::config::JurisdictionStore;
 use tokio::runtime::Handle;
 
@@ -47,11 +47,11 @@ pub(crate) struct Source {
     /// The position of that catalogue.
     pub(super) catalogue_at: Option<Position>,
     /// The transactions of each database in its own log, in their order.
-    pub(super) links: HashMap<DatabaseId, Vec<Link>>,
+    pub(super) links: HashMap<LocalId, Vec<Link>>,
     /// A replica's copies on demand, each with its entry and a state of the catalogue that has it.
-    pub(super) listings: HashMap<DatabaseId, (CatalogueEntry, Position)>,
+    pub(super) listings: HashMap<LocalId, (CatalogueEntry, Position)>,
     /// A replica's copies of other cells, which count as absent.
-    pub(super) foreign: BTreeSet<DatabaseId>,
+    pub(super) foreign: BTreeSet<LocalId>,
     /// Whether it is the directory of a recovery that did not end.
     is_unfinished: bool,
     backup: Option<Backup>,
@@ -61,7 +61,7 @@ pub(crate) struct Source {
 #[derive(Debug)]
 struct Backup {
     fetch: Download,
-    fetched: RefCell<HashMap<DatabaseId, Fetched>>,
+    fetched: RefCell<HashMap<LocalId, Fetched>>,
 }
 
 /// How much of a database's history was fetched.
@@ -269,7 +269,7 @@ impl Source {
     }
 
     /// The databases of which it has files or a history.
-    pub(super) fn all_databases(&self) -> anyhow::Result<BTreeSet<DatabaseId>> {
+    pub(super) fn all_databases(&self) -> anyhow::Result<BTreeSet<LocalId>> {
         let backup = self.backup.as_ref();
         let mut all = backup
             .map(|backup| backup.fetch.databases())
@@ -295,23 +295,23 @@ impl Source {
     }
 
     /// The directory of a database on a node.
-    pub(super) fn directory_of(&self, database: DatabaseId) -> Option<PathBuf> {
+    pub(super) fn directory_of(&self, database: LocalId) -> Option<PathBuf> {
         let directory = self.databases.as_ref()?.join(database.to_string());
         (!self.foreign.contains(&database)).then_some(directory)
     }
 
     /// The folder of a database in its history, if that is on this machine and has one.
-    pub(super) fn history_folder_of(&self, database: DatabaseId) -> Option<PathBuf> {
+    pub(super) fn history_folder_of(&self, database: LocalId) -> Option<PathBuf> {
         let folder = self.history.as_ref()?.join(database.to_string());
         (!self.is_backup() && folder.is_dir()).then_some(folder)
     }
 
-    pub(super) fn files_of(&self, database: DatabaseId) -> Option<Stored> {
+    pub(super) fn files_of(&self, database: LocalId) -> Option<Stored> {
         Stored::open(&self.directory_of(database)?, database)
     }
 
     /// The history of a database. For a backup, this is only its end, until [`Source::fetch_all_of`].
-    pub(super) fn history_of(&self, database: DatabaseId) -> anyhow::Result<Option<Salvage>> {
+    pub(super) fn history_of(&self, database: LocalId) -> anyhow::Result<Option<Salvage>> {
         let Some(folder) = &self.history else {
             return Ok(None);
         };
@@ -342,14 +342,14 @@ impl Source {
     }
 
     /// Whether it is a backup that has not been fetched for all of this database's history.
-    pub(super) fn has_more_of(&self, database: DatabaseId) -> bool {
+    pub(super) fn has_more_of(&self, database: LocalId) -> bool {
         let backup = self.backup.as_ref();
         backup.is_some_and(|backup| {
             !matches!(backup.fetched.borrow().get(&database), Some(Fetched::All))
         })
     }
 
-    pub(super) fn fetch_all_of(&self, database: DatabaseId) -> anyhow::Result<()> {
+    pub(super) fn fetch_all_of(&self, database: LocalId) -> anyhow::Result<()> {
         if let Some(Backup { fetch, fetched }) = &self.backup {
             // What the backup lacks shows as damage in the files.
             let all = Handle::current().block_on(fetch.database(database));
@@ -367,7 +367,7 @@ impl Source {
     }
 
     /// Removes from the workspace what was fetched of a database's history, unless that is all of it.
-    pub(super) fn drop_part_of(&self, database: DatabaseId) -> anyhow::Result<()> {
+    pub(super) fn drop_part_of(&self, database: LocalId) -> anyhow::Result<()> {
         let Some(Backup { fetch, fetched }) = &self.backup else {
             return Ok(());
         };
@@ -380,7 +380,7 @@ impl Source {
         Ok(())
     }
 
-    fn fetching(&self, database: DatabaseId) -> String {
+    fn fetching(&self, database: LocalId) -> String {
         format!("fetch database {database} from {}", self.name)
     }
 }
@@ -412,13 +412,13 @@ fn folders(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-fn databases_in(directory: &Path) -> anyhow::Result<Vec<DatabaseId>> {
+fn databases_in(directory: &Path) -> anyhow::Result<Vec<LocalId>> {
     let named = |path: &PathBuf| {
         let name = path.file_name()?.to_str()?;
         // The name of a backup has 32 hex digits too.
         name.parse()
             .ok()
-            .filter(|id: &DatabaseId| id.to_string() == name)
+            .filter(|id: &LocalId| id.to_string() == name)
     };
     Ok(folders(directory)?.iter().filter_map(named).collect())
 }

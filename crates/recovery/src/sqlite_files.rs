@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Moment, Seq};
+use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, LocalId, Moment, Seq};
 
 use crate::moves::Moves;
 use crate::{Found, Goal, Recovery, Remains};
@@ -109,7 +109,7 @@ fn resolve(
     if catalogue.is_none()
         && let Some(local) = remains.listed_copy(name)?
     {
-        return Ok((local, Vec::new()));
+        return Ok((local.uuid_if_first(), Vec::new()));
     }
     if let Ok(database) = name.parse() {
         return Ok((database, Vec::new()));
@@ -141,7 +141,10 @@ fn owner(
             .verify(catalogue.bookmark_key(), uuid)
             .map(|_| uuid)
     };
-    let before = |uuid: &DatabaseId| Some(moves.uuid_of(catalogue.former(*uuid).next()?.uuid));
+    let before = |uuid: &DatabaseId| {
+        let former = catalogue.former(LocalId::first(*uuid)).next()?;
+        Some(moves.uuid_of(former.id))
+    };
     let former = std::iter::successors(before(&database), before);
     let mut former = former.take(catalogue.undeleted().count()).map(verify);
     Ok(verify(database).or_else(|error| former.find_map(Result::ok).ok_or(error))?)

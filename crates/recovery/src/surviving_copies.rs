@@ -14,7 +14,7 @@ use anyhow::{Context as _, bail, ensure};
 use tidemark_consensus::Replay;
 use tidemark_engine::{Control, Database, Prepared, genesis_position};
 use tidemark_protocol::catalogue::{CatalogueReading, Deletion, DeletionReader};
-use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, Epoch, Position, Seq};
+use tidemark_protocol::{Catalogue, CatalogueReader, Epoch, LocalId, Position, Seq};
 
 use super::evidence::{Age, Evidence, Goal, Logs, age};
 use super::rebuild::{self, Proved};
@@ -51,7 +51,7 @@ pub(crate) struct Found<'s> {
     pub(super) is_certain: bool,
     pub(super) evidence: Evidence<'s>,
     /// For the catalogue, these are the databases that it records as recently created, edited or deleted.
-    pub(super) changed: HashSet<DatabaseId>,
+    pub(super) changed: HashSet<LocalId>,
     /// For the catalogue, these are its records of deleted databases and of the copies that moves have left.
     pub(super) deletions: Vec<Deletion>,
 }
@@ -177,7 +177,7 @@ impl<'s> Remains<'s> {
         std::fs::create_dir(&directory)
             .with_context(|| format!("make '{}'", directory.display()))?;
         let file = Prepared::path_in(&directory);
-        let mut found = self.find(DatabaseId::CATALOGUE, goal, Some(&file))?;
+        let mut found = self.find(LocalId::CATALOGUE, goal, Some(&file))?;
         if found.proved.position.seq == Seq::ZERO {
             return Ok((found, None));
         }
@@ -188,7 +188,7 @@ impl<'s> Remains<'s> {
     /// Finds the state of a database. A branch of which no source has a whole state begins at its origin.
     pub(crate) fn state(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         catalogue: Option<&Catalogue>,
         goal: Goal,
         file: Option<&Path>,
@@ -225,7 +225,7 @@ impl<'s> Remains<'s> {
     /// Fetches the histories of one backup after the other, the newest first, until the state is proved.
     fn find(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         goal: Goal,
         file: Option<&Path>,
     ) -> anyhow::Result<Found<'_>> {
@@ -263,7 +263,7 @@ impl<'s> Remains<'s> {
         }
     }
 
-    fn evidence(&self, database: DatabaseId, goal: Goal) -> anyhow::Result<Evidence<'_>> {
+    fn evidence(&self, database: LocalId, goal: Goal) -> anyhow::Result<Evidence<'_>> {
         let mut evidence = Evidence::gather(database, &self.sources, &self.logs)?;
         for (source, history) in &evidence.histories {
             let torn = history.torn_end.iter().map(|end| &end.text);
@@ -320,7 +320,7 @@ fn choose<'s>(sources: &'s [Source], options: &Options) -> anyhow::Result<Vec<&'
 }
 
 /// Makes the file at [`Prepared::path_in`] the durable content of the database in `directory`.
-pub(super) fn install(directory: &Path, database: DatabaseId, at: Position) -> anyhow::Result<()> {
+pub(super) fn install(directory: &Path, database: LocalId, at: Position) -> anyhow::Result<()> {
     File::open(Prepared::path_in(directory))?.sync_all()?;
     Prepared::verified(directory, database, at)?.install()?;
     Ok(())
@@ -328,9 +328,9 @@ pub(super) fn install(directory: &Path, database: DatabaseId, at: Position) -> a
 
 /// Also fills the fields of `found` that only a catalogue has.
 fn read_catalogue(directory: &Path, found: &mut Found<'_>) -> anyhow::Result<Catalogue> {
-    install(directory, DatabaseId::CATALOGUE, found.proved.position)?;
+    install(directory, LocalId::CATALOGUE, found.proved.position)?;
     let options = tidemark_engine::Options::default();
-    let opened = Database::open(directory, DatabaseId::CATALOGUE, &options)?;
+    let opened = Database::open(directory, LocalId::CATALOGUE, &options)?;
     let mut reader = CatalogueReader::default();
     let control = Control::until(Instant::now() + CATALOGUE_WAIT);
     let statements = reader.statements();

@@ -15,7 +15,7 @@ use std::collections::HashSet;
 use tidemark_engine::{Control, Database, genesis_position};
 use tidemark_history::history_is_of_deleted;
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
-use tidemark_protocol::{Catalogue, DatabaseId, Position, Seq, Statement, ValueRef};
+use tidemark_protocol::{Catalogue, LocalId, Position, Seq, Statement, ValueRef};
 
 use super::evidence::{Evidence, Goal, age, text};
 use super::losses::{is_abandoned, was_restored};
@@ -35,7 +35,7 @@ impl Remains<'_> {
     /// `listing` is the search that found `catalogue`. `None`: leaving the database out loses nothing.
     pub(super) fn unlisted(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         listing: &Found<'_>,
         catalogue: &Catalogue,
     ) -> anyhow::Result<Option<Unlisted>> {
@@ -116,7 +116,7 @@ pub(super) fn changed(
     file: &Database,
     catalogue: &Catalogue,
     control: &Control,
-) -> anyhow::Result<HashSet<DatabaseId>> {
+) -> anyhow::Result<HashSet<LocalId>> {
     let mut uuids = Uuids::default();
     if catalogue.changes().is_some() {
         let statement = Statement {
@@ -130,7 +130,7 @@ pub(super) fn changed(
 
 /// Keeps the UUIDs of an answer.
 #[derive(Default)]
-struct Uuids(HashSet<DatabaseId>);
+struct Uuids(HashSet<LocalId>);
 
 impl ResultSink for Uuids {
     fn begin_statement(&mut self) {}
@@ -141,7 +141,7 @@ impl ResultSink for Uuids {
     fn cell(&mut self, _index: usize, value: ValueRef<'_>) {
         if let ValueRef::Text(uuid) = value {
             self.0
-                .extend(String::from_utf8_lossy(uuid).parse::<DatabaseId>().ok());
+                .extend(String::from_utf8_lossy(uuid).parse::<LocalId>().ok());
         }
     }
     fn end_row(&mut self) -> Result<(), AnswerLimit> {

@@ -24,7 +24,7 @@ use anyhow::{Context as _, bail};
 use tidemark_client::{ClientBuilder, NodeStatus, Role};
 use tidemark_consensus::VoterFiles;
 use tidemark_engine::{Depth, Finding, Inspection, Severity};
-use tidemark_protocol::{DatabaseId, NodeId, Position, Seq};
+use tidemark_protocol::{DatabaseId, LocalId, NodeId, Position, Seq};
 use tidemark_server::{Identity, IdleDirectory};
 use tokio::time::timeout;
 
@@ -64,7 +64,7 @@ pub struct Inspected {
     pub voter: Option<VoterFiles>,
     /// The findings in the files that only a replica has.
     findings: Vec<Finding>,
-    pub databases: BTreeMap<DatabaseId, Inspection>,
+    pub databases: BTreeMap<LocalId, Inspection>,
     /// What the folders are whose names no client knows.
     pub local_ids: Vec<String>,
 }
@@ -112,7 +112,7 @@ impl Inspected {
     }
 
     /// Databases with a finding that is worse than a kill.
-    fn damaged(&self) -> impl Iterator<Item = (DatabaseId, &Inspection)> {
+    fn damaged(&self) -> impl Iterator<Item = (LocalId, &Inspection)> {
         let all = self.databases.iter().map(|(id, seen)| (*id, seen));
         all.filter(|(_, seen)| {
             let mut findings = seen.findings.iter();
@@ -137,7 +137,7 @@ fn inspect(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result
     };
     for entry in entries.with_context(|| Unread(format!("'{}' was not listed", root.display())))? {
         let name = entry.file_name();
-        let Some(Ok(id)) = name.to_str().map(str::parse::<DatabaseId>) else {
+        let Some(Ok(id)) = name.to_str().map(str::parse::<LocalId>) else {
             continue; // what a deletion left
         };
         let path = entry.path();
@@ -150,7 +150,7 @@ fn inspect(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result
         }
         databases.insert(id, seen);
     }
-    let catalogue = databases.get(&DatabaseId::CATALOGUE);
+    let catalogue = databases.get(&LocalId::CATALOGUE);
     let sound = catalogue.filter(|it| {
         it.findings
             .iter()
@@ -279,7 +279,7 @@ fn later(one: Option<Position>, other: Option<Position>) -> Option<Position> {
 /// Another voter that has a sound copy, no older than `least`: its base URL.
 async fn holder(
     voter: &VoterFiles,
-    id: DatabaseId,
+    id: LocalId,
     least: Option<Position>,
     connect: Connect<'_>,
 ) -> anyhow::Result<String> {
@@ -306,14 +306,16 @@ async fn holder(
 async fn has(
     node: NodeId,
     url: &str,
-    id: DatabaseId,
+    id: LocalId,
     least: Option<Position>,
     connect: Connect<'_>,
 ) -> anyhow::Result<()> {
     let client = connect(url).deadline(PEER_WAIT).build()?;
     let status = timeout(STATUS_WAIT, client.node_status()).await;
     is_voter(&status.context("no answer")??, node)?;
-    let found = client.verify_database(&name_to_ask(id)).await?;
+    let found = client
+        .verify_database(&name_to_ask(id.uuid_if_first()))
+        .await?;
     if !found.intact {
         bail!(
             "its copy is at {} and has checksum {}",
@@ -393,7 +395,7 @@ mod tests {
     #[test]
     fn a_copy_is_set_aside_once_and_nothing_is_written_over() {
         let directory = tempfile::tempdir().expect("a directory");
-        let copy = directory.path().join(DatabaseId::CATALOGUE.to_string());
+        let copy = directory.path().join(LocalId::CATALOGUE.to_string());
         std::fs::create_dir(&copy).expect("made");
         std::fs::write(copy.join("main.db"), "content").expect("written");
         let aside = set_aside(&copy).expect("set aside");

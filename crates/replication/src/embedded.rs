@@ -30,7 +30,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidemark_engine::LOCK_PAGE;
 use tidemark_protocol::embedded::{Generations, Wanted};
-use tidemark_protocol::{DatabaseId, PageNo, Position, Term};
+use tidemark_protocol::{LocalId, PageNo, Position, Term};
 use tokio::sync::Semaphore;
 
 /// A generation ends when it has more frames than this and more than the database has pages. SQLite would checkpoint at about this
@@ -48,7 +48,7 @@ const COPIES_MAX: usize = 4;
 /// The page logs of all databases.
 #[derive(Debug)]
 pub struct EmbeddedReplicas {
-    logs: Mutex<HashMap<DatabaseId, Arc<tokio::sync::Mutex<Option<PageLog>>>>>,
+    logs: Mutex<HashMap<LocalId, Arc<tokio::sync::Mutex<Option<PageLog>>>>>,
     /// A request that may get all pages holds a permit.
     pub copies: Semaphore,
 }
@@ -66,8 +66,8 @@ impl EmbeddedReplicas {
     /// Returns the slot for a database's log. Drops the logs of databases that are no longer `listed`.
     pub fn page_log(
         &self,
-        database: DatabaseId,
-        listed: impl Fn(DatabaseId) -> bool,
+        database: LocalId,
+        listed: impl Fn(LocalId) -> bool,
     ) -> Arc<tokio::sync::Mutex<Option<PageLog>>> {
         let mut logs = self.logs.lock();
         if !logs.contains_key(&database) {
@@ -138,7 +138,7 @@ impl PageLog {
     /// state, if they are known.
     pub fn begin(
         (first, known): (u32, Option<Generations>),
-        database: DatabaseId,
+        database: LocalId,
         term: Term,
         (at, pages): (Position, u32),
         since: Option<BTreeSet<PageNo>>,

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tidemark_protocol::node::{DatabaseReplica, ReplicaStatus};
-use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Transaction};
+use tidemark_protocol::{LocalId, NodeId, Position, Region, Transaction};
 use tokio::time::Instant;
 
 use crate::source::Withheld;
@@ -43,11 +43,11 @@ pub struct Feed {
 
 #[derive(Debug, Default)]
 struct Recent {
-    databases: HashMap<DatabaseId, Tail>,
+    databases: HashMap<LocalId, Tail>,
     /// The database of each transaction that is not spared, oldest first.
-    order: VecDeque<DatabaseId>,
+    order: VecDeque<LocalId>,
     bytes: usize,
-    held: BTreeMap<DatabaseId, Held>,
+    held: BTreeMap<LocalId, Held>,
     /// The sum of the newest sequence numbers of all databases.
     commits: u64,
 }
@@ -62,7 +62,7 @@ struct Held {
 
 /// Spares the transactions of a database until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Hold(Arc<Feed>, DatabaseId);
+pub(crate) struct Hold(Arc<Feed>, LocalId);
 
 impl Drop for Hold {
     fn drop(&mut self) {
@@ -104,7 +104,7 @@ impl Feed {
     }
 
     /// Records the position of a database that was just opened.
-    pub fn begin(&self, database: DatabaseId, newest: Position) {
+    pub fn begin(&self, database: LocalId, newest: Position) {
         let mut recent = self.recent.lock();
         if recent
             .databases
@@ -118,7 +118,7 @@ impl Feed {
     }
 
     /// Records a state that no transaction leads to, and wakes the subscribers. They need an image.
-    pub fn skip_to(&self, database: DatabaseId, newest: Position) {
+    pub fn skip_to(&self, database: LocalId, newest: Position) {
         self.begin(database, newest);
         for subscriber in self.subscribers() {
             subscriber.mark(database);
@@ -161,13 +161,13 @@ impl Feed {
         }
     }
 
-    pub(crate) fn hold(self: &Arc<Self>, database: DatabaseId) -> Hold {
+    pub(crate) fn hold(self: &Arc<Self>, database: LocalId) -> Hold {
         self.recent.lock().held.entry(database).or_default().holds += 1;
         Hold(Arc::clone(self), database)
     }
 
     /// Returns what follows `position`: at least one transaction, and otherwise at most `bytes_max`.
-    pub fn after(&self, database: DatabaseId, position: Position, bytes_max: usize) -> After {
+    pub fn after(&self, database: LocalId, position: Position, bytes_max: usize) -> After {
         let recent = self.recent.lock();
         let Some(tail) = recent.databases.get(&database) else {
             return After::Gap;
@@ -194,7 +194,7 @@ impl Feed {
     }
 
     /// Whether a database went through a state, as far as the transactions in memory tell.
-    pub fn lineage(&self, database: DatabaseId, state: Position) -> Lineage {
+    pub fn lineage(&self, database: LocalId, state: Position) -> Lineage {
         let recent = self.recent.lock();
         let Some(tail) = recent.databases.get(&database) else {
             return Lineage::Unknown;
@@ -214,7 +214,7 @@ impl Feed {
     }
 
     /// Returns the newest position of a database, if it is known.
-    pub fn newest(&self, database: DatabaseId) -> Option<Position> {
+    pub fn newest(&self, database: LocalId) -> Option<Position> {
         self.recent
             .lock()
             .databases
@@ -228,7 +228,7 @@ impl Feed {
     }
 
     /// Forgets a deleted database.
-    pub fn forget(&self, database: DatabaseId) {
+    pub fn forget(&self, database: LocalId) {
         self.recent.lock().forget(database);
     }
 
@@ -253,12 +253,12 @@ impl Feed {
     }
 
     /// Tells the subscribers of a database that it was deleted.
-    pub fn announce_deletion(&self, database: DatabaseId) {
+    pub fn announce_deletion(&self, database: LocalId) {
         self.withhold(database, Withheld::Dropped);
     }
 
     /// Ends all subscriptions to a database. Each subscriber hears of it before the answer to any probe that is confirmed later.
-    pub fn withhold(&self, database: DatabaseId, why: Withheld) {
+    pub fn withhold(&self, database: LocalId, why: Withheld) {
         for subscriber in self.subscribers() {
             subscriber.withhold(database, why);
         }
@@ -286,7 +286,7 @@ impl Feed {
     }
 
     /// Returns the status of each replica that follows this database, which is at `newest`.
-    pub fn replicas_of(&self, database: DatabaseId, newest: Position) -> Vec<DatabaseReplica> {
+    pub fn replicas_of(&self, database: LocalId, newest: Position) -> Vec<DatabaseReplica> {
         let now = Instant::now();
         let all = self.subscribers();
         let replicas = all
@@ -326,7 +326,7 @@ impl Recent {
     }
 
     /// Drops the oldest spared transaction of a database. Returns false if it has none.
-    fn drop_spared(&mut self, database: DatabaseId) -> bool {
+    fn drop_spared(&mut self, database: LocalId) -> bool {
         let Some(held) = self.held.get_mut(&database).filter(|held| held.spared > 0) else {
             return false;
         };
@@ -337,7 +337,7 @@ impl Recent {
         true
     }
 
-    fn forget(&mut self, database: DatabaseId) {
+    fn forget(&mut self, database: LocalId) {
         while self.drop_spared(database) {}
         if let Some(tail) = self.databases.remove(&database) {
             self.commits -= tail.newest.seq.0;
@@ -366,7 +366,7 @@ pub(crate) mod tests {
         }
     }
 
-    pub(crate) fn transaction(database: DatabaseId, base: u64, pages: u32) -> Transaction {
+    pub(crate) fn transaction(database: LocalId, base: u64, pages: u32) -> Transaction {
         let mut builder = TransactionBuilder::new();
         for page in 1..=pages {
             builder.push(PageNo(page), &[0; PAGE_SIZE]);
@@ -384,8 +384,8 @@ pub(crate) mod tests {
 
     #[test]
     fn position_inside_the_run_is_continued_and_outside_is_a_gap() {
-        let a = DatabaseId::from_bytes([1; 16]);
-        let b = DatabaseId::from_bytes([2; 16]);
+        let a = LocalId::from_bytes([1; 16]);
+        let b = LocalId::from_bytes([2; 16]);
         let one = transaction(a, 0, 1).encoded().len();
         let feed = Feed::new(one * 4);
         feed.begin(a, at(0));
@@ -429,7 +429,7 @@ pub(crate) mod tests {
 
     #[test]
     fn no_other_database_pushes_out_what_is_held_and_holds_have_a_bound() {
-        let [quiet, busy] = [1, 2].map(|byte| DatabaseId::from_bytes([byte; 16]));
+        let [quiet, busy] = [1, 2].map(|byte| LocalId::from_bytes([byte; 16]));
         let one = transaction(quiet, 0, 1).encoded().len();
         let feed = Arc::new(Feed::new(one * 4));
         let has = |database, seq| feed.after(database, at(seq), one) != After::Gap;
@@ -449,8 +449,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_transaction_beyond_the_bound_is_a_gap_and_pushes_nothing_out() {
-        let a = DatabaseId::from_bytes([1; 16]);
-        let b = DatabaseId::from_bytes([2; 16]);
+        let a = LocalId::from_bytes([1; 16]);
+        let b = LocalId::from_bytes([2; 16]);
         let feed = Feed::new(transaction(a, 0, 1).encoded().len());
         feed.push(transaction(a, 0, 1));
         feed.push(transaction(b, 0, 2));

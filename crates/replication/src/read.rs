@@ -31,7 +31,7 @@ use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::trace::TARGET;
 use tidemark_protocol::{
-    Bookmark, BookmarkError, Catalogue, DatabaseId, Delivered, Execute, Failure, Freshness, OnMiss,
+    Bookmark, BookmarkError, Catalogue, Delivered, Execute, Failure, Freshness, LocalId, OnMiss,
     Position, ReadContract, Rules, Why,
 };
 use tracing::field::{self, Empty};
@@ -76,6 +76,8 @@ pub struct Ready<T> {
 pub trait LocalCopy {
     /// Keeps the database open while statements run on it.
     type Open: Borrow<Database> + Send + Sync + 'static;
+
+    fn id(&self) -> LocalId;
 
     /// Decides on a request whose bookmark does not verify.
     fn bad_bookmark(request: &Execute, bookmark: Bookmark, error: BookmarkError) -> Declined;
@@ -142,7 +144,7 @@ pub async fn by_bookmark<C: LocalCopy>(
     copy.check(request, position).await?;
     Ok(answer(
         catalogue,
-        request.database,
+        copy.id(),
         position,
         rendered,
         ready.delivered,
@@ -184,7 +186,7 @@ pub fn needs_history(
     request: &Execute,
     wanted: Position,
 ) -> Result<bool, Failure> {
-    let is_unproved = catalogue.check_kept(request.database, wanted)?.is_some();
+    let is_unproved = catalogue.check_kept(copy.id(), wanted)?.is_some();
     Ok(is_unproved && (request.on_miss != OnMiss::Stale || copy.has_leader()))
 }
 
@@ -211,11 +213,11 @@ pub fn compare(copy: Position, seen: Position) -> Comparison {
 }
 
 /// Returns the span around a wait. The caller records in its field `met` whether the wait succeeded.
-pub fn wait_span(request: &Execute, wanted: Option<Position>) -> Span {
+pub fn wait_span(database: LocalId, request: &Execute, wanted: Option<Position>) -> Span {
     debug_span!(
         target: TARGET,
         "wait",
-        db = %request.database,
+        db = %database,
         request = request.request.map(field::display),
         wanted = wanted.map(field::display),
         met = Empty,
@@ -226,14 +228,14 @@ pub fn wait_span(request: &Execute, wanted: Option<Position>) -> Span {
 #[inline]
 pub fn answer(
     catalogue: &Catalogue,
-    database: DatabaseId,
+    database: LocalId,
     position: Position,
     rendered: Rendered,
     delivered: Delivered,
 ) -> Answer {
     Answer {
         results: rendered.results,
-        bookmark: Bookmark::issue(catalogue.bookmark_key(), database, position),
+        bookmark: Bookmark::issue_local(catalogue.bookmark_key(), database, position),
         repeated: false,
         tally: rendered.tally,
         connection: rendered.connection,

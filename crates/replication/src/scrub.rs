@@ -22,7 +22,7 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use tidemark_engine::{Database, EngineError, SMALL_BYTES_MAX, Stored, genesis_position};
 use tidemark_host::{Threads, on_thread};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, with_causes};
+use tidemark_protocol::{LocalId, PAGE_SIZE, Position, with_causes};
 use tokio::time::{Instant, sleep};
 
 /// How often each copy is read, by default.
@@ -44,16 +44,16 @@ pub trait Copies: Send + Sync {
     /// Keeps a copy's files open.
     type Open: Deref<Target: Borrow<Database>> + Send + 'static;
 
-    fn list(&self) -> Vec<DatabaseId>;
+    fn list(&self) -> Vec<LocalId>;
 
     /// The directory and position of a copy that sleeps.
-    fn asleep(&self, database: DatabaseId) -> Option<(PathBuf, Position)>;
+    fn asleep(&self, database: LocalId) -> Option<(PathBuf, Position)>;
 
     /// Returns a copy unless it cannot be read now. It wakes one that sleeps, but does not keep an open one awake.
-    fn open(&self, database: DatabaseId) -> impl Future<Output = Option<Self::Open>> + Send;
+    fn open(&self, database: LocalId) -> impl Future<Output = Option<Self::Open>> + Send;
 
     /// Reports that a copy is damaged or cannot be read, for a node that does not look for that itself.
-    fn report_failure(&self, _database: DatabaseId) {}
+    fn report_failure(&self, _database: LocalId) {}
 
     /// Reports when the least recently checked copy was checked, or first seen.
     fn report_oldest(&self, _checked: Instant) {}
@@ -77,13 +77,13 @@ pub struct Scrub {
 }
 
 /// A copy, and how many of its pages were read.
-type Place = (DatabaseId, u32);
+type Place = (LocalId, u32);
 
 struct Task<C> {
     scrub: Scrub,
     copies: C,
     /// When each copy was last found intact or first seen, and when it is due.
-    times: BTreeMap<DatabaseId, (Instant, Instant)>,
+    times: BTreeMap<LocalId, (Instant, Instant)>,
     saved_at: Instant,
 }
 
@@ -119,7 +119,7 @@ impl<C: Copies> Task<C> {
     async fn run_round(&mut self, resumed: Option<Place>) {
         let round_began = Instant::now();
         self.saved_at = round_began;
-        let (first, skipped) = resumed.unwrap_or((DatabaseId::CATALOGUE, 0));
+        let (first, skipped) = resumed.unwrap_or((LocalId::CATALOGUE, 0));
         let all = self
             .times
             .iter()
@@ -146,7 +146,7 @@ impl<C: Copies> Task<C> {
     }
 
     /// Returns whether the copy was read to its end, and is intact.
-    async fn check(&mut self, database: DatabaseId, mut done: u32) -> bool {
+    async fn check(&mut self, database: LocalId, mut done: u32) -> bool {
         let asleep = self.copies.asleep(database);
         let mut differs = false;
         if let Some((directory, position)) = asleep.clone() {
@@ -226,7 +226,7 @@ fn read_place(path: &Path) -> Option<Place> {
 }
 
 /// Reads a closed copy unless it is large. Returns its number of pages, and whether they are at `position`.
-fn check_small(directory: &Path, database: DatabaseId, position: Position) -> Option<(u32, bool)> {
+fn check_small(directory: &Path, database: LocalId, position: Position) -> Option<(u32, bool)> {
     let bytes = Stored::bytes(directory);
     if bytes > SMALL_BYTES_MAX {
         return None;
@@ -274,15 +274,15 @@ mod tests {
     impl Copies for &Twins {
         type Open = Arc<Database>;
 
-        fn list(&self) -> Vec<DatabaseId> {
-            [[2; 16], [1; 16]].map(DatabaseId::from_bytes).to_vec()
+        fn list(&self) -> Vec<LocalId> {
+            [[2; 16], [1; 16]].map(LocalId::from_bytes).to_vec()
         }
 
-        fn asleep(&self, _: DatabaseId) -> Option<(PathBuf, Position)> {
+        fn asleep(&self, _: LocalId) -> Option<(PathBuf, Position)> {
             None
         }
 
-        async fn open(&self, database: DatabaseId) -> Option<Self::Open> {
+        async fn open(&self, database: LocalId) -> Option<Self::Open> {
             self.1.lock().push(database.to_bytes()[0]);
             Some(Arc::clone(&self.0))
         }
@@ -291,7 +291,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn round_keeps_its_rate_and_continues_after_a_restart() {
         let home = tempfile::tempdir().unwrap();
-        let (path, id) = (home.path().join("database"), DatabaseId::CATALOGUE);
+        let (path, id) = (home.path().join("database"), LocalId::CATALOGUE);
         let open = || Database::open(&path, id, &Options::default()).unwrap();
         let mut image = [0; PAGE_SIZE];
         open().owner.page(PageNo(1), &mut image).unwrap();

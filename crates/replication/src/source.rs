@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use tidemark_engine::Database;
-use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Term};
+use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tokio::sync::watch;
 
 /// A node that replicas can follow. It pushes its committed transactions into a [`Feed`](crate::Feed).
@@ -27,23 +27,23 @@ pub trait Source: Debug + Send + Sync {
     /// [`Feed::withhold`](crate::Feed::withhold) before it confirms anything more.
     fn follow(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         position: Option<Position>,
         region: &Region,
     ) -> Result<(), Withheld>;
 
     /// Notes that the replica wants no more of the database.
-    fn unfollow(&self, _database: DatabaseId) {}
+    fn unfollow(&self, _database: LocalId) {}
 
     /// Opens this node's copy of the database, so that the caller can take a snapshot.
-    async fn open(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>>;
+    async fn open(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>>;
 
     /// Looks up in the history whether the database went through `state`. Returns `None` if the history cannot tell.
     ///
     /// For a state from before a restore, `end` is the state that the restore brought back.
     async fn went_through(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         state: Position,
         end: Option<Position>,
     ) -> Option<bool>;

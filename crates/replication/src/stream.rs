@@ -34,7 +34,7 @@ use tidemark_protocol::node::ReplicaStatus;
 use tidemark_protocol::transaction::{
     POSITION_BYTES, TRANSACTION_BYTES_MAX, Transaction, get_position, put_position,
 };
-use tidemark_protocol::{DatabaseId, NodeId, PageNo, Position, Region, Term};
+use tidemark_protocol::{LocalId, NodeId, PageNo, Position, Region, Term};
 
 use self::pages::ENTRY_BYTES;
 
@@ -85,15 +85,15 @@ pub enum ReplicaMessage {
     },
     /// The replica asks for the transactions of a database.
     Follow {
-        database: DatabaseId,
+        database: LocalId,
         /// The state of its copy. With `None` it needs an image.
         position: Option<Position>,
     },
     /// The replica wants no more of this database.
-    Unfollow { database: DatabaseId },
+    Unfollow { database: LocalId },
     /// The replica sends the hashes of its pages, in order. A large database takes several messages.
     Hashes {
-        database: DatabaseId,
+        database: LocalId,
         /// Page number of the first hash.
         first: PageNo,
         /// Whether these are the last.
@@ -104,7 +104,7 @@ pub enum ReplicaMessage {
     /// The replica reports the states that its readers see.
     Applied {
         /// There is one for each database that has changed.
-        confirmations: Vec<(DatabaseId, Position)>,
+        confirmations: Vec<(LocalId, Position)>,
     },
     /// The replica answers a heartbeat.
     Echo { stamp: u64 },
@@ -135,23 +135,23 @@ pub enum SourceMessage {
         transaction: Transaction,
     },
     /// The source cannot continue the replica's copy, and asks for the hashes of its pages.
-    NeedHashes { database: DatabaseId },
+    NeedHashes { database: LocalId },
     /// An image begins.
     ImageBegin {
-        database: DatabaseId,
+        database: LocalId,
         term: Term,
         position: Position,
         /// The number of pages that the state has.
         page_count: u32,
     },
     /// The source sends pages of the image that differ from the replica's hashes, in ascending order.
-    Pages { database: DatabaseId, pages: Pages },
+    Pages { database: LocalId, pages: Pages },
     /// The image is complete. The pages that were not sent are those of the replica's copy.
-    ImageEnd { database: DatabaseId },
+    ImageEnd { database: LocalId },
     /// The source sends no more of the database: it was deleted or moved, or this replica may not have it.
-    Dropped { database: DatabaseId },
+    Dropped { database: LocalId },
     /// A parent sends nothing of the database until the child asks again: its own copy is incomplete, or behind the child's.
-    NotYet { database: DatabaseId },
+    NotYet { database: LocalId },
     /// The source is alive.
     Heartbeat {
         /// It is the source's own clock, and is opaque to the replica.
@@ -637,11 +637,11 @@ fn elements(from: &Bytes, bytes_each: usize, max: usize) -> Result<usize, Stream
     Ok(got)
 }
 
-fn get_database(from: &mut Bytes) -> Result<DatabaseId, StreamError> {
+fn get_database(from: &mut Bytes) -> Result<LocalId, StreamError> {
     want(from, 16)?;
     let mut database = [0; 16];
     from.copy_to_slice(&mut database);
-    Ok(DatabaseId::from_bytes(database))
+    Ok(LocalId::from_bytes(database))
 }
 
 /// The voters fill the rest of the message.

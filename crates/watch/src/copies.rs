@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use tidemark_engine::{Database, Listeners};
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, DatabaseId, Delivered, Execute, Executed, Failure, Freshness, OnMiss,
-    Position, ReadContract, Rights, Rules, Statement, Why,
+    Bookmark, BookmarkKey, DatabaseId, Delivered, Execute, Executed, Failure, Freshness, LocalId,
+    OnMiss, Position, ReadContract, Rights, Rules, Statement, Why,
 };
 
 /// A node's copies of databases. Its methods take UUIDs.
@@ -35,7 +35,7 @@ pub trait Copies: Send + Sync + 'static {
 #[derive(Clone, Debug)]
 pub struct CopyInfo {
     /// The local id. It changes when the database moves.
-    pub id: DatabaseId,
+    pub id: LocalId,
     pub key: BookmarkKey,
     /// The state that readers see. It is `None` while the copy is damaged, or a branch that lacks its first state.
     pub position: Option<Position>,
@@ -48,7 +48,7 @@ pub struct CopyInfo {
 
 impl CopyInfo {
     pub fn bookmark(&self, position: Position) -> Bookmark {
-        Bookmark::issue(&self.key, self.id, position)
+        Bookmark::issue_local(&self.key, self.id, position)
     }
 
     /// Returns the copy's position, if that plainly meets the contract.
@@ -57,7 +57,7 @@ impl CopyInfo {
         let is_met = match contract.read {
             ReadContract::FirstUnconstrained => true,
             ReadContract::Bookmark(bookmark) => {
-                let seen = bookmark.verify(&self.key, self.id).ok()?;
+                let seen = bookmark.verify_local(&self.key, self.id).ok()?;
                 seen == position || (seen.epoch == position.epoch && seen.seq < position.seq)
             }
             ReadContract::Primary | ReadContract::FirstPrimary => false,

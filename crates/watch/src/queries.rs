@@ -35,7 +35,7 @@ use prometheus_client::registry::Registry;
 use tidemark_host::Threads;
 use tidemark_protocol::live::{QuerySource, Read, ReadOutcome, Subscription};
 use tidemark_protocol::render::ValueForm;
-use tidemark_protocol::{DatabaseId, Failure, Seq, Why};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Seq, Why};
 use tokio::sync::Semaphore;
 
 use self::database::WatchedDatabase;
@@ -120,7 +120,7 @@ struct Shared {
     /// It is fair, so rounds take turns.
     turns: Semaphore,
     /// The key is the local id.
-    databases: RwLock<BTreeMap<DatabaseId, Arc<WatchedDatabase>>>,
+    databases: RwLock<BTreeMap<LocalId, Arc<WatchedDatabase>>>,
     heartbeats: Heartbeats,
 }
 

@@ -13,8 +13,8 @@ use tidemark_engine::{
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::{Discard, RowCollector};
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, DatabaseId, Execute, Executed, Failure, FailureKind, PAGE_SIZE, PageNo,
-    Position, ReadContract, Seq, Statement, Transaction, Value, Why,
+    Bookmark, BookmarkKey, DatabaseId, Execute, Executed, Failure, FailureKind, LocalId, PAGE_SIZE,
+    PageNo, Position, ReadContract, Seq, Statement, Transaction, Value, Why,
 };
 
 use crate::{Copies, CopyInfo, OpenCopy};
@@ -42,7 +42,7 @@ impl TestNode {
         let node = Self {
             id,
             info: Mutex::new(Some(CopyInfo {
-                id,
+                id: LocalId::first(id),
                 key: KEY,
                 position: None,
                 has_jurisdiction: false,
@@ -91,7 +91,8 @@ impl TestNode {
         while tidemark_engine::is_open(&path) && Instant::now() < late {
             std::thread::yield_now();
         }
-        let opened = slot.insert(Database::open(&path, self.id, &Options::default()).unwrap());
+        let opened = slot
+            .insert(Database::open(&path, LocalId::first(self.id), &Options::default()).unwrap());
         let written = sql
             .iter()
             .filter_map(|sql| write(opened, sql).unwrap())

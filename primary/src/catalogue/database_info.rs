@@ -6,7 +6,7 @@ use tidemark_directory::Listing;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::DatabaseInfo;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Failure, PAGE_SIZE, Region};
+use tidemark_protocol::{Catalogue, CatalogueEntry, Failure, LocalId, PAGE_SIZE, Region};
 
 use super::CatalogueView;
 use super::pending_branch::is_pending;
@@ -38,7 +38,7 @@ pub(crate) fn describe(
 
 impl CatalogueView {
     /// Describes a visible database for nodes that lack this catalogue.
-    pub(crate) async fn listing(&self, database: DatabaseId) -> Result<Listing, Failure> {
+    pub(crate) async fn listing(&self, database: LocalId) -> Result<Listing, Failure> {
         let visible = |catalogue: &Catalogue| {
             let entry = catalogue.get(database).filter(|entry| entry.is_visible());
             entry.cloned().ok_or_else(|| no_database(database))
@@ -54,7 +54,7 @@ impl CatalogueView {
             epoch_ends: catalogue.epoch_ends(database),
             file_size: handle.database().file_size(),
             position: feed.newest(database).unwrap_or_else(|| handle.durable()),
-            catalogue: feed.newest(DatabaseId::CATALOGUE).ok_or_else(not_leading)?,
+            catalogue: feed.newest(LocalId::CATALOGUE).ok_or_else(not_leading)?,
         })
     }
 

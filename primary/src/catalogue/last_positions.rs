@@ -3,7 +3,7 @@
 //! A voter's history may lack a database's last transactions. Once the files are gone, only this table can tell.
 
 use tidemark_engine::{Database, ReadError};
-use tidemark_protocol::{DatabaseId, Position, Statement};
+use tidemark_protocol::{LocalId, Position, Statement};
 
 use super::{integer, read_rows, statement, text};
 
@@ -18,7 +18,7 @@ CREATE TABLE IF NOT EXISTS last_positions(
 
 /// Returns the statements that record a database's position, and forget the deletions before `horizon_ms`.
 pub(crate) fn record(
-    database: DatabaseId,
+    database: LocalId,
     last: Position,
     deleted_ms: u64,
     horizon_ms: u64,
@@ -36,7 +36,7 @@ pub(crate) fn record(
 /// Whether the database is known to have gone beyond `kept`. Blocks.
 pub(crate) fn went_beyond(
     catalogue: &Database,
-    database: DatabaseId,
+    database: LocalId,
     kept: Position,
 ) -> Result<bool, ReadError> {
     let has_row = |query| read_rows(catalogue, query).map(|rows| !rows.is_empty());

@@ -20,7 +20,7 @@ use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading, Deletion, DeletionReader};
 use tidemark_protocol::render::{RowCollector, RowShape, ValueForm};
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Execute, Failure, FailureKind, Freshness, OnMiss, Position,
+    Catalogue, DatabaseId, Execute, Failure, FailureKind, Freshness, LocalId, OnMiss, Position,
     ReadContract, RequestId, Rights, Rules, Seq, Statement, Term, Value,
 };
 use tidemark_replication::Shipper;
@@ -42,9 +42,9 @@ pub(crate) const CATALOGUE_DEADLINE: Duration = Duration::from_secs(10);
 struct Adopted {
     new: Arc<Catalogue>,
     /// The databases that were deleted.
-    gone: Vec<DatabaseId>,
+    gone: Vec<LocalId>,
     /// Databases in this one that may be new.
-    listed: Vec<DatabaseId>,
+    listed: Vec<LocalId>,
 }
 
 #[derive(Debug)]
@@ -98,9 +98,9 @@ impl CatalogueView {
     }
 
     /// Returns the local id for a UUID.
-    pub(crate) fn local(&self, uuid: DatabaseId) -> DatabaseId {
+    pub(crate) fn local(&self, uuid: DatabaseId) -> LocalId {
         let catalogue = self.directory.has_cells().then(|| self.get()).flatten();
-        catalogue.map_or(uuid, |catalogue| catalogue.local(uuid))
+        catalogue.map_or(LocalId::first(uuid), |catalogue| catalogue.local(uuid))
     }
 
     /// Commits statements to the catalogue, as the leader of `term`.
@@ -110,21 +110,21 @@ impl CatalogueView {
         request: Option<RequestId>,
         term: Term,
     ) -> Result<WriteResult, Failure> {
-        self.write_to(DatabaseId::CATALOGUE, statements, request, term)
+        self.write_to(LocalId::CATALOGUE, statements, request, term)
             .await
     }
 
     /// Like [`Self::write`], for any internal database.
     pub(crate) async fn write_to(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         statements: Vec<Statement>,
         request: Option<RequestId>,
         term: Term,
     ) -> Result<WriteResult, Failure> {
         let handle = self.databases.handle(database).await?;
         let request = Execute {
-            database,
+            database: database.uuid_if_first(),
             statements,
             request,
             read: ReadContract::Primary,
@@ -153,7 +153,7 @@ impl CatalogueView {
     /// does nothing before the catalogue's first write.
     pub(crate) async fn refresh(&self) -> Result<(), PrimaryError> {
         let mut read_at = self.refreshing.lock().await;
-        let handle = match self.databases.open(DatabaseId::CATALOGUE).await {
+        let handle = match self.databases.open(LocalId::CATALOGUE).await {
             // The catalogue is read again after the replacement.
             Err(DatabasesError::Replacing { .. }) => return Ok(()),
             opened => opened?,
@@ -187,7 +187,7 @@ impl CatalogueView {
             self.databases.remove(database);
         }
         let mut unlisted = Vec::from_iter(installed);
-        unlisted.retain(|id| *id != DatabaseId::CATALOGUE && new.get(*id).is_none());
+        unlisted.retain(|id| *id != LocalId::CATALOGUE && new.get(*id).is_none());
         unlisted.sort_unstable();
         // A copy that is behind the log may not list them yet. If it is ahead, the history may still lack their last
         // transactions.
@@ -228,7 +228,7 @@ impl CatalogueView {
                 Arc::make_mut(current).apply(&changes);
                 let (listed, gone): (Vec<_>, Vec<_>) =
                     changes.databases().partition(|(_, entry)| entry.is_some());
-                let ids = |of: Vec<(DatabaseId, _)>| of.into_iter().map(|(id, _)| id).collect();
+                let ids = |of: Vec<(LocalId, _)>| of.into_iter().map(|(id, _)| id).collect();
                 Adopted {
                     new: Arc::clone(current),
                     gone: ids(gone),
@@ -261,7 +261,7 @@ impl CatalogueView {
             return Ok(());
         };
         for database in self.databases.on_disk()? {
-            if database != DatabaseId::CATALOGUE && catalogue.get(database).is_none() {
+            if database != LocalId::CATALOGUE && catalogue.get(database).is_none() {
                 self.databases.remove(database);
             }
         }
@@ -315,7 +315,7 @@ pub(crate) fn read_rows(
 /// Reads the recorded deletion of one database, or all of them. Blocks.
 pub(crate) fn read_deletions(
     database: &Database,
-    only: Option<DatabaseId>,
+    only: Option<LocalId>,
 ) -> Result<Vec<Deletion>, PrimaryError> {
     let control = Control::until(std::time::Instant::now() + CATALOGUE_DEADLINE);
     let read = DeletionReader::read(only, |statement, sink| {

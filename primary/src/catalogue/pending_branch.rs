@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_host::Deadline;
-use tidemark_protocol::{Catalogue, DatabaseId, Failure};
+use tidemark_protocol::{Catalogue, Failure, LocalId};
 use tokio::time::{Instant, timeout_at};
 
 use super::CatalogueView;
@@ -24,7 +24,7 @@ impl CatalogueView {
     pub(crate) async fn open_listed(
         &self,
         catalogue: &Catalogue,
-        database: DatabaseId,
+        database: LocalId,
         deadline: Deadline,
     ) -> Result<Arc<DatabaseHandle>, Failure> {
         if catalogue.owned(database).is_none() {
@@ -56,7 +56,7 @@ impl CatalogueView {
             }
             let now = Instant::now();
             if now >= deadline.expires || !self.tracker.serves() {
-                return Err(Failure::unfilled(handle.id()));
+                return Err(Failure::unfilled(handle.id().uuid_if_first()));
             }
             // The next check decides, whether or not this timed out.
             let _ = timeout_at(deadline.expires.min(now + CHECK_EVERY), advanced).await;

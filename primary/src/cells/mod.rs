@@ -11,7 +11,7 @@ use tidemark_cells::{Cluster, ClusterConfig, OwnCell, Voter, Written};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Failure, NodeId, Position, RequestId, Statement, Term, Value,
+    Catalogue, Failure, LocalId, NodeId, Position, RequestId, Statement, Term, Value,
 };
 use tokio::sync::watch;
 
@@ -68,11 +68,7 @@ impl Voter for CatalogueView {
         self.position.subscribe()
     }
 
-    async fn read(
-        &self,
-        database: DatabaseId,
-        query: Statement,
-    ) -> Result<Vec<Vec<Value>>, Failure> {
+    async fn read(&self, database: LocalId, query: Statement) -> Result<Vec<Vec<Value>>, Failure> {
         let handle = self.databases.handle(database).await?;
         let read = move || read_rows(handle.database(), query);
         let rows = self.databases.context.on_sql_thread(read).await?;
@@ -82,12 +78,12 @@ impl Voter for CatalogueView {
     async fn write(
         &self,
         term: Term,
-        database: DatabaseId,
+        database: LocalId,
         statements: Vec<Statement>,
         request: Option<RequestId>,
     ) -> Result<Written, Failure> {
         let written = self.write_to(database, statements, request, term).await?;
-        if database == DatabaseId::CATALOGUE {
+        if database == LocalId::CATALOGUE {
             self.refresh_after_write().await?;
         }
         Ok(Written {

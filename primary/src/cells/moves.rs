@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use tidemark_consensus::{Command, Proposed, TableSnapshot};
 use tidemark_engine::Database;
 use tidemark_moves::{Copies, Held};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Statement, Term, Transaction};
+use tidemark_protocol::{Failure, FailureKind, LocalId, Statement, Term, Transaction};
 use tokio::sync::oneshot;
 
 use crate::catalogue::is_pending;
@@ -23,7 +23,7 @@ pub(crate) struct VoterCopies {
 }
 
 impl VoterCopies {
-    async fn handle(&self, database: DatabaseId) -> Result<Arc<DatabaseHandle>, Failure> {
+    async fn handle(&self, database: LocalId) -> Result<Arc<DatabaseHandle>, Failure> {
         let catalogue = || self.history.catalogue.require();
         catalogue()?
             .get(database)
@@ -31,7 +31,7 @@ impl VoterCopies {
         let handle = self.history.databases.handle(database).await?;
         handle.caught_up().await?;
         match is_pending(&*catalogue()?, &handle) {
-            true => Err(Failure::unfilled(database)),
+            true => Err(Failure::unfilled(database.uuid_if_first())),
             false => Ok(handle),
         }
     }
@@ -39,15 +39,15 @@ impl VoterCopies {
 
 #[async_trait]
 impl Copies for VoterCopies {
-    async fn open(&self, database: DatabaseId) -> Result<Arc<Database>, Failure> {
+    async fn open(&self, database: LocalId) -> Result<Arc<Database>, Failure> {
         Ok(Arc::clone(self.handle(database).await?.database()))
     }
 
-    fn directory(&self, database: DatabaseId) -> PathBuf {
+    fn directory(&self, database: LocalId) -> PathBuf {
         self.history.databases.directory(database)
     }
 
-    async fn requests(&self, database: DatabaseId) -> Result<TableSnapshot, Failure> {
+    async fn requests(&self, database: LocalId) -> Result<TableSnapshot, Failure> {
         let handle = self.handle(database).await?;
         handle
             .with_requests(|table| table.snapshot())
@@ -55,7 +55,7 @@ impl Copies for VoterCopies {
             .ok_or_else(shut_down)
     }
 
-    async fn hold(&self, term: Term, database: DatabaseId) -> Result<Held, Failure> {
+    async fn hold(&self, term: Term, database: LocalId) -> Result<Held, Failure> {
         WriterHold::take(self.handle(database).await?, term).await
     }
 
@@ -88,7 +88,7 @@ impl Copies for VoterCopies {
         self.history.catalogue.refresh_after_write().await
     }
 
-    async fn record_removal(&self, database: DatabaseId) -> Result<Vec<Statement>, Failure> {
+    async fn record_removal(&self, database: LocalId) -> Result<Vec<Statement>, Failure> {
         self.history.record_removal(database).await
     }
 }

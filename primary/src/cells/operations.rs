@@ -7,7 +7,7 @@ use tidemark_cells::OwnDatabases;
 use tidemark_host::Deadline;
 use tidemark_moves::Moves;
 use tidemark_protocol::placement::{MoveAction, MoveStatus};
-use tidemark_protocol::{DatabaseId, Failure, Regions, Statement};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Regions, Statement};
 
 use crate::history::PastStates;
 
@@ -27,7 +27,7 @@ impl OwnDatabases for VoterDatabases {
         self.moves.act(uuid, action, deadline).await
     }
 
-    async fn record_removal(&self, local: DatabaseId) -> Result<Vec<Statement>, Failure> {
+    async fn record_removal(&self, local: LocalId) -> Result<Vec<Statement>, Failure> {
         self.history.record_removal(local).await
     }
 

@@ -12,7 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::contract::LONG_WORK_MAX;
-use tidemark_protocol::{Catalogue, DatabaseId, Failure};
+use tidemark_protocol::{Catalogue, Failure, LocalId};
 use tokio::time::sleep;
 
 use crate::failures::{no_database, not_leading};
@@ -31,7 +31,7 @@ const HAND_OVER_WAIT: Duration = Duration::from_secs(2);
 /// The task that fills one branch, in one term.
 struct Fill<'p> {
     leader: Leader<'p>,
-    branch: DatabaseId,
+    branch: LocalId,
     origin: Origin,
     /// Whether this node has yet to hand over for this branch. It does so once: the origin may be damaged everywhere.
     may_hand_over: bool,
@@ -87,7 +87,7 @@ impl LeaderResources {
         }
     }
 
-    fn pending_branches(&self) -> Vec<(DatabaseId, Origin)> {
+    fn pending_branches(&self) -> Vec<(LocalId, Origin)> {
         let Some(catalogue) = self.catalogue.get() else {
             return Vec::new();
         };
@@ -98,7 +98,7 @@ impl LeaderResources {
     }
 
     /// This is also true while its copy here is being replaced or is damaged.
-    fn lacks_content(&self, branch: DatabaseId) -> bool {
+    fn lacks_content(&self, branch: LocalId) -> bool {
         !self.databases.is_gone(branch) && self.databases.is_empty(branch)
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tidemark_engine::{EngineError, OpenError, RebuildError};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, with_causes};
+use tidemark_protocol::{Failure, FailureKind, LocalId, with_causes};
 
 use crate::failures::no_database;
 
@@ -15,7 +15,7 @@ pub enum DatabasesError {
     /// The engine refused.
     #[error("cannot open database {database}")]
     Open {
-        database: DatabaseId,
+        database: LocalId,
         source: OpenError,
     },
     /// A file operation failed.
@@ -27,23 +27,20 @@ pub enum DatabasesError {
     },
     /// The database was deleted. Its UUID is never used again.
     #[error("database {database} was deleted")]
-    Gone { database: DatabaseId },
+    Gone { database: LocalId },
     /// A peer's copy is replacing the one here.
     #[error("database {database} is being replaced by a peer's copy")]
-    Replacing { database: DatabaseId },
+    Replacing { database: LocalId },
     /// The files of the old copy are still being read.
     #[error("database {database} is still read after {waited:?}")]
-    StillRead {
-        database: DatabaseId,
-        waited: Duration,
-    },
+    StillRead { database: LocalId, waited: Duration },
     /// More was committed here than the peer's copy has.
     #[error("database {database} went on while a peer's copy came in")]
-    WentOn { database: DatabaseId },
+    WentOn { database: LocalId },
     /// The new files could not be put in place.
     #[error("cannot replace database {database}")]
     Replace {
-        database: DatabaseId,
+        database: LocalId,
         source: RebuildError,
     },
     /// An open database failed.

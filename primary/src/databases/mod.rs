@@ -29,7 +29,7 @@ use tidemark_engine::{
 use tidemark_history::Archive;
 use tidemark_host::file_handles::Handles;
 use tidemark_host::{on_thread, poll_until};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, Seq, with_causes};
+use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Seq, with_causes};
 use tidemark_replication::read::{EXPORTS_MAX, export_permit};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
@@ -68,7 +68,7 @@ struct Asleep {
 
 /// Every request looks here. The hash can be fast because clients do not choose the ids. It is fixed, so that every run of
 /// a simulation has the same order.
-type Slots = HashMap<DatabaseId, Slot, foldhash::fast::FixedState>;
+type Slots = HashMap<LocalId, Slot, foldhash::fast::FixedState>;
 
 /// The databases of a node.
 #[derive(Debug)]
@@ -84,17 +84,17 @@ pub(crate) struct Databases {
     /// The number of idle scans so far. Handles record their last use by it.
     scans: AtomicU64,
     /// Databases that were deleted since this process started, or whose removal it finished.
-    gone: RwLock<HashSet<DatabaseId>>,
+    gone: RwLock<HashSet<LocalId>>,
     /// Databases whose files are being replaced.
-    replacing: RwLock<HashSet<DatabaseId>>,
+    replacing: RwLock<HashSet<LocalId>>,
     /// Databases whose new files are being built or put in place.
-    reserved: parking_lot::Mutex<HashSet<DatabaseId>>,
+    reserved: parking_lot::Mutex<HashSet<LocalId>>,
     /// Databases that may have an unfinished image.
-    unfinished: parking_lot::Mutex<BTreeSet<DatabaseId>>,
+    unfinished: parking_lot::Mutex<BTreeSet<LocalId>>,
     /// Databases that were installed from a peer. The next read of the catalogue checks whether they were deleted.
-    installed: parking_lot::Mutex<HashSet<DatabaseId>>,
+    installed: parking_lot::Mutex<HashSet<LocalId>>,
     /// Databases whose files are being removed.
-    removing: parking_lot::Mutex<HashSet<DatabaseId>>,
+    removing: parking_lot::Mutex<HashSet<LocalId>>,
     /// One is held while a database is opened, closed or removed, so the same files are never open twice.
     changing: [Mutex<()>; CHANGING],
     /// The node is stopping and opens no more databases.
@@ -131,7 +131,7 @@ impl Databases {
     }
 
     /// The databases that have files here.
-    pub(crate) fn on_disk(&self) -> Result<Vec<DatabaseId>, DatabasesError> {
+    pub(crate) fn on_disk(&self) -> Result<Vec<LocalId>, DatabasesError> {
         let mut found = Vec::new();
         for entry in std::fs::read_dir(&self.root).map_err(io_error("list", &self.root))? {
             let entry = entry.map_err(io_error("list", &self.root))?;
@@ -146,7 +146,7 @@ impl Databases {
     /// are opened now.
     pub(crate) async fn recover(
         self: &Arc<Self>,
-        durable: &HashMap<DatabaseId, Position>,
+        durable: &HashMap<LocalId, Position>,
     ) -> Result<(), DatabasesError> {
         for database in self.on_disk()? {
             let at = durable.get(&database).copied();
@@ -167,13 +167,13 @@ impl Databases {
     }
 
     /// Registers a database that the catalogue lists. It gets files when they are needed.
-    pub(crate) fn list(&self, database: DatabaseId) {
+    pub(crate) fn list(&self, database: LocalId) {
         if !self.has(database) && !self.is_gone(database) && !self.is_replacing(database) {
             self.register(database, genesis_position());
         }
     }
 
-    fn register(&self, database: DatabaseId, durable: Position) {
+    fn register(&self, database: LocalId, durable: Position) {
         let mut slots = self.slots.write();
         slots.entry(database).or_insert_with(|| {
             self.context.feed.begin(database, durable);
@@ -186,19 +186,19 @@ impl Databases {
     }
 
     /// Whether the database is registered, open or asleep.
-    pub(crate) fn has(&self, database: DatabaseId) -> bool {
+    pub(crate) fn has(&self, database: LocalId) -> bool {
         self.slots.read().contains_key(&database)
     }
 
     /// Returns the handle of an open database. This counts as a use.
-    pub(crate) fn get(&self, database: DatabaseId) -> Option<Arc<DatabaseHandle>> {
+    pub(crate) fn get(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         let handle = self.peek(database)?;
         handle.note_use(self.scans.load(Ordering::Relaxed));
         Some(handle)
     }
 
     /// As [`Databases::get`], without counting as a use.
-    fn peek(&self, database: DatabaseId) -> Option<Arc<DatabaseHandle>> {
+    fn peek(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         match self.slots.read().get(&database)? {
             Slot::Open(handle) => Some(Arc::clone(handle)),
             Slot::Asleep(_) => None,
@@ -206,7 +206,7 @@ impl Databases {
     }
 
     /// The applied position. It is `None` if the database is not here, or its files are damaged.
-    pub(crate) fn position(&self, database: DatabaseId) -> Option<Position> {
+    pub(crate) fn position(&self, database: LocalId) -> Option<Position> {
         match self.slots.read().get(&database)? {
             Slot::Open(handle) => handle.database().position(),
             Slot::Asleep(slot) => Some(slot.durable),
@@ -214,15 +214,12 @@ impl Databases {
     }
 
     /// Whether its files here are not known to hold any transaction.
-    pub(crate) fn is_empty(&self, database: DatabaseId) -> bool {
+    pub(crate) fn is_empty(&self, database: LocalId) -> bool {
         self.position(database).is_none_or(|at| at.seq == Seq::ZERO)
     }
 
     /// Opens a database if it sleeps. Returns `None` if it is not here or cannot be opened now.
-    pub(crate) async fn wake(
-        self: &Arc<Self>,
-        database: DatabaseId,
-    ) -> Option<Arc<DatabaseHandle>> {
+    pub(crate) async fn wake(self: &Arc<Self>, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         if !self.has(database) {
             return None;
         }
@@ -238,9 +235,7 @@ impl Databases {
     }
 
     /// The open databases and the positions of the sleeping ones, at one moment.
-    pub(crate) fn all_and_asleep(
-        &self,
-    ) -> (Vec<Arc<DatabaseHandle>>, HashMap<DatabaseId, Position>) {
+    pub(crate) fn all_and_asleep(&self) -> (Vec<Arc<DatabaseHandle>>, HashMap<LocalId, Position>) {
         let slots = self.slots.read();
         let mut handles = Vec::new();
         let mut asleep = HashMap::new();
@@ -253,7 +248,7 @@ impl Databases {
         (handles, asleep)
     }
 
-    fn changing(&self, database: DatabaseId) -> &Mutex<()> {
+    fn changing(&self, database: LocalId) -> &Mutex<()> {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(database);
         let at = usize::try_from(hash % CHANGING as u64).expect("below CHANGING");
         &self.changing[at]
@@ -262,7 +257,7 @@ impl Databases {
     /// Opens a database, or creates its files. The work continues if the caller is dropped.
     pub(crate) async fn open(
         self: &Arc<Self>,
-        database: DatabaseId,
+        database: LocalId,
     ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
         if let Some(handle) = self.get(database) {
             return Ok(handle);
@@ -274,7 +269,7 @@ impl Databases {
     /// Opens a database for a request. Fails if its copy is damaged.
     pub(crate) async fn handle(
         self: &Arc<Self>,
-        database: DatabaseId,
+        database: LocalId,
     ) -> Result<Arc<DatabaseHandle>, Failure> {
         let handle = match self.get(database) {
             Some(handle) => handle,
@@ -296,7 +291,7 @@ impl Databases {
 
     async fn open_task(
         self: Arc<Self>,
-        database: DatabaseId,
+        database: LocalId,
     ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
         let _changing = self.changing(database).lock().await;
         if let Some(handle) = self.get(database) {
@@ -353,7 +348,7 @@ impl Databases {
     /// Opens the files. The caller holds `changing` or is replacing the database, and publishes the handle.
     async fn open_files(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         proposed: HighestProposed,
     ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
         let directory = self.directory(database);
@@ -382,7 +377,7 @@ impl Databases {
         Ok(handle)
     }
 
-    fn asleep(&self, database: DatabaseId) -> Option<Asleep> {
+    fn asleep(&self, database: LocalId) -> Option<Asleep> {
         match self.slots.read().get(&database)? {
             Slot::Asleep(asleep) => Some(asleep.clone()),
             Slot::Open(_) => None,
@@ -390,16 +385,16 @@ impl Databases {
     }
 
     /// Keeps a deleted database from being opened again.
-    pub(crate) fn mark_gone(&self, database: DatabaseId) {
+    pub(crate) fn mark_gone(&self, database: LocalId) {
         self.gone.write().insert(database);
     }
 
     /// Whether it was deleted, as far as this process knows.
-    pub(crate) fn is_gone(&self, database: DatabaseId) -> bool {
+    pub(crate) fn is_gone(&self, database: LocalId) -> bool {
         self.gone.read().contains(&database)
     }
 
-    pub(crate) fn is_replacing(&self, database: DatabaseId) -> bool {
+    pub(crate) fn is_replacing(&self, database: LocalId) -> bool {
         self.replacing.read().contains(&database)
     }
 
@@ -442,14 +437,14 @@ impl Databases {
     }
 
     /// Where a database's files are.
-    pub(crate) fn directory(&self, database: DatabaseId) -> PathBuf {
+    pub(crate) fn directory(&self, database: LocalId) -> PathBuf {
         self.root.join(database.to_string())
     }
 }
 
 fn open(
     directory: &Path,
-    database: DatabaseId,
+    database: LocalId,
     proposed: HighestProposed,
     options: &Options,
     listeners: &Arc<Listeners>,

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tidemark_consensus::Manifest;
 use tidemark_engine::{genesis_position, is_open};
 use tidemark_host::poll_until;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 use tidemark_protocol::catalogue::{Catalogue, Hidden};
 use tokio::task::JoinHandle;
 
@@ -31,7 +31,7 @@ use super::{Databases, READERS_WAIT, Slot};
 const DELETED: &str = "deleted";
 
 /// Finishes the removals that an earlier process began. Returns their databases.
-pub(super) fn finish_removals(root: &Path) -> Result<HashSet<DatabaseId>, DatabasesError> {
+pub(super) fn finish_removals(root: &Path) -> Result<HashSet<LocalId>, DatabasesError> {
     let mut removed = HashSet::new();
     for entry in std::fs::read_dir(root).map_err(io_error("list", root))? {
         let deleted = entry.map_err(io_error("list", root))?.path();
@@ -42,14 +42,14 @@ pub(super) fn finish_removals(root: &Path) -> Result<HashSet<DatabaseId>, Databa
         remove_directory(&directory)?;
         remove_directory(&deleted)?;
         let name = directory.file_name().and_then(|name| name.to_str());
-        removed.extend(name.and_then(|name| name.parse::<DatabaseId>().ok()));
+        removed.extend(name.and_then(|name| name.parse::<LocalId>().ok()));
     }
     Ok(removed)
 }
 
 impl Databases {
     /// Removes a deleted database. The task of the first call ends when the files are gone.
-    pub(crate) fn remove(self: &Arc<Self>, database: DatabaseId) -> JoinHandle<()> {
+    pub(crate) fn remove(self: &Arc<Self>, database: LocalId) -> JoinHandle<()> {
         tracing::info!(%database, "database deleted");
         self.context.feed.announce_deletion(database);
         self.mark_gone(database);
@@ -89,8 +89,8 @@ impl Databases {
     /// Notes that the log continues after this manifest, and has the catalogue check its databases. Others that have files
     /// here may be younger than the catalogue.
     pub(crate) fn begin_at(&self, manifest: &Manifest) {
-        if let Some(catalogue) = self.peek(DatabaseId::CATALOGUE) {
-            let logged = manifest.positions.get(&DatabaseId::CATALOGUE);
+        if let Some(catalogue) = self.peek(LocalId::CATALOGUE) {
+            let logged = manifest.positions.get(&LocalId::CATALOGUE);
             catalogue.lacks(logged.copied().unwrap_or_else(genesis_position));
         }
         self.note_installed(manifest.positions.keys().copied());
@@ -98,22 +98,22 @@ impl Databases {
 
     /// Has the catalogue check whether these databases were deleted. Each must have been listed by a transaction that the
     /// catalogue's copy has, or was given.
-    pub(crate) fn note_installed(&self, databases: impl IntoIterator<Item = DatabaseId>) {
+    pub(crate) fn note_installed(&self, databases: impl IntoIterator<Item = LocalId>) {
         self.put_back_installed(databases);
         self.context.catalogue_changed.notify_one();
     }
 
     /// Returns databases that the catalogue cannot judge yet.
-    pub(crate) fn put_back_installed(&self, databases: impl IntoIterator<Item = DatabaseId>) {
+    pub(crate) fn put_back_installed(&self, databases: impl IntoIterator<Item = LocalId>) {
         self.installed.lock().extend(databases);
     }
 
     /// Takes the databases to check. Only a catalogue that is read afterwards may judge them.
-    pub(crate) fn take_installed(&self) -> HashSet<DatabaseId> {
+    pub(crate) fn take_installed(&self) -> HashSet<LocalId> {
         std::mem::take(&mut *self.installed.lock())
     }
 
-    async fn remove_files(&self, database: DatabaseId) -> Result<(), DatabasesError> {
+    async fn remove_files(&self, database: LocalId) -> Result<(), DatabasesError> {
         if let Some(archive) = self.archive.get() {
             archive.sync_database(database).await;
         }

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tidemark_consensus::Consensus;
 use tidemark_history::Archive;
 use tidemark_host::Backoff;
-use tidemark_protocol::{DatabaseId, NodeId, with_causes};
+use tidemark_protocol::{LocalId, NodeId, with_causes};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Databases, Installer};
@@ -64,7 +64,7 @@ impl Repairer {
     pub(crate) async fn run(self) {
         let mut scan = interval(SCAN_EVERY);
         scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut repairs: Vec<(DatabaseId, Repair)> = Vec::new();
+        let mut repairs: Vec<(LocalId, Repair)> = Vec::new();
         let mut was_current = false;
         loop {
             let committed = self.consensus.metrics().cell_committed;
@@ -86,7 +86,7 @@ impl Repairer {
     }
 
     /// Lists the copies that cannot be read. Those that are `known` already keep their state.
-    fn list_repairs(&self, mut known: HashMap<DatabaseId, Repair>) -> Vec<(DatabaseId, Repair)> {
+    fn list_repairs(&self, mut known: HashMap<LocalId, Repair>) -> Vec<(LocalId, Repair)> {
         let now = Instant::now();
         let mut repairs = Vec::new();
         for handle in self.databases.all() {
@@ -110,7 +110,7 @@ impl Repairer {
     }
 
     /// Takes the next step of a repair. Returns whether the copy was replaced.
-    async fn try_repair(&self, database: DatabaseId, repair: &mut Repair) -> bool {
+    async fn try_repair(&self, database: LocalId, repair: &mut Repair) -> bool {
         let leads = self.consensus.leadership().borrow().leading;
         if !self.needs_repair(database, leads, repair.since).await {
             return false;
@@ -142,7 +142,7 @@ impl Repairer {
     }
 
     /// Whether the log will not mend a copy that could not be read `since` then.
-    async fn needs_repair(&self, database: DatabaseId, leads: bool, since: Instant) -> bool {
+    async fn needs_repair(&self, database: LocalId, leads: bool, since: Instant) -> bool {
         let Some(handle) = self.databases.get(database) else {
             return false;
         };
@@ -158,7 +158,7 @@ impl Repairer {
         has_log && handle.database().position().is_none()
     }
 
-    async fn repair_from_peers(&self, database: DatabaseId, leader: String) -> bool {
+    async fn repair_from_peers(&self, database: LocalId, leader: String) -> bool {
         let members = self.consensus.members().members.into_iter();
         let others = members.filter(|peer| peer.node != self.node && peer.address != leader);
         let others: Vec<String> = others.map(|peer| peer.address).collect();
@@ -186,7 +186,7 @@ impl Repairer {
         false
     }
 
-    async fn repair_alone(&self, database: DatabaseId) -> bool {
+    async fn repair_alone(&self, database: LocalId) -> bool {
         let error = match self.rebuild_from_history(database).await {
             Ok(position) => {
                 tracing::info!(%database, %position, "a damaged copy is repaired from the history");
@@ -206,7 +206,7 @@ impl Repairer {
     }
 
     /// Returns whether another voter took over.
-    async fn hand_over_with(&self, damaged: DatabaseId) -> bool {
+    async fn hand_over_with(&self, damaged: LocalId) -> bool {
         if !self.consensus.has_other_voters() {
             return false;
         }

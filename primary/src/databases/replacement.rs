@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidemark_consensus::adopt_fetched;
 use tidemark_engine::{ImageReceiver, Prepared, is_open};
 use tidemark_host::poll_until;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 
 use super::error::{DatabasesError, io_error};
 use super::{CLOSE_CHECK, Databases, READERS_WAIT, Slot};
@@ -21,7 +21,7 @@ const REPLACED_WAIT: Duration = Duration::from_secs(180);
 #[derive(Debug)]
 pub(crate) struct CopyReservation {
     databases: Arc<Databases>,
-    database: DatabaseId,
+    database: LocalId,
 }
 
 impl Drop for CopyReservation {
@@ -34,7 +34,7 @@ impl Databases {
     /// Opens a database, and waits if it is being replaced. The state machine cannot continue without it.
     pub(crate) async fn open_current(
         self: &Arc<Self>,
-        database: DatabaseId,
+        database: LocalId,
     ) -> Result<Arc<DatabaseHandle>, DatabasesError> {
         self.make_room_for(database).await;
         let opened = async {
@@ -52,7 +52,7 @@ impl Databases {
     /// Reserves a database, in order to build a new copy and to [`Databases::replace`] the old one.
     pub(crate) fn reserve(
         self: &Arc<Self>,
-        database: DatabaseId,
+        database: LocalId,
     ) -> Result<CopyReservation, DatabasesError> {
         if !self.reserved.lock().insert(database) {
             return Err(DatabasesError::Replacing { database });
@@ -129,7 +129,7 @@ impl Databases {
     /// Returns a handle of the copy that remains, and whether that is the new one. The caller publishes it.
     async fn replace_closed(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         old: Option<Slot>,
         copy: Prepared,
     ) -> Result<(Arc<DatabaseHandle>, bool), DatabasesError> {
@@ -165,11 +165,7 @@ impl Databases {
 }
 
 /// The request table must come first.
-fn put_in_place(
-    directory: &Path,
-    database: DatabaseId,
-    copy: Prepared,
-) -> Result<(), DatabasesError> {
+fn put_in_place(directory: &Path, database: LocalId, copy: Prepared) -> Result<(), DatabasesError> {
     fail::fail_point!("primary::before_adopt");
     adopt_fetched(directory).map_err(io_error("renew the table of requests in", directory))?;
     fail::fail_point!("primary::before_install");

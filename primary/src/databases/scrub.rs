@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidemark_engine::Database;
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tidemark_replication::scrub::{Copies, Scrub};
 
 use super::Databases;
@@ -35,16 +35,16 @@ struct VoterCopies(Arc<Databases>);
 impl Copies for VoterCopies {
     type Open = Arc<Database>;
 
-    fn list(&self) -> Vec<DatabaseId> {
+    fn list(&self) -> Vec<LocalId> {
         self.0.slots.read().keys().copied().collect()
     }
 
-    fn asleep(&self, database: DatabaseId) -> Option<(PathBuf, Position)> {
+    fn asleep(&self, database: LocalId) -> Option<(PathBuf, Position)> {
         let asleep = self.0.asleep(database)?;
         Some((self.0.directory(database), asleep.durable))
     }
 
-    async fn open(&self, database: DatabaseId) -> Option<Self::Open> {
+    async fn open(&self, database: LocalId) -> Option<Self::Open> {
         let handle = match self.0.peek(database) {
             Some(handle) => handle,
             None => self.0.wake(database).await?,

@@ -17,7 +17,7 @@ use futures_util::{StreamExt, stream};
 use tidemark_engine::{IdleRule, is_open};
 use tidemark_host::file_handles::{self, Handles};
 use tidemark_host::poll_until;
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -60,7 +60,7 @@ impl Databases {
         }
     }
 
-    async fn put_all_to_sleep(&self, databases: Vec<DatabaseId>) {
+    async fn put_all_to_sleep(&self, databases: Vec<LocalId>) {
         stream::iter(databases)
             .for_each_concurrent(AT_ONCE, async |database| {
                 if let Err(error) = self.put_to_sleep(database).await {
@@ -71,7 +71,7 @@ impl Databases {
     }
 
     /// Holds back a request that would open one more database. Requests can open them faster than the scan closes them.
-    pub(crate) async fn reserve_files(&self, database: DatabaseId) -> Option<Handles> {
+    pub(crate) async fn reserve_files(&self, database: LocalId) -> Option<Handles> {
         let is_open = || self.peek(database).is_some();
         if is_open() {
             return None;
@@ -81,7 +81,7 @@ impl Databases {
 
     /// Closes the least recently used databases if the log lacks the file handles to open this one. It cannot wait for a scan,
     /// because none runs while a starting voter replays its log.
-    pub(super) async fn make_room_for(&self, database: DatabaseId) {
+    pub(super) async fn make_room_for(&self, database: LocalId) {
         if !file_handles::are_short_for_commits() || self.peek(database).is_some() {
             return;
         }
@@ -94,12 +94,12 @@ impl Databases {
         Box::pin(self.put_all_to_sleep(oldest.collect())).await;
     }
 
-    fn may_sleep(&self, database: DatabaseId) -> bool {
-        database != DatabaseId::CATALOGUE && !self.context.open.has(database)
+    fn may_sleep(&self, database: LocalId) -> bool {
+        database != LocalId::CATALOGUE && !self.context.open.has(database)
     }
 
     /// Begins the next scan, and returns the databases to close.
-    fn idle(&self, rule: &IdleRule) -> Vec<DatabaseId> {
+    fn idle(&self, rule: &IdleRule) -> Vec<LocalId> {
         let now = self.scans.fetch_add(1, Ordering::Relaxed) + 1;
         let open: Vec<_> = self
             .all()
@@ -120,7 +120,7 @@ impl Databases {
     }
 
     /// Closes the files of a database unless it is in use. Returns whether they are closed.
-    pub(crate) async fn put_to_sleep(&self, database: DatabaseId) -> Result<bool, DatabasesError> {
+    pub(crate) async fn put_to_sleep(&self, database: LocalId) -> Result<bool, DatabasesError> {
         let _changing = self.changing(database).lock().await;
         let Some(handle) = self.peek(database) else {
             return Ok(false);

@@ -61,7 +61,7 @@ async fn database_that_is_closed_all_the_time_loses_no_write_and_uses_no_number_
     let one_more = write(&handle, INSERT, term).await.unwrap();
     // The first transaction made the table.
     assert_eq!(one_more.seq.0, acknowledged as u64 + 2);
-    assert!(primary.verify(id).await.unwrap().intact);
+    assert!(primary.verify(id.uuid_if_first()).await.unwrap().intact);
     drop(handle);
     primary.stop().await;
 }

@@ -19,7 +19,7 @@ use tidemark_history::{Archive, ArchiveConfig, Databases, OpenDatabase, Peer, ba
 use tidemark_host::{Environment, Tasks};
 use tidemark_net::PeerClient;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position};
+use tidemark_protocol::{Failure, FailureKind, LocalId, Position};
 use tokio_util::sync::CancellationToken;
 
 use self::past_states::copy_routes;
@@ -114,15 +114,15 @@ pub(crate) fn history_routes(history: &Arc<PastStates>) -> Router {
 
 #[async_trait]
 impl Databases for PastStates {
-    fn has(&self, database: DatabaseId) -> bool {
+    fn has(&self, database: LocalId) -> bool {
         self.databases.has(database)
     }
 
-    fn position(&self, database: DatabaseId) -> Option<Position> {
+    fn position(&self, database: LocalId) -> Option<Position> {
         self.databases.position(database)
     }
 
-    fn positions(&self) -> Vec<(DatabaseId, Position)> {
+    fn positions(&self) -> Vec<(LocalId, Position)> {
         let (open, asleep) = self.databases.all_and_asleep();
         let open = open
             .iter()
@@ -130,20 +130,20 @@ impl Databases for PastStates {
         open.chain(asleep).collect()
     }
 
-    async fn wake(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>> {
+    async fn wake(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {
         Some(self.databases.wake(database).await?)
     }
 
-    async fn jurisdiction(&self, database: DatabaseId) -> Result<Option<String>, Failure> {
+    async fn jurisdiction(&self, database: LocalId) -> Result<Option<String>, Failure> {
         PastStates::jurisdiction(self, database).await
     }
 
-    fn listed_jurisdiction(&self, database: DatabaseId) -> Option<String> {
+    fn listed_jurisdiction(&self, database: LocalId) -> Option<String> {
         self.catalogue.get()?.get(database)?.jurisdiction.clone()
     }
 
-    async fn may_hold(&self, database: DatabaseId) -> Result<bool, Failure> {
-        if database == DatabaseId::CATALOGUE || self.databases.has(database) {
+    async fn may_hold(&self, database: LocalId) -> Result<bool, Failure> {
+        if database == LocalId::CATALOGUE || self.databases.has(database) {
             return Ok(true);
         }
         let (regions, own) = (&self.config.regions, &self.config.region);
@@ -178,7 +178,7 @@ impl Databases for PastStates {
         Some(self.catalogue.get()?.cells()?.own)
     }
 
-    async fn is_cancelled_copy(&self, database: DatabaseId) -> bool {
+    async fn is_cancelled_copy(&self, database: LocalId) -> bool {
         let attempt = moves_table::attempt(&*self.catalogue, database).await;
         matches!(attempt, Ok(Some(row)) if row.state == RowState::Dropped)
     }

@@ -18,8 +18,8 @@ use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::node::{HistoryEntry, HistoryQuery, Moment};
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, Catalogue, CatalogueEntry, DatabaseId, Failure, FailureKind, Position,
-    ShortBookmark,
+    Bookmark, BookmarkKey, Catalogue, CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId,
+    Position, ShortBookmark,
 };
 
 use crate::catalogue::CatalogueView;
@@ -40,7 +40,6 @@ const CLOSING_CHECK: Duration = Duration::from_secs(1);
 /// Words the failures of a database's history. It names states by their bookmarks.
 struct FailureContext {
     key: BookmarkKey,
-    /// The UUID, never a local id.
     database: DatabaseId,
     /// This voter may still fetch missing history from the others.
     is_fetching: bool,
@@ -124,14 +123,14 @@ pub(crate) struct PastStates {
     /// This is `None` if the voter keeps no history.
     pub(crate) archive: Option<Arc<Archive>>,
     /// This caches the deletions that the catalogue has no record of. `None` marks a database that no client ever saw.
-    pub(crate) unrecorded: tokio::sync::Mutex<HashMap<DatabaseId, Option<Deletion>>>,
+    pub(crate) unrecorded: tokio::sync::Mutex<HashMap<LocalId, Option<Deletion>>>,
 }
 
 impl PastStates {
     fn failures(&self, catalogue: &Catalogue, database: DatabaseId) -> FailureContext {
         FailureContext {
             key: *catalogue.bookmark_key(),
-            database: catalogue.uuid_of(database),
+            database,
             is_fetching: self.is_fetching(),
         }
     }
@@ -217,7 +216,7 @@ impl PastStates {
     pub(crate) async fn keep_present(
         &self,
         catalogue: &Catalogue,
-        database: DatabaseId,
+        database: LocalId,
         present: Position,
     ) -> Result<(), Failure> {
         let archive = self.archive()?;
@@ -228,7 +227,7 @@ impl PastStates {
                     .retry_after(BUSY_WAIT))
             }
             kept => {
-                let failures = self.failures(catalogue, database);
+                let failures = self.failures(catalogue, catalogue.uuid_of(database));
                 kept.map_err(|error| failures.of_position(present, error))
             }
         }
@@ -238,10 +237,10 @@ impl PastStates {
     pub(crate) async fn page_count(
         &self,
         catalogue: &Catalogue,
-        database: DatabaseId,
+        database: LocalId,
         position: Position,
     ) -> Result<u32, Failure> {
-        let failures = self.failures(catalogue, database);
+        let failures = self.failures(catalogue, catalogue.uuid_of(database));
         let count = move |history: &History| history.page_count(position);
         let count = self.archive()?.read(database, count).await;
         count.map_err(|error| failures.of_position(position, error))
@@ -251,11 +250,11 @@ impl PastStates {
     pub(crate) async fn build(
         &self,
         catalogue: &Catalogue,
-        database: DatabaseId,
+        database: LocalId,
         position: Position,
     ) -> Result<State, Failure> {
         let built = self.archive()?.build_state(database, position);
-        let failures = self.failures(catalogue, database);
+        let failures = self.failures(catalogue, catalogue.uuid_of(database));
         self.watch(built)
             .await?
             .map_err(|error| failures.of_position(position, error))

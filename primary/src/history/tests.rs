@@ -29,9 +29,9 @@ async fn restored(
     to: Position,
 ) -> Result<(), (FailureKind, String)> {
     let catalogue = primary.catalogue.get().unwrap();
-    let bookmark = Bookmark::issue(catalogue.bookmark_key(), handle.id(), to);
+    let bookmark = Bookmark::issue(catalogue.bookmark_key(), handle.id().uuid_if_first(), to);
     let restore = Restore {
-        database: handle.id(),
+        database: handle.id().uuid_if_first(),
         to: Moment::Bookmark(bookmark),
         request: None,
         deadline: Duration::from_secs(20),
@@ -62,7 +62,12 @@ async fn pause_is_a_gap_in_the_history_and_ends_with_it() {
     assert_eq!(kind, FailureKind::BadRequest, "{said}");
     let name = |position| {
         let catalogue = primary.catalogue.get().unwrap();
-        Bookmark::issue(catalogue.bookmark_key(), handle.id(), position).to_string()
+        Bookmark::issue(
+            catalogue.bookmark_key(),
+            handle.id().uuid_if_first(),
+            position,
+        )
+        .to_string()
     };
     assert!(
         said.contains(&name(before)) && said.contains(&name(after)),
@@ -134,7 +139,7 @@ async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
                 .unwrap()
         };
         assert_eq!(found().await.as_deref(), jurisdiction);
-        primary.delete(id, None).await.unwrap();
+        primary.delete(id.uuid_if_first(), None).await.unwrap();
         assert_eq!(found().await.as_deref(), jurisdiction);
     }
     primary.stop().await;
@@ -147,7 +152,7 @@ async fn unreadable_history_fails_the_list_of_deletions_but_not_the_search_for_a
     let primary = start_in_time(home.path()).await;
     serving_after(&primary, Default::default()).await;
     let id = database_in(&primary, "gone", None).await.id();
-    primary.delete(id, None).await.unwrap();
+    primary.delete(id.uuid_if_first(), None).await.unwrap();
     let (other, limit) = (
         "07070707-0707-0707-0707-070707070707",
         Duration::from_secs(20),
@@ -160,7 +165,7 @@ async fn unreadable_history_fails_the_list_of_deletions_but_not_the_search_for_a
     assert!(failure.message.contains(other), "{failure}");
     assert_eq!(
         primary.deleted_named("gone", limit).await.unwrap()[0].uuid,
-        id
+        id.uuid_if_first()
     );
     primary.stop().await;
 }

@@ -4,7 +4,7 @@ use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_cells::{is_unmet, note_deleted_by, require_owned};
 use tidemark_protocol::catalogue::{ORIGIN, REVOKED};
 use tidemark_protocol::node::{DatabaseInfo, EditDatabase, Outcome, RevokedToken};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Statement, Value};
+use tidemark_protocol::{Failure, FailureKind, LocalId, RequestId, Statement, Value};
 
 use super::Leader;
 use crate::catalogue::{describe, integer, remove_setting, statement, text};
@@ -21,7 +21,7 @@ const REVOKE: &str = "INSERT INTO settings(key, value) VALUES (?, ?) ON CONFLICT
 impl Leader<'_> {
     pub(crate) async fn delete(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         request: Option<RequestId>,
     ) -> Result<(), Failure> {
         let entry = (self.catalogue.get()).and_then(|it| it.owned(database).cloned());
@@ -68,7 +68,7 @@ impl Leader<'_> {
 
     pub(crate) async fn edit(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         edit: EditDatabase,
     ) -> Result<DatabaseInfo, Failure> {
         let (entry, mut info) = {
@@ -99,7 +99,7 @@ impl Leader<'_> {
     /// Writes to the catalogue, unless a move has given the database away by the time that the statements run.
     pub(super) async fn write_if_owned(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         mut statements: Vec<Statement>,
         request: Option<RequestId>,
     ) -> Result<WriteResult, Failure> {

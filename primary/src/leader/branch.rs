@@ -10,7 +10,7 @@ use tidemark_host::Deadline;
 use tidemark_moves::past::CellHistory as _;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::{Branch, DatabaseInfo};
-use tidemark_protocol::{Failure, Seq};
+use tidemark_protocol::{Failure, LocalId, Seq};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
@@ -20,10 +20,11 @@ use crate::sabotage;
 impl Leader<'_> {
     pub(crate) async fn branch(
         &self,
+        source: LocalId,
         branch: Branch,
         deadline: Deadline,
     ) -> Result<DatabaseInfo, Failure> {
-        let plan = within(deadline, self.plan_branch(branch, deadline)).await??;
+        let plan = within(deadline, self.plan_branch(source, branch, deadline)).await??;
         if sabotage::holds_back_content()
             && let Plan::Create(new) = plan
         {
@@ -36,10 +37,11 @@ impl Leader<'_> {
 
     pub(super) async fn plan_branch(
         &self,
+        source: LocalId,
         branch: Branch,
         deadline: Deadline,
     ) -> Result<Plan, Failure> {
-        let (source, request) = (branch.source, branch.request);
+        let request = branch.request;
         if let Some(created) = self.created_before(&branch.name, request).await? {
             return Ok(Plan::Done(created));
         }

@@ -25,7 +25,8 @@ use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Outcome};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, PAGE_SIZE, RequestId, Seq, Statement, Value,
+    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, RequestId, Seq,
+    Statement, Value,
 };
 
 use super::{Leader, LeaderResources};
@@ -57,11 +58,11 @@ pub(crate) struct NewDatabase {
 /// Marks a database as being created by a request, until that request ends.
 pub(crate) struct Creation<'a> {
     resources: &'a LeaderResources,
-    database: DatabaseId,
+    database: LocalId,
 }
 
 impl<'a> Creation<'a> {
-    pub(super) fn begin(resources: &'a LeaderResources, database: DatabaseId) -> Self {
+    pub(super) fn begin(resources: &'a LeaderResources, database: LocalId) -> Self {
         resources.creating.lock().insert(database);
         Self {
             resources,
@@ -95,15 +96,17 @@ impl<'a> Leader<'a> {
         self.give_name(creation, &create, Vec::new()).await
     }
 
-    pub(super) fn new_database_id(&self) -> DatabaseId {
+    pub(super) fn new_database_id(&self) -> LocalId {
         let random = self.context.environment.random.bytes16();
-        DatabaseId::new(uuid::Builder::from_random_bytes(random).into_uuid())
+        LocalId::first(DatabaseId::new(
+            uuid::Builder::from_random_bytes(random).into_uuid(),
+        ))
     }
 
     /// Adds a database to the catalogue and describes it, unless an earlier try of the request did so under another UUID.
     pub(super) async fn list(
         &self,
-        uuid: DatabaseId,
+        id: LocalId,
         create: CreateDatabase,
         origin: Option<Origin>,
     ) -> Result<DatabaseInfo, Failure> {
@@ -113,8 +116,8 @@ impl<'a> Leader<'a> {
             None => None,
         };
         let entry = CatalogueEntry {
-            id: uuid,
-            uuid,
+            id,
+            uuid: id.uuid_if_first(),
             moves: 0,
             name: create.name,
             created_at: timestamp(self.now_ms()),
@@ -127,7 +130,7 @@ impl<'a> Leader<'a> {
         let sql = "INSERT INTO databases(uuid, name, created_at, primary_location_hint, \
                    jurisdiction, replicated) VALUES (?, ?, ?, ?, ?, ?)";
         let row = [
-            text(uuid),
+            text(id),
             text(&entry.name),
             text(&entry.created_at),
             entry
@@ -138,7 +141,7 @@ impl<'a> Leader<'a> {
             Value::Integer(entry.replicated.into()),
         ];
         let mut statements = vec![statement(sql, row)];
-        statements.extend(origin.map(|origin| set_setting(ORIGIN, uuid, origin)));
+        statements.extend(origin.map(|origin| set_setting(ORIGIN, id, origin)));
         let listed = self
             .commit_name(&entry, created, statements, create.request)
             .await;
@@ -401,7 +404,7 @@ pub(crate) fn with_settings_of(
 }
 
 /// Refuses a state that is too large for one transaction.
-fn check_size(database: DatabaseId, bytes: usize) -> Result<(), Failure> {
+fn check_size(database: LocalId, bytes: usize) -> Result<(), Failure> {
     if bytes <= RECORD_BYTES_MAX {
         return Ok(());
     }

@@ -20,7 +20,7 @@ use tidemark_protocol::catalogue::EMBEDDED;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Generations, Pull, Pulled, Wanted};
 use tidemark_protocol::{
-    DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Term, Transaction,
+    Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Term, Transaction,
 };
 use tidemark_replication::After;
 use tidemark_replication::embedded::{PageLog, Reply, first_generation};
@@ -62,11 +62,12 @@ impl NamedDatabase {
 impl Leader<'_> {
     pub(crate) async fn pull(
         &self,
+        database: LocalId,
         pull: Pull,
         output: DumpOutput,
         deadline: Deadline,
     ) -> Result<Pulled, Failure> {
-        let (database, wanted, term) = (pull.database, pull.wanted, self.term);
+        let (wanted, term) = (pull.wanted, self.term);
         let (catalogue, handle) = self.open(database, deadline).await?;
         let name = catalogue.get(database).map(|entry| entry.name.clone());
         let name = name.unwrap_or_default();
@@ -144,7 +145,7 @@ impl Leader<'_> {
                 ((log.first, Some(log.generations)), since)
             }
             None => {
-                let now = self.databases.position(DatabaseId::CATALOGUE);
+                let now = self.databases.position(LocalId::CATALOGUE);
                 let now = now.ok_or_else(not_leading)?;
                 let catalogue = self.catalogue.require()?;
                 let known = catalogue.generations(&named.name);
@@ -187,7 +188,7 @@ impl Leader<'_> {
     /// The pages that were written between two states. `None`: that is not known any more.
     async fn written(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         from: Position,
         to: Position,
     ) -> Option<BTreeSet<PageNo>> {

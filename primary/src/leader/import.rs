@@ -5,7 +5,7 @@ use std::fs::File;
 use tidemark_engine::{SqlFile, SqlFileError};
 use tidemark_host::{Deadline, on_thread};
 use tidemark_protocol::node::{Answer, Import};
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::{Failure, FailureKind, LocalId};
 
 use super::Leader;
 use crate::failures::{not_leading, within};
@@ -13,10 +13,11 @@ use crate::failures::{not_leading, within};
 impl Leader<'_> {
     pub(crate) async fn import(
         &self,
+        database: LocalId,
         import: Import,
         deadline: Deadline,
     ) -> Result<Answer, Failure> {
-        let (catalogue, handle) = within(deadline, self.open(import.database, deadline)).await??;
+        let (catalogue, handle) = within(deadline, self.open(database, deadline)).await??;
         self.check_not_written_before(&handle, Some(import.request))
             .await?;
         let file = within(deadline, self.open_sql(import.file)).await??;
@@ -26,7 +27,7 @@ impl Leader<'_> {
         if !written.wrote && !self.confirm_or_time_out(deadline).await? {
             return Err(not_leading());
         }
-        Ok(written.into_answer(catalogue.bookmark_key(), import.database))
+        Ok(written.into_answer(catalogue.bookmark_key(), database))
     }
 
     /// Reads the whole file once, to check its encoding.

@@ -2,7 +2,7 @@
 
 use tidemark_host::Deadline;
 use tidemark_protocol::index_advice::IndexAdvice;
-use tidemark_protocol::{DatabaseId, Failure};
+use tidemark_protocol::{Failure, LocalId};
 
 use super::Leader;
 use crate::failures::read_failure;
@@ -10,7 +10,7 @@ use crate::failures::read_failure;
 impl Leader<'_> {
     pub(crate) async fn suggest_indexes(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         sql: String,
         deadline: Deadline,
     ) -> Result<IndexAdvice, Failure> {

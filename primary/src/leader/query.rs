@@ -16,8 +16,8 @@ use tidemark_moves::past::Search;
 use tidemark_protocol::catalogue::{AncestryQuery, lost_bookmark};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
-    Catalogue, Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Right,
-    Rules, Seq,
+    Catalogue, Delivered, Execute, Failure, FailureKind, Freshness, LocalId, Position,
+    ReadContract, Right, Rules, Seq,
 };
 use tidemark_replication::read::{Comparison, compare};
 use tidemark_replication::stream::Lineage;
@@ -35,10 +35,11 @@ impl Leader<'_> {
     /// Returns `None` if this node may no longer lead. The request has then had no effect.
     pub(crate) async fn execute(
         &self,
+        database: LocalId,
         mut request: Execute,
         deadline: Deadline,
     ) -> Result<Option<Answer>, Failure> {
-        let (catalogue, database) = (self.catalogue.require()?, request.database);
+        let catalogue = self.catalogue.require()?;
         if catalogue.owned(database).is_none() {
             return Err(no_database(database));
         }
@@ -96,7 +97,7 @@ impl Leader<'_> {
             return Ok(Some(Seq::ZERO));
         };
         let wanted = bookmark
-            .verify(catalogue.bookmark_key(), handle.id())
+            .verify_local(catalogue.bookmark_key(), handle.id())
             .map_err(|error| Failure::new(FailureKind::BadBookmark, error.to_string()))?;
         let check = || self.check_reached(catalogue, handle, wanted, deadline);
         match check().await {
@@ -154,7 +155,7 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Lineage {
         let here = self.shipper.ancestry(query).await;
-        let moved = catalogue.get(query.database).filter(|it| it.id != it.uuid);
+        let moved = catalogue.get(query.database).filter(|it| it.has_moved());
         let Some(entry) = moved.filter(|_| here == Lineage::Unknown) else {
             return here;
         };

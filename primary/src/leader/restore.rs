@@ -10,7 +10,7 @@ use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
     Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Preview, Restore, Restored,
 };
-use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, Execute, Exported, Failure, FailureKind};
+use tidemark_protocol::{Bookmark, Catalogue, Execute, Exported, Failure, FailureKind, LocalId};
 use tidemark_replication::read::export_failure;
 use tidemark_watch::{CompareError, differences};
 
@@ -24,7 +24,7 @@ impl Leader<'_> {
     /// The bookmark of the state at a moment.
     pub(crate) async fn bookmark_at(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         moment: Moment,
         deadline: Deadline,
     ) -> Result<Bookmark, Failure> {
@@ -36,7 +36,7 @@ impl Leader<'_> {
 
     pub(crate) async fn list_history(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         query: HistoryQuery,
         deadline: Deadline,
     ) -> Result<Vec<HistoryEntry>, Failure> {
@@ -48,7 +48,7 @@ impl Leader<'_> {
 
     pub(crate) async fn export_past(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         at: Moment,
         options: DumpOptions,
         deadline: Deadline,
@@ -76,13 +76,14 @@ impl Leader<'_> {
     /// Runs statements on a past state. The answer has the bookmark of that state.
     pub(crate) async fn read_past(
         &self,
+        database: LocalId,
         request: Execute,
         past: Moment,
         deadline: Deadline,
     ) -> Result<Answer, Failure> {
-        let (database, limit) = (request.database, request.time_max());
+        let limit = request.time_max();
         let (catalogue, handle, found) = self.find_past(database, past, deadline).await?;
-        let database = catalogue.uuid_of(database);
+        let uuid = catalogue.uuid_of(database);
         let state = self.history.open(&handle, &found, deadline).await?;
         let (answer, served_by) = (self.context.answer, self.context.served_by.clone());
         let read = self.context.on_sql_thread(move || {
@@ -102,7 +103,7 @@ impl Leader<'_> {
             }
             read_failure(error, limit)
         })?;
-        if found.stay.uuid != database {
+        if found.stay.uuid != uuid {
             // A session may continue with this bookmark. A state from before an undeletion is older than any that it can ask for.
             position = genesis_position();
         }
@@ -115,7 +116,7 @@ impl Leader<'_> {
     /// Compares the present state with a past one, to show what a restore would change.
     pub(crate) async fn preview(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         to: Moment,
         deadline: Deadline,
     ) -> Result<Preview, Failure> {
@@ -124,7 +125,7 @@ impl Leader<'_> {
         let key = catalogue.bookmark_key();
         let preview = |(present, differences)| Preview {
             past: found.bookmark(key),
-            present: Bookmark::issue(key, database, present),
+            present: Bookmark::issue_local(key, database, present),
             differences,
         };
         within(one_step(deadline), handle.caught_up()).await??;
@@ -154,13 +155,13 @@ impl Leader<'_> {
     /// Brings a database back to a past state, by a new transaction.
     pub(crate) async fn restore(
         &self,
+        database: LocalId,
         restore: Restore,
         deadline: Deadline,
     ) -> Result<Restored, Failure> {
-        let database = restore.database;
         let (catalogue, handle, found) = self.find_past(database, restore.to, deadline).await?;
         let (key, position) = (*catalogue.bookmark_key(), found.position);
-        let name = move |position| Bookmark::issue(&key, database, position);
+        let name = move |position| Bookmark::issue_local(&key, database, position);
         let restored = |now, previous| Restored {
             past: found.bookmark(&key),
             bookmark: name(now),
@@ -205,7 +206,7 @@ impl Leader<'_> {
     /// Opens a database and finds a past state of it, or without a moment the present one.
     pub(super) async fn find_past(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         moment: impl Into<Option<Moment>>,
         deadline: Deadline,
     ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>, FoundState), Failure> {

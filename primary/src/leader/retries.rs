@@ -3,7 +3,7 @@
 
 use tidemark_cells::answers::{self, AnswerRow, KEPT_MS, WRITES_MAX};
 use tidemark_protocol::node::Outcome;
-use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, FailureKind, RequestId, Statement};
+use tidemark_protocol::{CatalogueEntry, Failure, FailureKind, LocalId, RequestId, Statement};
 
 use super::Leader;
 use crate::failures::no_database;
@@ -25,7 +25,7 @@ impl Leader<'_> {
     }
 
     /// Returns the ids of the last writes to a database that is about to be deleted. No further write may begin.
-    pub(super) async fn last_writes(&self, database: DatabaseId) -> Vec<RequestId> {
+    pub(super) async fn last_writes(&self, database: LocalId) -> Vec<RequestId> {
         let Some(handle) = self.databases.wake(database).await else {
             return Vec::new();
         };
@@ -65,7 +65,7 @@ impl Leader<'_> {
         Err(Failure::new(FailureKind::BadRequest, text))
     }
 
-    async fn read_earlier_writes(&self, database: DatabaseId) -> Result<Vec<RequestId>, Failure> {
+    async fn read_earlier_writes(&self, database: LocalId) -> Result<Vec<RequestId>, Failure> {
         let name = (self.catalogue.require()?.owned(database)).map(|it| it.name.clone());
         let name = name.ok_or_else(|| no_database(database))?;
         answers::earlier_writes(&*self.catalogue, &name).await

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use tidemark_protocol::catalogue::{BOOKMARK_KEY, CHANGES_SCHEMA, PRIMARY_REGION, SCHEMA};
-use tidemark_protocol::{BookmarkKey, DatabaseId, Failure, Seq, Statement, Term, Value};
+use tidemark_protocol::{BookmarkKey, Failure, LocalId, Seq, Statement, Term, Value};
 
 use super::{Leader, LeaderResources};
 use crate::catalogue::{statement, text};
@@ -55,7 +55,7 @@ impl Leader<'_> {
         if drained.contains(&false) {
             return Err(PrimaryError::Files("a writer stopped".to_owned()));
         }
-        let handle = self.databases.open(DatabaseId::CATALOGUE).await?;
+        let handle = self.databases.open(LocalId::CATALOGUE).await?;
         let position = || handle.database().position();
         if position().is_some_and(|position| position.seq == Seq::ZERO) {
             self.write_first_catalogue().await?;
@@ -110,7 +110,7 @@ impl Leader<'_> {
         let ends = self.config.directory.join(ENDS_FILE);
         // Without this file the ends are on record, or an earlier version made the restore.
         if let Some(old) = read_ends(&ends)? {
-            let next = self.context.feed.newest(DatabaseId::CATALOGUE);
+            let next = self.context.feed.newest(LocalId::CATALOGUE);
             let next = next.ok_or_else(|| PrimaryError::catalogue("its position is not known"))?;
             self.record(record_ends(old, next.epoch)).await?;
             std::fs::remove_file(&ends).map_err(PrimaryError::Restored)?;

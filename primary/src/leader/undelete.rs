@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin};
 use tidemark_protocol::node::{DatabaseInfo, Undelete};
-use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, Statement};
+use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, LocalId, Statement};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
@@ -51,7 +51,7 @@ impl Leader<'_> {
         };
         let create = with_settings_of(&entry, name, request);
         let former = Former {
-            uuid: database,
+            id: database,
             created_at: entry.created_at,
             undeleted_ms: self.now_ms(),
         };
@@ -90,7 +90,7 @@ impl Leader<'_> {
 
     pub(super) fn record_deletion(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         deleted_ms: u64,
     ) -> Option<Vec<Statement>> {
         self.history.record_deletion(database, deleted_ms)
@@ -104,7 +104,7 @@ impl Leader<'_> {
         let removals = old.take(FORGOTTEN_MAX).flat_map(|(database, former)| {
             [
                 remove_setting(FORMER, database),
-                remove_setting(ORIGIN, former.uuid),
+                remove_setting(ORIGIN, former.id),
             ]
         });
         removals.collect()
@@ -137,10 +137,13 @@ mod tests {
         write(&handle, "CREATE TABLE u(n)", term).await.unwrap();
         archive.sync(None).await;
         drop(handle);
-        primary.delete(database, None).await.unwrap();
+        primary
+            .delete(database.uuid_if_first(), None)
+            .await
+            .unwrap();
         std::fs::write(&segment, early).unwrap();
         let undelete = Undelete {
-            database,
+            database: database.uuid_if_first(),
             new_name: None,
             request: None,
             deadline: DEADLINE,
@@ -169,16 +172,19 @@ mod tests {
         ] {
             clock.pass(later);
             let database = *uuids.last().unwrap();
-            primary.delete(database, None).await.unwrap();
+            primary
+                .delete(database.uuid_if_first(), None)
+                .await
+                .unwrap();
             let undelete = Undelete {
-                database,
+                database: database.uuid_if_first(),
                 new_name: None,
                 request: None,
                 deadline: DEADLINE,
             };
-            let back = primary.undelete(undelete).await.unwrap().uuid;
+            let back = LocalId::first(primary.undelete(undelete).await.unwrap().uuid);
             let catalogue = primary.catalogue.get().unwrap();
-            let former: Vec<_> = catalogue.former(back).map(|former| former.uuid).collect();
+            let former: Vec<_> = catalogue.former(back).map(|former| former.id).collect();
             assert!(
                 former.iter().eq(uuids.iter().rev().take(known)),
                 "{later:?}"

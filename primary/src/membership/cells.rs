@@ -6,7 +6,7 @@ use tidemark_directory::Listing;
 use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::cell::{CellMember, CellRefusal, CellRefusalCode, JoinRequest};
 use tidemark_protocol::placement::{CellId, CellVoter};
-use tidemark_protocol::{BookmarkKey, DatabaseId, Failure, FailureKind, Statement, Term};
+use tidemark_protocol::{BookmarkKey, Failure, FailureKind, LocalId, Statement, Term};
 
 use super::Membership;
 use crate::catalogue::read_deletions;
@@ -136,12 +136,12 @@ impl OwnCell for Membership {
         self.catalogue.refresh_after_write().await
     }
 
-    async fn listing(&self, database: DatabaseId) -> Result<Listing, Failure> {
+    async fn listing(&self, database: LocalId) -> Result<Listing, Failure> {
         self.catalogue.listing(database).await
     }
 
     async fn deletions(&self) -> Result<Vec<Deletion>, Failure> {
-        let handle = self.databases.handle(DatabaseId::CATALOGUE).await?;
+        let handle = self.databases.handle(LocalId::CATALOGUE).await?;
         let read = move || read_deletions(handle.database(), None);
         let read = self.databases.context.on_sql_thread(read).await?;
         read.map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))

@@ -23,7 +23,7 @@ use tidemark_consensus::MemberStatus;
 use tidemark_protocol::cell::{
     CellIntroduction, CellLocation, CellRefusal, CellRefusalCode, JoinRequest,
 };
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, NodeId, Region, Statement, Term};
+use tidemark_protocol::{Failure, FailureKind, LocalId, NodeId, Region, Statement, Term};
 use tokio::sync::RwLockReadGuard;
 use tokio::time::sleep;
 
@@ -181,7 +181,7 @@ impl Membership {
     /// Reads the catalogue again, once its writer has applied all that it was given.
     pub(super) async fn refresh_for_check(&self) -> Result<(), CellRefusal> {
         let internal = |reason: String| CellRefusal::new(CellRefusalCode::Internal, reason);
-        let handle = self.databases.handle(DatabaseId::CATALOGUE).await;
+        let handle = self.databases.handle(LocalId::CATALOGUE).await;
         let handle = handle.map_err(|failure| internal(failure.message))?;
         handle.drained().await;
         let refreshed = self.catalogue.refresh().await;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tidemark_moves::{Held, Hold};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, Term};
+use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Term};
 use tokio::sync::oneshot;
 
 use super::handle::DatabaseHandle;
@@ -31,17 +31,17 @@ pub(crate) struct Departures {
 
 #[derive(Debug, Default)]
 struct Marks {
-    given: BTreeSet<DatabaseId>,
-    in_doubt: BTreeMap<DatabaseId, Term>,
+    given: BTreeSet<LocalId>,
+    in_doubt: BTreeMap<LocalId, Term>,
     /// A database is here once for each request that deletes it.
-    deleting: Vec<DatabaseId>,
+    deleting: Vec<LocalId>,
 }
 
 /// Keeps writes to a database from beginning, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Deleting<'a> {
     departures: &'a Departures,
-    database: DatabaseId,
+    database: LocalId,
 }
 
 impl Drop for Deleting<'_> {
@@ -56,12 +56,12 @@ impl Drop for Deleting<'_> {
 }
 
 impl Departures {
-    pub(crate) fn set_given(&self, given: BTreeSet<DatabaseId>) {
+    pub(crate) fn set_given(&self, given: BTreeSet<LocalId>) {
         self.change(|marks| marks.given = given);
     }
 
     /// A deletion records the ids of the last writes, so none may follow them.
-    pub(crate) fn stop_for_deletion(&self, database: DatabaseId) -> Deleting<'_> {
+    pub(crate) fn stop_for_deletion(&self, database: LocalId) -> Deleting<'_> {
         self.change(|marks| marks.deleting.push(database));
         Deleting {
             departures: self,
@@ -69,12 +69,12 @@ impl Departures {
         }
     }
 
-    pub(super) fn is_deleting(&self, database: DatabaseId) -> bool {
+    pub(super) fn is_deleting(&self, database: LocalId) -> bool {
         self.marks.lock().deleting.contains(&database)
     }
 
     /// Fails if a write that was admitted in `term` must not run.
-    pub(super) fn check(&self, database: DatabaseId, term: Term) -> Result<(), Failure> {
+    pub(super) fn check(&self, database: LocalId, term: Term) -> Result<(), Failure> {
         if !self.any.load(Ordering::Acquire) {
             return Ok(());
         }

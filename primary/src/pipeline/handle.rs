@@ -19,7 +19,7 @@ use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, DatabaseId, Delivered, Execute, Failure, FailureKind, PAGE_SIZE, PageNo,
+    Bookmark, BookmarkKey, Delivered, Execute, Failure, FailureKind, LocalId, PAGE_SIZE, PageNo,
     Position, RequestId, Rights, Seq, Statement, Term, Transaction,
 };
 use tokio::sync::futures::Notified;
@@ -64,10 +64,10 @@ impl WriteResult {
         }
     }
 
-    pub(crate) fn into_answer(self, key: &BookmarkKey, database: DatabaseId) -> Answer {
+    pub(crate) fn into_answer(self, key: &BookmarkKey, database: LocalId) -> Answer {
         Answer {
             results: self.rendered.results,
-            bookmark: Bookmark::issue(key, database, self.position),
+            bookmark: Bookmark::issue_local(key, database, self.position),
             repeated: self.repeated,
             tally: self.rendered.tally,
             connection: self.rendered.connection,
@@ -90,7 +90,7 @@ pub(crate) type CommittedPosition = Arc<Mutex<Option<Position>>>;
 /// An open database.
 #[derive(Debug)]
 pub(crate) struct DatabaseHandle {
-    id: DatabaseId,
+    id: LocalId,
     database: Arc<Database>,
     /// The position that was durable in the files when they were opened.
     durable: Position,
@@ -171,7 +171,7 @@ impl DatabaseHandle {
         }))
     }
 
-    pub(crate) fn id(&self) -> DatabaseId {
+    pub(crate) fn id(&self) -> LocalId {
         self.id
     }
 

@@ -2,7 +2,7 @@
 
 use tidemark_consensus::LogIndex;
 use tidemark_protocol::trace::TARGET;
-use tidemark_protocol::{DatabaseId, Position, RequestId, Term};
+use tidemark_protocol::{LocalId, Position, RequestId, Term};
 use tracing::field::{Empty, display};
 use tracing::{Span, debug, debug_span};
 
@@ -17,7 +17,7 @@ pub(crate) struct Spans {
 
 impl Spans {
     /// Begins the spans of a write that enters the queue, within the current span.
-    pub(crate) fn begin(database: DatabaseId, term: Term, request: Option<RequestId>) -> Self {
+    pub(crate) fn begin(database: LocalId, term: Term, request: Option<RequestId>) -> Self {
         let write = debug_span!(
             target: TARGET,
             "write",

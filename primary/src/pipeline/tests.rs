@@ -69,7 +69,13 @@ async fn sequence_number_of_a_refused_write_is_not_used_again() {
     assert!(after.seq.0 > refused, "{before}, refused, {after}");
     let rows = write(&handle, "DELETE FROM t", later).await.unwrap();
     assert!(rows.seq > after.seq);
-    assert!(primary.verify(handle.id()).await.unwrap().intact);
+    assert!(
+        primary
+            .verify(handle.id().uuid_if_first())
+            .await
+            .unwrap()
+            .intact
+    );
     drop(handle);
     primary.stop().await;
 }
@@ -178,7 +184,13 @@ fn refused_transaction_that_the_log_repeats_is_refused_again() {
             .unwrap();
         assert!(handle.drained().await);
         assert_eq!(handle.database().position(), Some(reached));
-        assert!(primary.verify(handle.id()).await.unwrap().intact);
+        assert!(
+            primary
+                .verify(handle.id().uuid_if_first())
+                .await
+                .unwrap()
+                .intact
+        );
         let term = serving_after(&primary, Term(0)).await;
         let next = write(&handle, INSERT, term).await.unwrap();
         assert!(next.seq > reached.seq);
@@ -238,7 +250,11 @@ async fn bookmark_of_what_is_committed_and_not_applied_yet_is_not_lost() {
     })
     .await;
     let catalogue = primary.catalogue.get().unwrap();
-    let bookmark = Bookmark::issue(catalogue.bookmark_key(), handle.id(), positions[2]);
+    let bookmark = Bookmark::issue(
+        catalogue.bookmark_key(),
+        handle.id().uuid_if_first(),
+        positions[2],
+    );
     let mut read = request(handle.id(), "SELECT 1");
     read.read = ReadContract::Bookmark(bookmark);
     let mut answered = {
@@ -490,7 +506,7 @@ async fn log_is_purged_while_a_snapshot_is_held_and_the_wal_keeps_the_writes() {
     primary.stop().await;
     drop(primary);
     let primary = start(home.path()).await;
-    let verified = primary.verify(id).await.unwrap();
+    let verified = primary.verify(id.uuid_if_first()).await.unwrap();
     assert_eq!((verified.position, verified.intact), (last, true));
     primary.stop().await;
 }

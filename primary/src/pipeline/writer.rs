@@ -18,7 +18,7 @@ use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, 
 use tidemark_host::{Deadline, eager};
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
 use tidemark_protocol::{
-    DatabaseId, Execute, Failure, FailureKind, Position, RequestId, Rules, Seq, Term, Transaction,
+    Execute, Failure, FailureKind, LocalId, Position, RequestId, Rules, Seq, Term, Transaction,
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -471,7 +471,7 @@ impl Writer {
         } else {
             self.answer();
         }
-        if self.database.id() == DatabaseId::CATALOGUE {
+        if self.database.id() == LocalId::CATALOGUE {
             self.context.catalogue_changed.notify_one();
         }
         self.check();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidemark_engine::ExportError;
 use tidemark_host::Deadline;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::{Bookmark, DatabaseId, Exported, Failure};
+use tidemark_protocol::{Bookmark, Exported, Failure, LocalId};
 use tidemark_replication::read;
 
 use super::Primary;
@@ -17,7 +17,7 @@ use crate::pipeline::DatabaseHandle;
 impl Primary {
     pub(super) async fn export_database(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         options: DumpOptions,
         limit: Duration,
         output: DumpOutput,
@@ -41,7 +41,7 @@ impl Primary {
         // After the deadline the thread stops by itself.
         let position = within(deadline, self.context.on_sql_thread(export)).await???;
         Ok(Exported {
-            bookmark: Bookmark::issue(catalogue.bookmark_key(), database, position),
+            bookmark: Bookmark::issue_local(catalogue.bookmark_key(), database, position),
         })
     }
 }

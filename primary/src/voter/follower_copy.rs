@@ -16,7 +16,7 @@ use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::ServedBy;
 use tidemark_protocol::{
     Bookmark, BookmarkError, Catalogue, DatabaseId, Delivered, Execute, Failure, FailureKind,
-    OnMiss, Position, ReadContract, Seq, Why,
+    LocalId, OnMiss, Position, ReadContract, Seq, Why,
 };
 use tidemark_replication::read::{self, Comparison, Declined, LocalCopy, Ready, Target};
 use tokio::time::{Instant, timeout_at};
@@ -42,17 +42,21 @@ struct FollowerCopy<'a> {
 
 impl Primary {
     /// Answers a session's read from this node's copy. Returns `None` if the leader should answer it.
-    pub(super) async fn read_copy(&self, request: &mut Execute) -> Result<Option<Answer>, Failure> {
+    pub(super) async fn read_copy(
+        &self,
+        database: LocalId,
+        request: &mut Execute,
+    ) -> Result<Option<Answer>, Failure> {
         let Some(catalogue) = self.catalogue.get() else {
             return Ok(None);
         };
-        if read::needs_leader(request).is_some() || catalogue.owned(request.database).is_none() {
+        if read::needs_leader(request).is_some() || catalogue.owned(database).is_none() {
             return Ok(None);
         }
-        if !self.databases.has(request.database) {
+        if !self.databases.has(database) {
             return Ok(None);
         }
-        let Ok(handle) = self.databases.handle(request.database).await else {
+        let Ok(handle) = self.databases.handle(database).await else {
             return Ok(None);
         };
         if handle.known_to_write(&request.statements) {
@@ -87,6 +91,10 @@ impl Primary {
 impl LocalCopy for FollowerCopy<'_> {
     type Open = Database;
 
+    fn id(&self) -> LocalId {
+        self.handle.id()
+    }
+
     fn bad_bookmark(_: &Execute, _: Bookmark, _: BookmarkError) -> Declined {
         // It may be of a newer database with the same name, which this catalogue lacks.
         Declined::Forward(Why::Bookmark)
@@ -120,7 +128,7 @@ impl LocalCopy for FollowerCopy<'_> {
                 return Err(Declined::Forward(Why::Bookmark));
             }
             if self.position.is_none_or(|at| !at.reached(&wanted)) {
-                let span = read::wait_span(request, Some(wanted));
+                let span = read::wait_span(self.id(), request, Some(wanted));
                 let outcome = self.reach(request, wanted).instrument(span.clone()).await;
                 span.record("met", outcome.is_ok());
                 let metrics = &self.primary.context.metrics;
@@ -131,12 +139,7 @@ impl LocalCopy for FollowerCopy<'_> {
                     (Err(_), OnMiss::Forward) => return Err(Declined::Forward(Why::Behind)),
                     (Err(_), OnMiss::Stale) if !target.is_pending_branch => {}
                     (Err(reached), OnMiss::Error | OnMiss::Stale) => {
-                        let uuid = self
-                            .primary
-                            .catalogue
-                            .get()
-                            .map(|it| it.uuid_of(request.database));
-                        return Err(stale(uuid.unwrap_or(request.database), reached, wanted).into());
+                        return Err(stale(request.database, reached, wanted).into());
                     }
                 }
             }
@@ -146,7 +149,7 @@ impl LocalCopy for FollowerCopy<'_> {
             ..Delivered::default()
         };
         // The copy may have been replaced during the wait.
-        let handle = self.primary.databases.wake(request.database).await;
+        let handle = self.primary.databases.wake(self.id()).await;
         self.handle = handle.ok_or(Declined::Forward(Why::Unreadable))?;
         Ok(Ready {
             open: Arc::clone(self.handle.database()),
@@ -168,7 +171,7 @@ impl LocalCopy for FollowerCopy<'_> {
             Some(error) => read_failure(error, request.time_max()),
         };
         if matches!(failure.kind, FailureKind::Damaged | FailureKind::Internal) {
-            let database = request.database;
+            let database = self.id();
             tracing::warn!(%database, %failure, "this node's copy cannot be read");
             return Declined::Forward(Why::Unreadable);
         }
@@ -202,7 +205,7 @@ impl FollowerCopy<'_> {
         let primary = self.primary;
         let until = Instant::now() + request.on_miss.patience(request.deadline);
         loop {
-            let handle = primary.databases.wake(request.database).await.ok_or(None)?;
+            let handle = primary.databases.wake(self.id()).await.ok_or(None)?;
             let mut advanced = std::pin::pin!(handle.advanced());
             // Registered before the position is read, so that no later change is missed.
             advanced.as_mut().enable();

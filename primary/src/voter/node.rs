@@ -4,8 +4,6 @@
 //! 2. Otherwise it answers a session's read from its own copy ([`super::follower_copy`]).
 //! 3. All other requests are forwarded to the leader. During an election they wait for its end. Once an election should
 //!    be over and there is no leader, they fail at once.
-//!
-//! The gateway names databases by UUID. All other modules of this crate name them by local id.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,7 +26,7 @@ use tidemark_protocol::node::{
 use tidemark_protocol::placement::{CellId, MoveAction, MoveStatus};
 use tidemark_protocol::{
     Bookmark, ClusterId, DatabaseId, Execute, Executed, Exported, Failure, FailureKind, Freshness,
-    Node, NodeId, ReadContract, RequestId,
+    LocalId, Node, NodeId, ReadContract, RequestId,
 };
 
 use super::Primary;
@@ -42,7 +40,7 @@ impl Node for Primary {
     async fn execute(&self, mut request: Execute) -> Result<Executed, Failure> {
         self.resources.check_rejoined()?;
         let deadline = Deadline::after(request.deadline);
-        let by_uuid = self.to_local(&mut request.database);
+        let (database, by_uuid) = self.to_local(request.database);
         // A follower cannot prove how old its copy is, so it leaves reads with a freshness bound to the leader.
         let in_session = request.freshness == Freshness::Any
             && matches!(
@@ -51,7 +49,7 @@ impl Node for Primary {
             );
         if in_session
             && !self.tracker.serves_with_quorum()
-            && let Some(answer) = Box::pin(self.read_copy(&mut request))
+            && let Some(answer) = Box::pin(self.read_copy(database, &mut request))
                 .await
                 .map_err(by_uuid)?
         {
@@ -62,10 +60,13 @@ impl Node for Primary {
             return forward();
         };
         if let Freshness::At(past) = request.freshness {
-            let read = Box::pin(within(deadline, leader.read_past(request, past, deadline)));
+            let read = Box::pin(within(
+                deadline,
+                leader.read_past(database, request, past, deadline),
+            ));
             return read.await?.map(Executed::Answer).map_err(by_uuid);
         }
-        match leader.execute(request, deadline).await {
+        match leader.execute(database, request, deadline).await {
             Ok(Some(answer)) => self.acknowledge(Executed::Answer(answer)).await,
             Ok(None) => forward(),
             // The log refused it for lack of a majority, and would refuse a quick retry too.
@@ -147,12 +148,12 @@ impl Node for Primary {
 
     async fn export(
         &self,
-        mut database: DatabaseId,
+        database: DatabaseId,
         options: DumpOptions,
         limit: Duration,
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
-        let by_uuid = self.to_local(&mut database);
+        let (database, by_uuid) = self.to_local(database);
         self.resources.check_rejoined()?;
         self.export_database(database, options, limit, output)
             .await
@@ -164,34 +165,29 @@ impl Node for Primary {
         let (handles, asleep) = self.databases.all_and_asleep();
         let open = handles.into_iter().map(|handle| {
             let position = handle.database().position();
-            DatabaseStatus {
-                uuid: handle.id(),
-                name: String::new(),
-                position: position.unwrap_or_else(|| handle.durable()),
-                damaged: handle.damage(),
-            }
+            let position = position.unwrap_or_else(|| handle.durable());
+            (handle.id(), position, handle.damage())
         });
-        let asleep = asleep.into_iter().map(|(uuid, position)| DatabaseStatus {
-            uuid,
-            name: String::new(),
-            position,
-            damaged: None,
-        });
-        let databases = open.chain(asleep).filter_map(|status| {
-            match catalogue.as_ref().and_then(|known| known.get(status.uuid)) {
-                Some(entry) => entry.is_visible().then(|| DatabaseStatus {
-                    uuid: entry.uuid,
-                    name: entry.name.clone(),
-                    ..status
-                }),
+        let asleep = asleep
+            .into_iter()
+            .map(|(id, position)| (id, position, None));
+        let databases = open.chain(asleep).filter_map(|(id, position, damaged)| {
+            let (uuid, name) = match catalogue.as_ref().and_then(|known| known.get(id)) {
+                Some(entry) => entry
+                    .is_visible()
+                    .then(|| (entry.uuid, entry.name.clone()))?,
                 // A replay of the log brings back copies that have moved away, for a moment.
-                None if self.catalogue.directory.has_cells()
-                    && status.uuid != DatabaseId::CATALOGUE =>
-                {
-                    None
+                None if self.catalogue.directory.has_cells() && id != LocalId::CATALOGUE => {
+                    return None;
                 }
-                None => Some(status),
-            }
+                None => (id.uuid_if_first(), String::new()),
+            };
+            Some(DatabaseStatus {
+                uuid,
+                name,
+                position,
+                damaged,
+            })
         });
         NodeStatus {
             databases: databases.collect(),
@@ -267,20 +263,26 @@ impl Node for Primary {
 
 #[async_trait]
 impl tidemark_protocol::Leader for Primary {
-    async fn import(&self, mut import: Import) -> Result<Answer, Failure> {
-        let by_uuid = self.to_local(&mut import.database);
+    async fn import(&self, import: Import) -> Result<Answer, Failure> {
+        let (database, by_uuid) = self.to_local(import.database);
         let (leader, deadline) = self.leader_within(import.deadline).await?;
-        let answer = leader.import(import, deadline).await.map_err(by_uuid)?;
+        let answer = leader
+            .import(database, import, deadline)
+            .await
+            .map_err(by_uuid)?;
         self.acknowledge(answer).await
     }
 
-    async fn step(&self, mut step: Step) -> Result<StepResult, Failure> {
+    async fn step(&self, step: Step) -> Result<StepResult, Failure> {
         self.resources.check_rejoined()?;
-        let by_uuid = self.to_local(&mut step.database);
+        let (database, by_uuid) = self.to_local(step.database);
         let deadline = Deadline::after(step.deadline);
         match self.leader_soon(Some(deadline)).await {
             Some(leader) => {
-                let result = leader.step(step, deadline).await.map_err(by_uuid)?;
+                let result = leader
+                    .step(database, step, deadline)
+                    .await
+                    .map_err(by_uuid)?;
                 self.acknowledge(result).await
             }
             None => self.tracker.forward().map(StepResult::Forward),
@@ -305,8 +307,8 @@ impl tidemark_protocol::Leader for Primary {
         self.require_leader().await?.create(create).await
     }
 
-    async fn delete(&self, mut id: DatabaseId, request: Option<RequestId>) -> Result<(), Failure> {
-        let by_uuid = self.to_local(&mut id);
+    async fn delete(&self, id: DatabaseId, request: Option<RequestId>) -> Result<(), Failure> {
+        let (id, by_uuid) = self.to_local(id);
         self.require_leader()
             .await?
             .delete(id, request)
@@ -314,8 +316,8 @@ impl tidemark_protocol::Leader for Primary {
             .map_err(by_uuid)
     }
 
-    async fn edit(&self, mut id: DatabaseId, edit: EditDatabase) -> Result<DatabaseInfo, Failure> {
-        let by_uuid = self.to_local(&mut id);
+    async fn edit(&self, id: DatabaseId, edit: EditDatabase) -> Result<DatabaseInfo, Failure> {
+        let (id, by_uuid) = self.to_local(id);
         self.require_leader()
             .await?
             .edit(id, edit)
@@ -323,12 +325,15 @@ impl tidemark_protocol::Leader for Primary {
             .map_err(by_uuid)
     }
 
-    async fn pull(&self, mut pull: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
-        let by_uuid = self.to_local(&mut pull.database);
+    async fn pull(&self, pull: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
+        let (database, by_uuid) = self.to_local(pull.database);
         let deadline = Deadline::after(pull.deadline);
         let pulled = async {
             let leader = self.require_leader().await?;
-            leader.pull(pull, output, deadline).await.map_err(by_uuid)
+            leader
+                .pull(database, pull, output, deadline)
+                .await
+                .map_err(by_uuid)
         };
         let pulled = deadline.timeout(pulled).await;
         pulled.map_err(|_| pull_timed_out(deadline.limit))?
@@ -336,11 +341,11 @@ impl tidemark_protocol::Leader for Primary {
 
     async fn bookmark_at(
         &self,
-        mut id: DatabaseId,
+        id: DatabaseId,
         moment: Moment,
         limit: Duration,
     ) -> Result<Bookmark, Failure> {
-        let by_uuid = self.to_local(&mut id);
+        let (id, by_uuid) = self.to_local(id);
         let (leader, deadline) = self.leader_within(limit).await?;
         within(deadline, leader.bookmark_at(id, moment, deadline))
             .await?
@@ -349,11 +354,11 @@ impl tidemark_protocol::Leader for Primary {
 
     async fn history(
         &self,
-        mut id: DatabaseId,
+        id: DatabaseId,
         query: HistoryQuery,
         limit: Duration,
     ) -> Result<Vec<HistoryEntry>, Failure> {
-        let by_uuid = self.to_local(&mut id);
+        let (id, by_uuid) = self.to_local(id);
         let (leader, deadline) = self.leader_within(limit).await?;
         within(deadline, leader.list_history(id, query, deadline))
             .await?
@@ -362,13 +367,13 @@ impl tidemark_protocol::Leader for Primary {
 
     async fn export_past(
         &self,
-        mut id: DatabaseId,
+        id: DatabaseId,
         at: Moment,
         options: DumpOptions,
         limit: Duration,
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
-        let by_uuid = self.to_local(&mut id);
+        let (id, by_uuid) = self.to_local(id);
         let (leader, deadline) = self.leader_within(limit).await?;
         let export = leader.export_past(id, at, options, deadline, output);
         within(deadline, export).await?.map_err(by_uuid)
@@ -396,20 +401,23 @@ impl tidemark_protocol::Leader for Primary {
         .await?
     }
 
-    async fn restore(&self, mut restore: Restore) -> Result<Restored, Failure> {
-        let by_uuid = self.to_local(&mut restore.database);
+    async fn restore(&self, restore: Restore) -> Result<Restored, Failure> {
+        let (database, by_uuid) = self.to_local(restore.database);
         let (leader, deadline) = self.leader_within(restore.deadline).await?;
-        let restored = leader.restore(restore, deadline).await.map_err(by_uuid)?;
+        let restored = leader
+            .restore(database, restore, deadline)
+            .await
+            .map_err(by_uuid)?;
         self.acknowledge(restored).await
     }
 
     async fn suggest_indexes(
         &self,
-        mut database: DatabaseId,
+        database: DatabaseId,
         sql: String,
         limit: Duration,
     ) -> Result<IndexAdvice, Failure> {
-        let by_uuid = self.to_local(&mut database);
+        let (database, by_uuid) = self.to_local(database);
         let (leader, deadline) = self.leader_within(limit).await?;
         within(deadline, leader.suggest_indexes(database, sql, deadline))
             .await?
@@ -418,11 +426,11 @@ impl tidemark_protocol::Leader for Primary {
 
     async fn preview(
         &self,
-        mut id: DatabaseId,
+        id: DatabaseId,
         to: Moment,
         limit: Duration,
     ) -> Result<Preview, Failure> {
-        let by_uuid = self.to_local(&mut id);
+        let (id, by_uuid) = self.to_local(id);
         let (leader, deadline) = self.leader_within(limit).await?;
         within(deadline, leader.preview(id, to, deadline))
             .await?
@@ -439,10 +447,13 @@ impl tidemark_protocol::Leader for Primary {
         within(deadline, leader.former_name(id)).await?
     }
 
-    async fn branch(&self, mut branch: Branch) -> Result<DatabaseInfo, Failure> {
-        let by_uuid = self.to_local(&mut branch.source);
+    async fn branch(&self, branch: Branch) -> Result<DatabaseInfo, Failure> {
+        let (database, by_uuid) = self.to_local(branch.source);
         let (leader, deadline) = self.leader_within(branch.deadline).await?;
-        leader.branch(branch, deadline).await.map_err(by_uuid)
+        leader
+            .branch(database, branch, deadline)
+            .await
+            .map_err(by_uuid)
     }
 
     async fn replicas(&self, database: DatabaseId) -> Result<DatabaseReplicas, Failure> {
@@ -482,18 +493,18 @@ impl tidemark_protocol::Leader for Primary {
 }
 
 impl Primary {
-    /// Replaces a UUID by its local id. Returns what puts the UUID back into the text of a failure.
-    fn to_local(&self, database: &mut DatabaseId) -> impl Fn(Failure) -> Failure + Copy + use<> {
-        let (uuid, local) = (*database, self.catalogue.local(*database));
-        *database = local;
-        move |mut failure| {
-            if local != uuid {
+    /// Returns the local id of a database, and what puts the UUID in its place in the text of a failure.
+    fn to_local(&self, uuid: DatabaseId) -> (LocalId, impl Fn(Failure) -> Failure + Copy + use<>) {
+        let local = self.catalogue.local(uuid);
+        let by_uuid = move |mut failure: Failure| {
+            if local != LocalId::first(uuid) {
                 failure.message = failure
                     .message
                     .replace(&local.to_string(), &uuid.to_string());
             }
             failure
-        }
+        };
+        (local, by_uuid)
     }
 
     /// Returns the leader if this node serves, now or after a running election. The wait leaves a quarter of the deadline.

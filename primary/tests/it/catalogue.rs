@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tidemark_engine::{CheckpointMode, Control, Database, Opened, Options, Stamp};
 use tidemark_protocol::node::ListDatabases;
 use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, ValueForm};
-use tidemark_protocol::{DatabaseId, Leader, Node, Position, Seq, Statement};
+use tidemark_protocol::{Leader, LocalId, Node, Position, Seq, Statement};
 
 use crate::harness::{create, start, start_again};
 
@@ -18,8 +18,8 @@ const WITHOUT_CHANGES: &str = "DROP TRIGGER note_made; DROP TRIGGER note_edited;
 fn rewrite(directory: &std::path::Path, sql: &str) {
     let files = directory
         .join("databases")
-        .join(DatabaseId::CATALOGUE.to_string());
-    let opened = Database::open(&files, DatabaseId::CATALOGUE, &Options::default());
+        .join(LocalId::CATALOGUE.to_string());
+    let opened = Database::open(&files, LocalId::CATALOGUE, &Options::default());
     let Opened { mut owner, .. } = opened.unwrap();
     let statement = Statement {
         sql: sql.to_owned(),
@@ -56,7 +56,7 @@ fn chained(mut bytes: Vec<u8>, next: &Position) -> Vec<u8> {
     const ENTRY: usize = 36;
     bytes.truncate(bytes.len() - 4);
     let mut entries = bytes[HEAD..].chunks_exact_mut(ENTRY);
-    let catalogue = DatabaseId::CATALOGUE.to_bytes();
+    let catalogue = LocalId::CATALOGUE.to_bytes();
     let entry = entries.find(|entry| entry[..16] == catalogue).unwrap();
     entry[16..20].copy_from_slice(&next.epoch.0.to_le_bytes());
     entry[20..28].copy_from_slice(&next.seq.0.to_le_bytes());

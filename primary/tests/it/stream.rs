@@ -11,7 +11,7 @@ use tidemark_net::Unpacker;
 use tidemark_primary::Primary;
 use tidemark_protocol::headers::STREAM;
 use tidemark_protocol::node::{EditDatabase, Leader};
-use tidemark_protocol::{DatabaseId, NodeId, PageNo, Term, Value};
+use tidemark_protocol::{DatabaseId, LocalId, NodeId, PageNo, Term, Value};
 use tidemark_replication::stream::{
     PACKED, RESUMES, ReplicaMessage, STREAM_PATH, SourceMessage, says,
 };
@@ -70,7 +70,7 @@ impl Follower {
 
     /// Wants a database of which it can name no state.
     async fn follow_from_nothing(&mut self, database: DatabaseId) {
-        let position = None;
+        let (database, position) = (LocalId::first(database), None);
         self.say(ReplicaMessage::Follow { database, position })
             .await;
     }
@@ -78,7 +78,7 @@ impl Follower {
     /// Says that it has no page of it.
     async fn say_no_hashes(&mut self, database: DatabaseId) {
         self.say(ReplicaMessage::Hashes {
-            database,
+            database: LocalId::first(database),
             first: PageNo(1),
             last: true,
             hashes: Vec::new(),
@@ -148,7 +148,7 @@ fn is_heartbeat(message: &SourceMessage) -> bool {
 }
 
 fn transactions(messages: &[SourceMessage], of: DatabaseId) -> usize {
-    let of = |message: &&SourceMessage| matches!(message, SourceMessage::Transaction { transaction, .. } if transaction.header().database == of);
+    let of = |message: &&SourceMessage| matches!(message, SourceMessage::Transaction { transaction, .. } if transaction.header().database == LocalId::first(of));
     messages.iter().filter(of).count()
 }
 
@@ -172,7 +172,9 @@ async fn answer_to_a_question_comes_behind_what_was_committed_but_not_behind_ima
 
     follower.follow_from_nothing(db).await;
     let before = follower.ask(1).await;
-    let wish = SourceMessage::NeedHashes { database: db };
+    let wish = SourceMessage::NeedHashes {
+        database: LocalId::first(db),
+    };
     assert!(before.contains(&wish), "{before:?}");
     follower.say_no_hashes(db).await;
     let begins = |message: &SourceMessage| matches!(message, SourceMessage::ImageBegin { .. });
@@ -180,7 +182,9 @@ async fn answer_to_a_question_comes_behind_what_was_committed_but_not_behind_ima
     write("INSERT INTO t VALUES (1)", &[]).await;
     let between = follower.ask(2).await;
     assert_eq!(transactions(&between, db), 0);
-    let end = SourceMessage::ImageEnd { database: db };
+    let end = SourceMessage::ImageEnd {
+        database: LocalId::first(db),
+    };
     assert!(!between.contains(&end), "the image was held up too briefly");
     let rest = follower.until(|message| *message == end).await;
     assert_eq!(transactions(&rest, db), 0);
@@ -211,8 +215,13 @@ async fn database_that_is_no_longer_replicated_is_dropped_before_the_next_answer
     let (address, server) = serve(&primary).await;
     let mut follower = Follower::connect(address, 9, "").await;
     let position = Some(tidemark_engine::genesis_position());
-    let follow = ReplicaMessage::Follow { database, position };
-    let dropped = [SourceMessage::Dropped { database }];
+    let follow = ReplicaMessage::Follow {
+        database: LocalId::first(database),
+        position,
+    };
+    let dropped = [SourceMessage::Dropped {
+        database: LocalId::first(database),
+    }];
     follower.say(follow.clone()).await;
     assert!(!follower.ask(1).await.contains(&dropped[0]));
 
@@ -255,7 +264,9 @@ async fn small_image_and_transactions_pass_a_large_image() {
         follower.follow_from_nothing(database).await;
         follower.say_no_hashes(database).await;
     }
-    let end = |database| SourceMessage::ImageEnd { database };
+    let end = |uuid| SourceMessage::ImageEnd {
+        database: LocalId::first(uuid),
+    };
     let mut seen = follower.until(|message| *message == end(small)).await;
     write(small, "CREATE TABLE t(v)").await;
     write(large, "INSERT INTO t VALUES (1)").await;
@@ -291,10 +302,15 @@ async fn replica_that_comes_back_before_a_large_transaction_gets_an_image_if_tha
         // The feed has the transaction once a probe is answered.
         follower.ask(1).await;
         let position = Some(tidemark_engine::genesis_position());
-        let follow = ReplicaMessage::Follow { database, position };
+        let follow = ReplicaMessage::Follow {
+            database: LocalId::first(database),
+            position,
+        };
         follower.say(follow).await;
         let sent = follower.ask(2).await;
-        let wish = SourceMessage::NeedHashes { database };
+        let wish = SourceMessage::NeedHashes {
+            database: LocalId::first(database),
+        };
         assert_eq!(sent.contains(&wish), is_image);
         assert_eq!(transactions(&sent, database), usize::from(!is_image));
     }
@@ -326,7 +342,9 @@ async fn packed_stream_says_the_same_in_fewer_bytes() {
     for (follower, messages, _) in &mut told {
         follower.follow_from_nothing(db).await;
         follower.say_no_hashes(db).await;
-        let end = SourceMessage::ImageEnd { database: db };
+        let end = SourceMessage::ImageEnd {
+            database: LocalId::first(db),
+        };
         messages.extend(follower.until(|message| *message == end).await);
     }
     for (follower, _, image_bytes) in &mut told {
@@ -376,7 +394,10 @@ fn heartbeats_go_on_while_a_large_transaction_waits_for_a_thread() {
             tokio::task::spawn_blocking(move || released.recv());
             held
         });
-        let follow = ReplicaMessage::Follow { database, position };
+        let follow = ReplicaMessage::Follow {
+            database: LocalId::first(database),
+            position,
+        };
         follower.say(follow).await;
         for _ in 0..4 {
             let before = follower.until(is_heartbeat).await;

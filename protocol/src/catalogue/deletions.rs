@@ -2,7 +2,7 @@
 
 use super::reader::{bad_row, entry};
 use super::{CatalogueEntry, CatalogueError, Origin};
-use crate::id::DatabaseId;
+use crate::id::LocalId;
 use crate::render::{AnswerLimit, ResultSink};
 use crate::value::{Statement, Value, ValueRef};
 
@@ -60,7 +60,7 @@ impl Deletion {
     }
 
     /// Returns the statements that let clients undelete a copy that was given to another cell, which has lost it.
-    pub fn reveal(local: DatabaseId) -> [Statement; 2] {
+    pub fn reveal(local: LocalId) -> [Statement; 2] {
         let sql = "UPDATE deletions SET name = substr(name, instr(name, uuid) + length(uuid) + 1) \
                    WHERE uuid = ? AND name LIKE '!given-%'";
         [
@@ -99,9 +99,10 @@ pub struct DeletionReader {
 }
 
 impl DeletionReader {
-    /// Reads the deletions of one local id or UUID, or all of them. `run` runs a statement on the catalogue.
+    /// Reads the deletions of one local id, or all of them. A first local id also finds the later ones of its database.
+    /// `run` runs a statement on the catalogue.
     pub fn read<E>(
-        only: Option<DatabaseId>,
+        only: Option<LocalId>,
         run: impl Fn(Statement, &mut Self) -> Result<(), E>,
     ) -> Result<Self, E> {
         let mut reader = Self::default();

@@ -10,7 +10,7 @@ use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Failure, FailureKind};
-use crate::id::DatabaseId;
+use crate::id::LocalId;
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
 /// The prefix of the settings that hold an [`EpochEnd`]. The rest of the key is `UUID/NEW_EPOCH`.
@@ -20,7 +20,7 @@ const ENDED: &str = "ended/";
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EpochEnd {
     /// The database.
-    pub database: DatabaseId,
+    pub database: LocalId,
     /// The position that the state had in its old epoch.
     pub position: Position,
     /// The epoch that began with it.
@@ -75,7 +75,7 @@ pub enum Fate {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct AncestryQuery {
     /// The database.
-    pub database: DatabaseId,
+    pub database: LocalId,
     /// A state of an epoch that has ended.
     pub state: Position,
     /// The later state of that epoch that a restore brought back.
@@ -84,7 +84,7 @@ pub struct AncestryQuery {
 
 impl AncestryQuery {
     /// Returns the query, if `state` is before `end`. Every line begins with the empty database, so that needs none.
-    pub(super) fn between(database: DatabaseId, state: Position, end: Position) -> Option<Self> {
+    pub(super) fn between(database: LocalId, state: Position, end: Position) -> Option<Self> {
         (state.seq != Seq::ZERO && !state.reached(&end)).then_some(Self {
             database,
             state,
@@ -104,7 +104,7 @@ pub fn lost_bookmark(wanted: Position, end: Position) -> Failure {
 
 /// All ends, by database and by the epoch that followed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Ends(HashMap<DatabaseId, BTreeMap<Epoch, Position>, FixedState>);
+pub(super) struct Ends(HashMap<LocalId, BTreeMap<Epoch, Position>, FixedState>);
 
 impl Ends {
     pub(super) fn of(all: impl Iterator<Item = EpochEnd>) -> Self {
@@ -116,7 +116,7 @@ impl Ends {
         ends
     }
 
-    pub(super) fn of_database(&self, database: DatabaseId) -> Vec<EpochEnd> {
+    pub(super) fn of_database(&self, database: LocalId) -> Vec<EpochEnd> {
         let ends = self.0.get(&database).into_iter().flatten();
         let end = |(&next, &position)| EpochEnd {
             database,
@@ -126,7 +126,7 @@ impl Ends {
         ends.map(end).collect()
     }
 
-    pub(super) fn fate(&self, database: DatabaseId, state: Position) -> Fate {
+    pub(super) fn fate(&self, database: LocalId, state: Position) -> Fate {
         match self.end_for(database, state) {
             Some(end) if state == end || state.age(&end).is_lt() => Fate::Kept,
             Some(end) => Fate::Lost { end },
@@ -137,7 +137,7 @@ impl Ends {
     /// Returns the end that a state is compared with.
     ///
     /// Walks back from the newest restore. One that began with an older epoch passes over the restores in between.
-    pub(super) fn end_for(&self, database: DatabaseId, state: Position) -> Option<Position> {
+    pub(super) fn end_for(&self, database: LocalId, state: Position) -> Option<Position> {
         let mut newest = Epoch(u32::MAX);
         for (next, end) in self.0.get(&database).into_iter().flatten().rev() {
             if *next <= state.epoch {
@@ -159,7 +159,7 @@ impl Ends {
 mod tests {
     use super::*;
 
-    const DB: DatabaseId = DatabaseId::from_bytes([1; 16]);
+    const DB: LocalId = LocalId::from_bytes([1; 16]);
 
     fn at(epoch: u32, seq: u64) -> Position {
         Position {
@@ -200,7 +200,7 @@ mod tests {
         ] {
             assert_eq!(ends.fate(DB, state), fate, "{state}");
         }
-        assert_eq!(ends.fate(DatabaseId::CATALOGUE, at(1, 6)), Fate::Unrecorded);
+        assert_eq!(ends.fate(LocalId::CATALOGUE, at(1, 6)), Fate::Unrecorded);
     }
 
     /// The second restore brought back what the first had lost, and lost what was written in between.

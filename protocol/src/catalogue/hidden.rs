@@ -1,6 +1,6 @@
 //! Rows of `databases` that only voters hold, and that no request finds.
 
-use crate::id::DatabaseId;
+use crate::id::LocalId;
 use crate::placement::CellId;
 
 /// What the name of a hidden row begins with. It sorts before all other names.
@@ -19,7 +19,7 @@ pub enum Hidden {
 
 impl Hidden {
     /// Returns the name of such a row: `!REASON/LOCAL ID/NAME`.
-    pub fn name(self, database: DatabaseId, name: &str) -> String {
+    pub fn name(self, database: LocalId, name: &str) -> String {
         let reason = match self {
             Self::Registry => "registry",
             Self::Arriving => "arriving",

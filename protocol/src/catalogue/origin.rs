@@ -4,14 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::DatabaseId;
+use crate::id::LocalId;
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
 /// The state of another database that a branch begins with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Origin {
-    /// The UUID under which the history has that state.
-    pub database: DatabaseId,
+    /// The local id under which the history has that state.
+    pub database: LocalId,
     /// Its position there.
     pub position: Position,
 }

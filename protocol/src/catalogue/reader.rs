@@ -10,7 +10,7 @@ use super::{
 };
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
-use crate::id::{DatabaseId, Incarnation, NodeId, Region};
+use crate::id::{Incarnation, LocalId, NodeId, Region};
 use crate::placement::{CellEntry, CellId, Cells};
 use crate::render::{AnswerLimit, ResultSink};
 use crate::value::{Statement, Value, ValueRef};
@@ -107,7 +107,7 @@ impl Catalogue {
     pub fn for_reads(
         bookmark_key: BookmarkKey,
         primary_region: Region,
-        origin: Option<(DatabaseId, Origin)>,
+        origin: Option<(LocalId, Origin)>,
         ends: &[EpochEnd],
     ) -> Self {
         let rest = Rest {
@@ -231,15 +231,15 @@ fn embedded(setting: &[Value]) -> Option<(String, Generations)> {
 }
 
 /// An undeleted database and what it was before, if the setting has that.
-fn former(setting: &[Value]) -> Option<(DatabaseId, Former)> {
+fn former(setting: &[Value]) -> Option<(LocalId, Former)> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
     };
     let database = key.strip_prefix(FORMER)?.parse().ok()?;
-    let (uuid, times) = value.split_once(' ')?;
+    let (id, times) = value.split_once(' ')?;
     let (created_at, undeleted_ms) = times.split_once(' ')?;
     let former = Former {
-        uuid: uuid.parse().ok()?,
+        id: id.parse().ok()?,
         created_at: created_at.to_owned(),
         undeleted_ms: undeleted_ms.parse().ok()?,
     };
@@ -247,7 +247,7 @@ fn former(setting: &[Value]) -> Option<(DatabaseId, Former)> {
 }
 
 /// A branch and what it begins with, if the setting has that.
-fn origin(setting: &[Value]) -> Option<(DatabaseId, Origin)> {
+fn origin(setting: &[Value]) -> Option<(LocalId, Origin)> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
     };
@@ -291,11 +291,11 @@ fn listed(row: &[Value]) -> Result<CatalogueEntry, CatalogueError> {
 pub(super) fn entry(row: &[Value]) -> Option<CatalogueEntry> {
     let ([id, name, created_at, hint, jurisdiction, replicated], placement) =
         row.split_first_chunk()?;
-    let id = text(id)?.parse().ok()?;
+    let id: LocalId = text(id)?.parse().ok()?;
     let uuid = placement.first().and_then(text);
     Some(CatalogueEntry {
         id,
-        uuid: uuid.map_or(Some(id), |uuid| uuid.parse().ok())?,
+        uuid: uuid.map_or(Some(id.uuid_if_first()), |uuid| uuid.parse().ok())?,
         moves: placement.get(1).map_or(Some(0), number)?,
         name: text(name)?,
         created_at: text(created_at)?,
@@ -306,9 +306,9 @@ pub(super) fn entry(row: &[Value]) -> Option<CatalogueEntry> {
 }
 
 /// A database that changed, and its row if it has one.
-fn changed(row: &[Value]) -> Result<(DatabaseId, Option<Arc<CatalogueEntry>>), CatalogueError> {
+fn changed(row: &[Value]) -> Result<(LocalId, Option<Arc<CatalogueEntry>>), CatalogueError> {
     let (id, row) = row.split_first().ok_or_else(|| bad_row(row))?;
-    let id: Option<DatabaseId> = text(id).and_then(|id| id.parse().ok());
+    let id: Option<LocalId> = text(id).and_then(|id| id.parse().ok());
     let id = id.ok_or_else(|| bad_row(row))?;
     let entry = if row.first() == Some(&Value::Null) {
         None

@@ -8,8 +8,8 @@ use crate::value::{Value, ValueRef};
 
 const KEY: [u8; 16] = [7; 16];
 
-fn id(n: u8) -> DatabaseId {
-    DatabaseId::from_bytes([n; 16])
+fn id(n: u8) -> LocalId {
+    LocalId::from_bytes([n; 16])
 }
 
 /// A row of `databases`, for the one that `n` names.

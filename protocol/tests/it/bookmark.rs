@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 
 use proptest::prelude::*;
-use tidemark_protocol::{Bookmark, BookmarkError, BookmarkKey, DatabaseId};
+use tidemark_protocol::{Bookmark, BookmarkError, BookmarkKey, LocalId};
 
 use crate::values::{any_database, any_position, bookmark, database, key, position};
 
@@ -70,9 +70,9 @@ fn misplaced_dash_and_bad_digit_are_named() {
 
 #[test]
 fn bookmark_of_another_database_is_told_from_a_forged_one() {
-    let other: DatabaseId = "0192f3a4-5b6c-7d8e-9fa0-b1c2d3e4f507".parse().unwrap();
+    let other: LocalId = "0192f3a4-5b6c-7d8e-9fa0-b1c2d3e4f507".parse().unwrap();
     assert_eq!(
-        bookmark().verify(&key(), other),
+        bookmark().verify_local(&key(), other),
         Err(BookmarkError::ForeignDatabase {
             got: 0xd3e4_f506,
             expected: 0xd3e4_f507
@@ -80,7 +80,7 @@ fn bookmark_of_another_database_is_told_from_a_forged_one() {
     );
     let stranger = BookmarkKey::new([9; 16]);
     assert_eq!(
-        bookmark().verify(&stranger, database()),
+        bookmark().verify_local(&stranger, database()),
         Err(BookmarkError::Forged)
     );
 }
@@ -92,7 +92,10 @@ fn every_changed_digit_is_a_forgery() {
         for digit in "0123456789abcdef".chars() {
             let mut text = good.clone();
             text.replace_range(offset..=offset, &digit.to_string());
-            let verified = text.parse::<Bookmark>().unwrap().verify(&key(), database());
+            let verified = text
+                .parse::<Bookmark>()
+                .unwrap()
+                .verify_local(&key(), database());
             if text == good {
                 assert_eq!(verified, Ok(position()));
             } else {
@@ -108,9 +111,9 @@ proptest! {
         database in any_database(),
         position in any_position(),
     ) {
-        let text = Bookmark::issue(&key(), database, position).to_string();
+        let text = Bookmark::issue_local(&key(), database, position).to_string();
         let read: Bookmark = text.parse().unwrap();
-        prop_assert_eq!(read.verify(&key(), database), Ok(position));
+        prop_assert_eq!(read.verify_local(&key(), database), Ok(position));
         prop_assert_eq!(read.to_string(), text);
     }
 
@@ -123,7 +126,7 @@ proptest! {
         let mut near = a;
         near.seq.0 = near.seq.0.wrapping_add(close);
         for other in [b, near] {
-            let text = |position| Bookmark::issue(&key(), database, position).to_string();
+            let text = |position| Bookmark::issue_local(&key(), database, position).to_string();
             let age = a.age(&other);
             if age != Ordering::Equal {
                 prop_assert_eq!(text(a).cmp(&text(other)), age);
@@ -139,6 +142,6 @@ proptest! {
     #[test]
     fn made_up_bookmarks_are_forged(tail in "[0-9a-f]{32}", head in "[0-9a-f]{8}") {
         let made_up: Bookmark = format!("{head}-00000000-0000002a-{tail}").parse().unwrap();
-        prop_assert_eq!(made_up.verify(&key(), database()), Err(BookmarkError::Forged));
+        prop_assert_eq!(made_up.verify_local(&key(), database()), Err(BookmarkError::Forged));
     }
 }

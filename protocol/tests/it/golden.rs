@@ -14,7 +14,7 @@ fn bookmark_is_written_and_read_as_ever() {
     let read: Bookmark = std::str::from_utf8(&stored).unwrap().parse().unwrap();
     assert_eq!(read, want);
     assert_eq!(
-        read.verify(&values::key(), values::database()),
+        read.verify_local(&values::key(), values::database()),
         Ok(values::position())
     );
 }

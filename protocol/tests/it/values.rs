@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use proptest::prelude::*;
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, DatabaseId, Epoch, PAGE_SIZE, PageNo, Position, RequestId, Seq,
+    Bookmark, BookmarkKey, Epoch, LocalId, PAGE_SIZE, PageNo, Position, RequestId, Seq,
     StateChecksum, Transaction, TransactionBuilder, TransactionHeader,
 };
 
@@ -14,7 +14,7 @@ pub(crate) fn key() -> BookmarkKey {
     BookmarkKey::new(*b"tidemark test ke")
 }
 
-pub(crate) fn database() -> DatabaseId {
+pub(crate) fn database() -> LocalId {
     "0192f3a4-5b6c-7d8e-9fa0-b1c2d3e4f506".parse().unwrap()
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn later(position: Position) -> Position {
 }
 
 pub(crate) fn bookmark() -> Bookmark {
-    Bookmark::issue(&key(), database(), position())
+    Bookmark::issue_local(&key(), database(), position())
 }
 
 /// A page whose bytes can be told from another's.
@@ -69,8 +69,8 @@ pub(crate) fn transaction() -> Transaction {
     builder.finish(header(), br#"[{"results":[]}]"#).unwrap()
 }
 
-pub(crate) fn any_database() -> impl Strategy<Value = DatabaseId> {
-    any::<[u8; 16]>().prop_map(DatabaseId::from_bytes)
+pub(crate) fn any_database() -> impl Strategy<Value = LocalId> {
+    any::<[u8; 16]>().prop_map(LocalId::from_bytes)
 }
 
 pub(crate) fn any_position() -> impl Strategy<Value = Position> {

@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tidemark_net::{Admitted, unauthorized};
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 use tidemark_protocol::headers::{CELL, HOLDS, STREAM};
 use tidemark_replication::stream::{
     CHILD, CHILDREN_MAX, Holds, Introduction, Lineage, Parent, STREAM_PATH, says,
@@ -100,7 +100,7 @@ async fn accept(
     let holds = text(HOLDS).and_then(|holds| Holds::parse(holds.as_bytes()));
     let introduction = Introduction {
         catalogue: holds.map_or(Lineage::Unknown, |holds| {
-            feed.lineage(DatabaseId::CATALOGUE, holds.catalogue)
+            feed.lineage(LocalId::CATALOGUE, holds.catalogue)
         }),
         parent: Some(Parent {
             leader: leader.node,

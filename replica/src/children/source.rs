@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidemark_engine::Database;
-use tidemark_protocol::{DatabaseId, NodeId, Position, Region, Term};
+use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tidemark_replication::stream::Lineage;
 use tidemark_replication::{Feed, OpenDatabase, Source, Withheld};
 use tokio::sync::watch;
@@ -37,7 +37,7 @@ pub(super) struct ParentSource {
     term: watch::Sender<Option<Term>>,
     /// It is cancelled when the connection to the leader ends.
     ended: CancellationToken,
-    wanted: Mutex<BTreeMap<DatabaseId, Wanted>>,
+    wanted: Mutex<BTreeMap<LocalId, Wanted>>,
 }
 
 /// A database that the child has asked for.
@@ -65,8 +65,8 @@ impl ParentSource {
     }
 
     /// Returns the copy of a database that may lie in `region`, and keeps it for the child. Begins to fetch one that is not here.
-    fn copy(&self, database: DatabaseId, region: &Region) -> Result<Arc<DatabaseCopy>, Withheld> {
-        if database == DatabaseId::CATALOGUE {
+    fn copy(&self, database: LocalId, region: &Region) -> Result<Arc<DatabaseCopy>, Withheld> {
+        if database == LocalId::CATALOGUE {
             let copy = self.state.catalogue_copy.clone();
             return copy
                 .filter(|_| self.stream.holds_catalogue)
@@ -111,9 +111,9 @@ impl ParentSource {
         Ok(copy)
     }
 
-    fn look_up(&self, database: DatabaseId) -> BoxFuture<'static, Result<Kept, Withheld>> {
+    fn look_up(&self, database: LocalId) -> BoxFuture<'static, Result<Kept, Withheld>> {
         // The child may have read of a new database in the catalogue before this node has.
-        let received = self.feed.newest(DatabaseId::CATALOGUE);
+        let received = self.feed.newest(LocalId::CATALOGUE);
         let is_read = received.is_none() || received == *self.state.catalogue_read_at.borrow();
         let (state, cell) = (Arc::clone(&self.state), self.state.cell_of(&self.stream));
         Box::pin(async move {
@@ -146,7 +146,7 @@ impl Source for ParentSource {
 
     fn follow(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         position: Option<Position>,
         region: &Region,
     ) -> Result<(), Withheld> {
@@ -158,17 +158,17 @@ impl Source for ParentSource {
         Ok(())
     }
 
-    fn unfollow(&self, database: DatabaseId) {
+    fn unfollow(&self, database: LocalId) {
         self.wanted.lock().remove(&database);
     }
 
-    async fn open(&self, database: DatabaseId) -> Option<Arc<dyn OpenDatabase>> {
+    async fn open(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {
         let copy = self.state.copy(database)?;
         let open = copy.awake(Instant::now() + WAKE_WAIT).await?;
         Some(Arc::new(Opened { copy, open }))
     }
 
-    async fn went_through(&self, _: DatabaseId, _: Position, _: Option<Position>) -> Option<bool> {
+    async fn went_through(&self, _: LocalId, _: Position, _: Option<Position>) -> Option<bool> {
         None
     }
 }

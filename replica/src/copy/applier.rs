@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use tidemark_engine::{Database, Owner, Prepared};
 use tidemark_host::Backoff;
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tokio::sync::oneshot;
 
 use crate::copy::resync::{Paused, Resync};
@@ -55,7 +55,7 @@ const WITHHELD_MAX: u8 = 35;
 /// The part of a copy that changes its files.
 #[derive(Debug)]
 pub(crate) struct Applier {
-    id: DatabaseId,
+    id: LocalId,
     resources: Arc<Resources>,
     files: Option<(Owner, Arc<Database>)>,
     released: Option<Released>,
@@ -121,7 +121,7 @@ enum AfterRelease {
 impl Applier {
     /// Creates an applier. If a former copy `is_read`, it opens the files once that is released, and otherwise on
     /// [`Command::Open`].
-    pub(crate) fn new(id: DatabaseId, resources: Arc<Resources>, is_read: bool) -> Self {
+    pub(crate) fn new(id: LocalId, resources: Arc<Resources>, is_read: bool) -> Self {
         Self {
             id,
             resources,

@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Weak};
 
-use tidemark_protocol::{DatabaseId, Transaction};
+use tidemark_protocol::{LocalId, Transaction};
 use tidemark_replication::{Feed, Withheld};
 
 use super::DatabaseCopy;
@@ -26,14 +26,14 @@ impl Relay {
     }
 
     /// Makes the children ask for the database again.
-    pub(super) fn interrupt(&self, database: DatabaseId) {
+    pub(super) fn interrupt(&self, database: LocalId) {
         if let Some(feed) = self.0.upgrade() {
             feed.withhold(database, Withheld::NotYet);
         }
     }
 
     /// Like [`Self::interrupt`], and takes the database out of the feed.
-    pub(super) fn end(&mut self, database: DatabaseId) {
+    pub(super) fn end(&mut self, database: LocalId) {
         self.interrupt(database);
         if let Some(feed) = std::mem::take(&mut self.0).upgrade() {
             feed.forget(database);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tidemark_engine::{ImageReceiver, Prepared};
 use tidemark_host::{replace_file, sync_directory};
 use tidemark_protocol::catalogue::{AncestryQuery, Fate};
-use tidemark_protocol::{Catalogue, DatabaseId, Epoch, Position, Seq};
+use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq};
 use tokio::sync::oneshot;
 
 const SUPERSEDED: &str = "superseded";
@@ -35,14 +35,14 @@ pub(crate) enum Outcome {
 
 impl Restore {
     /// Decides on a copy at this position, which is `None` if the copy is damaged.
-    fn decide(&self, database: DatabaseId, position: Option<Position>) -> Outcome {
+    fn decide(&self, database: LocalId, position: Option<Position>) -> Outcome {
         let Some(position) = position else {
             return Outcome::SetAside;
         };
         if position.seq == Seq::ZERO || position.epoch >= self.epoch {
             return Outcome::Covered;
         }
-        let is_listed = database == DatabaseId::CATALOGUE || self.catalogue.get(database).is_some();
+        let is_listed = database == LocalId::CATALOGUE || self.catalogue.get(database).is_some();
         if !is_listed || self.catalogue.fate(database, position) != Fate::Kept {
             return Outcome::SetAside;
         }
@@ -56,7 +56,7 @@ impl Restore {
 pub(crate) struct SetAsideJob {
     /// With `None`, the files are saved in any case.
     pub(crate) restore: Option<Arc<Restore>>,
-    pub(crate) database: DatabaseId,
+    pub(crate) database: LocalId,
     pub(crate) from: PathBuf,
     pub(crate) to: PathBuf,
     pub(crate) done: oneshot::Sender<io::Result<Outcome>>,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_directory::{ClusterSettings, Listing};
 use tidemark_engine::{Finding, ImageReceiver};
 use tidemark_host::replace_file;
-use tidemark_protocol::{DatabaseId, PAGE_SIZE};
+use tidemark_protocol::{LocalId, PAGE_SIZE};
 
 use crate::copy::old_pages::MAIN_FILE;
 use crate::copy::set_aside::supersede;
@@ -44,9 +44,7 @@ pub(super) fn store_settings(data: &Path, settings: &ClusterSettings) -> io::Res
 }
 
 /// Lists the databases that have files and no copy, with their listings. Removes what a kill or `--copies asked` has left. Blocks.
-pub(super) fn load_all(
-    state: &ReplicaState,
-) -> io::Result<Vec<(DatabaseId, Option<StoredListing>)>> {
+pub(super) fn load_all(state: &ReplicaState) -> io::Result<Vec<(LocalId, Option<StoredListing>)>> {
     let whole_cell = state.own.holds_catalogue.then(|| state.cell_of(&state.own));
     let mut found = Vec::new();
     for id in state.resources.on_disk()? {
@@ -88,7 +86,7 @@ pub(super) fn store(state: &ReplicaState, stored: StoredListing) {
 }
 
 /// Queues the removal of a database's files, unless a copy has them.
-pub(super) fn remove(state: &ReplicaState, id: DatabaseId) {
+pub(super) fn remove(state: &ReplicaState, id: LocalId) {
     state.copy_set.on_files([id], |[directory]| {
         // The directory is renamed first, so that a crash cannot leave half a copy.
         let deleted = directory.with_extension(DELETED);
@@ -101,7 +99,7 @@ pub(super) fn remove(state: &ReplicaState, id: DatabaseId) {
 /// Makes the pages of a moved database the beginning of its image under the new local id, and removes the rest.
 ///
 /// They claim no position there: the new cell's history lacks the states before the move.
-pub(super) fn pass_on(state: &ReplicaState, from: DatabaseId, to: DatabaseId) {
+pub(super) fn pass_on(state: &ReplicaState, from: LocalId, to: LocalId) {
     state.copy_set.on_files([from, to], |[from, to]| {
         let has_pages = |path: &_| fs::metadata(path).is_ok_and(|it| it.len() > PAGE_SIZE as u64);
         let pages = [from.join(MAIN_FILE), ImageReceiver::path_in(&from)];

@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use tidemark_directory::{Directory, Listing, NAMES_PATH, Whereabouts};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId};
 use tokio::time::{Instant, timeout};
 
 use super::files;
@@ -149,14 +149,14 @@ fn on_unknown(state: &Arc<ReplicaState>, table: &mut Table, uuid: DatabaseId) {
 pub(crate) async fn keep(
     state: &Arc<ReplicaState>,
     cell: CellId,
-    id: DatabaseId,
+    id: LocalId,
 ) -> Result<Option<Kept>, Failure> {
     if state.own.holds_catalogue && cell == state.cell_of(&state.own) {
         let catalogue = state.catalogue().ok_or_else(starting)?;
         let entry = catalogue.get(id);
         let copy = state
             .copy(id)
-            .filter(|_| entry.is_some() || id == DatabaseId::CATALOGUE);
+            .filter(|_| entry.is_some() || id == LocalId::CATALOGUE);
         let jurisdiction = entry.and_then(|entry| entry.jurisdiction.clone());
         return Ok(copy.map(|copy| Kept {
             copy,

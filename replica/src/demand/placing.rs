@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidemark_directory::Listing;
-use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId};
+use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, LocalId};
 use tokio::time::Instant;
 
 use super::files::{self, StoredListing};
@@ -39,7 +39,7 @@ pub(super) fn place(
         return;
     }
     let before = take_former(state, table, &listing.entry);
-    let is_leftover = [uuid, id]
+    let is_leftover = [uuid, id.uuid_if_first()]
         .map(|key| table.leftovers.remove(&key))
         .iter()
         .any(Option::is_some);
@@ -232,7 +232,7 @@ fn store(state: &ReplicaState, held: &Held, paused_ms: Option<u64>) {
 }
 
 /// Forgets a copy on demand, and deletes its files.
-pub(super) fn remove(state: &ReplicaState, table: &mut Table, id: DatabaseId) {
+pub(super) fn remove(state: &ReplicaState, table: &mut Table, id: LocalId) {
     state.copy_set.delete(id);
     files::remove(state, id);
     table.remove(id);
@@ -248,7 +248,7 @@ pub(crate) fn arriving(state: &ReplicaState, entry: &CatalogueEntry) {
 }
 
 /// Takes over a copy that the own catalogue no longer lists. It was deleted, or has moved.
-pub(crate) fn departed(state: &ReplicaState, id: DatabaseId, uuid: DatabaseId) {
+pub(crate) fn departed(state: &ReplicaState, id: LocalId, uuid: DatabaseId) {
     let table = &mut *state.demand.table.write();
     if !state.copy_set.close(id) {
         return;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tidemark_directory::Listing;
-use tidemark_protocol::{Catalogue, DatabaseId};
+use tidemark_protocol::{Catalogue, DatabaseId, LocalId};
 use tokio::time::Instant;
 
 use super::pins;
@@ -17,14 +17,13 @@ use crate::metrics::Age;
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    /// By local id.
-    held: BTreeMap<DatabaseId, Box<Held>>,
-    by_uuid: BTreeMap<DatabaseId, DatabaseId>,
-    by_name: BTreeMap<String, DatabaseId>,
+    held: BTreeMap<LocalId, Box<Held>>,
+    by_uuid: BTreeMap<DatabaseId, LocalId>,
+    by_name: BTreeMap<String, LocalId>,
     /// The sum over `held`.
     bytes: u64,
     /// The copies that were not in use a moment ago, the least recently read first.
-    pub(super) unused: VecDeque<DatabaseId>,
+    pub(super) unused: VecDeque<LocalId>,
     /// By UUID. If that is not known, the local id stands for it.
     pub(super) leftovers: BTreeMap<DatabaseId, Leftover>,
     pub(super) checks: Checks,
@@ -67,7 +66,7 @@ pub(super) struct Followed {
 /// Files that neither a listing nor the catalogue accounts for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Leftover {
-    pub(super) id: DatabaseId,
+    pub(super) id: LocalId,
     /// Whether the database is fetched at once if it has moved.
     pub(super) was_followed: bool,
 }
@@ -101,7 +100,7 @@ impl Held {
         }
     }
 
-    pub(super) fn id(&self) -> DatabaseId {
+    pub(super) fn id(&self) -> LocalId {
         self.listing.entry.id
     }
 
@@ -147,11 +146,11 @@ impl Held {
 }
 
 impl Table {
-    pub(super) fn get(&self, id: DatabaseId) -> Option<&Held> {
+    pub(super) fn get(&self, id: LocalId) -> Option<&Held> {
         self.held.get(&id).map(|held| &**held)
     }
 
-    pub(super) fn get_mut(&mut self, id: DatabaseId) -> Option<&mut Held> {
+    pub(super) fn get_mut(&mut self, id: LocalId) -> Option<&mut Held> {
         self.held.get_mut(&id).map(|held| &mut **held)
     }
 
@@ -187,7 +186,7 @@ impl Table {
         self.held.insert(entry.id, Box::new(held));
     }
 
-    pub(super) fn remove(&mut self, id: DatabaseId) -> Option<Held> {
+    pub(super) fn remove(&mut self, id: LocalId) -> Option<Held> {
         let held = self.held.remove(&id)?;
         let entry = &held.listing.entry;
         self.by_uuid.remove(&entry.uuid);
@@ -199,7 +198,7 @@ impl Table {
     }
 
     /// Stops a copy from serving until it has been looked up.
-    pub(super) fn doubt(&mut self, id: DatabaseId) {
+    pub(super) fn doubt(&mut self, id: LocalId) {
         if let Some(held) = self.held.get_mut(&id) {
             held.is_doubted = true;
             self.checks.routinely(held.listing.entry.uuid);
@@ -207,7 +206,7 @@ impl Table {
     }
 
     /// Records the size of a copy's files. One that has yet to arrive keeps the room that it will need.
-    pub(super) fn set_bytes(&mut self, id: DatabaseId, mut bytes: u64) {
+    pub(super) fn set_bytes(&mut self, id: LocalId, mut bytes: u64) {
         let Some(held) = self.held.get_mut(&id) else {
             return;
         };

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidemark_engine::claimed_position;
-use tidemark_protocol::{DatabaseId, Seq};
+use tidemark_protocol::{LocalId, Seq};
 use tokio::time::{Instant, sleep};
 
 use super::files::{self, StoredListing};
@@ -29,13 +29,13 @@ pub(super) fn lookup_interval(state: &ReplicaState) -> Duration {
 /// Reads the stored settings, and loads the copies if they or the catalogue allow that.
 pub(crate) async fn prepare(state: &Arc<ReplicaState>) -> io::Result<()> {
     let (directory, is_all) = (state.config.directory.clone(), state.own.holds_catalogue);
-    let catalogue = state.resources.directory_of(DatabaseId::CATALOGUE);
+    let catalogue = state.resources.directory_of(LocalId::CATALOGUE);
     let read = state.on_disk_thread(move || {
         let stored = files::load_settings(&directory)?;
         let former = if is_all {
             stored.as_ref().map(|it| it.position)
         } else {
-            claimed_position(&catalogue, DatabaseId::CATALOGUE).filter(|at| at.seq != Seq::ZERO)
+            claimed_position(&catalogue, LocalId::CATALOGUE).filter(|at| at.seq != Seq::ZERO)
         };
         Ok((stored, former))
     });
@@ -96,10 +96,13 @@ async fn load(state: &Arc<ReplicaState>) -> io::Result<()> {
     let table = &mut *state.demand.table.write();
     for (id, stored) in found {
         let Some(StoredListing { listing, paused_ms }) = stored else {
-            table.leftovers.entry(id).or_insert(Leftover {
-                id,
-                was_followed: false,
-            });
+            table
+                .leftovers
+                .entry(id.uuid_if_first())
+                .or_insert(Leftover {
+                    id,
+                    was_followed: false,
+                });
             continue;
         };
         if let Some(earlier) = table.of_uuid(listing.entry.uuid).map(Held::id) {
@@ -130,7 +133,7 @@ async fn keep_up(state: &Arc<ReplicaState>) -> Infallible {
             was_accepted = true;
             *state.demand.settings.former_position.lock() = None;
             // With `--copies all` it has a copy, and stays.
-            files::remove(state, DatabaseId::CATALOGUE);
+            files::remove(state, LocalId::CATALOGUE);
         }
         measure(state).await;
         {

@@ -20,7 +20,7 @@ use std::{fs, io};
 use tidemark_engine::claimed_position;
 use tidemark_host::{rename_durably, sync_directory};
 use tidemark_protocol::catalogue::AncestryQuery;
-use tidemark_protocol::{DatabaseId, Epoch};
+use tidemark_protocol::{Epoch, LocalId};
 use tokio::sync::oneshot;
 
 use super::ancestry::AncestryClient;
@@ -51,7 +51,7 @@ pub(crate) async fn set_aside(
     held.retain(|database| state.is_from(&stream, *database));
     let copied = copy_unproved(state, held, Some(&restore), ancestry).await?;
     let only_if_unproved = Some(&restore).filter(|_| copied.is_empty());
-    let catalogue = Vec::from_iter(stream.holds_catalogue.then_some(DatabaseId::CATALOGUE));
+    let catalogue = Vec::from_iter(stream.holds_catalogue.then_some(LocalId::CATALOGUE));
     let catalogue = copy_unproved(state, catalogue, only_if_unproved, ancestry).await?;
     let is_needed = !catalogue.is_empty() || !copied.is_empty();
     let (cluster, epoch) = (restore.catalogue.cluster(), restore.epoch);
@@ -76,10 +76,10 @@ pub(crate) async fn set_aside(
 /// Copies the files of those databases that the cell is not proved to build on, and returns these. Without `restore`, copies all.
 async fn copy_unproved(
     state: &Arc<ReplicaState>,
-    databases: Vec<DatabaseId>,
+    databases: Vec<LocalId>,
     restore: Option<&Arc<Restore>>,
     ancestry: AncestryClient<'_>,
-) -> io::Result<Vec<DatabaseId>> {
+) -> io::Result<Vec<LocalId>> {
     let (mut copied, mut queries) = (Vec::new(), Vec::new());
     for database in databases {
         match copy(state, database, restore).await? {
@@ -101,7 +101,7 @@ async fn copy_unproved(
 /// Has the applier of a database judge its files, and copy them if need be, between two of its steps.
 async fn copy(
     state: &Arc<ReplicaState>,
-    database: DatabaseId,
+    database: LocalId,
     restore: Option<&Arc<Restore>>,
 ) -> io::Result<Outcome> {
     let (done, copied) = oneshot::channel();

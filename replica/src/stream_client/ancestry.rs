@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::{SinkExt, StreamExt};
 use tidemark_host::Connector;
 use tidemark_protocol::catalogue::AncestryQuery;
-use tidemark_protocol::{DatabaseId, with_causes};
+use tidemark_protocol::{LocalId, with_causes};
 use tidemark_replication::stream::{Lineage, ancestry};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
@@ -33,7 +33,7 @@ impl AncestryClient<'_> {
         self,
         state: &ReplicaState,
         queries: &[AncestryQuery],
-    ) -> HashSet<DatabaseId> {
+    ) -> HashSet<LocalId> {
         let mut confirmed = HashSet::new();
         if !queries.is_empty()
             && let Err(error) = self.ask(state, queries, &mut confirmed).await
@@ -50,7 +50,7 @@ impl AncestryClient<'_> {
         self,
         state: &ReplicaState,
         queries: &[AncestryQuery],
-        confirmed: &mut HashSet<DatabaseId>,
+        confirmed: &mut HashSet<LocalId>,
     ) -> Result<(), ConnectionError> {
         let connecting = self.connector.connect(&self.upstream.address);
         let io = within(CONNECT_WAIT, "connecting", connecting).await?;

@@ -12,7 +12,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use tidemark_protocol::catalogue::CatalogueReading;
-use tidemark_protocol::{Catalogue, ClusterId, DatabaseId, Epoch, Position, Term};
+use tidemark_protocol::{Catalogue, ClusterId, Epoch, LocalId, Position, Term};
 use tidemark_replication::stream::{Introduction, Lineage};
 
 use super::decoder::Decoder;
@@ -47,7 +47,7 @@ pub(super) async fn check_source(
     let disputed = state.disputed(stream);
     let lineage = introduction.map_or(Lineage::Unknown, |source| source.catalogue);
     if lineage == Lineage::Lacks {
-        return Err(lacks(DatabaseId::CATALOGUE));
+        return Err(lacks(LocalId::CATALOGUE));
     }
     let is_settled = introduction.is_some_and(|source| {
         let is_comparable = stream.holds_catalogue
@@ -67,7 +67,7 @@ pub(super) async fn check_source(
     let theirs = fetch_catalogue(state, socket, decoder, since, disputed).await?;
     let cluster = theirs.catalogue.cluster();
     check_cluster(state, cluster)?;
-    let is_listed = |database: &DatabaseId| theirs.catalogue.get(*database).is_some();
+    let is_listed = |database: &LocalId| theirs.catalogue.get(*database).is_some();
     if !unlisted.is_empty() && !unlisted.iter().any(is_listed) {
         return Err(ConnectionError::OtherCluster { cluster });
     }
@@ -81,7 +81,7 @@ pub(super) async fn check_source(
         && lineage != Lineage::Contains
         && went_back(&ours, position, &theirs)
     {
-        return Err(lacks(DatabaseId::CATALOGUE));
+        return Err(lacks(LocalId::CATALOGUE));
     }
     match disputed {
         Some((database, _)) if !theirs.continues => Err(lacks(database)),
@@ -100,7 +100,7 @@ pub(super) fn check_cluster(
     Ok(())
 }
 
-fn lacks(database: DatabaseId) -> ConnectionError {
+fn lacks(database: LocalId) -> ConnectionError {
     ConnectionError::Lacks { database }
 }
 

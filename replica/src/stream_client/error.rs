@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidemark_net::UnpackError;
 use tidemark_protocol::headers::{LEADER, LEADER_NODE};
-use tidemark_protocol::{ClusterId, DatabaseId, NodeId, Term};
+use tidemark_protocol::{ClusterId, LocalId, NodeId, Term};
 use tidemark_replication::stream::StreamError;
 use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::http::{HeaderMap, HeaderValue, StatusCode};
@@ -50,7 +50,7 @@ pub(crate) enum ConnectionError {
     )]
     OtherCluster { cluster: ClusterId },
     #[error("the source lacks the state of {} that this replica has: it started from an old copy of its disk", name(*.database))]
-    Lacks { database: DatabaseId },
+    Lacks { database: LocalId },
     #[error(
         "the source is too old for copies on demand: upgrade the voters, or start this replica with --copies all"
     )]
@@ -142,8 +142,8 @@ impl From<tungstenite::Error> for ConnectionError {
     }
 }
 
-fn name(database: DatabaseId) -> String {
-    if database == DatabaseId::CATALOGUE {
+fn name(database: LocalId) -> String {
+    if database == LocalId::CATALOGUE {
         "the catalogue".to_owned()
     } else {
         format!("database {database}")

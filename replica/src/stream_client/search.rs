@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tidemark_host::Backoff;
-use tidemark_protocol::{DatabaseId, with_causes};
+use tidemark_protocol::{LocalId, with_causes};
 use tokio::time::{Instant, sleep};
 
 use super::StreamClient;
@@ -106,7 +106,7 @@ impl StreamClient {
             pause = pause.min(SUCCESSOR_PAUSE_MAX);
         }
         if let ConnectionError::Lacks { database } = error
-            && *database != DatabaseId::CATALOGUE
+            && *database != LocalId::CATALOGUE
         {
             stream.dispute(Some(*database));
         }

@@ -11,7 +11,7 @@ use std::{fs, io};
 use futures_util::SinkExt;
 use tidemark_engine::{Control, Database, Opened, Options, Rebuild};
 use tidemark_protocol::catalogue::CatalogueReading;
-use tidemark_protocol::{Catalogue, CatalogueReader, DatabaseId, PageNo, Position};
+use tidemark_protocol::{Catalogue, CatalogueReader, LocalId, PageNo, Position};
 use tidemark_replication::stream::{Pages, ReplicaMessage, SourceMessage};
 use tokio_tungstenite::tungstenite::Message;
 
@@ -26,7 +26,7 @@ pub(crate) const SCRATCH: &str = "probe";
 const FETCH_WAIT: Duration = Duration::from_secs(120);
 /// Pages of the largest catalogue that is fetched, 256 MiB: they are held in memory.
 const PAGES_MAX: u32 = 1 << 16;
-const CATALOGUE: DatabaseId = DatabaseId::CATALOGUE;
+const CATALOGUE: LocalId = LocalId::CATALOGUE;
 
 /// A source's catalogue, and what else the source showed while it sent it.
 pub(super) struct SourceCatalogue {
@@ -50,7 +50,7 @@ pub(super) async fn fetch_catalogue(
     socket: &mut Socket,
     decoder: &mut Decoder,
     since: Option<u64>,
-    disputed: Option<(DatabaseId, Position)>,
+    disputed: Option<(LocalId, Position)>,
 ) -> Result<SourceCatalogue, ConnectionError> {
     static FETCHES: AtomicU64 = AtomicU64::new(0);
 
@@ -72,7 +72,7 @@ async fn fetch(
     state: &ReplicaState,
     socket: &mut Socket,
     decoder: &mut Decoder,
-    disputed: Option<(DatabaseId, Position)>,
+    disputed: Option<(LocalId, Position)>,
 ) -> Result<Fetched, ConnectionError> {
     // The source answers in order. So if it needs hashes for the disputed database, it asks before the catalogue's image ends.
     let disputed = disputed.map(|(database, position)| (database, Some(position)));

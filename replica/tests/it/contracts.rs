@@ -41,7 +41,7 @@ async fn far_world() -> World {
 }
 
 fn wanting(position: Position) -> Execute {
-    let bookmark = Bookmark::issue(&KEY, DB, position);
+    let bookmark = Bookmark::issue_local(&KEY, DB, position);
     at_least("SELECT count(*) FROM t", bookmark)
 }
 

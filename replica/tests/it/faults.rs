@@ -131,7 +131,14 @@ async fn remains_of_an_earlier_image_do_not_get_into_the_next() {
     eventually("resynchronised", async || world.sent_hashes()).await;
     world.write("INSERT INTO t VALUES (1, 'one')");
     world.caught_up(DB).await;
-    assert!(world.node().verify(DB).await.unwrap().intact);
+    assert!(
+        world
+            .node()
+            .verify(DB.uuid_if_first())
+            .await
+            .unwrap()
+            .intact
+    );
     assert_eq!(world.connections(), 1, "the connection lives");
 }
 

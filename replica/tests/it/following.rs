@@ -2,7 +2,7 @@
 //! happens to the connection.
 
 use tidemark_protocol::node::{ListDatabases, Node};
-use tidemark_protocol::{DatabaseId, Executed, OnMiss, Why};
+use tidemark_protocol::{Executed, LocalId, OnMiss, Why};
 
 use crate::world::{DB, World, at_least, eventually, here_at_least, unconstrained};
 
@@ -94,22 +94,22 @@ async fn new_replica_is_not_ready_until_it_has_a_catalogue() {
     assert_eq!(world.node().resolve("db"), None);
     world.source.serve().await;
     eventually("ready", async || world.node().ready().is_ok()).await;
-    assert_eq!(world.node().resolve("db"), Some(DB));
+    assert_eq!(world.node().resolve("db"), Some(DB.uuid_if_first()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn created_database_appears_and_deleted_one_goes_with_its_files() {
     let world = World::new().await;
-    let other = DatabaseId::from_bytes([0xd2; 16]);
+    let other = LocalId::from_bytes([0xd2; 16]);
     world.source.create(other, "other");
     world.source.write(other, "CREATE TABLE u(x)");
     world.source.write(other, "INSERT INTO u VALUES (42)");
     eventually("listed", async || {
-        world.node().resolve("other") == Some(other)
+        world.node().resolve("other") == Some(other.uuid_if_first())
     })
     .await;
     let mut request = at_least("SELECT x FROM u", world.source.bookmark(other));
-    request.database = other;
+    request.database = other.uuid_if_first();
     // On a busy machine the stream may be late, and such a read forwarded.
     let mut patient = request.clone();
     patient.on_miss = OnMiss::Error;
@@ -120,7 +120,7 @@ async fn created_database_appears_and_deleted_one_goes_with_its_files() {
         .await
         .unwrap()
         .expect("it is listed");
-    assert_eq!((info.uuid, info.num_tables), (other, 1));
+    assert_eq!((info.uuid, info.num_tables), (other.uuid_if_first(), 1));
     let list = ListDatabases {
         name: None,
         offset: 0,
@@ -149,7 +149,7 @@ async fn created_database_appears_and_deleted_one_goes_with_its_files() {
 #[tokio::test(flavor = "multi_thread")]
 async fn database_that_the_source_gets_later_than_its_catalogue_is_asked_for_again() {
     let world = World::new().await;
-    let other = DatabaseId::from_bytes([0xd2; 16]);
+    let other = LocalId::from_bytes([0xd2; 16]);
     world.source.list(other, "other");
     eventually("asked", async || {
         world
@@ -197,13 +197,13 @@ async fn replica_that_was_dropped_lets_go_of_its_files() {
     world.start().await;
     world.write("INSERT INTO t VALUES (1, 'one')");
     world.caught_up(DB).await;
-    world.caught_up(DatabaseId::CATALOGUE).await;
+    world.caught_up(LocalId::CATALOGUE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_databases_share_one_connection_and_survive_a_restart() {
     let mut world = World::new().await;
-    let id = |number: u8| DatabaseId::from_bytes([number; 16]);
+    let id = |number: u8| LocalId::from_bytes([number; 16]);
     for number in 1..=60 {
         world.source.create(id(number), &format!("many-{number}"));
         world.source.write(id(number), "CREATE TABLE u(x)");
@@ -219,7 +219,7 @@ async fn many_databases_share_one_connection_and_survive_a_restart() {
     }
     for number in 1..=60 {
         let mut request = here_at_least("SELECT x FROM u", world.source.bookmark(id(number)));
-        request.database = id(number);
+        request.database = id(number).uuid_if_first();
         assert_eq!(world.value(request).await, number);
     }
     assert_eq!(world.connections(), 2, "one connection per start");
@@ -256,7 +256,14 @@ async fn idle_database_closes_its_files_and_opens_them_for_reads_and_for_the_str
     world.write("INSERT INTO t VALUES (1, 'one')");
     assert_eq!(world.read_newest("SELECT v FROM t").await, "one");
     asleep().await;
-    assert!(world.node().verify(DB).await.unwrap().intact);
+    assert!(
+        world
+            .node()
+            .verify(DB.uuid_if_first())
+            .await
+            .unwrap()
+            .intact
+    );
     asleep().await;
     // It still follows after a new connection, without being opened for that.
     world.source.hang_up();

@@ -4,8 +4,8 @@
 use std::time::Instant;
 
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, DatabaseId, Epoch, Execute, Executed, FailureKind, Freshness, OnMiss,
-    Position, ReadContract, RequestId, Seq, Why,
+    Bookmark, BookmarkKey, DatabaseId, Epoch, Execute, Executed, FailureKind, Freshness, LocalId,
+    OnMiss, Position, ReadContract, RequestId, Seq, Why,
 };
 
 use crate::source::KEY;
@@ -63,7 +63,7 @@ async fn bookmark_missed_follows_the_rule_of_the_request() {
     assert_eq!(first_value(&answer), 0);
     assert_eq!(
         answer.bookmark,
-        Bookmark::issue(&KEY, DB, reached),
+        Bookmark::issue_local(&KEY, DB, reached),
         "says how old it is"
     );
 
@@ -93,7 +93,7 @@ async fn without_a_stream_a_bookmark_ahead_is_forwarded_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_belongs_to_the_primary_is_forwarded() {
     let world = World::new().await;
-    let unknown = DatabaseId::from_bytes([9; 16]);
+    let unknown = LocalId::from_bytes([9; 16]);
     let here = [
         (request("SELECT 1", ReadContract::Primary), Why::Contract),
         (
@@ -114,7 +114,7 @@ async fn what_belongs_to_the_primary_is_forwarded() {
         ),
         (
             Execute {
-                database: unknown,
+                database: unknown.uuid_if_first(),
                 ..unconstrained("SELECT 1")
             },
             Why::UnknownDatabase,
@@ -216,8 +216,8 @@ async fn virtual_table_that_contradicts_itself_is_an_sql_error_here() {
 async fn forged_and_foreign_bookmarks_are_refused_by_name() {
     let world = World::new().await;
     let position = world.source.position(DB);
-    let forged = Bookmark::issue(&BookmarkKey::new([8; 16]), DB, position);
-    let foreign = Bookmark::issue(&KEY, DatabaseId::CATALOGUE, position);
+    let forged = Bookmark::issue_local(&BookmarkKey::new([8; 16]), DB, position);
+    let foreign = Bookmark::issue_local(&KEY, LocalId::CATALOGUE, position);
     for bookmark in [forged, foreign] {
         let mut request = at_least("SELECT 1", bookmark);
         request.on_miss = OnMiss::Error;
@@ -238,7 +238,7 @@ async fn bookmark_of_another_history_is_lost_and_of_a_later_epoch_is_ahead() {
         checksum: tidemark_protocol::StateChecksum(1),
         ..here
     };
-    let mut request = at_least("SELECT 1", Bookmark::issue(&KEY, DB, other));
+    let mut request = at_least("SELECT 1", Bookmark::issue_local(&KEY, DB, other));
     let lost = Ok(Executed::Forward(Why::Bookmark));
     assert_eq!(world.execute(request.clone()).await, lost);
     request.on_miss = OnMiss::Error;
@@ -250,7 +250,7 @@ async fn bookmark_of_another_history_is_lost_and_of_a_later_epoch_is_ahead() {
         seq: Seq(1),
         ..here
     };
-    let mut request = at_least("SELECT 1", Bookmark::issue(&KEY, DB, later));
+    let mut request = at_least("SELECT 1", Bookmark::issue_local(&KEY, DB, later));
     request.deadline = ms(100);
     request.on_miss = OnMiss::Error;
     assert_eq!(

@@ -4,14 +4,14 @@
 //! does not notice what it lacks.
 
 use tidemark_protocol::node::Node;
-use tidemark_protocol::{DatabaseId, Term};
+use tidemark_protocol::{LocalId, Term};
 
 use crate::source::Source;
 use crate::world::{DB, World, eventually};
 
 const TABLE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT)";
 const ROW: &str = "INSERT INTO t VALUES (1, 'the only copy')";
-const OTHER: DatabaseId = DatabaseId::from_bytes([0xd2; 16]);
+const OTHER: LocalId = LocalId::from_bytes([0xd2; 16]);
 
 /// A stopped replica that has one row.
 async fn survivor() -> World {
@@ -78,7 +78,7 @@ async fn replica_with_a_damaged_catalogue_still_knows_its_cluster() {
     // A replica of an earlier version left no cluster file.
     for has_file in [true, false] {
         let mut world = survivor().await;
-        let catalogue = world.files_of(DatabaseId::CATALOGUE).join("main.db");
+        let catalogue = world.files_of(LocalId::CATALOGUE).join("main.db");
         std::fs::write(catalogue, b"not a database").unwrap();
         if !has_file {
             std::fs::remove_file(world.directory.join("cluster")).unwrap();
@@ -135,7 +135,7 @@ async fn catalogue_that_lacks_a_database_without_having_deleted_it_is_refused() 
     let numbered = || {
         let source = Source::new();
         source.write(
-            DatabaseId::CATALOGUE,
+            LocalId::CATALOGUE,
             tidemark_protocol::catalogue::CHANGES_SCHEMA,
         );
         source
@@ -154,7 +154,7 @@ async fn catalogue_that_lacks_a_database_without_having_deleted_it_is_refused() 
         let old = numbered();
         for number in 0..others {
             old.create(
-                DatabaseId::from_bytes([number + 1; 16]),
+                LocalId::from_bytes([number + 1; 16]),
                 &format!("other-{number}"),
             );
         }

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use tidemark_protocol::node::Node;
-use tidemark_protocol::{DatabaseId, Executed, FailureKind, Value};
+use tidemark_protocol::{Executed, FailureKind, LocalId, Value};
 
 use crate::world::{DB, World, at_least, eventually, ms, unconstrained};
 
@@ -16,7 +16,7 @@ fn set_replicated(world: &World, replicated: bool) {
         Value::Integer(i64::from(replicated)),
         Value::Text(DB.to_string()),
     ];
-    world.source.write_with(DatabaseId::CATALOGUE, sql, params);
+    world.source.write_with(LocalId::CATALOGUE, sql, params);
 }
 
 async fn until_listed(world: &World, listed: bool) {

@@ -158,7 +158,7 @@ async fn damaged_catalogue_is_repaired_and_the_node_gets_ready() {
     let mut world = grown_world().await;
     world.stop().await;
     let file = world
-        .files_of(tidemark_protocol::DatabaseId::CATALOGUE)
+        .files_of(tidemark_protocol::LocalId::CATALOGUE)
         .join("main.db");
     flip_byte(&file, 4096 + 77);
     world.start().await;
@@ -338,7 +338,7 @@ async fn replica_that_came_back_far_behind_says_so_while_it_has_a_source() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_database_that_takes_long_shows_in_the_metrics_only() {
     let world = World::new().await;
-    let new = tidemark_protocol::DatabaseId::from_bytes([0xd2; 16]);
+    let new = tidemark_protocol::LocalId::from_bytes([0xd2; 16]);
     world.source.state().image_pages_max = Some(0);
     world.source.open(new);
     world.source.write(new, "CREATE TABLE t(a)");
@@ -389,7 +389,14 @@ async fn files_taken_at_any_moment_never_show_a_state_that_never_was() {
         }
         world.source.serve().await;
         world.caught_up(DB).await;
-        assert!(world.node().verify(DB).await.unwrap().intact);
+        assert!(
+            world
+                .node()
+                .verify(DB.uuid_if_first())
+                .await
+                .unwrap()
+                .intact
+        );
         world.keep(elsewhere);
     }
     world.assert_identical().await;

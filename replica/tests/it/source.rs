@@ -17,7 +17,7 @@ use tidemark_protocol::catalogue::{self, BOOKMARK_KEY, CatalogueReader, PRIMARY_
 use tidemark_protocol::headers::{HOLDS, SOURCE, STREAM};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, DatabaseId, NodeId, PAGE_SIZE, PageNo, Position, Seq, Statement, Term,
+    Bookmark, BookmarkKey, LocalId, NodeId, PAGE_SIZE, PageNo, Position, Seq, Statement, Term,
     Transaction, Value,
 };
 use tidemark_replication::stream::{
@@ -45,7 +45,7 @@ pub struct Source {
 }
 
 pub struct State {
-    databases: HashMap<DatabaseId, Origin>,
+    databases: HashMap<LocalId, Origin>,
     connections: HashMap<u64, Connection>,
     next_connection: u64,
     key: BookmarkKey,
@@ -106,11 +106,11 @@ pub enum Tamper {
 #[derive(Default, Debug)]
 pub struct Seen {
     pub hellos: Vec<(NodeId, Term)>,
-    pub follows: Vec<(DatabaseId, Option<Position>)>,
-    pub unfollows: Vec<DatabaseId>,
-    pub hashes: Vec<(DatabaseId, usize)>,
+    pub follows: Vec<(LocalId, Option<Position>)>,
+    pub unfollows: Vec<LocalId>,
+    pub hashes: Vec<(LocalId, usize)>,
     pub pages_sent: usize,
-    pub applied: HashMap<DatabaseId, Position>,
+    pub applied: HashMap<LocalId, Position>,
     pub echoes: usize,
     /// Questions that were answered.
     pub answered: usize,
@@ -128,10 +128,10 @@ struct Connection {
     /// The newest question.
     asked: Option<u64>,
     /// Per database followed: the next transaction of the history to ship.
-    following: HashMap<DatabaseId, usize>,
-    hashes: HashMap<DatabaseId, Vec<u64>>,
+    following: HashMap<LocalId, usize>,
+    hashes: HashMap<LocalId, Vec<u64>>,
     /// What is left of images, and the next transaction to ship behind it.
-    held: Vec<(DatabaseId, Vec<Bytes>, usize)>,
+    held: Vec<(LocalId, Vec<Bytes>, usize)>,
     end: CancellationToken,
 }
 
@@ -172,19 +172,19 @@ impl Source {
             })),
             serving: None,
         };
-        source.open(DatabaseId::CATALOGUE);
-        source.write(DatabaseId::CATALOGUE, catalogue::SCHEMA);
+        source.open(LocalId::CATALOGUE);
+        source.write(LocalId::CATALOGUE, catalogue::SCHEMA);
         let setting = "INSERT INTO settings VALUES (?, ?)";
         let key = vec![
             Value::Text(BOOKMARK_KEY.into()),
             Value::Blob(vec![byte; 16]),
         ];
-        source.write_with(DatabaseId::CATALOGUE, setting, key);
+        source.write_with(LocalId::CATALOGUE, setting, key);
         let region = vec![
             Value::Text(PRIMARY_REGION.into()),
             Value::Text("WEUR".into()),
         ];
-        source.write_with(DatabaseId::CATALOGUE, setting, region);
+        source.write_with(LocalId::CATALOGUE, setting, region);
         source
     }
 
@@ -237,7 +237,7 @@ impl Source {
     }
 
     /// Makes a database that the catalogue does not list.
-    pub fn open(&self, id: DatabaseId) {
+    pub fn open(&self, id: LocalId) {
         let directory = self.directory_of(id);
         std::fs::create_dir_all(&directory).unwrap();
         let Opened { database, owner } =
@@ -250,25 +250,25 @@ impl Source {
         self.state().databases.insert(id, origin);
     }
 
-    pub fn directory_of(&self, id: DatabaseId) -> PathBuf {
+    pub fn directory_of(&self, id: LocalId) -> PathBuf {
         self.directory.path().join(id.to_string())
     }
 
     /// Makes a database and lists it.
-    pub fn create(&self, id: DatabaseId, name: &str) {
+    pub fn create(&self, id: LocalId, name: &str) {
         self.open(id);
         self.list(id, name);
     }
 
     /// Lists a database in the catalogue.
-    pub fn list(&self, id: DatabaseId, name: &str) {
+    pub fn list(&self, id: LocalId, name: &str) {
         let row = "INSERT INTO databases VALUES (?, ?, '2026-01-01T00:00:00.000Z', NULL, NULL, 1)";
         let params = vec![Value::Text(id.to_string()), Value::Text(name.into())];
-        self.write_with(DatabaseId::CATALOGUE, row, params);
+        self.write_with(LocalId::CATALOGUE, row, params);
     }
 
     /// Ships no more of a database that the catalogue still lists.
-    pub fn drop_database(&self, database: DatabaseId) {
+    pub fn drop_database(&self, database: LocalId) {
         let mut state = self.state();
         state.databases.remove(&database);
         for connection in state.connections.values_mut() {
@@ -278,21 +278,17 @@ impl Source {
     }
 
     /// Deletes a database from the catalogue.
-    pub fn delete(&self, id: DatabaseId) {
+    pub fn delete(&self, id: LocalId) {
         let sql = "DELETE FROM databases WHERE uuid = ?";
-        self.write_with(
-            DatabaseId::CATALOGUE,
-            sql,
-            vec![Value::Text(id.to_string())],
-        );
+        self.write_with(LocalId::CATALOGUE, sql, vec![Value::Text(id.to_string())]);
     }
 
     /// Commits and ships one transaction. Returns the position it leads to.
-    pub fn write(&self, id: DatabaseId, sql: &str) -> Position {
+    pub fn write(&self, id: LocalId, sql: &str) -> Position {
         self.write_with(id, sql, Vec::new())
     }
 
-    pub fn write_with(&self, id: DatabaseId, sql: &str, params: Vec<Value>) -> Position {
+    pub fn write_with(&self, id: LocalId, sql: &str, params: Vec<Value>) -> Position {
         let mut state = self.state();
         let origin = state.databases.get_mut(&id).expect("the database exists");
         let statement = Statement {
@@ -318,18 +314,18 @@ impl Source {
         next
     }
 
-    pub fn position(&self, id: DatabaseId) -> Position {
+    pub fn position(&self, id: LocalId) -> Position {
         self.state().databases[&id]
             .owner
             .position()
             .expect("identified")
     }
 
-    pub fn bookmark(&self, id: DatabaseId) -> Bookmark {
-        Bookmark::issue(&KEY, id, self.position(id))
+    pub fn bookmark(&self, id: LocalId) -> Bookmark {
+        Bookmark::issue_local(&KEY, id, self.position(id))
     }
 
-    pub fn page_count(&self, id: DatabaseId) -> usize {
+    pub fn page_count(&self, id: LocalId) -> usize {
         self.state().databases[&id]
             .database
             .snapshot()
@@ -377,12 +373,12 @@ impl Source {
     }
 
     /// Forgets the transactions of one database, which no replica follows yet.
-    pub fn forget_of(&self, id: DatabaseId) {
+    pub fn forget_of(&self, id: LocalId) {
         self.state().databases.get_mut(&id).unwrap().history.clear();
     }
 
     /// The database file with everything in it.
-    pub fn file(&self, id: DatabaseId) -> Vec<u8> {
+    pub fn file(&self, id: LocalId) -> Vec<u8> {
         let mut state = self.state();
         let origin = state.databases.get_mut(&id).unwrap();
         origin.owner.checkpoint(CheckpointMode::Truncate).unwrap();
@@ -404,7 +400,7 @@ impl Drop for Source {
 
 impl State {
     fn introduction(&self, holds: Option<Holds>) -> Option<Introduction> {
-        let catalogue = &self.databases[&DatabaseId::CATALOGUE];
+        let catalogue = &self.databases[&LocalId::CATALOGUE];
         let next = next_after(catalogue, holds.map(|holds| holds.catalogue));
         self.introduces.then(|| Introduction {
             cluster: self.key.cluster(),
@@ -509,7 +505,7 @@ impl State {
         }
     }
 
-    fn send_image(&mut self, number: u64, database: DatabaseId, hashes: &[u64]) {
+    fn send_image(&mut self, number: u64, database: LocalId, hashes: &[u64]) {
         let connection = self.connections.get_mut(&number).unwrap();
         let origin = &self.databases[&database];
         let mut snapshot = origin.database.snapshot().unwrap();

@@ -12,7 +12,7 @@ use tidemark_protocol::env::Random;
 use tidemark_protocol::node::{Answer, Node};
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Executed, Failure, Freshness, NodeId, OnMiss, Position,
+    Bookmark, Execute, Executed, Failure, Freshness, LocalId, NodeId, OnMiss, Position,
     ReadContract, Rights, Rules, Statement,
 };
 use tidemark_replica::{Replica, ReplicaConfig};
@@ -26,7 +26,7 @@ pub const SILENCE_SLACK: Duration = Duration::from_millis(1500);
 /// The database most tests use.
 pub const BEHIND_MAX: Duration = Duration::from_millis(500);
 
-pub const DB: DatabaseId = DatabaseId::from_bytes([0xd1; 16]);
+pub const DB: LocalId = LocalId::from_bytes([0xd1; 16]);
 
 pub struct World {
     pub source: Source,
@@ -135,22 +135,22 @@ impl World {
         self.replica.as_ref().expect("a running replica")
     }
 
-    pub fn files_of(&self, id: DatabaseId) -> PathBuf {
+    pub fn files_of(&self, id: LocalId) -> PathBuf {
         self.directory.join("databases").join(id.to_string())
     }
 
     /// Where the replica says a database stands, and whether it is damaged.
-    pub async fn status(&self, id: DatabaseId) -> Option<(Position, Option<String>)> {
+    pub async fn status(&self, id: LocalId) -> Option<(Position, Option<String>)> {
         let status = self.node().status().await;
         let found = status
             .databases
             .into_iter()
-            .find(|database| database.uuid == id);
+            .find(|database| database.uuid == id.uuid_if_first());
         found.map(|database| (database.position, database.damaged))
     }
 
     /// Waits until the replica shows the source's newest state of a database.
-    pub async fn caught_up(&self, id: DatabaseId) {
+    pub async fn caught_up(&self, id: LocalId) {
         let wanted = self.source.position(id);
         eventually("caught up", async || {
             self.status(id)
@@ -194,7 +194,7 @@ impl World {
 
     /// Verifies the copy of [`DB`], stops the replica, and compares its file with the source's.
     pub async fn assert_identical(&mut self) {
-        let verification = self.node().verify(DB).await.unwrap();
+        let verification = self.node().verify(DB.uuid_if_first()).await.unwrap();
         assert!(verification.intact, "{verification:?}");
         assert_eq!(verification.position, self.source.position(DB));
         self.stop().await;
@@ -204,7 +204,7 @@ impl World {
     }
 
     /// Whether this process has the files of a database closed.
-    pub fn files_are_closed(&self, id: DatabaseId) -> bool {
+    pub fn files_are_closed(&self, id: LocalId) -> bool {
         let main = self.files_of(id).join("main.db").canonicalize().unwrap();
         let open = std::fs::read_dir("/proc/self/fd").unwrap();
         !open
@@ -265,7 +265,7 @@ pub fn first_value(answer: &Answer) -> serde_json::Value {
 /// A request to [`DB`].
 pub fn request(sql: &str, read: ReadContract) -> Execute {
     Execute {
-        database: DB,
+        database: DB.uuid_if_first(),
         statements: vec![Statement {
             sql: sql.to_owned(),
             params: vec![],

@@ -9,11 +9,11 @@ use tidemark_protocol::render::{
     AnswerBounds, Renderer, ResultSink, RowShape, ServedBy, StatementStatistics, ValueForm,
 };
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, DatabaseId, Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum,
+    Bookmark, BookmarkKey, Epoch, LocalId, PAGE_SIZE, PageNo, Position, Seq, StateChecksum,
     Transaction, TransactionBuilder, TransactionHeader, ValueRef,
 };
 
-const DATABASE: DatabaseId = DatabaseId::from_bytes([7; 16]);
+const DATABASE: LocalId = LocalId::from_bytes([7; 16]);
 
 fn at(seq: u64) -> Position {
     Position {
@@ -27,13 +27,15 @@ fn bookmarks(criterion: &mut Criterion) {
     let key = BookmarkKey::new([3; 16]);
     let mut group = criterion.benchmark_group("bookmark");
     group.bench_function("issue and write", |bencher| {
-        bencher.iter(|| Bookmark::issue(&key, DATABASE, black_box(at(123_456))).text());
+        bencher.iter(|| Bookmark::issue_local(&key, DATABASE, black_box(at(123_456))).text());
     });
-    let text = Bookmark::issue(&key, DATABASE, at(123_456)).to_string();
+    let text = Bookmark::issue_local(&key, DATABASE, at(123_456)).to_string();
     group.bench_function("read and verify", |bencher| {
         bencher.iter(|| {
             let bookmark: Bookmark = black_box(&text).parse().expect("a bookmark");
-            bookmark.verify(&key, DATABASE).expect("of this cluster")
+            bookmark
+                .verify_local(&key, DATABASE)
+                .expect("of this cluster")
         });
     });
     group.finish();

@@ -12,9 +12,9 @@ use tidemark_engine::{
     CheckpointMode, Control, Database, Opened, Options, Owner, Stamp, page_hash,
 };
 use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, ValueForm};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Seq, Statement, Transaction, Value};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Seq, Statement, Transaction, Value};
 
-const DATABASE: DatabaseId = DatabaseId::from_bytes([7; 16]);
+const DATABASE: LocalId = LocalId::from_bytes([7; 16]);
 const ROWS: i64 = 10_000;
 /// Transactions between two checkpoints, so that the WAL stays as large as on a node.
 const CHECKPOINT_EVERY: u64 = 1000;

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tidemark_engine::{Control, Database, ExecuteError, OpenError, Opened, Options, Owner, Stamp};
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
-use tidemark_protocol::{DatabaseId, Rights, Rules, Seq, Statement, Transaction, ValueRef};
+use tidemark_protocol::{LocalId, Rights, Rules, Seq, Statement, Transaction, ValueRef};
 
 /// Where files need no disk.
 const MEMORY: &str = "/dev/shm";
@@ -22,7 +22,7 @@ const ROWS_MAX: u64 = 1000;
 const EXPORT_BYTES_MAX: usize = 4 << 20;
 
 /// The identifier of every database here.
-pub(crate) const ID: DatabaseId = DatabaseId::from_bytes([7; 16]);
+pub(crate) const ID: LocalId = LocalId::from_bytes([7; 16]);
 
 const STAMP: Stamp = Stamp {
     request: None,

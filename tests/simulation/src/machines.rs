@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use anyhow::Context as _;
 use tidemark_consensus::ManifestFile;
 use tidemark_engine::{Rebuild, Stored};
-use tidemark_protocol::{CellId, DatabaseId, Epoch, PageNo, Position, Seq};
+use tidemark_protocol::{CellId, Epoch, LocalId, PageNo, Position, Seq};
 
 use crate::layout::cell_of;
 use crate::node::Site;
@@ -115,7 +115,7 @@ fn other_disk(voter: &Site) -> PathBuf {
 
 /// Copies a database into `epoch`, and returns its old position, unless it has no content.
 fn copy_database(
-    database: DatabaseId,
+    database: LocalId,
     from: &Path,
     to: &Path,
     durable: Option<Position>,

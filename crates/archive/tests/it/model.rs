@@ -7,13 +7,13 @@ use tempfile::TempDir;
 use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, History, PageFormat, RestoreTest, Start, State};
 use tidemark_protocol::{
-    DatabaseId, Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Transaction,
+    Epoch, LocalId, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Transaction,
     TransactionBuilder, TransactionHeader,
 };
 
 pub(crate) type Page = [u8; PAGE_SIZE];
 
-const DATABASE: DatabaseId = DatabaseId::from_bytes([7; 16]);
+const DATABASE: LocalId = LocalId::from_bytes([7; 16]);
 static EMPTY: Page = [1; PAGE_SIZE];
 
 /// Any hash that tells pages apart is as good as the engine's.

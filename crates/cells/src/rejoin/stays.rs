@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Epoch, Failure, Position, Term};
+use tidemark_protocol::{DatabaseId, Epoch, Failure, LocalId, Position, Term};
 
 use crate::operations::Operations;
 use crate::registry::json;
@@ -31,7 +31,7 @@ WHERE coalesce(held.uuid, came.uuid, gave.uuid) NOT NULL";
 pub(crate) struct Stay {
     pub(super) cell: CellId,
     pub(super) uuid: DatabaseId,
-    pub(super) local: DatabaseId,
+    pub(super) local: LocalId,
     pub(super) name: String,
     /// It orders the stays of a database.
     pub(super) moves: u32,
@@ -56,7 +56,7 @@ pub(super) enum Content {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Neighbour {
     pub(super) cell: CellId,
-    pub(super) local: DatabaseId,
+    pub(super) local: LocalId,
     pub(super) at: Option<Position>,
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Catalogue, ClusterId, DatabaseId, Epoch, Failure, Position};
+use tidemark_protocol::{Catalogue, ClusterId, Epoch, Failure, LocalId, Position};
 
 use crate::cluster::Cluster;
 use crate::moves_table;
@@ -49,7 +49,7 @@ pub(crate) struct Evidence {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Arrival {
     /// The local id at the source.
-    pub(super) source: DatabaseId,
+    pub(super) source: LocalId,
     /// How often the database had moved after it.
     pub(super) number: u32,
     /// The epoch of the database at the time.

@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tidemark_directory::{ClusterSettings, SETTINGS_PATH, VoterError};
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
-use tidemark_protocol::{DatabaseId, Epoch, Position};
+use tidemark_protocol::{Epoch, LocalId, Position};
 
 use super::evidence::{ARRIVALS_MAX, Arrival, Evidence, Inquiry};
 use super::rounds::ROUND_WAIT;
@@ -25,7 +25,7 @@ struct Stay {
 #[derive(Deserialize)]
 struct Source {
     cell: CellId,
-    local: DatabaseId,
+    local: LocalId,
     at: Option<Position>,
 }
 

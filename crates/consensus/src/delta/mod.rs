@@ -21,7 +21,7 @@ use std::{fmt, io};
 use bytes::Buf;
 use openraft::EntryPayload;
 use tidemark_protocol::transaction::get_position;
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Transaction};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Transaction};
 
 use self::edits::{get_u16, put_u16};
 use crate::Command;
@@ -67,8 +67,8 @@ impl Delta {
         put_payload(w, KIND_DELTA, [&self.0, &[]])
     }
 
-    pub(crate) fn database(&self) -> DatabaseId {
-        DatabaseId::from_bytes(*self.0[DATABASE_AT..].first_chunk().expect("a header"))
+    pub(crate) fn database(&self) -> LocalId {
+        LocalId::from_bytes(*self.0[DATABASE_AT..].first_chunk().expect("a header"))
     }
 
     /// The position to which the transaction leads.
@@ -98,9 +98,9 @@ pub(crate) struct Encoder {
 /// What a slot holds.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Key {
-    Page(DatabaseId, PageNo),
+    Page(LocalId, PageNo),
     /// The n-th page's worth of the last answer.
-    Answer(DatabaseId, usize),
+    Answer(LocalId, usize),
 }
 
 impl Encoder {
@@ -158,7 +158,7 @@ impl Encoder {
 #[derive(Default)]
 pub(crate) struct Decoder {
     /// Each slot's database and bytes. It has no database while the delta that reset it is missing.
-    slots: Vec<(Option<DatabaseId>, Vec<u8>)>,
+    slots: Vec<(Option<LocalId>, Vec<u8>)>,
 }
 
 impl Decoder {
@@ -211,7 +211,7 @@ impl Decoder {
         }
     }
 
-    fn slot(&mut self, number: usize) -> io::Result<&mut (Option<DatabaseId>, Vec<u8>)> {
+    fn slot(&mut self, number: usize) -> io::Result<&mut (Option<LocalId>, Vec<u8>)> {
         if number >= SLOTS_MAX {
             return Err(damaged(format!("slot {number} of {SLOTS_MAX}")));
         }

@@ -18,7 +18,7 @@ pub(crate) fn seeded() -> Rng {
     Rng::with_seed(seed)
 }
 
-fn record(database: DatabaseId, seq: u64, pages: &[(u32, Page)], answer: &[u8]) -> StoredPayload {
+fn record(database: LocalId, seq: u64, pages: &[(u32, Page)], answer: &[u8]) -> StoredPayload {
     let mut builder = TransactionBuilder::new();
     for (number, page) in pages {
         builder.push(PageNo(*number), page);
@@ -33,7 +33,7 @@ fn record(database: DatabaseId, seq: u64, pages: &[(u32, Page)], answer: &[u8]) 
 }
 
 /// A transaction from `seq` that changes one byte of a full page. The next ones keep that byte.
-pub(crate) fn update(database: DatabaseId, seq: u64, page: u32) -> StoredPayload {
+pub(crate) fn update(database: LocalId, seq: u64, page: u32) -> StoredPayload {
     let mut bytes: Page = std::array::from_fn(|at| u8::try_from(1 + at * at % 251).unwrap());
     bytes[..usize::try_from(seq).unwrap() % PAGE_SIZE].fill(0xff);
     record(database, seq, &[(page, bytes)], b"[{\"success\":true}]")
@@ -83,7 +83,7 @@ fn any_changes_are_decoded_across_skips_and_new_encoders() {
         let changed: Vec<_> = changed.collect();
         answer.resize(random.usize(..=16 << 10) >> random.u8(..15), b' ');
         change(&mut random, &mut answer);
-        let database = DatabaseId::from_bytes([database; 16]);
+        let database = LocalId::from_bytes([database; 16]);
         let payload = record(database, seq, &changed, &answer);
         match random.u8(..100) {
             0 => pair.0 = Encoder::default(),
@@ -96,7 +96,7 @@ fn any_changes_are_decoded_across_skips_and_new_encoders() {
 #[test]
 fn changed_and_moved_rows_cost_little_more_than_the_change() {
     let (mut random, mut pair, mut page) = (Rng::with_seed(1), Pair::default(), [0; PAGE_SIZE]);
-    let mut cost = |page| pair.check(&record(DatabaseId::CATALOGUE, 1, &[(2, page)], &[7; 300]));
+    let mut cost = |page| pair.check(&record(LocalId::CATALOGUE, 1, &[(2, page)], &[7; 300]));
     random.fill(&mut page);
     assert!(cost(page) < PAGE_SIZE + 450);
     page[1000] ^= 1;
@@ -113,12 +113,8 @@ fn many_databases_share_a_bounded_number_of_slots() {
     let mut pair = Pair::default();
     let (mut busy, database) = (0, |n: u64| u128::from(n + 9).to_le_bytes());
     for seq in 0..5000 {
-        pair.check(&update(
-            DatabaseId::from_bytes(database(seq % 4500)),
-            seq,
-            1,
-        ));
-        busy += pair.check(&update(DatabaseId::CATALOGUE, seq, 1));
+        pair.check(&update(LocalId::from_bytes(database(seq % 4500)), seq, 1));
+        busy += pair.check(&update(LocalId::CATALOGUE, seq, 1));
     }
     let held = [pair.0.numbers.len(), pair.0.slots.len(), pair.1.slots.len()];
     assert_eq!(held, [SLOTS_MAX; 3]);
@@ -130,9 +126,9 @@ fn a_damaged_delta_gives_its_record_or_an_error() {
     let (mut random, mut page) = (seeded(), [0; PAGE_SIZE]);
     for _ in 0..3000 {
         let mut pair = Pair::default();
-        pair.check(&record(DatabaseId::CATALOGUE, 1, &[(1, page)], b"one"));
+        pair.check(&record(LocalId::CATALOGUE, 1, &[(1, page)], b"one"));
         change(&mut random, &mut page);
-        let payload = record(DatabaseId::CATALOGUE, 2, &[(1, page)], b"other");
+        let payload = record(LocalId::CATALOGUE, 2, &[(1, page)], b"other");
         let mut bytes = Vec::new();
         pair.0.encode(&payload).unwrap().put(&mut bytes).unwrap();
         let from = random.usize(..bytes.len().min(140));
@@ -151,6 +147,6 @@ pub(crate) fn golden_payloads() -> [StoredPayload; 2] {
     [(1, 4000, &b"[1]"[..]), (2, 3000, b"[20]")].map(|(seq, at, answer)| {
         let mut page = [0; PAGE_SIZE];
         page[at..at + text.len()].copy_from_slice(text);
-        record(DatabaseId::CATALOGUE, seq, &[(2, page)], answer)
+        record(LocalId::CATALOGUE, seq, &[(2, page)], answer)
     })
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tidemark_engine::genesis_position;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::transaction::TransactionError;
-use tidemark_protocol::{DatabaseId, Transaction, TransactionBuilder, TransactionHeader};
+use tidemark_protocol::{LocalId, Transaction, TransactionBuilder, TransactionHeader};
 
 use super::chunk::ChunkError;
 
@@ -67,7 +67,7 @@ impl Command {
     /// The first transaction of a database whose pages the voters have copied from `origin`. It names the origin in place
     /// of an answer.
     pub fn of_copy(
-        database: DatabaseId,
+        database: LocalId,
         origin: Origin,
         pages_after: u32,
         proposed_at_ms: u64,
@@ -135,7 +135,7 @@ mod tests {
     fn stored_record_of_a_copy_is_read_and_no_other_passes_for_one() {
         let origin = Origin::parse("01010101-0101-0101-0101-010101010101 7 12 00000000000000ff");
         let copy = Command::of_copy(
-            DatabaseId::from_bytes([2; 16]),
+            LocalId::from_bytes([2; 16]),
             origin.expect("an origin"),
             300,
             5,

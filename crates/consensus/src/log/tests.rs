@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use openraft::EntryPayload;
 use tempfile::TempDir;
 use tidemark_engine::Severity;
-use tidemark_protocol::{DatabaseId, NodeId};
+use tidemark_protocol::{LocalId, NodeId};
 
 use super::*;
 use crate::Command;
@@ -70,7 +70,7 @@ impl Log {
         let index = self.contents.state().last.map_or(0, |last| last.index + 1);
         let id = StoredLogId { term, index };
         let payload = if self.contents.state().has_deltas() && !index.is_multiple_of(4) {
-            update(DatabaseId::CATALOGUE, term * 300 + index, pages)
+            update(LocalId::CATALOGUE, term * 300 + index, pages)
         } else {
             payload(id, pages)
         };
@@ -329,7 +329,7 @@ fn reading_deltas_in_order_passes_a_segment_once_and_bounds_count_whole_pages() 
     let entry = |index| match index {
         // Longer than a step of the cursor, and too long for a delta.
         50 => payload(id(index), 300),
-        _ => update(DatabaseId::CATALOGUE, index, 1 + u32::from(index % 3 == 0)),
+        _ => update(LocalId::CATALOGUE, index, 1 + u32::from(index % 3 == 0)),
     };
     for indexes in [0..1000, 1000..COUNT] {
         let (mut log, mut files) = open_log(&options).unwrap();
@@ -385,7 +385,7 @@ fn mixed_log(home: &Path) -> (LogOptions, Vec<(StoredLogId, StoredPayload)>) {
         let id = StoredLogId { term: 1, index };
         let entry = match index {
             50 | 51 => payload(id, 300),
-            _ => update(DatabaseId::CATALOGUE, index, 1),
+            _ => update(LocalId::CATALOGUE, index, 1),
         };
         if let Some(before) = log.state().last {
             log.write(Record::Committed(before)).unwrap();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 use parking_lot::Mutex;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 
 use crate::codec::{StoredPayload, damaged};
 use crate::delta::{Decoder, Delta};
@@ -38,7 +38,7 @@ pub(super) struct Chains {
 }
 
 /// A segment and a database.
-type Chain = (Arc<Path>, DatabaseId);
+type Chain = (Arc<Path>, LocalId);
 
 impl Place {
     pub(crate) fn length(&self) -> u64 {
@@ -46,7 +46,7 @@ impl Place {
     }
 
     /// Notes that the next delta of this database lies here.
-    pub(super) fn add_to_chain(&self, database: DatabaseId) {
+    pub(super) fn add_to_chain(&self, database: LocalId) {
         let all = &mut self.chains.lock().all;
         let chain = all.entry((Arc::clone(&self.path), database));
         chain.or_default().push(self.bytes.clone());

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use tidemark_engine::{Spill, genesis_position};
 use tidemark_host::{Threads, wait_on};
 use tidemark_protocol::transaction::{Arriving, TransactionHeader};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, Term, Transaction};
+use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Term, Transaction};
 
 use super::place::Place;
 use super::salvage::{Entry, Kind, SalvagedLog, TRANSACTION_BYTES_MIN};
@@ -39,9 +39,9 @@ use crate::{Command, Disk, LogIndex, Manifest};
 #[derive(Debug, Default)]
 pub struct Replay {
     /// The transactions of each database, in the order of the log.
-    pub transactions: HashMap<DatabaseId, Vec<LoggedTransaction>>,
+    pub transactions: HashMap<LocalId, Vec<LoggedTransaction>>,
     /// Positions that databases had, according to the manifests and to damaged entries.
-    pub positions: HashMap<DatabaseId, Vec<Position>>,
+    pub positions: HashMap<LocalId, Vec<Position>>,
     /// A sentence for each gap that may hide transactions of any database.
     pub gaps: Vec<String>,
     /// Whether the logs of a majority of the voters are there and have a sound end.
@@ -132,7 +132,7 @@ impl Replay {
     }
 
     /// Notes the positions of a manifest, and drops the transactions so far that lead past them.
-    fn pass(&mut self, manifest: &Manifest) -> HashMap<DatabaseId, Position> {
+    fn pass(&mut self, manifest: &Manifest) -> HashMap<LocalId, Position> {
         for (database, transactions) in &mut self.transactions {
             let at = manifest.positions.get(database).copied();
             let at = at.unwrap_or_else(genesis_position);

@@ -17,7 +17,7 @@ use bytes::Buf;
 use openraft::EntryPayload;
 use parking_lot::Mutex;
 use tidemark_protocol::transaction::{TransactionHeader, get_position};
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 
 use super::log_check::{looks_unfinished, next_record};
 use super::place::{Chains, Place};
@@ -42,7 +42,7 @@ pub struct SalvagedLog {
     /// How many voters the newest membership has.
     pub(crate) voters: usize,
     /// What damaged entries still say of their transactions, by index. No CRC proves it.
-    pub(crate) hints: BTreeMap<u64, (DatabaseId, Position)>,
+    pub(crate) hints: BTreeMap<u64, (LocalId, Position)>,
     /// Bytes after the last entry that were synced and cannot be read.
     pub(crate) lost_bytes: u64,
     /// Whether `log.synced` is missing or damaged.
@@ -117,7 +117,7 @@ impl SalvagedLog {
     }
 
     /// Where a database stood at the last persist.
-    pub fn persisted(&self, database: DatabaseId) -> Option<Position> {
+    pub fn persisted(&self, database: LocalId) -> Option<Position> {
         self.manifest.as_ref()?.positions.get(&database).copied()
     }
 
@@ -270,7 +270,7 @@ fn hint(
     mut record: &[u8],
     length: u64,
     last: Option<StoredLogId>,
-) -> Option<(StoredLogId, (DatabaseId, Position))> {
+) -> Option<(StoredLogId, (LocalId, Position))> {
     // The offsets are in `docs/internals/formats/common.md`: type, log id, kind and length of the entry, then the transaction record.
     record = record.get(4..4 + 16 + 5 + 72)?;
     let (term, index) = (record.get_u64_le(), record.get_u64_le());
@@ -284,7 +284,7 @@ fn hint(
     let follows = last.is_some_and(|last| (last.term, last.index + 1) == (term, index));
     let is_alone = (body..body + TRANSACTION_BYTES_MIN).contains(&length);
     let is_step = base.epoch == next.epoch && base.seq.0.checked_add(1) == Some(next.seq.0);
-    let hint = (DatabaseId::from_bytes(database), next);
+    let hint = (LocalId::from_bytes(database), next);
     (is_transaction && follows && is_alone && is_step)
         .then_some((StoredLogId { term, index }, hint))
 }

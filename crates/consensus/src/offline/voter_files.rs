@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 use tidemark_engine::Finding;
-use tidemark_protocol::{DatabaseId, NodeId, Position};
+use tidemark_protocol::{LocalId, NodeId, Position};
 
 use super::log_check::{LogReport, check_log};
 use crate::Manifest;
@@ -23,7 +23,7 @@ pub struct VoterFiles {
     /// The other voters of the newest membership in the log, by id: their base URLs.
     pub others: BTreeMap<NodeId, String>,
     /// The position of each database at the last persist. Its files must be at that position or later.
-    pub durable: HashMap<DatabaseId, Position>,
+    pub durable: HashMap<LocalId, Position>,
 }
 
 /// Checks all files of the voter `node` in `directory`, except the databases.

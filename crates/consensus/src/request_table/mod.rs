@@ -369,7 +369,7 @@ pub fn inspect_requests(directory: &Path) -> Vec<Finding> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, TransactionBuilder, TransactionHeader};
+    use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, TransactionBuilder, TransactionHeader};
 
     use super::*;
 
@@ -391,7 +391,7 @@ mod tests {
         let mut builder = TransactionBuilder::new();
         builder.push(PageNo(1), &[7; PAGE_SIZE]);
         let header = TransactionHeader {
-            database: DatabaseId::from_bytes([1; 16]),
+            database: LocalId::from_bytes([1; 16]),
             base: at(number),
             next: at(number + 1),
             request: Some(id(number)),

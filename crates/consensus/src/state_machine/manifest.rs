@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
-use tidemark_protocol::{DatabaseId, Epoch, Position, Seq, StateChecksum};
+use tidemark_protocol::{Epoch, LocalId, Position, Seq, StateChecksum};
 
 use crate::LogIndex;
 
@@ -37,7 +37,7 @@ pub struct Manifest {
     /// That entry. `None` if there is no log yet.
     pub index: Option<LogIndex>,
     /// The position after the last applied transaction, for each database that has one.
-    pub positions: HashMap<DatabaseId, Position>,
+    pub positions: HashMap<LocalId, Position>,
 }
 
 /// The bytes are not a manifest.
@@ -162,7 +162,7 @@ fn decode(bytes: &[u8]) -> Option<Manifest> {
             seq: Seq(from.get_u64_le()),
             checksum: StateChecksum(from.get_u64_le()),
         };
-        (DatabaseId::from_bytes(database), position)
+        (LocalId::from_bytes(database), position)
     });
     let positions = entries.collect();
     Some(Manifest { index, positions })
@@ -181,7 +181,7 @@ mod tests {
                 seq: Seq(u64::from(n) << 40),
                 checksum: StateChecksum(!u64::from(n)),
             };
-            (DatabaseId::from_bytes([n; 16]), position)
+            (LocalId::from_bytes([n; 16]), position)
         });
         let positions = positions.collect();
         Manifest { index, positions }

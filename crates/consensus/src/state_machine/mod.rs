@@ -8,7 +8,7 @@ pub(crate) mod snapshot_receiver;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tidemark_protocol::{DatabaseId, Position, Term};
+use tidemark_protocol::{LocalId, Position, Term};
 
 use crate::{Command, LogIndex};
 
@@ -79,7 +79,7 @@ pub trait Machine: Send + 'static {
     async fn install(&mut self, manifest: Bytes, source: &str) -> Result<(), MachineError>;
 
     /// The position of a database after the last applied entry, unless it never had a transaction.
-    fn position(&self, _database: DatabaseId) -> Option<Position> {
+    fn position(&self, _database: LocalId) -> Option<Position> {
         None
     }
 }

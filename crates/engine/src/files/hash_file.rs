@@ -359,7 +359,7 @@ fn read_entries<const BYTES: usize>(
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use tidemark_protocol::DatabaseId;
+    use tidemark_protocol::LocalId;
 
     use super::*;
     use crate::files::hash::{Change, LOCK_PAGE};
@@ -414,7 +414,7 @@ mod tests {
             seed = xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes());
             (seed >> 32) as u32
         };
-        let known = KnownHashes::new(DatabaseId::CATALOGUE, home.path().to_owned());
+        let known = KnownHashes::new(LocalId::CATALOGUE, home.path().to_owned());
         let mut pages = LOCK_PAGE.0 - 5;
         known.begin(PageHashes::of((1..=u64::from(pages)).collect()));
         let mut file = HashFile::absent(home.path());

@@ -28,7 +28,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use tidemark_protocol::{DatabaseId, Epoch, Position, Seq, StateChecksum};
+use tidemark_protocol::{Epoch, LocalId, Position, Seq, StateChecksum};
 
 use crate::error::{EngineError, OpenError};
 use crate::files::finding::Finding;
@@ -43,7 +43,7 @@ const ENTRY_BYTES: usize = 24;
 pub(crate) struct Journal {
     directory: PathBuf,
     path: PathBuf,
-    id: DatabaseId,
+    id: LocalId,
     file: File,
     durable: Position,
     last: Position,
@@ -60,7 +60,7 @@ impl Journal {
     /// Starts a journal whose only entry is `durable`, in place of any other.
     pub(crate) fn create(
         directory: &Path,
-        id: DatabaseId,
+        id: LocalId,
         durable: Position,
     ) -> Result<Self, EngineError> {
         files::replace(directory, POSITIONS, &encode(id, &durable))?;
@@ -80,7 +80,7 @@ impl Journal {
     }
 
     /// Opens the journal and cuts off a damaged tail. `None`: there is none that can be read.
-    pub(crate) fn open(directory: &Path, id: DatabaseId) -> Result<Option<Found>, OpenError> {
+    pub(crate) fn open(directory: &Path, id: LocalId) -> Result<Option<Found>, OpenError> {
         let path = directory.join(POSITIONS);
         let opened = OpenOptions::new().read(true).append(true).open(&path);
         let mut file = match opened {
@@ -150,7 +150,7 @@ impl Journal {
 }
 
 /// The entries of a journal, without opening it. None if it cannot be read.
-pub(crate) fn read(directory: &Path, id: DatabaseId) -> Vec<Position> {
+pub(crate) fn read(directory: &Path, id: LocalId) -> Vec<Position> {
     let bytes = std::fs::read(directory.join(POSITIONS));
     bytes.map_or_else(|_| Vec::new(), |bytes| decode(id, &bytes))
 }
@@ -168,7 +168,7 @@ pub(crate) struct Survey {
 }
 
 /// Looks at the bytes of a journal of this database.
-pub(crate) fn survey(id: DatabaseId, bytes: &[u8]) -> Survey {
+pub(crate) fn survey(id: LocalId, bytes: &[u8]) -> Survey {
     let mut survey = Survey {
         entries: Vec::new(),
         wrong: Vec::new(),
@@ -215,7 +215,7 @@ impl Survey {
     }
 }
 
-fn encode(id: DatabaseId, durable: &Position) -> Vec<u8> {
+fn encode(id: LocalId, durable: &Position) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + ENTRY_BYTES);
     bytes.extend_from_slice(&MAGIC);
     bytes.extend_from_slice(&VERSION.to_le_bytes());
@@ -241,15 +241,15 @@ fn encode_entry(position: &Position) -> [u8; ENTRY_BYTES] {
 }
 
 /// The database a journal belongs to, if the bytes are one of a version we know.
-fn owner_of(bytes: &[u8]) -> Option<DatabaseId> {
-    let header = encode(DatabaseId::CATALOGUE, &crate::files::genesis::position());
+fn owner_of(bytes: &[u8]) -> Option<LocalId> {
+    let header = encode(LocalId::CATALOGUE, &crate::files::genesis::position());
     let is_ours = bytes.get(..8)? == &header[..8];
     let id = bytes.get(8..HEADER_BYTES)?.try_into().ok()?;
-    is_ours.then(|| DatabaseId::from_bytes(id))
+    is_ours.then(|| LocalId::from_bytes(id))
 }
 
 /// The valid entries; none if the header is not ours.
-fn decode(id: DatabaseId, bytes: &[u8]) -> Vec<Position> {
+fn decode(id: LocalId, bytes: &[u8]) -> Vec<Position> {
     let header = encode(id, &crate::files::genesis::position());
     let Some(entries) = bytes.strip_prefix(&header[..HEADER_BYTES]) else {
         return Vec::new();
@@ -297,8 +297,8 @@ mod tests {
         }
     }
 
-    fn id() -> DatabaseId {
-        DatabaseId::from_bytes([7; 16])
+    fn id() -> LocalId {
+        LocalId::from_bytes([7; 16])
     }
 
     fn reopened(directory: &Path) -> Vec<Position> {

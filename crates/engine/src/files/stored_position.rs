@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position};
+use tidemark_protocol::{LocalId, PAGE_SIZE, Position};
 
 use crate::files::genesis;
 use crate::files::hash_file::opens_quickly;
@@ -19,7 +19,7 @@ const PAGES_AT: usize = 28;
 /// Returns the position that a database recorded, if it was closed after a complete checkpoint or has no files yet. Only
 /// opening it verifies that. Returns `None` otherwise, and also if the database is so slow to open or so clearly damaged that it
 /// should be opened at once.
-pub fn claimed_position(directory: &Path, id: DatabaseId) -> Option<Position> {
+pub fn claimed_position(directory: &Path, id: LocalId) -> Option<Position> {
     if is_marked(directory) {
         return None; // nothing of it is to be believed
     }

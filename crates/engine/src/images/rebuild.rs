@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::error::RebuildError;
 use crate::ffi::STEP_BYTES;
@@ -27,7 +27,7 @@ use crate::images::file_assembly::PartialFile;
 pub struct Rebuild {
     directory: PathBuf,
     path: PathBuf,
-    id: DatabaseId,
+    id: LocalId,
     target: Position,
     page_count: u32,
     file: File,
@@ -44,7 +44,7 @@ impl Rebuild {
     /// Starts a file of `page_count` pages that is to hold the state `target`.
     pub fn begin(
         directory: &Path,
-        id: DatabaseId,
+        id: LocalId,
         target: Position,
         page_count: u32,
     ) -> Result<Self, RebuildError> {
@@ -145,7 +145,7 @@ impl Drop for Rebuild {
 pub struct Prepared {
     directory: PathBuf,
     path: PathBuf,
-    id: DatabaseId,
+    id: LocalId,
     target: Position,
     /// Of its pages, if it was written here.
     hashes: Option<PageHashes>,
@@ -159,11 +159,7 @@ impl Prepared {
     }
 
     /// A file at [`Prepared::path_in`] that another has made: verified against `target`, and synced.
-    pub fn verified(
-        directory: &Path,
-        id: DatabaseId,
-        target: Position,
-    ) -> Result<Self, RebuildError> {
+    pub fn verified(directory: &Path, id: LocalId, target: Position) -> Result<Self, RebuildError> {
         let directory = std::fs::canonicalize(directory).map_err(at("resolve", directory))?;
         keep_directory(&directory)?;
         Ok(Self {
@@ -180,7 +176,7 @@ impl Prepared {
     pub fn received(
         directory: &Path,
         path: PathBuf,
-        id: DatabaseId,
+        id: LocalId,
         target: Position,
         hashes: Vec<u64>,
     ) -> Result<Self, RebuildError> {

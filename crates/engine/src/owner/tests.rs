@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, ValueForm};
 
 use super::*;
@@ -10,7 +10,7 @@ use crate::database::{Database, Opened};
 use crate::options::Options;
 
 fn open(directory: &std::path::Path) -> (Arc<Database>, Owner) {
-    let opened = Database::open(directory, DatabaseId::CATALOGUE, &Options::default());
+    let opened = Database::open(directory, LocalId::CATALOGUE, &Options::default());
     let Opened { database, owner } = opened.expect("opened");
     (database, owner)
 }

@@ -34,7 +34,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use parking_lot::{RwLock, RwLockReadGuard};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo};
 
 use crate::error::EngineError;
 use crate::ffi::{Code, InnerWal};
@@ -61,7 +61,7 @@ impl Version {
 /// The known hashes of one open database. Only its owner changes them.
 #[derive(Debug)]
 pub(crate) struct KnownHashes {
-    database: DatabaseId,
+    database: LocalId,
     directory: PathBuf,
     table: RwLock<Table>,
     damage: OnceLock<String>,
@@ -79,7 +79,7 @@ pub(crate) struct Table {
 
 impl KnownHashes {
     /// Makes a table that knows no page yet.
-    pub(crate) fn new(database: DatabaseId, directory: PathBuf) -> Self {
+    pub(crate) fn new(database: LocalId, directory: PathBuf) -> Self {
         Self {
             database,
             directory,
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn each_version_keeps_its_hashes_until_the_wal_starts_over() {
-        let known = KnownHashes::new(DatabaseId::CATALOGUE, PathBuf::new());
+        let known = KnownHashes::new(LocalId::CATALOGUE, PathBuf::new());
         let state = |version, pages: u32| -> Vec<u64> {
             let hash = |page| known.read().hash_at(Version(version), PageNo(page));
             let one_by_one: Vec<_> = (1..=pages).map(hash).collect();

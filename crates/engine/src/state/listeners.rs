@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Transaction};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Transaction};
 
 use crate::database::Database;
 use crate::error::EngineError;
@@ -35,23 +35,19 @@ type List = Arc<Vec<Arc<dyn Listener>>>;
 pub struct Listeners {
     /// Saves the lookup while nobody listens.
     count: AtomicUsize,
-    by_database: RwLock<HashMap<DatabaseId, List>>,
+    by_database: RwLock<HashMap<LocalId, List>>,
 }
 
 /// Removes a listener when it is dropped. A call that has begun may still reach it.
 pub struct Listening {
     listeners: Arc<Listeners>,
-    database: DatabaseId,
+    database: LocalId,
     listener: Arc<dyn Listener>,
 }
 
 impl Listeners {
     /// Adds a listener for a local id. It misses an apply that has begun: see [`Database::wait_for_apply`].
-    pub fn listen(
-        self: &Arc<Self>,
-        database: DatabaseId,
-        listener: Arc<dyn Listener>,
-    ) -> Listening {
+    pub fn listen(self: &Arc<Self>, database: LocalId, listener: Arc<dyn Listener>) -> Listening {
         let mut all = self.by_database.write();
         Arc::make_mut(all.entry(database).or_default()).push(Arc::clone(&listener));
         self.count.fetch_add(1, Ordering::SeqCst);

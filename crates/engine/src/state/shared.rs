@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use tidemark_host::file_handles::Handles;
-use tidemark_protocol::{DatabaseId, Position, Seq};
+use tidemark_protocol::{LocalId, Position, Seq};
 
 use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
 use crate::files;
@@ -39,7 +39,7 @@ const SNAPSHOTS_KEPT: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(crate) id: DatabaseId,
+    pub(crate) id: LocalId,
     pub(crate) path: PathBuf,
     pub(crate) options: Options,
     pub(crate) known: Arc<KnownHashes>,
@@ -89,7 +89,7 @@ pub(crate) struct Injecting<'s>(&'s Shared);
 
 impl Shared {
     pub(crate) fn new(
-        id: DatabaseId,
+        id: LocalId,
         path: PathBuf,
         options: Options,
         directory: OpenDirectory,
@@ -285,7 +285,7 @@ mod tests {
     fn shared(directory: &std::path::Path) -> Shared {
         let claim = OpenDirectory::claim(directory).expect("not open");
         let path = directory.to_owned();
-        Shared::new(DatabaseId::CATALOGUE, path, Options::default(), claim)
+        Shared::new(LocalId::CATALOGUE, path, Options::default(), claim)
     }
 
     fn locate(shared: &Shared, key: WalKey) -> Option<Located> {

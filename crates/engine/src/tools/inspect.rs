@@ -16,7 +16,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::ffi;
 use crate::files::finding::{Finding, Severity};
@@ -55,7 +55,7 @@ pub struct Inspection {
 
 /// Looks at the database in `directory`, which nobody may have open. Reads all of it; needs room for a copy of it there
 /// while its WAL is not empty.
-pub fn inspect(directory: &Path, id: DatabaseId, depth: Depth) -> Inspection {
+pub fn inspect(directory: &Path, id: LocalId, depth: Depth) -> Inspection {
     let mut seen = Inspection {
         position: None,
         noted: None,
@@ -70,7 +70,7 @@ pub fn inspect(directory: &Path, id: DatabaseId, depth: Depth) -> Inspection {
     seen
 }
 
-fn look(directory: &Path, id: DatabaseId, depth: Depth, seen: &mut Inspection) -> io::Result<()> {
+fn look(directory: &Path, id: LocalId, depth: Depth, seen: &mut Inspection) -> io::Result<()> {
     let main_path = directory.join(MAIN);
     let journal_path = directory.join(POSITIONS);
     let wal_path = directory.join(WAL);

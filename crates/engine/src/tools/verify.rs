@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tidemark_protocol::node::Verification;
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, StateChecksum};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, StateChecksum};
 
 use crate::database::Database;
 use crate::error::EngineError;
@@ -29,20 +29,20 @@ pub enum VerifyError {
     Engine(#[from] EngineError),
     /// Somebody has it read already: a second time would only slow both down.
     #[error("database {database} is being verified already")]
-    Busy { database: DatabaseId },
+    Busy { database: LocalId },
     /// It would take too long at the rate at which pages are read. Nothing was read.
     #[error(
         "database {database} has {pages} pages, too many to be read in {within:?}; stop the node and look at its files"
     )]
     Large {
-        database: DatabaseId,
+        database: LocalId,
         pages: u32,
         within: Duration,
     },
     /// It takes too long.
     #[error("database {database}: {read} of {pages} pages read in {within:?}")]
     Slow {
-        database: DatabaseId,
+        database: LocalId,
         read: u32,
         pages: u32,
         within: Duration,
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn what_would_take_too_long_at_the_rate_is_broken_off_and_all_else_is_read() {
         let directory = tempfile::tempdir().unwrap();
-        let id = DatabaseId::from_bytes([7; 16]);
+        let id = LocalId::from_bytes([7; 16]);
         let mut opened = Database::open(directory.path(), id, &Options::default()).unwrap();
         let sql = "CREATE TABLE t(a); INSERT INTO t VALUES(zeroblob(9000000))".to_owned();
         let statement = Statement {

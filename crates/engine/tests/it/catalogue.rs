@@ -4,7 +4,7 @@ use tidemark_protocol::catalogue::{
     BOOKMARK_KEY, CHANGES_SCHEMA, Catalogue, CatalogueReader, CatalogueReading, PRIMARY_REGION,
     SCHEMA,
 };
-use tidemark_protocol::{DatabaseId, Value};
+use tidemark_protocol::{LocalId, Value};
 
 use crate::support::{Node, soon, with};
 
@@ -61,7 +61,7 @@ fn commit(node: &mut Node, sql: &str, params: Vec<Value>) {
 }
 
 fn insert(node: &mut Node, number: u64) {
-    let id = DatabaseId::from_bytes(u128::from(number).to_be_bytes());
+    let id = LocalId::from_bytes(u128::from(number).to_be_bytes());
     let sql = "INSERT INTO databases(uuid, name, created_at, replicated) VALUES (?, ?, 'now', 1)";
     let params = vec![
         Value::Text(id.to_string()),

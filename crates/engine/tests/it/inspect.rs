@@ -202,7 +202,7 @@ fn a_file_that_is_not_there_and_another_database_s_journal_are_damage() {
     let files = killed(&node);
     let other = inspect(
         files.path(),
-        tidemark_protocol::DatabaseId::CATALOGUE,
+        tidemark_protocol::LocalId::CATALOGUE,
         Depth::Quick,
     );
     assert!(!damage(&other).is_empty(), "{other:?}");

@@ -390,7 +390,7 @@ fn apply_refuses_what_does_not_fit_and_changes_nothing() {
     let mut pages = tidemark_protocol::TransactionBuilder::new();
     pages.push(page, &image);
     let header = tidemark_protocol::TransactionHeader {
-        database: tidemark_protocol::DatabaseId::CATALOGUE,
+        database: tidemark_protocol::LocalId::CATALOGUE,
         ..*three.header()
     };
     let foreign = pages.finish(header, &[]).unwrap();

@@ -10,7 +10,7 @@ use tidemark_engine::{
 };
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::{
-    ConnectionState, DatabaseId, Position, Seq, Statement, Transaction, Value, ValueRef,
+    ConnectionState, LocalId, Position, Seq, Statement, Transaction, Value, ValueRef,
 };
 
 /// What one statement yielded.
@@ -131,8 +131,8 @@ pub(crate) fn stamp() -> Stamp {
     }
 }
 
-pub(crate) fn id() -> DatabaseId {
-    DatabaseId::new(uuid::Uuid::from_u128(7))
+pub(crate) fn id() -> LocalId {
+    LocalId::from_bytes(7_u128.to_be_bytes())
 }
 
 /// An open database in a directory.

@@ -26,7 +26,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, FileInfo, History, Link, Merge, MissingRange, MissingTail};
 use tidemark_host::Backoff;
-use tidemark_protocol::{DatabaseId, Failure, Incarnation, Position, with_causes};
+use tidemark_protocol::{Failure, Incarnation, LocalId, Position, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -252,7 +252,7 @@ impl Archive {
         // The catalogue first: it says what the deleted databases were.
         histories
             .databases
-            .sort_by_key(|database| *database != DatabaseId::CATALOGUE);
+            .sort_by_key(|database| *database != LocalId::CATALOGUE);
         let mut outcome = Ok(!histories.fetching);
         for database in histories.databases {
             let mut fetched = self.fetch_one(databases, peer, database, 0).await;
@@ -280,7 +280,7 @@ impl Archive {
         &self,
         databases: &dyn Databases,
         peer: &Peer,
-        database: DatabaseId,
+        database: LocalId,
         depth: usize,
     ) -> Result<(), FetchError> {
         let removals = self.removals();
@@ -358,7 +358,7 @@ impl Archive {
     async fn stage(
         &self,
         peer: &Peer,
-        (database, listing, segments): (DatabaseId, &Listing, Vec<FileInfo>),
+        (database, listing, segments): (LocalId, &Listing, Vec<FileInfo>),
         (own, missing_ranges): (History, Vec<MissingRange>),
         scratch: &Path,
     ) -> Result<Merge, FetchError> {
@@ -400,7 +400,7 @@ impl Archive {
     async fn download(
         &self,
         peer: &Peer,
-        database: DatabaseId,
+        database: LocalId,
         parts: Vec<FileInfo>,
         folder: &Path,
     ) -> Result<(), FetchError> {
@@ -431,7 +431,7 @@ impl Archive {
     /// Puts fetched files in place. `ended` and `removals` are the values from when the missing ranges were found.
     async fn install(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         merge: Merge,
         (ended, removals): (Option<Position>, usize),
         deleted_ms: Option<u64>,

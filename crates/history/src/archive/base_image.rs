@@ -14,7 +14,7 @@ use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, Start};
 use tidemark_engine::{Snapshot, genesis_position};
 use tidemark_host::sync_directory;
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
@@ -139,7 +139,7 @@ impl Archive {
     /// `at`, is lost.
     pub(super) async fn restart(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         at: Position,
     ) -> Result<(), HistoryError> {
         let _alone = self.beginning.lock().await;
@@ -150,7 +150,7 @@ impl Archive {
         Ok(())
     }
 
-    pub(super) fn continue_at(&self, database: DatabaseId, end: Appender) {
+    pub(super) fn continue_at(&self, database: LocalId, end: Appender) {
         // The writer must know first, because `record` sends it transactions as soon as the database is in the set. A writer
         // that panicked has logged that.
         let _ = self

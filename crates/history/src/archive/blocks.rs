@@ -9,7 +9,7 @@ use std::io::Write;
 use bytes::Bytes;
 use tidemark_archive::block::{BlockHeader, HEADER_BYTES};
 use tidemark_archive::{ArchiveError, BlockReader};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, Position};
+use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, Position};
 
 use super::files::failed;
 use super::routes::PIECE_BYTES_MAX;
@@ -19,7 +19,7 @@ impl Archive {
     /// Returns some of the transactions that follow a state. They include the newest that were recorded before the call.
     pub async fn blocks(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         after: Position,
     ) -> Result<BlockReader, HistoryError> {
         let found = self.read(database, move |history| {
@@ -32,7 +32,7 @@ impl Archive {
     /// Returns a piece for another voter's [`Archive::download_blocks`].
     pub async fn piece_of_blocks(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         after: Position,
         offset: u64,
     ) -> Result<Vec<u8>, HistoryError> {
@@ -49,7 +49,7 @@ impl Archive {
     /// Like [`Archive::blocks`], from another voter's history. `fetch` returns the piece at an offset.
     pub async fn download_blocks<F: Future<Output = Result<Bytes, Failure>>>(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         after: Position,
         fetch: impl Fn(u64) -> F,
     ) -> Result<BlockReader, HistoryError> {

@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use tidemark_archive::Ends;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 
 use super::files::folders;
 
@@ -28,7 +28,7 @@ pub(super) struct EndsFile {
 
 impl EndsFile {
     /// Reads the file in `root`. Also returns the histories that it may not know. The first update must have their ends.
-    pub(super) fn open(root: &Path) -> io::Result<(Self, BTreeSet<DatabaseId>)> {
+    pub(super) fn open(root: &Path) -> io::Result<(Self, BTreeSet<LocalId>)> {
         let (path, mut ends) = (root.join(Ends::FILE), Ends::default());
         // What cannot be read is found again in the histories.
         let is_sound = std::fs::read(&path).is_ok_and(|bytes| ends.read(&bytes).is_ok());

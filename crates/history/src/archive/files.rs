@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use tidemark_archive::{ArchiveError, Ends};
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 
 use super::{Archive, HistoryError, SyncedFiles};
 
 impl Archive {
     /// Returns the databases that have a history.
-    pub async fn histories(&self) -> Result<Vec<DatabaseId>, HistoryError> {
+    pub async fn histories(&self) -> Result<Vec<LocalId>, HistoryError> {
         let root = self.root.clone();
         let found = self.on_thread(move || folders(&root)).await?;
         found.map_err(|error| failed("list", &self.root, error).into())
@@ -20,7 +20,7 @@ impl Archive {
     /// Returns the files of a history with their lengths, oldest first. All of these bytes are durable.
     pub(crate) async fn files_of(
         &self,
-        database: DatabaseId,
+        database: LocalId,
     ) -> Result<Vec<(String, u64)>, HistoryError> {
         let files = self.ask(move |writer| writer.files_of(database)).await;
         Ok(files.map_err(|_| HistoryError::Stopped)??)
@@ -65,8 +65,8 @@ impl Drop for ScratchFolder {
 }
 
 /// Returns the databases that have a folder in `root`.
-pub(super) fn folders(root: &Path) -> io::Result<Vec<DatabaseId>> {
-    let mut found: Vec<DatabaseId> = Vec::new();
+pub(super) fn folders(root: &Path) -> io::Result<Vec<LocalId>> {
+    let mut found: Vec<LocalId> = Vec::new();
     for entry in std::fs::read_dir(root)? {
         if let Some(Ok(database)) = entry?.file_name().to_str().map(str::parse) {
             found.push(database);

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use tidemark_protocol::{DatabaseId, Position, Seq};
+use tidemark_protocol::{LocalId, Position, Seq};
 
 use super::base_image::{Continuity, continuity};
 use super::{Archive, HistoryError};
@@ -39,7 +39,7 @@ impl Archive {
     pub async fn ensure_recorded(
         &self,
         databases: &dyn Databases,
-        database: DatabaseId,
+        database: LocalId,
         at: Position,
     ) -> Result<(), HistoryError> {
         let is_recording = || self.shared.recording.lock().contains(&database);
@@ -60,7 +60,7 @@ impl Archive {
     pub async fn keep_last(
         &self,
         databases: &dyn Databases,
-        database: DatabaseId,
+        database: LocalId,
         last: Position,
     ) -> Result<(), HistoryError> {
         if last.seq != Seq::ZERO {
@@ -72,7 +72,7 @@ impl Archive {
     }
 
     /// Whether the history on disk leads to this state.
-    async fn is_recorded(&self, database: DatabaseId, at: Position) -> Result<bool, HistoryError> {
+    async fn is_recorded(&self, database: LocalId, at: Position) -> Result<bool, HistoryError> {
         let _alone = self.beginning.lock().await;
         let directory = self.directory(database);
         let found = self
@@ -83,7 +83,7 @@ impl Archive {
 }
 
 /// Returns the position of each database that was ever written to, in a fixed order.
-pub(super) fn written_databases(databases: &dyn Databases) -> Vec<(DatabaseId, Position)> {
+pub(super) fn written_databases(databases: &dyn Databases) -> Vec<(LocalId, Position)> {
     let mut written = databases.positions();
     written.retain(|(_, at)| at.seq != Seq::ZERO);
     written.sort_unstable_by_key(|(database, _)| database.to_bytes());

@@ -15,7 +15,7 @@ use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, Ends, History, Merge, MissingTail, Start};
 use tidemark_engine::{Database, Options, genesis_position};
 use tidemark_host::sync_directory;
-use tidemark_protocol::{Catalogue, DatabaseId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
+use tidemark_protocol::{Catalogue, LocalId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
 
 use super::coverage::{self, Coverage};
 use super::files::{failed, folders, remove_if_present};
@@ -30,7 +30,7 @@ pub struct RestoredCell<'a> {
     /// The restored catalogue.
     pub catalogue: &'a Catalogue,
     /// The position that each database had in the lost cell, the catalogue included.
-    pub old_positions: &'a HashMap<DatabaseId, Position>,
+    pub old_positions: &'a HashMap<LocalId, Position>,
     /// The position of an empty database in the new epoch.
     pub empty: Position,
     /// The index after which the log of the new cell begins.
@@ -55,7 +55,7 @@ pub fn inherit_history(
     } = cell;
     let root = data.join(FOLDER);
     std::fs::create_dir_all(&root)?;
-    let files_of = |database: DatabaseId| data.join("databases").join(database.to_string());
+    let files_of = |database: LocalId| data.join("databases").join(database.to_string());
 
     let mut positions = old_positions.clone();
     positions.retain(|_, at| at.seq != Seq::ZERO);
@@ -166,7 +166,7 @@ fn merge_histories(
 /// Begins the new epoch of a history with the database whose files are in `files`.
 fn begin_restored(
     directory: &Path,
-    (database, files): (DatabaseId, &Path),
+    (database, files): (LocalId, &Path),
     old_position: Position,
     now_ms: u64,
 ) -> Result<(), HistoryError> {

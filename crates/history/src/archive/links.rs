@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tidemark_archive::{Appender, ArchiveError, History, Link, Start};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE};
+use tidemark_protocol::{LocalId, PAGE_SIZE};
 
 use super::files::failed;
 use super::retention::noted_deleted;
@@ -64,7 +64,7 @@ impl Archive {
     }
 
     /// Notes a gap unless the history of a branch has begun. Call it when its first state is committed without pages.
-    pub async fn expect_begun(&self, branch: DatabaseId) {
+    pub async fn expect_begun(&self, branch: LocalId) {
         let directory = self.directory(branch);
         let has_begun = self.on_thread(move || {
             History::open(&directory).is_ok_and(|own| !own.stretches().is_empty())
@@ -75,7 +75,7 @@ impl Archive {
     }
 
     /// Pins the origins of all links on disk, and no longer those of removed ones. Returns the databases that have a history.
-    pub(super) async fn pin_links(&self) -> Result<Vec<DatabaseId>, HistoryError> {
+    pub(super) async fn pin_links(&self) -> Result<Vec<LocalId>, HistoryError> {
         // A link that is written from now on adds itself.
         self.pins.links.lock().clear();
         let databases = self.histories().await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidemark_archive::{ArchiveError, Commit, Found, History};
 use tidemark_protocol::node::HistoryQuery;
-use tidemark_protocol::{DatabaseId, Position, Seq, with_causes};
+use tidemark_protocol::{LocalId, Position, Seq, with_causes};
 
 use super::{Archive, HistoryError, PAGES};
 
@@ -29,7 +29,7 @@ impl Archive {
     /// The caller reads [`Archive::since_ms`] first, and then the database's `present` position. A former UUID has none.
     pub async fn position_at(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         time_ms: u64,
         since_ms: u64,
         present: Option<Position>,
@@ -47,7 +47,7 @@ impl Archive {
     /// Lists the transactions between `from` and `until` that the query asks for, newest first. The caller sets the deadline.
     pub async fn commits(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         (from, until): (Option<Position>, Option<Position>),
         query: HistoryQuery,
     ) -> Result<Vec<Commit>, HistoryError> {
@@ -85,7 +85,7 @@ impl Archive {
     /// With `end`, only the transactions that led to that position count: it is where a restore ended the epoch of `state`.
     pub async fn went_through(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         state: Position,
         end: Option<Position>,
     ) -> Option<bool> {

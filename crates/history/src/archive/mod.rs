@@ -54,7 +54,7 @@ use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, History, PageFormat};
 use tidemark_engine::{Owner, page_hash};
 use tidemark_host::{Environment, Strand, on_thread};
-use tidemark_protocol::{DatabaseId, Incarnation, Transaction};
+use tidemark_protocol::{Incarnation, LocalId, Transaction};
 use tokio::sync::{OwnedMutexGuard, RwLock, Semaphore, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -278,7 +278,7 @@ impl Archive {
     }
 
     /// Makes the recorded transactions of one database durable. What cannot be kept is a gap.
-    pub async fn sync_database(&self, database: DatabaseId) {
+    pub async fn sync_database(&self, database: LocalId) {
         // A writer that panicked has logged that.
         let _ = self.ask(move |writer| writer.sync_database(database)).await;
     }
@@ -297,7 +297,7 @@ impl Archive {
     /// Runs `read` on the history of a database, which then has all transactions that were recorded before the call.
     pub async fn read<T: Send + 'static>(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         read: impl FnOnce(&History) -> Result<T, ArchiveError> + Send + 'static,
     ) -> Result<T, HistoryError> {
         let reading = Arc::clone(&self.reading).read_owned().await;
@@ -321,7 +321,7 @@ impl Archive {
     }
 
     /// Resolves when no image of this database is being written.
-    async fn image_written(&self, database: DatabaseId) {
+    async fn image_written(&self, database: LocalId) {
         loop {
             let mut written = pin!(self.shared.image_done.notified());
             written.as_mut().enable();
@@ -340,7 +340,7 @@ impl Archive {
 
     /// Returns a new path for a temporary file or folder. It is never reused, because the thread of a caller that gave up
     /// may still use the last one.
-    pub(crate) fn scratch(&self, database: DatabaseId) -> PathBuf {
+    pub(crate) fn scratch(&self, database: LocalId) -> PathBuf {
         let number = self.scratches.fetch_add(1, Ordering::Relaxed);
         self.root.join(format!("{database}-{number}.{SCRATCH}"))
     }
@@ -350,7 +350,7 @@ impl Archive {
         &self.root
     }
 
-    fn directory(&self, database: DatabaseId) -> PathBuf {
+    fn directory(&self, database: LocalId) -> PathBuf {
         self.root.join(database.to_string())
     }
 

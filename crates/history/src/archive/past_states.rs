@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, State};
 use tidemark_engine::{Database, Opened, Options, Owner, Prepared};
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -64,7 +64,7 @@ struct OpenState {
 /// A past state that may be asked for again.
 #[derive(Clone, Debug)]
 struct CachedState {
-    key: (DatabaseId, Position),
+    key: (LocalId, Position),
     used: Instant,
     content: Arc<Content>,
     open: Arc<OpenState>,
@@ -93,14 +93,14 @@ impl Default for PastStates {
 /// A state that a caller asks for.
 #[derive(Clone)]
 struct Wanted {
-    database: DatabaseId,
+    database: LocalId,
     position: Position,
     /// It is weak, so that no wait for the history keeps the voter from deleting or replacing the files.
     present: Weak<Database>,
 }
 
 impl Wanted {
-    fn new(database: DatabaseId, position: Position, present: Option<Arc<Database>>) -> Self {
+    fn new(database: LocalId, position: Position, present: Option<Arc<Database>>) -> Self {
         let present = present.filter(|present| present.id() == database);
         Self {
             database,
@@ -115,7 +115,7 @@ impl Archive {
     /// the state is rebuilt whole.
     pub async fn past_pages(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         position: Position,
         present: Option<Arc<Database>>,
     ) -> Result<PastPages, HistoryError> {
@@ -139,7 +139,7 @@ impl Archive {
     /// query that took too long finds the state the next time.
     pub async fn past_state(
         self: &Arc<Self>,
-        database: DatabaseId,
+        database: LocalId,
         position: Position,
         present: Option<Arc<Database>>,
         options: Options,
@@ -182,7 +182,7 @@ impl Archive {
     /// Rebuilds a past state in a file that has no name, and checks its checksum.
     pub async fn build_state(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         position: Position,
     ) -> Result<State, HistoryError> {
         let permit = self.rebuild_permit().await;
@@ -206,7 +206,7 @@ impl Archive {
     /// The thread that writes holds `guard`, even if the caller gives up. The caller gets it back on success.
     pub async fn prepare_newest<G: Send + 'static>(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         position: Position,
         folder: PathBuf,
         guard: G,
@@ -228,7 +228,7 @@ impl Archive {
     /// The thread holds `guard`, even if the caller gives up.
     async fn rebuild(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         position: Position,
         guard: impl Send + 'static,
     ) -> Result<State, HistoryError> {
@@ -270,7 +270,7 @@ impl Archive {
         near.await.ok()?
     }
 
-    async fn fetch_permit(&self, database: DatabaseId) -> OwnedSemaphorePermit {
+    async fn fetch_permit(&self, database: LocalId) -> OwnedSemaphorePermit {
         // Wait without the permit, which other callers need.
         self.image_written(database).await;
         let permit = Arc::clone(&self.past_states.fetches).acquire_owned();
@@ -279,7 +279,7 @@ impl Archive {
 
     async fn fetch_pages<T: Send + 'static>(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         guard: impl Send + 'static,
         fetch: impl FnOnce(&Fetcher<'_>) -> Result<T, ArchiveError> + Send + 'static,
     ) -> Result<T, HistoryError> {
@@ -298,7 +298,7 @@ impl Archive {
 
     async fn open_past_state(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         pages: PastPages,
         options: Options,
     ) -> Result<PastState, HistoryError> {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tidemark_net::PeerClient;
 use tidemark_protocol::headers::{FAILURE, INCARNATION, VOTER};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Incarnation, NodeId};
+use tidemark_protocol::{Failure, FailureKind, Incarnation, LocalId, NodeId};
 
 use super::routes::{HISTORY_PATH, HistoryList, Listing};
 
@@ -48,14 +48,14 @@ impl Peer {
         parse(&self.get("", FIRST_WAIT).await?)
     }
 
-    pub(super) async fn listing(&self, database: DatabaseId) -> Result<Listing, PeerError> {
+    pub(super) async fn listing(&self, database: LocalId) -> Result<Listing, PeerError> {
         parse(&self.get(&format!("/{database}"), ANSWER_WAIT).await?)
     }
 
     /// Downloads some bytes of a file, from an offset on.
     pub(super) async fn piece(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         file: &str,
         from: u64,
     ) -> Result<Bytes, PeerError> {

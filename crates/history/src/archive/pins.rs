@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tidemark_archive::Link;
 use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::{DatabaseId, Position, Seq};
+use tidemark_protocol::{LocalId, Position, Seq};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -26,9 +26,9 @@ pub struct RetentionPins {
     /// These are the origins of branches that are about to be created, each with its expiry, oldest first.
     requested: Mutex<VecDeque<(Origin, Instant)>>,
     /// These are the branches that the catalogue lists. It is `None` until the catalogue was read.
-    listed: watch::Sender<Option<Vec<(DatabaseId, Origin)>>>,
+    listed: watch::Sender<Option<Vec<(LocalId, Origin)>>>,
     /// The links on disk, by parent and branch. Each sweep reads them first.
-    pub(super) links: Mutex<BTreeMap<(DatabaseId, DatabaseId), Link>>,
+    pub(super) links: Mutex<BTreeMap<(LocalId, LocalId), Link>>,
 }
 
 impl RetentionPins {
@@ -42,7 +42,7 @@ impl RetentionPins {
     }
 
     /// Sets the branches that the newest catalogue lists. Their origins stay pinned until they have their content.
-    pub fn set_branches(&self, branches: Vec<(DatabaseId, Origin)>) {
+    pub fn set_branches(&self, branches: Vec<(LocalId, Origin)>) {
         self.listed.send_replace(Some(branches));
     }
 
@@ -54,11 +54,7 @@ impl RetentionPins {
     }
 
     /// Returns the oldest pinned state of a database.
-    pub(super) fn oldest(
-        &self,
-        database: DatabaseId,
-        databases: &dyn Databases,
-    ) -> Option<Position> {
+    pub(super) fn oldest(&self, database: LocalId, databases: &dyn Databases) -> Option<Position> {
         let (requested, listed) = (self.requested(), self.listed.borrow());
         let requested = requested.iter().map(|(origin, _)| origin);
         let requested = requested.filter(|origin| origin.database == database);
@@ -79,8 +75,8 @@ impl RetentionPins {
     }
 
     /// Returns the links that lead to the history of `parent`.
-    pub(super) fn links_to(&self, parent: DatabaseId) -> Vec<Link> {
-        let [first, last] = [0, u8::MAX].map(|byte| (parent, DatabaseId::from_bytes([byte; 16])));
+    pub(super) fn links_to(&self, parent: LocalId) -> Vec<Link> {
+        let [first, last] = [0, u8::MAX].map(|byte| (parent, LocalId::from_bytes([byte; 16])));
         self.links
             .lock()
             .range(first..=last)

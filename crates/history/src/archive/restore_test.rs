@@ -23,7 +23,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, History, RestoreTest, Target};
 use tidemark_host::timestamp;
-use tidemark_protocol::{DatabaseId, Position, Seq};
+use tidemark_protocol::{LocalId, Position, Seq};
 use tokio::time::{Instant, sleep};
 
 use super::files::{folders, remove_if_present};
@@ -188,7 +188,7 @@ impl Archive {
     async fn refresh_schedules(
         &self,
         databases: &dyn Databases,
-        schedules: &mut HashMap<DatabaseId, Schedule>,
+        schedules: &mut HashMap<LocalId, Schedule>,
     ) {
         let root = self.root.clone();
         let known: HashSet<_> = schedules.keys().copied().collect();
@@ -201,7 +201,7 @@ impl Archive {
         let found = self.on_thread(move || {
             let written_databases = written_databases.into_iter().map(|(database, _)| database);
             let all = folders(&root)?.into_iter().chain(written_databases);
-            let failed = |id: &DatabaseId| has_failed_test(&root.join(id.to_string()));
+            let failed = |id: &LocalId| has_failed_test(&root.join(id.to_string()));
             let found = all.map(|id| Ok((id, !known.contains(&id) && failed(&id)?)));
             found.collect::<io::Result<HashMap<_, _>>>()
         });
@@ -224,7 +224,7 @@ impl Archive {
         self.update_metrics(schedules);
     }
 
-    fn update_metrics(&self, schedules: &HashMap<DatabaseId, Schedule>) {
+    fn update_metrics(&self, schedules: &HashMap<LocalId, Schedule>) {
         let oldest_ms = schedules.values().map(|schedule| schedule.passed_ms).min();
         let oldest_ms = oldest_ms.unwrap_or_else(|| self.now_ms());
         let seconds = i64::try_from(oldest_ms / 1000).unwrap_or(i64::MAX);
@@ -239,11 +239,7 @@ impl Archive {
     }
 
     /// Tests the history of a database, and returns whether it passed. `None` means that the test was inconclusive.
-    pub async fn restore_test(
-        &self,
-        databases: &dyn Databases,
-        database: DatabaseId,
-    ) -> Option<bool> {
+    pub async fn restore_test(&self, databases: &dyn Databases, database: LocalId) -> Option<bool> {
         let removals = self.removals();
         let directory = self.directory(database);
         let noted = match self.check(databases, database).await {
@@ -286,11 +282,7 @@ impl Archive {
         }
     }
 
-    async fn check(
-        &self,
-        databases: &dyn Databases,
-        database: DatabaseId,
-    ) -> Result<(), TestError> {
+    async fn check(&self, databases: &dyn Databases, database: LocalId) -> Result<(), TestError> {
         let removals = self.removals();
         let gaps = self.shared.gaps.load(Ordering::Acquire);
         let is_whole =
@@ -392,7 +384,7 @@ impl Archive {
     }
 }
 
-fn log_failure(database: DatabaseId, finding: &Finding) {
+fn log_failure(database: LocalId, finding: &Finding) {
     let Finding { state, error, .. } = finding;
     let moment = state.map(|(_, clock_ms)| timestamp(clock_ms));
     let expected = state.map(|(position, _)| tracing::field::display(position.checksum));

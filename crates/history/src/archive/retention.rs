@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tidemark_archive::History;
 use tidemark_host::rename_durably;
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::files::{failed, remove_if_present};
@@ -96,7 +96,7 @@ impl Archive {
     async fn sweep_one(
         &self,
         databases: &dyn Databases,
-        database: DatabaseId,
+        database: LocalId,
         is_listed: bool,
         kept_for: Duration,
     ) -> Result<(), HistoryError> {

@@ -16,7 +16,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde::{Deserialize, Serialize};
 use tidemark_archive::{FileInfo, History, Link};
-use tidemark_protocol::{DatabaseId, Position, with_causes};
+use tidemark_protocol::{LocalId, Position, with_causes};
 
 use super::files::failed;
 use super::retention::noted_deleted;
@@ -29,7 +29,7 @@ pub(super) const PIECE_BYTES_MAX: u64 = 4 << 20;
 /// The histories that a voter has.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct HistoryList {
-    pub(super) databases: Vec<DatabaseId>,
+    pub(super) databases: Vec<LocalId>,
     /// The voter is fetching history itself, so it may soon have more.
     pub(super) fetching: bool,
 }
@@ -94,7 +94,7 @@ async fn histories(State(server): State<Arc<Server>>, headers: HeaderMap) -> Res
 
 async fn listing(
     State(server): State<Arc<Server>>,
-    Path(database): Path<DatabaseId>,
+    Path(database): Path<LocalId>,
     headers: HeaderMap,
 ) -> Response {
     let list = |history: &History| {
@@ -119,7 +119,7 @@ async fn listing(
 
 async fn piece(
     State(server): State<Arc<Server>>,
-    Path((database, file, from)): Path<(DatabaseId, String, u64)>,
+    Path((database, file, from)): Path<(LocalId, String, u64)>,
     headers: HeaderMap,
 ) -> Response {
     let piece = async {
@@ -156,7 +156,7 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 impl Archive {
     async fn read_piece(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         file: &str,
         from: u64,
     ) -> Result<Vec<u8>, HistoryError> {

@@ -8,21 +8,21 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tokio::sync::Notify;
 
 use super::coverage::Coverage;
 
 /// The lengths of files, by database and name.
-pub(crate) type SyncedFiles = HashMap<(DatabaseId, String), u64>;
+pub(crate) type SyncedFiles = HashMap<(LocalId, String), u64>;
 
 #[derive(Debug)]
 pub(super) struct Shared {
     /// The next transaction of these databases continues their history.
-    pub(super) recording: Mutex<HashSet<DatabaseId>>,
+    pub(super) recording: Mutex<HashSet<LocalId>>,
     /// The history of these databases could not begin. It is tried again a little later.
-    pub(super) deferred: Mutex<HashSet<DatabaseId>>,
-    pub(super) images_in_progress: Mutex<Vec<(DatabaseId, Position)>>,
+    pub(super) deferred: Mutex<HashSet<LocalId>>,
+    pub(super) images_in_progress: Mutex<Vec<(LocalId, Position)>>,
     /// It is notified when the job of an image ends, whatever its result.
     pub(super) image_done: Notify,
     pub(super) coverage: Mutex<Coverage>,
@@ -41,7 +41,7 @@ pub(super) struct Shared {
     /// These files were synced since the uploader last asked. Without an uploader it is never set.
     pub(super) synced_files: OnceLock<Mutex<SyncedFiles>>,
     /// The histories of these databases may go further than the file `ends` says.
-    pub(super) grown: Mutex<BTreeSet<DatabaseId>>,
+    pub(super) grown: Mutex<BTreeSet<LocalId>>,
 }
 
 impl Shared {
@@ -68,7 +68,7 @@ impl Shared {
     pub(super) fn report_synced(&self, path: &Path) {
         let name = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
         let database = path.parent().and_then(name);
-        let database: Option<DatabaseId> = database.and_then(|name| name.parse().ok());
+        let database: Option<LocalId> = database.and_then(|name| name.parse().ok());
         self.grown.lock().extend(database);
         let Some(fresh) = self.synced_files.get() else {
             return;
@@ -82,7 +82,7 @@ impl Shared {
     }
 
     /// Notes that a committed transaction of this database was not recorded.
-    pub(super) fn record_gap(&self, database: DatabaseId, now_ms: u64) {
+    pub(super) fn record_gap(&self, database: LocalId, now_ms: u64) {
         self.recording.lock().remove(&database);
         self.restart_coverage(now_ms);
     }

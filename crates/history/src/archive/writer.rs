@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use tidemark_archive::{Appender, ArchiveError, Ends};
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::{DatabaseId, Epoch, Seq, Transaction};
+use tidemark_protocol::{Epoch, LocalId, Seq, Transaction};
 
 use super::files::failed;
 use super::{EndsFile, Shared, SyncedFiles, disk_space};
@@ -40,7 +40,7 @@ pub(super) struct Writer {
     root: PathBuf,
     clock: Arc<dyn Clock>,
     shared: Arc<Shared>,
-    tails: HashMap<DatabaseId, Tail, foldhash::fast::FixedState>,
+    tails: HashMap<LocalId, Tail, foldhash::fast::FixedState>,
     waiting_bytes: usize,
 
     /// These files were written since the last sync.
@@ -68,7 +68,7 @@ impl Writer {
     }
 
     /// Continues the history of a database at `end`.
-    pub(super) fn continue_at(&mut self, database: DatabaseId, end: Appender) {
+    pub(super) fn continue_at(&mut self, database: LocalId, end: Appender) {
         self.unsynced.insert(end.path().to_owned());
         let tail = Tail {
             end,
@@ -123,25 +123,25 @@ impl Writer {
     }
 
     /// Writes what waits. The next transaction of the database restarts its history.
-    pub(super) fn interrupt(&mut self, database: DatabaseId) {
+    pub(super) fn interrupt(&mut self, database: LocalId) {
         self.write(database);
         self.abandon(database);
     }
 
-    fn discard(&mut self, database: DatabaseId) {
+    fn discard(&mut self, database: LocalId) {
         if let Some(tail) = self.tails.remove(&database) {
             self.waiting_bytes -= tail.bytes;
             self.release(tail.bytes);
         }
     }
 
-    fn abandon(&mut self, database: DatabaseId) {
+    fn abandon(&mut self, database: LocalId) {
         self.discard(database);
         self.shared.record_gap(database, self.clock.unix_ms());
     }
 
     /// Writes what waits of a deleted database, and forgets it.
-    pub(super) fn close(&mut self, database: DatabaseId) {
+    pub(super) fn close(&mut self, database: LocalId) {
         self.write(database);
         self.discard(database);
         self.shared.recording.lock().remove(&database);
@@ -152,7 +152,7 @@ impl Writer {
     }
 
     /// Writes the waiting transactions of a database.
-    pub(super) fn write(&mut self, database: DatabaseId) {
+    pub(super) fn write(&mut self, database: LocalId) {
         let Some(tail) = self.tails.get_mut(&database) else {
             return;
         };
@@ -216,13 +216,13 @@ impl Writer {
     }
 
     /// Notes that retention has removed the whole history of a database.
-    pub(super) fn note_expired(&mut self, database: DatabaseId) {
+    pub(super) fn note_expired(&mut self, database: LocalId) {
         // The first update after a start must have all histories.
         self.note_ends();
         self.update_ends([(database, (Epoch::FIRST, Seq::ZERO))].into());
     }
 
-    fn update_ends(&mut self, positions: BTreeMap<DatabaseId, (Epoch, Seq)>) {
+    fn update_ends(&mut self, positions: BTreeMap<LocalId, (Epoch, Seq)>) {
         if positions.is_empty() {
             return;
         }
@@ -253,7 +253,7 @@ impl Writer {
         // Another thread may have reported a file since the sync.
         self.note_ends();
         let known = &self.ends.ends().positions;
-        let end = |(database, _): &(DatabaseId, _)| Some((*database, *known.get(database)?));
+        let end = |(database, _): &(LocalId, _)| Some((*database, *known.get(database)?));
         let ends = Ends {
             complete_ms: self.complete_ms(),
             is_whole: all,
@@ -266,7 +266,7 @@ impl Writer {
     }
 
     /// Like [`Self::write_and_sync`], for one database.
-    pub(super) fn sync_database(&mut self, database: DatabaseId) {
+    pub(super) fn sync_database(&mut self, database: LocalId) {
         self.write(database);
         let directory = self.root.join(database.to_string());
         let is_own = |path: &PathBuf| path.parent() == Some(directory.as_path());
@@ -338,10 +338,7 @@ impl Writer {
     }
 
     /// Returns the files of a history with their lengths, oldest first. All of these bytes are durable.
-    pub(super) fn files_of(
-        &self,
-        database: DatabaseId,
-    ) -> Result<Vec<(String, u64)>, ArchiveError> {
+    pub(super) fn files_of(&self, database: LocalId) -> Result<Vec<(String, u64)>, ArchiveError> {
         let directory = self.root.join(database.to_string());
         let list = || {
             let mut found = Vec::new();

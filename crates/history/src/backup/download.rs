@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_archive::Ends;
 use tidemark_host::Backoff;
-use tidemark_protocol::{DatabaseId, Epoch};
+use tidemark_protocol::{Epoch, LocalId};
 use tokio::sync::RwLock;
 use tokio::time::sleep;
 
@@ -141,7 +141,7 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, Listed)>, Back
         // This is the name relative to the backup.
         let full = format!("{}{name}", name_prefix(jurisdiction));
         if let Some((file, range)) = part_of(name) {
-            if database_of(file) == Some(DatabaseId::CATALOGUE) {
+            if database_of(file) == Some(LocalId::CATALOGUE) {
                 listed.epoch = listed.epoch.max(epoch_of(file));
             }
             let ranges = listed.files.entry(file.to_owned()).or_default();
@@ -243,7 +243,7 @@ impl Download {
     }
 
     /// The databases of which the backup has any file.
-    pub fn databases(&self) -> BTreeSet<DatabaseId> {
+    pub fn databases(&self) -> BTreeSet<LocalId> {
         let files = self.files.keys();
         files.filter_map(|file| database_of(file)).collect()
     }
@@ -308,7 +308,7 @@ impl Download {
     }
 
     /// Downloads the history of a database. Returns what is missing of it, which is nothing unless the backup is damaged.
-    pub async fn database(&self, database: DatabaseId) -> Result<Vec<String>, BackupError> {
+    pub async fn database(&self, database: LocalId) -> Result<Vec<String>, BackupError> {
         let mut lacking = Vec::new();
         for (file, ranges) in self.files_of(database) {
             lacking.extend(self.file(file, ranges).await?);
@@ -317,7 +317,7 @@ impl Download {
     }
 
     /// Gets only the last segment of a database, which tells how far the backup goes. Returns its path, if there is one.
-    pub async fn last_segment(&self, database: DatabaseId) -> Result<Option<PathBuf>, BackupError> {
+    pub async fn last_segment(&self, database: LocalId) -> Result<Option<PathBuf>, BackupError> {
         let mut files = self.files_of(database).into_iter();
         let Some((file, ranges)) = files.rfind(|(file, _)| !is_image(file)) else {
             return Ok(None);
@@ -326,7 +326,7 @@ impl Download {
         Ok(Some(self.folder.join(file)))
     }
 
-    fn files_of(&self, database: DatabaseId) -> Vec<(&String, &Ranges)> {
+    fn files_of(&self, database: LocalId) -> Vec<(&String, &Ranges)> {
         // `0` is the character after `/`.
         let names = format!("{database}/")..format!("{database}0");
         let files = self.files.range(names);

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tidemark_archive::block::{self, BlockHeader};
 use tidemark_archive::segment;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 
 use super::batch::{self, Piece};
 use super::object_names::{BATCHES, COVERAGE_FILE, database_of, is_image, split_jurisdiction};
@@ -26,7 +26,7 @@ pub struct BatchGap {
     /// It held nothing that was committed after this time, in milliseconds since 1970. `None`: that is not known.
     pub until_ms: Option<u64>,
     /// The databases that later batches have bytes of.
-    pub continued: BTreeSet<DatabaseId>,
+    pub continued: BTreeSet<LocalId>,
 }
 
 /// What was read of the batches of one backup, by run and number.
@@ -38,7 +38,7 @@ struct Seen {
     damage: Option<String>,
     /// When its newest transaction was committed. Zero if it has none; `None` if that cannot be told.
     newest_ms: Option<u64>,
-    databases: BTreeSet<DatabaseId>,
+    databases: BTreeSet<LocalId>,
     has_coverage: bool,
 }
 
@@ -168,7 +168,7 @@ mod tests {
     /// At stake: the last write of a database is gone with a batch, and the backup looks complete.
     #[test]
     fn lost_batch_is_a_gap_until_a_later_run_has_uploaded_everything() {
-        let database = DatabaseId::from_bytes([1; 16]);
+        let database = LocalId::from_bytes([1; 16]);
         let segment = batch_of(&format!("{database}/00000001-0000000000000000.log"));
         let mut batches = Batches::default();
         batches.read("log/01-aa-00000003", Ok(segment.clone()));

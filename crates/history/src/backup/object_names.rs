@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 
 /// The prefix of objects that hold a range of one file.
 const FILES: &str = "files/";
@@ -71,7 +71,7 @@ pub(super) fn key_of(name: &str) -> Option<&str> {
 }
 
 /// Returns the database that a file belongs to. `None` means that no history has such a file, and it must not be written.
-pub(super) fn database_of(file: &str) -> Option<DatabaseId> {
+pub(super) fn database_of(file: &str) -> Option<LocalId> {
     let (database, name) = file.split_once('/')?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     let (stem, kind) = name.split_once('.')?;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, History, Link};
-use tidemark_protocol::{DatabaseId, with_causes};
+use tidemark_protocol::{LocalId, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -117,7 +117,7 @@ impl From<HistoryError> for TestError {
 /// The local files of a history, each with the number of its bytes that are whole.
 type Files = Vec<(String, u64)>;
 /// The files of a history, after those of the histories that it depends on.
-type Needed = Vec<(DatabaseId, Files)>;
+type Needed = Vec<(LocalId, Files)>;
 
 /// Tests the backup until `stop`, and downloads about `daily_bytes` a day for that. With zero it tests nothing.
 pub(super) async fn run(
@@ -165,7 +165,7 @@ pub(super) struct RestoreTester {
     store: BackupStore,
     allowance: Allowance,
     /// When the backup of each database was last tested, in milliseconds since 1970.
-    tested: HashMap<DatabaseId, u64>,
+    tested: HashMap<LocalId, u64>,
     /// The backup of these databases failed its last test, for these reasons.
     failures: BTreeMap<String, String>,
 }
@@ -202,12 +202,12 @@ impl RestoreTester {
         let files: HashSet<_> = files.collect();
         let mut backup = self.store.within(&self.archive.backup_name().await?);
         backup.first_batch = self.archive.upload_status().batches.borrow().first.clone();
-        let folder = ScratchFolder::new(self.archive.scratch(DatabaseId::CATALOGUE));
+        let folder = ScratchFolder::new(self.archive.scratch(LocalId::CATALOGUE));
         let download = match Download::open_only(&backup, folder.path(), Some(&files)).await {
             Err(error @ BackupError::Empty { .. }) => {
                 // The failure of the whole backup is recorded under the catalogue.
                 let found = TestError::Failed(with_causes(&error));
-                self.note(DatabaseId::CATALOGUE, Err(found)).await?;
+                self.note(LocalId::CATALOGUE, Err(found)).await?;
                 return Ok(true);
             }
             fetched => fetched?,
@@ -226,7 +226,7 @@ impl RestoreTester {
     }
 
     /// Returns the databases of this round with their files, and the bytes that the round downloads.
-    async fn choose(&mut self) -> Result<(Vec<(DatabaseId, Needed)>, u64), TaskError> {
+    async fn choose(&mut self) -> Result<(Vec<(LocalId, Needed)>, u64), TaskError> {
         let available = self.allowance.available();
         let batch_bytes = self.archive.upload_status().batches.borrow().bytes;
         if batch_bytes > available / 2 {
@@ -242,12 +242,7 @@ impl RestoreTester {
             let failed = self.failures.contains_key(&database.to_string());
             // Ties are broken at random, so a node that restarts often still tests all databases in the end.
             let random = self.archive.random_bytes();
-            (
-                *database != DatabaseId::CATALOGUE,
-                !failed,
-                tested_ms,
-                random,
-            )
+            (*database != LocalId::CATALOGUE, !failed, tested_ms, random)
         });
         let mut cost = batch_bytes;
         let mut chosen = Vec::new();
@@ -286,7 +281,7 @@ impl RestoreTester {
         Ok((chosen, cost))
     }
 
-    async fn needed(&self, database: DatabaseId) -> Result<Needed, HistoryError> {
+    async fn needed(&self, database: LocalId) -> Result<Needed, HistoryError> {
         let origins = self
             .archive
             .read(database, |own| Link::origins(own.directory()))
@@ -330,7 +325,7 @@ impl RestoreTester {
 
     async fn note(
         &mut self,
-        database: DatabaseId,
+        database: LocalId,
         checked: Result<(), TestError>,
     ) -> Result<(), TaskError> {
         let metrics = self.archive.backup_tests();

@@ -21,7 +21,7 @@ use object_store::memory::InMemory;
 use object_store::path::Path;
 use parking_lot::Mutex;
 use tidemark_archive::{Ends, History};
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 use tokio_util::sync::CancellationToken;
 
 use self::faulty_store::{Fault, counted, faulty};
@@ -65,7 +65,7 @@ async fn assert_backup_matches(store: &BackupStore, voter: &Voter, here: &Folder
 }
 
 /// Downloads the backup. Returns the databases whose files do not go as far as its ends say.
-async fn behind_their_ends(store: &BackupStore) -> Vec<DatabaseId> {
+async fn behind_their_ends(store: &BackupStore) -> Vec<LocalId> {
     let there = tempfile::tempdir().unwrap();
     let download = Download::begin(store, there.path()).await.unwrap();
     let (ends, damage) = download.ends().await.unwrap();

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
 use tidemark_archive::Ends;
 use tidemark_host::Backoff;
-use tidemark_protocol::{DatabaseId, FailureKind, with_causes};
+use tidemark_protocol::{FailureKind, LocalId, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -99,18 +99,18 @@ pub(super) struct Uploader {
     archive: Arc<Archive>,
     store: BackupStore,
     /// These are the uploaded lengths of the files that are new or may still grow.
-    uploaded: HashMap<DatabaseId, HashMap<String, u64>>,
+    uploaded: HashMap<LocalId, HashMap<String, u64>>,
     /// The first pass has not reached these databases yet. It is `None` before that pass.
-    ahead: Option<HashSet<DatabaseId>>,
+    ahead: Option<HashSet<LocalId>>,
     /// These files of such databases were synced meanwhile.
     waiting: SyncedFiles,
     /// The local files of these objects were gone at the last pass.
     gone: HashSet<String>,
     /// The prefix of a database's objects selects their store. It is `None` if the jurisdiction is unknown; the database is
     /// not uploaded then.
-    name_prefixes: HashMap<DatabaseId, Option<String>>,
+    name_prefixes: HashMap<LocalId, Option<String>>,
     /// The backup lacks writes to these databases, because their jurisdiction was unknown.
-    left_out: HashSet<DatabaseId>,
+    left_out: HashSet<LocalId>,
     /// The log has said that the databases of these jurisdictions go to the general store.
     warned: HashSet<String>,
     /// This is the content of [`COVERAGE_FILE`] that was uploaded last.
@@ -364,7 +364,7 @@ impl Uploader {
             };
             let file = format!("{database}/{name}");
             // A restore tells the newer cluster by the names of the catalogue's objects.
-            let goes_alone = database == DatabaseId::CATALOGUE && from == 0;
+            let goes_alone = database == LocalId::CATALOGUE && from == 0;
             if goes_alone || length.saturating_sub(from) > PIECE_BYTES_MAX {
                 for range in in_order(&file, std::iter::once(from..length)) {
                     self.upload_part(&name_prefix, &file, range).await?;
@@ -412,7 +412,7 @@ impl Uploader {
     }
 
     /// Returns the prefix of a database's objects, or `None` if the database is not uploaded.
-    async fn name_prefix(&mut self, database: DatabaseId) -> Result<Option<String>, BackupError> {
+    async fn name_prefix(&mut self, database: LocalId) -> Result<Option<String>, BackupError> {
         if let Some(jurisdiction) = self.databases.listed_jurisdiction(database)
             && !self.store.jurisdictions.contains_key(&jurisdiction)
             && self.warned.insert(jurisdiction.clone())
@@ -424,7 +424,7 @@ impl Uploader {
                  --archive-jurisdiction"
             );
         }
-        if database == DatabaseId::CATALOGUE || self.store.jurisdictions.is_empty() {
+        if database == LocalId::CATALOGUE || self.store.jurisdictions.is_empty() {
             return Ok(Some(String::new()));
         }
         if let Some(name_prefix) = self.name_prefixes.get(&database) {

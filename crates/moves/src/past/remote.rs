@@ -20,8 +20,8 @@ use tidemark_net::{ClusterSecret, read_whole, unauthorized};
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX};
 use tidemark_protocol::node::HistoryQuery;
 use tidemark_protocol::{
-    DatabaseId, Epoch, Failure, FailureKind, PAGE_SIZE, PageNo, Position, Seq, ShortBookmark,
-    headers,
+    DatabaseId, Epoch, Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Seq,
+    ShortBookmark, headers,
 };
 
 use super::deleted::Deleted;
@@ -218,7 +218,7 @@ impl StateElsewhere {
 
 #[async_trait]
 impl RemoteState for StateElsewhere {
-    fn key(&self) -> (DatabaseId, Position) {
+    fn key(&self) -> (LocalId, Position) {
         (self.state.stay.id, self.state.position)
     }
 

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use tidemark_cells::moves_table::{self, RowState};
 use tidemark_cells::{Voter, text};
 use tidemark_protocol::placement::{CellId, CellState};
-use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, FailureKind, Moment, Position};
+use tidemark_protocol::{
+    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Moment, Position,
+};
 
 use super::Search;
 use super::remote::Question;
@@ -19,7 +21,7 @@ use super::remote::Question;
 pub struct Stay {
     pub cell: CellId,
     /// The local id, under which that cell keeps this part of the history.
-    pub id: DatabaseId,
+    pub id: LocalId,
     /// The UUID that the database had.
     pub uuid: DatabaseId,
     /// When it got that UUID, in ISO 8601.
@@ -35,7 +37,7 @@ pub struct Arrival {
     /// The source cell.
     pub from: CellId,
     /// The local id there.
-    pub source: DatabaseId,
+    pub source: LocalId,
     /// The state that was handed over.
     pub position: Position,
     /// A time between the last write at the source and the first at the target, in milliseconds since 1970.
@@ -102,7 +104,7 @@ pub(super) enum Before {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Records {
     /// By the local id at the target.
-    arrivals: BTreeMap<DatabaseId, Arrival>,
+    arrivals: BTreeMap<LocalId, Arrival>,
     /// The stay that ended with a deletion, without its arrival, by the UUID under which the database came back.
     deleted: BTreeMap<DatabaseId, Stay>,
 }
@@ -113,16 +115,16 @@ impl Records {
         let (own, former) = {
             let unread = || Failure::new(FailureKind::Unavailable, "the catalogue is not read yet");
             let catalogue = voter.catalogue().ok_or_else(unread)?;
-            let former = catalogue.former(uuid).next().cloned();
+            let former = catalogue.former(LocalId::first(uuid)).next().cloned();
             (catalogue.cells().map(|cells| cells.own), former)
         };
         let mut records = Self::default();
         if let Some(former) = former {
-            let moved = moves_table::arrival(voter, former.uuid).await?;
+            let moved = moves_table::arrival(voter, former.id).await?;
             let stay = Stay {
                 cell: own.unwrap_or(CellId::HOME),
-                id: former.uuid,
-                uuid: moved.map_or(former.uuid, |row| row.uuid),
+                id: former.id,
+                uuid: moved.map_or(former.id.uuid_if_first(), |row| row.uuid),
                 created_at: former.created_at,
                 arrival: None,
                 end: End::Deleted,
@@ -191,7 +193,7 @@ impl Search<'_> {
 
     /// The inner failure says that the arrival is no longer on record. Without it the stay's history must not be used.
     async fn with_arrival(&mut self, stay: Stay) -> Result<Result<Stay, Failure>, Failure> {
-        if stay.id == stay.uuid {
+        if stay.id == LocalId::first(stay.uuid) {
             return Ok(Ok(stay));
         }
         if !self.records.arrivals.contains_key(&stay.id) {

@@ -21,8 +21,8 @@ use tidemark_protocol::catalogue::{
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::RowCollector;
 use tidemark_protocol::{
-    Catalogue, CatalogueReader, CellId, DatabaseId, Failure, FailureKind, NodeId, Position,
-    Regions, RequestId, Seq, Statement, Term, Transaction, Value,
+    Catalogue, CatalogueReader, CellId, Failure, FailureKind, LocalId, NodeId, Position, Regions,
+    RequestId, Seq, Statement, Term, Transaction, Value,
 };
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{Instant, sleep};
@@ -32,7 +32,7 @@ use crate::link::Link;
 use crate::moves::{not_leading, unavailable};
 use crate::{Copies, Held, Hold, Moves, Question};
 
-const CATALOGUE: DatabaseId = DatabaseId::CATALOGUE;
+const CATALOGUE: LocalId = LocalId::CATALOGUE;
 
 /// What happens to a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -133,7 +133,7 @@ impl Link for World {
 
 #[derive(Debug)]
 pub(super) struct Cell {
-    databases: Mutex<BTreeMap<DatabaseId, (Opened, RequestTable)>>,
+    databases: Mutex<BTreeMap<LocalId, (Opened, RequestTable)>>,
     catalogue: Mutex<Option<Arc<Catalogue>>>,
     position: watch::Sender<Option<Position>>,
     term: watch::Sender<Option<Term>>,
@@ -203,7 +203,7 @@ impl Cell {
 
     pub(super) fn with<T>(
         &self,
-        id: DatabaseId,
+        id: LocalId,
         job: impl FnOnce(&mut Opened, &mut RequestTable) -> T,
     ) -> T {
         let open = || Database::open(&self.directory(id), id, &Options::default()).unwrap();
@@ -217,7 +217,7 @@ impl Cell {
     /// Commits statements, once for each request.
     pub(super) fn execute(
         &self,
-        id: DatabaseId,
+        id: LocalId,
         statements: &[Statement],
         request: Option<RequestId>,
     ) -> Written {
@@ -242,7 +242,7 @@ impl Cell {
         })
     }
 
-    pub(super) fn query(&self, id: DatabaseId, query: Statement) -> Vec<Vec<Value>> {
+    pub(super) fn query(&self, id: LocalId, query: Statement) -> Vec<Vec<Value>> {
         let mut sink = RowCollector::default();
         self.with(id, |opened, _| {
             opened.database.read(&[query], &control(), &mut sink)
@@ -322,18 +322,14 @@ impl Voter for Cell {
         self.position.subscribe()
     }
 
-    async fn read(
-        &self,
-        database: DatabaseId,
-        query: Statement,
-    ) -> Result<Vec<Vec<Value>>, Failure> {
+    async fn read(&self, database: LocalId, query: Statement) -> Result<Vec<Vec<Value>>, Failure> {
         Ok(self.query(database, query))
     }
 
     async fn write(
         &self,
         term: Term,
-        database: DatabaseId,
+        database: LocalId,
         statements: Vec<Statement>,
         request: Option<RequestId>,
     ) -> Result<Written, Failure> {
@@ -352,7 +348,7 @@ impl Hold for OwnedMutexGuard<Mutex<bool>> {
 
 #[async_trait]
 impl Copies for Cell {
-    async fn open(&self, id: DatabaseId) -> Result<Arc<Database>, Failure> {
+    async fn open(&self, id: LocalId) -> Result<Arc<Database>, Failure> {
         self.catalogue()
             .unwrap()
             .get(id)
@@ -360,16 +356,16 @@ impl Copies for Cell {
         Ok(self.with(id, |opened, _| Arc::clone(&opened.database)))
     }
 
-    fn directory(&self, id: DatabaseId) -> PathBuf {
+    fn directory(&self, id: LocalId) -> PathBuf {
         self.directory.path().join(id.to_string())
     }
 
-    async fn requests(&self, id: DatabaseId) -> Result<TableSnapshot, Failure> {
+    async fn requests(&self, id: LocalId) -> Result<TableSnapshot, Failure> {
         self.open(id).await?;
         Ok(self.with(id, |_, requests| requests.snapshot()))
     }
 
-    async fn hold(&self, _: Term, id: DatabaseId) -> Result<Held, Failure> {
+    async fn hold(&self, _: Term, id: LocalId) -> Result<Held, Failure> {
         let position = self.open(id).await?.position().unwrap();
         let hashes = self.with(id, |opened, _| opened.owner.page_hashes());
         let hold = Box::new(Arc::clone(&self.writer).lock_owned().await);
@@ -397,7 +393,7 @@ impl Copies for Cell {
         ))
     }
 
-    async fn record_removal(&self, _: DatabaseId) -> Result<Vec<Statement>, Failure> {
+    async fn record_removal(&self, _: LocalId) -> Result<Vec<Statement>, Failure> {
         Ok(Vec::new())
     }
 }

@@ -24,7 +24,7 @@ fn stored_question_is_read_and_none_that_is_damaged_or_cut() {
     };
     let question = Question {
         to: CellId(4),
-        attempt: uuid(1),
+        attempt: LocalId::first(uuid(1)),
         ask,
         hashes: vec![5, 6],
     };
@@ -64,11 +64,15 @@ fn frames_are_the_same_in_pieces_of_any_size() {
 #[tokio::test]
 async fn pages_that_do_not_give_the_checksum_make_no_record() {
     let (cluster, database) = (Cluster::passive(1), uuid(1));
-    let copy = cluster.cells[0].open(database).await.unwrap();
-    let mut incoming = Incoming::new(&copy, cluster.cells[0].directory(database)).unwrap();
+    let copy = cluster.cells[0]
+        .open(LocalId::first(database))
+        .await
+        .unwrap();
+    let mut incoming =
+        Incoming::new(&copy, cluster.cells[0].directory(LocalId::first(database))).unwrap();
     let image = |page_count| {
         SourceMessage::ImageBegin {
-            database,
+            database: LocalId::first(database),
             term: Term(1),
             position: AT,
             page_count,

@@ -15,7 +15,7 @@ use crate::statements::KEPT_MS;
 use crate::target::LOG_WAIT;
 
 /// Takes an empty database of cell 0 into the epoch 9, as a recovery does.
-async fn enter_epoch(cluster: &Cluster, database: DatabaseId) -> Position {
+async fn enter_epoch(cluster: &Cluster, database: LocalId) -> Position {
     let (base, mut pages) = (genesis_position(), TransactionBuilder::new());
     pages.push(PageNo(1), Owner::EMPTY_PAGE);
     let next = Position {
@@ -42,7 +42,10 @@ async fn enter_epoch(cluster: &Cluster, database: DatabaseId) -> Position {
 async fn position_epoch_ends_generations_and_late_edits_travel() {
     let (cluster, database) = (Cluster::start(2).await, uuid(2));
     cluster.create(2);
-    let (source, at) = (&cluster.cells[0], enter_epoch(&cluster, database).await);
+    let (source, at) = (
+        &cluster.cells[0],
+        enter_epoch(&cluster, LocalId::first(database)).await,
+    );
     cluster.on(Wish::Finish, Delivery::Lost);
     cluster.moves[0]
         .act(database, to(1), Deadline::after(A_WHILE))
@@ -50,7 +53,7 @@ async fn position_epoch_ends_generations_and_late_edits_travel() {
         .unwrap();
     let position = genesis_position();
     let (key, value) = EpochEnd {
-        database,
+        database: LocalId::first(database),
         position,
         next: at.epoch,
     }
@@ -59,7 +62,7 @@ async fn position_epoch_ends_generations_and_late_edits_travel() {
         first: Some(70),
         newest: 80,
     };
-    source.execute(DatabaseId::CATALOGUE, &range.record("db2", position), None);
+    source.execute(LocalId::CATALOGUE, &range.record("db2", position), None);
     source.administer(&format!(
         "INSERT INTO settings VALUES ('{key}', '{value}'); UPDATE databases SET replicated = 0"
     ));
@@ -76,7 +79,7 @@ async fn position_epoch_ends_generations_and_late_edits_travel() {
         ),
         (database, 1, false, "today")
     );
-    assert!(entry.id != database && entry.id.tag() == database.tag());
+    assert!(entry.id != LocalId::first(database) && entry.id.tag() == database.tag());
     assert_eq!(
         cluster.cells[1].open(entry.id).await.unwrap().position(),
         Some(at)
@@ -296,7 +299,7 @@ async fn move_back_does_not_wait_for_done_and_rows_expire_with_the_history() {
     ));
     let numbers = |cell: usize| {
         let rows = cluster.cells[cell].query(
-            DatabaseId::CATALOGUE,
+            LocalId::CATALOGUE,
             statement("SELECT number FROM moves", []),
         );
         rows.concat()
@@ -311,11 +314,11 @@ async fn move_back_does_not_wait_for_done_and_rows_expire_with_the_history() {
 async fn writers_do_not_wait_for_many_requests() {
     let cluster = Cluster::passive(1);
     cluster.begin(1).await;
-    cluster.cells[0].with(uuid(1), |opened, requests| {
+    cluster.cells[0].with(LocalId::first(uuid(1)), |opened, requests| {
         let mut pages = TransactionBuilder::new();
         pages.push(PageNo(1), Owner::EMPTY_PAGE);
         let header = TransactionHeader {
-            database: uuid(1),
+            database: LocalId::first(uuid(1)),
             base: genesis_position(),
             next: opened.database.position().unwrap(),
             request: Some(RequestId::from_bytes([9; 16])),

@@ -43,7 +43,7 @@ async fn rule_2_writers_wait_as_long_as_the_decision_is_in_doubt() {
 async fn rule_4_given_is_said_only_after_the_source_has_read_it() {
     let cluster = leaving().await;
     let give = statements::give(&cluster.row(0).await, genesis_position(), 0);
-    cluster.cells[0].execute(DatabaseId::CATALOGUE, &give, None);
+    cluster.cells[0].execute(LocalId::CATALOGUE, &give, None);
     assert!(cluster.owner().is_some());
     assert!(matches!(cluster.ask(Wish::More).await, Answer::Given(_)));
     assert_eq!(cluster.owner(), None);
@@ -53,7 +53,7 @@ async fn rule_4_given_is_said_only_after_the_source_has_read_it() {
 async fn rule_6_a_deletion_just_before_the_decision_counts() {
     let cluster = leaving().await;
     let delete = statement("DELETE FROM databases", []);
-    cluster.cells[0].execute(DatabaseId::CATALOGUE, &[delete], None);
+    cluster.cells[0].execute(LocalId::CATALOGUE, &[delete], None);
     let reason = statements::DELETED.to_owned();
     assert_eq!(cluster.ask(Wish::Finish).await, Answer::Refused { reason });
     assert!(
@@ -76,7 +76,7 @@ async fn rule_8_the_decision_is_written_once() {
         // These were queued behind it.
         let give = statements::give(&undecided, genesis_position(), 0);
         for late in [moves_table::refuse(undecided.target, "late", 0), give] {
-            cluster.cells[0].execute(DatabaseId::CATALOGUE, &late, None);
+            cluster.cells[0].execute(LocalId::CATALOGUE, &late, None);
             cluster.cells[0].refresh();
             assert_eq!((&cluster.row(0).await, cluster.owner()), (&decided, owner));
         }

@@ -5,18 +5,18 @@ use std::time::{Duration, Instant};
 
 use tidemark_engine::{Control, Database, Options};
 use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading, Hidden};
-use tidemark_protocol::{CatalogueEntry, DatabaseId};
+use tidemark_protocol::{CatalogueEntry, LocalId};
 
 const READ_WAIT: Duration = Duration::from_secs(60);
 
 /// Returns a line for each moved or hidden database. It reads a temporary copy of the catalogue, because opening writes.
 pub(super) fn explain(databases: &Path) -> anyhow::Result<Vec<String>> {
     let copy = tempfile::tempdir()?;
-    for file in std::fs::read_dir(databases.join(DatabaseId::CATALOGUE.to_string()))? {
+    for file in std::fs::read_dir(databases.join(LocalId::CATALOGUE.to_string()))? {
         let file = file?;
         std::fs::copy(file.path(), copy.path().join(file.file_name()))?;
     }
-    let opened = Database::open(copy.path(), DatabaseId::CATALOGUE, &Options::default())?;
+    let opened = Database::open(copy.path(), LocalId::CATALOGUE, &Options::default())?;
     let (mut reader, control) = (
         CatalogueReader::default(),
         Control::until(Instant::now() + READ_WAIT),
@@ -39,7 +39,7 @@ fn line(entry: &CatalogueEntry) -> Option<String> {
         Some(Hidden::Registry) => return Some(format!("{id} is the registry of names")),
         Some(Hidden::Given(cell)) => &format!("has moved to cell {cell}"),
         Some(_) => "is moving here",
-        None if id == uuid => return None,
+        None if !entry.has_moved() => return None,
         None => "has moved here",
     };
     Some(format!("{id} is database '{name}' ({uuid}), which {state}"))

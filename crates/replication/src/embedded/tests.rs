@@ -6,7 +6,7 @@ use tidemark_protocol::{Epoch, Seq, StateChecksum};
 
 use super::*;
 
-const DATABASE: DatabaseId = DatabaseId::from_bytes([1; 16]);
+const DATABASE: LocalId = LocalId::from_bytes([1; 16]);
 
 /// A database, as the version that each page has.
 struct Model {
@@ -231,7 +231,7 @@ fn numbers_only_rise() {
     assert_eq!((first.full, first.newest), (1, 2));
     let again = begin(Some(first), DATABASE, at).unwrap();
     assert_eq!((again.full, again.newest), (1, 4));
-    let other = begin(Some(again), DatabaseId::from_bytes([2; 16]), at).unwrap();
+    let other = begin(Some(again), LocalId::from_bytes([2; 16]), at).unwrap();
     assert_eq!((other.full, other.newest), (5, 6));
     let last = Generations {
         newest: u32::MAX - 1,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_protocol::node::{DatabaseReplica, ReplicaStatus};
-use tidemark_protocol::{DatabaseId, NodeId, Position, Region};
+use tidemark_protocol::{LocalId, NodeId, Position, Region};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -28,15 +28,15 @@ pub(crate) struct Subscriber {
 
 #[derive(Debug, Default)]
 struct State {
-    followed: HashSet<DatabaseId>,
+    followed: HashSet<LocalId>,
     /// The databases that changed since the stream last looked.
-    changed: HashSet<DatabaseId>,
+    changed: HashSet<LocalId>,
     /// The subscriptions that ended since then.
-    withheld: BTreeMap<DatabaseId, Withheld>,
-    unconfirmed: HashMap<DatabaseId, VecDeque<(Position, Instant)>>,
+    withheld: BTreeMap<LocalId, Withheld>,
+    unconfirmed: HashMap<LocalId, VecDeque<(Position, Instant)>>,
     unconfirmed_count: usize,
     /// The positions that its readers see, as it reported them.
-    applied: HashMap<DatabaseId, Position>,
+    applied: HashMap<LocalId, Position>,
     /// The round trip of the newest message that it answered.
     round_trip: Option<Duration>,
     children: Vec<ReplicaStatus>,
@@ -60,7 +60,7 @@ impl Subscriber {
     }
 
     /// Ends the subscription to a database, if there is one.
-    pub(super) fn withhold(&self, database: DatabaseId, why: Withheld) {
+    pub(super) fn withhold(&self, database: LocalId, why: Withheld) {
         let mut state = self.state.lock();
         if state.followed.remove(&database) {
             state.forget(database);
@@ -84,7 +84,7 @@ impl Subscriber {
     }
 
     /// Subscribes to a database, of which the replica has the state `applied`.
-    pub(crate) fn follow(&self, database: DatabaseId, applied: Option<Position>) {
+    pub(crate) fn follow(&self, database: LocalId, applied: Option<Position>) {
         let mut state = self.state.lock();
         state.followed.insert(database);
         state.withheld.remove(&database);
@@ -96,14 +96,14 @@ impl Subscriber {
         self.mark(database);
     }
 
-    pub(crate) fn unfollow(&self, database: DatabaseId) {
+    pub(crate) fn unfollow(&self, database: LocalId) {
         let mut state = self.state.lock();
         state.followed.remove(&database);
         state.forget(database);
     }
 
     /// Takes the databases that changed, and those that are withheld.
-    pub(crate) fn take_changes(&self) -> (HashSet<DatabaseId>, BTreeMap<DatabaseId, Withheld>) {
+    pub(crate) fn take_changes(&self) -> (HashSet<LocalId>, BTreeMap<LocalId, Withheld>) {
         let mut state = self.state.lock();
         (
             std::mem::take(&mut state.changed),
@@ -111,12 +111,12 @@ impl Subscriber {
         )
     }
 
-    pub(crate) fn changed(&self) -> Vec<DatabaseId> {
+    pub(crate) fn changed(&self) -> Vec<LocalId> {
         self.state.lock().changed.iter().copied().collect()
     }
 
     /// Marks a database as changed, if the replica follows it.
-    pub(crate) fn mark(&self, database: DatabaseId) {
+    pub(crate) fn mark(&self, database: LocalId) {
         let mut state = self.state.lock();
         if state.followed.contains(&database) && state.changed.insert(database) {
             drop(state);
@@ -125,7 +125,7 @@ impl Subscriber {
     }
 
     /// Records that a transaction was sent.
-    pub(crate) fn sent(&self, database: DatabaseId, position: Position) {
+    pub(crate) fn sent(&self, database: LocalId, position: Position) {
         let mut state = self.state.lock();
         if state.unconfirmed_count < UNCONFIRMED_MAX {
             state.unconfirmed_count += 1;
@@ -135,7 +135,7 @@ impl Subscriber {
     }
 
     /// Records that the replica's readers see this state.
-    pub(crate) fn confirmed(&self, database: DatabaseId, position: Position) {
+    pub(crate) fn confirmed(&self, database: LocalId, position: Position) {
         let mut state = self.state.lock();
         if !state.followed.contains(&database) {
             return;
@@ -178,7 +178,7 @@ impl Subscriber {
 
     pub(super) fn status_of(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         newest: Position,
         now: Instant,
     ) -> Option<DatabaseReplica> {
@@ -222,7 +222,7 @@ impl Subscriber {
 }
 
 impl State {
-    fn forget(&mut self, database: DatabaseId) {
+    fn forget(&mut self, database: LocalId) {
         self.changed.remove(&database);
         self.applied.remove(&database);
         let forgotten = self

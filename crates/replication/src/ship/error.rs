@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidemark_protocol::{DatabaseId, Position, Term};
+use tidemark_protocol::{LocalId, Position, Term};
 
 use super::images::HashesError;
 use crate::stream::StreamError;
@@ -29,7 +29,7 @@ pub(crate) enum ShipError {
          copy of its disks? See docs/run/recovery.md"
     )]
     Lacks {
-        database: DatabaseId,
+        database: LocalId,
         position: Position,
     },
     #[error("this node no longer leads, or has lost its own source")]

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use tidemark_engine::{Database, EngineError, SavedPages, Snapshot, page_hash};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Term};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Term};
 
 use crate::stream::{PAGES_PER_MESSAGE_MAX, PagesBuilder, SourceMessage};
 
@@ -122,7 +122,7 @@ impl ImageSender {
         }
     }
 
-    fn early(&mut self, database: DatabaseId, mut snapshot: Snapshot) -> Messages {
+    fn early(&mut self, database: LocalId, mut snapshot: Snapshot) -> Messages {
         self.stage = Stage::Early;
         let within = self
             .due
@@ -137,7 +137,7 @@ impl ImageSender {
 
     fn save(
         &mut self,
-        database: DatabaseId,
+        database: LocalId,
         mut snapshot: Box<Snapshot>,
         mut file: SavedPages,
         saved: usize,
@@ -159,7 +159,7 @@ impl ImageSender {
 
     fn begin_unsaved(
         &mut self,
-        database: DatabaseId,
+        database: LocalId,
         snapshot: &Snapshot,
         error: &io::Error,
     ) -> Vec<SourceMessage> {
@@ -168,7 +168,7 @@ impl ImageSender {
         vec![self.beginning(database, snapshot)]
     }
 
-    fn beginning(&self, database: DatabaseId, snapshot: &Snapshot) -> SourceMessage {
+    fn beginning(&self, database: LocalId, snapshot: &Snapshot) -> SourceMessage {
         SourceMessage::ImageBegin {
             database,
             term: self.term,
@@ -177,7 +177,7 @@ impl ImageSender {
         }
     }
 
-    fn rest_of(&mut self, database: DatabaseId, mut snapshot: Snapshot) -> Messages {
+    fn rest_of(&mut self, database: LocalId, mut snapshot: Snapshot) -> Messages {
         self.rest(database, |page, into| {
             if page.0 > snapshot.page_count() {
                 return Err(ImageError::Changed { page });
@@ -189,7 +189,7 @@ impl ImageSender {
     /// Continues an image that has begun.
     fn rest(
         &mut self,
-        database: DatabaseId,
+        database: LocalId,
         mut read: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), ImageError>,
     ) -> Messages {
         let mut messages = take_step(database, &mut self.due, |page, hash, into| {
@@ -210,7 +210,7 @@ impl ImageSender {
 
 /// Reads the next of the due pages into messages.
 fn take_step(
-    database: DatabaseId,
+    database: LocalId,
     due: &mut VecDeque<(PageNo, u64)>,
     mut read: impl FnMut(PageNo, u64, &mut [u8; PAGE_SIZE]) -> Result<(), ImageError>,
 ) -> Messages {

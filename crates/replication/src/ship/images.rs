@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tidemark_host::on_thread;
-use tidemark_protocol::{DatabaseId, PageNo, Position, Term, with_causes};
+use tidemark_protocol::{LocalId, PageNo, Position, Term, with_causes};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -33,14 +33,14 @@ pub(super) struct Images {
     /// Whether the replica takes early pages.
     resumes: bool,
     /// The page hashes that the replica has sent so far.
-    hashes: HashMap<DatabaseId, Vec<u64>>,
-    waiting: VecDeque<(DatabaseId, Vec<u64>)>,
+    hashes: HashMap<LocalId, Vec<u64>>,
+    waiting: VecDeque<(LocalId, Vec<u64>)>,
     /// The first has the next turn.
     running: VecDeque<Running>,
 }
 
 struct Running {
-    database: DatabaseId,
+    database: LocalId,
     messages: mpsc::Receiver<SourceMessage>,
     position: Option<Position>,
 }
@@ -48,15 +48,15 @@ struct Running {
 /// What comes next of an image.
 pub(super) enum Piece {
     Message(SourceMessage),
-    End(DatabaseId, Position),
-    Failed(DatabaseId),
+    End(LocalId, Position),
+    Failed(LocalId),
 }
 
 /// A replica sent its hashes out of order.
 #[derive(Debug, thiserror::Error)]
 #[error("page hashes of database {database} start at page {first}, expected {expected}")]
 pub(crate) struct HashesError {
-    database: DatabaseId,
+    database: LocalId,
     first: PageNo,
     expected: u64,
 }
@@ -75,7 +75,7 @@ impl Images {
 
     /// Whether a replica that comes back at this position should get an image instead of the next transaction. A large one may
     /// have outlasted the last connection. It would begin anew on each, while an image resumes.
-    pub(super) fn is_better_from(&self, database: DatabaseId, position: Position) -> bool {
+    pub(super) fn is_better_from(&self, database: LocalId, position: Position) -> bool {
         let After::Transactions(next) = self.shipper.feed.after(database, position, 0) else {
             return false;
         };
@@ -84,13 +84,13 @@ impl Images {
     }
 
     /// Prepares for the hashes of a database, in place of any earlier image of it.
-    pub(super) fn expect(&mut self, database: DatabaseId) {
+    pub(super) fn expect(&mut self, database: LocalId) {
         self.cancel(database);
         self.hashes.insert(database, Vec::new());
     }
 
     /// Gives up the image of a database. No more of it is returned.
-    pub(super) fn cancel(&mut self, database: DatabaseId) {
+    pub(super) fn cancel(&mut self, database: LocalId) {
         self.hashes.remove(&database);
         self.waiting.retain(|(waiting, _)| *waiting != database);
         self.running.retain(|image| image.database != database);
@@ -99,7 +99,7 @@ impl Images {
     /// Takes hashes, if they are expected. The last ones start the image.
     pub(super) fn add_hashes(
         &mut self,
-        database: DatabaseId,
+        database: LocalId,
         first: PageNo,
         last: bool,
         hashes: Vec<u64>,
@@ -165,7 +165,7 @@ impl Images {
 /// Makes the messages of one image. After any failure they stop without an end.
 async fn make(
     shipper: Arc<Shipper>,
-    database: DatabaseId,
+    database: LocalId,
     sender: ImageSender,
     to: mpsc::Sender<SourceMessage>,
 ) -> Option<()> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::RwLock;
 use tidemark_protocol::catalogue::CatalogueChanges;
 use tidemark_protocol::placement::{CellId, Cells};
-use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Region, Regions};
+use tidemark_protocol::{Catalogue, CatalogueEntry, LocalId, Region, Regions};
 
 use crate::feed::Feed;
 use crate::source::Withheld;
@@ -19,7 +19,7 @@ use crate::source::Withheld;
 /// vouches for a database that another cell may write by then.
 #[derive(Debug)]
 pub struct Jurisdictions {
-    shipped: RwLock<HashMap<DatabaseId, Option<String>>>,
+    shipped: RwLock<HashMap<LocalId, Option<String>>>,
     cell: OnceLock<CellId>,
     feed: Arc<Feed>,
 }
@@ -71,15 +71,10 @@ impl Jurisdictions {
     }
 
     /// Whether a node in `region` may hold this database. Every node may hold the catalogue.
-    pub(crate) fn may_lie_in(
-        &self,
-        database: DatabaseId,
-        region: &Region,
-        regions: &Regions,
-    ) -> bool {
+    pub(crate) fn may_lie_in(&self, database: LocalId, region: &Region, regions: &Regions) -> bool {
         let known = self.shipped.read();
         let jurisdiction = known.get(&database);
-        database == DatabaseId::CATALOGUE
+        database == LocalId::CATALOGUE
             || jurisdiction
                 .is_some_and(|jurisdiction| regions.allow(jurisdiction.as_deref(), region))
     }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tidemark_protocol::{DatabaseId, Position, Seq};
+use tidemark_protocol::{LocalId, Position, Seq};
 use tokio::time::timeout;
 
 use super::Shipper;
@@ -17,7 +17,7 @@ const LOOKUP_WAIT: Duration = Duration::from_secs(30);
 
 impl Shipper {
     /// Looks for the state among the recent transactions, and then in the history.
-    pub(super) async fn lineage(&self, database: DatabaseId, state: Position) -> Lineage {
+    pub(super) async fn lineage(&self, database: LocalId, state: Position) -> Lineage {
         // A state from before a restore is compared with the end that the catalogue records: see `ancestry`.
         let newest = self.feed.newest(database);
         if state.seq == Seq::ZERO || newest.is_none_or(|newest| state.epoch < newest.epoch) {
@@ -35,7 +35,7 @@ impl Shipper {
     }
 
     /// Looks again with the database open. A damaged copy may be behind its own cell, and proves nothing.
-    async fn in_open_files(&self, database: DatabaseId, state: Position) -> Lineage {
+    async fn in_open_files(&self, database: LocalId, state: Position) -> Lineage {
         match self.source.open(database).await {
             Some(open) if !open.is_damaged() => self.feed.lineage(database, state),
             Some(_) | None => Lineage::Unknown,

@@ -32,7 +32,7 @@ use tidemark_net::Admitted;
 use tidemark_protocol::catalogue::AncestryQuery;
 use tidemark_protocol::headers::{ADVERTISED, CELL, HOLDS, SOURCE, STREAM};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{ClusterId, DatabaseId, NodeId, Region, Regions};
+use tidemark_protocol::{ClusterId, LocalId, NodeId, Region, Regions};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -204,7 +204,7 @@ impl Shipper {
         let term = (*self.source.term().borrow())?;
         let catalogue = match holds {
             Some(holds) => {
-                let lineage = self.lineage(DatabaseId::CATALOGUE, holds.catalogue);
+                let lineage = self.lineage(LocalId::CATALOGUE, holds.catalogue);
                 timeout(LINEAGE_WAIT, lineage).await.ok()
             }
             None => None,
@@ -212,7 +212,7 @@ impl Shipper {
         Some(Introduction {
             cluster,
             term,
-            epoch: self.feed.newest(DatabaseId::CATALOGUE)?.epoch,
+            epoch: self.feed.newest(LocalId::CATALOGUE)?.epoch,
             catalogue: catalogue.unwrap_or(Lineage::Unknown),
             cell: self.jurisdictions.cell().unwrap_or(CellId::HOME),
             parent: None,

@@ -28,7 +28,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{SplitSink, SplitStream};
 use tidemark_net::{Admitted, Packer};
-use tidemark_protocol::{DatabaseId, NodeId, Position, Term};
+use tidemark_protocol::{LocalId, NodeId, Position, Term};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
@@ -129,7 +129,7 @@ enum Probe<'a> {
     /// The source is confirming that it leads.
     Confirming(u64, BoxFuture<'a, bool>),
     /// These databases must be sent up to these positions first.
-    Sending(u64, HashMap<DatabaseId, Position>),
+    Sending(u64, HashMap<LocalId, Position>),
 }
 
 struct ReplicaStream<'a> {
@@ -138,10 +138,10 @@ struct ReplicaStream<'a> {
     inbox: mpsc::Receiver<Result<ReplicaMessage, ShipError>>,
     subscriber: Arc<Subscriber>,
     term: Term,
-    sent: HashMap<DatabaseId, Sent>,
+    sent: HashMap<LocalId, Sent>,
     images: Images,
     /// The databases that got or get an image, until all that follows it is sent.
-    holds: HashMap<DatabaseId, Hold>,
+    holds: HashMap<LocalId, Hold>,
     /// The newest probe that waits to be handled.
     next_probe: Option<Probe<'a>>,
     probe: Option<Probe<'a>>,
@@ -378,7 +378,7 @@ impl<'a> ReplicaStream<'a> {
 
     async fn on_follow(
         &mut self,
-        database: DatabaseId,
+        database: LocalId,
         position: Option<Position>,
     ) -> Result<(), ShipError> {
         // From now on commits mark the database; earlier ones are found by the position. This comes before the checks, so that
@@ -410,7 +410,7 @@ impl<'a> ReplicaStream<'a> {
     }
 
     /// Sends no more of a database, and says why.
-    async fn withhold(&mut self, database: DatabaseId, why: Withheld) -> Result<(), ShipError> {
+    async fn withhold(&mut self, database: LocalId, why: Withheld) -> Result<(), ShipError> {
         self.forget(database);
         self.subscriber.unfollow(database);
         let message = match why {
@@ -421,13 +421,13 @@ impl<'a> ReplicaStream<'a> {
     }
 
     /// Sends no more of a database.
-    fn forget(&mut self, database: DatabaseId) {
+    fn forget(&mut self, database: LocalId) {
         self.sent.remove(&database);
         self.images.cancel(database);
         self.holds.remove(&database);
     }
 
-    async fn ask_for_hashes(&mut self, database: DatabaseId) -> Result<(), ShipError> {
+    async fn ask_for_hashes(&mut self, database: LocalId) -> Result<(), ShipError> {
         self.sent.insert(database, Sent::Image);
         self.images.expect(database);
         let message = SourceMessage::NeedHashes { database };
@@ -437,7 +437,7 @@ impl<'a> ReplicaStream<'a> {
     /// Ends the stream if the replica holds a state that this cell lacks. An image would overwrite the only copy of it.
     async fn check_lineage(
         &mut self,
-        database: DatabaseId,
+        database: LocalId,
         position: Position,
     ) -> Result<(), ShipError> {
         let shipper = self.shipper;
@@ -473,7 +473,7 @@ impl<'a> ReplicaStream<'a> {
     }
 
     /// Sends the next transactions of a database. Returns whether there may be more.
-    async fn send_batch(&mut self, database: DatabaseId) -> Result<bool, ShipError> {
+    async fn send_batch(&mut self, database: LocalId) -> Result<bool, ShipError> {
         let Some(Sent::UpTo(position)) = self.sent.get(&database) else {
             return Ok(false);
         };

@@ -271,7 +271,7 @@ async fn in_time(
 #[cfg(test)]
 mod tests {
     use futures_util::sink;
-    use tidemark_protocol::DatabaseId;
+    use tidemark_protocol::LocalId;
     use tokio::time::sleep;
 
     use super::*;
@@ -297,7 +297,7 @@ mod tests {
         let threads = Arc::new(AtOnce);
         let metrics = Metrics::default();
         let mut sender = Sender::new(Box::pin(link), None, heartbeats, threads, metrics);
-        let (term, transaction) = (Term(1), transaction(DatabaseId::CATALOGUE, 1, 2048));
+        let (term, transaction) = (Term(1), transaction(LocalId::CATALOGUE, 1, 2048));
         sender
             .send(SourceMessage::Transaction { term, transaction })
             .await

@@ -11,9 +11,7 @@ use tempfile::TempDir;
 use tidemark_engine::{Control, ExecuteError, Opened, Owner, Stamp, page_hash, table_layout};
 use tidemark_protocol::layout::Layout;
 use tidemark_protocol::render::{Discard, RowCollector};
-use tidemark_protocol::{
-    DatabaseId, PAGE_SIZE, PageNo, Seq, Statement, Transaction, Value, ValueRef,
-};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Seq, Statement, Transaction, Value, ValueRef};
 
 use crate::record::borrowed;
 use crate::{Change, Pages, Queryable, Row, Sink};
@@ -45,7 +43,7 @@ pub(super) struct Content {
 impl Database {
     pub(super) fn new(sql: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let id = DatabaseId::from_bytes([7; 16]);
+        let id = LocalId::from_bytes([7; 16]);
         let opened = tidemark_engine::Database::open(directory.path(), id, &Default::default());
         let mut database = Self {
             file: Arc::new(Owner::EMPTY_PAGE.to_vec()),

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tidemark_engine::{Batch, Listener as _, View};
 use tidemark_host::Deadline;
 use tidemark_protocol::changes::Format;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Position};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
@@ -38,7 +38,7 @@ const SPOOLED_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The running decoders of a node, by local id and format.
 #[derive(Default)]
-pub(super) struct Decoders(Mutex<BTreeMap<(DatabaseId, Format), Running>>);
+pub(super) struct Decoders(Mutex<BTreeMap<(LocalId, Format), Running>>);
 
 struct Running {
     buffer: watch::Sender<Buffer>,
@@ -107,7 +107,7 @@ struct Decoder {
     context: Arc<Context>,
     /// The UUID.
     database: DatabaseId,
-    local_id: DatabaseId,
+    local_id: LocalId,
     format: Format,
     inbox: Arc<Inbox>,
     buffer: watch::Sender<Buffer>,
@@ -133,7 +133,7 @@ impl Drop for Ending<'_> {
 }
 
 impl Decoder {
-    fn key(&self) -> (DatabaseId, Format) {
+    fn key(&self) -> (LocalId, Format) {
         (self.local_id, self.format)
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_engine::{Batch, Listener, Listening};
-use tidemark_protocol::{Bookmark, BookmarkKey, DatabaseId, Position, Why};
+use tidemark_protocol::{Bookmark, BookmarkKey, DatabaseId, LocalId, Position, Why};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,7 +27,7 @@ pub(super) struct WatchedDatabase {
     pub(super) shared: Arc<Shared>,
     pub(super) uuid: DatabaseId,
     /// The local id.
-    pub(super) id: DatabaseId,
+    pub(super) id: LocalId,
     pub(super) key: BookmarkKey,
     pub(super) table: Mutex<Table>,
     pub(super) runs: Runs,
@@ -92,7 +92,7 @@ impl WatchedDatabase {
     }
 
     pub(super) fn bookmark(&self, position: Position) -> Bookmark {
-        Bookmark::issue(&self.key, self.id, position)
+        Bookmark::issue_local(&self.key, self.id, position)
     }
 
     pub(super) async fn open(&self) -> Option<OpenCopy> {

@@ -216,7 +216,7 @@ impl Socket {
     }
 
     fn verify(&self, bookmark: Bookmark) -> Result<(), Failure> {
-        let verified = bookmark.verify(&self.database.key, self.database.id);
+        let verified = bookmark.verify(&self.database.key, self.database.uuid);
         verified.map(drop).map_err(|error| {
             Failure::new(
                 FailureKind::BadBookmark,

@@ -11,7 +11,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidemark_consensus::TABLE_BYTES_MAX;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 use tidemark_replication::stream::{
     ENVELOPE_BYTES, PAGES_PER_MESSAGE_MAX, SourceMessage, message_bytes,
 };
@@ -34,7 +34,7 @@ pub(super) enum Piece {
 /// Cuts a body into pieces as it comes in.
 #[derive(Debug)]
 pub(super) struct Pieces {
-    database: DatabaseId,
+    database: LocalId,
     buffer: BytesMut,
     /// This is `Some` after the image's end, with the length of the table once that is known.
     table: Option<Option<usize>>,
@@ -49,7 +49,7 @@ pub(super) fn table_length(table: &Bytes) -> Bytes {
 }
 
 impl Pieces {
-    pub(super) fn of(database: DatabaseId) -> Self {
+    pub(super) fn of(database: LocalId) -> Self {
         Self {
             database,
             buffer: BytesMut::new(),
@@ -125,7 +125,7 @@ impl Pieces {
 /// The body of an image of one page, and of an image of none.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn sample_bodies() -> Vec<Vec<u8>> {
-    let database = DatabaseId::CATALOGUE;
+    let database = LocalId::CATALOGUE;
     let position = tidemark_protocol::Position {
         epoch: tidemark_protocol::Epoch::FIRST,
         seq: tidemark_protocol::Seq(9),
@@ -159,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    const DATABASE: DatabaseId = DatabaseId::CATALOGUE;
+    const DATABASE: LocalId = LocalId::CATALOGUE;
 
     fn body() -> Vec<u8> {
         sample_bodies().remove(0)

@@ -6,7 +6,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use tidemark_net::{Answer, PeerClient};
-use tidemark_protocol::{DatabaseId, Position, with_causes};
+use tidemark_protocol::{LocalId, Position, with_causes};
 use tokio::time::timeout;
 
 use super::body::{Piece, Pieces};
@@ -22,7 +22,7 @@ const REASON_BYTES_MAX: usize = 1024;
 
 /// An image on its way here.
 pub(super) struct Download {
-    database: DatabaseId,
+    database: LocalId,
     response: Answer,
     pieces: Pieces,
 }
@@ -33,7 +33,7 @@ impl Download {
     pub(super) async fn begin(
         client: &PeerClient,
         source_url: &str,
-        database: DatabaseId,
+        database: LocalId,
         hashes: &[u64],
         requests_after: Option<Position>,
     ) -> Result<Option<Self>, InstallError> {
@@ -71,7 +71,7 @@ impl Download {
         let deleted = response.headers().get(DELETED);
         let names = |deleted: &HeaderValue| *deleted == database.to_string();
         if status == StatusCode::GONE
-            && database != DatabaseId::CATALOGUE
+            && database != LocalId::CATALOGUE
             && deleted.is_some_and(names)
         {
             return Ok(None);

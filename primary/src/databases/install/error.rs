@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use tidemark_engine::AssemblyError;
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 use tidemark_replication::stream::StreamError;
 
 use crate::databases::error::DatabasesError;
@@ -13,63 +13,60 @@ use crate::databases::error::DatabasesError;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InstallError {
     #[error("fetch database {database}: the peer does not say where it is reached")]
-    Source { database: DatabaseId },
+    Source { database: LocalId },
     #[error("fetch database {database}: {reason}")]
-    Connection {
-        database: DatabaseId,
-        reason: String,
-    },
+    Connection { database: LocalId, reason: String },
     #[error("fetch database {database}: the peer answered {status}: {reason}")]
     Refused {
-        database: DatabaseId,
+        database: LocalId,
         status: u16,
         reason: String,
     },
     #[error("fetch database {database}: nothing came for {silence:?}")]
     Silent {
-        database: DatabaseId,
+        database: LocalId,
         silence: Duration,
     },
     #[error("image of database {database}")]
     Message {
-        database: DatabaseId,
+        database: LocalId,
         source: StreamError,
     },
     #[error("image of database {database} has a message of {got} bytes, at most {max} are allowed")]
     Long {
-        database: DatabaseId,
+        database: LocalId,
         got: usize,
         max: usize,
     },
     #[error("image of database {database} ends within its {part}")]
     Cut {
-        database: DatabaseId,
+        database: LocalId,
         part: &'static str,
     },
     #[error("image of database {database}: unexpected {part}")]
-    Unexpected { database: DatabaseId, part: String },
+    Unexpected { database: LocalId, part: String },
     #[error("image of database {database} comes with {bytes} bytes that are no table of requests")]
-    Requests { database: DatabaseId, bytes: u64 },
+    Requests { database: LocalId, bytes: u64 },
     #[error("image of database {database} is at {position}, expected {at} or later")]
     Behind {
-        database: DatabaseId,
+        database: LocalId,
         position: Position,
         at: Position,
     },
     #[error("database {database} is durable at {durable}, expected {at}")]
     NotDurable {
-        database: DatabaseId,
+        database: LocalId,
         durable: Position,
         at: Position,
     },
     #[error("rebuild database {database}")]
     Rebuild {
-        database: DatabaseId,
+        database: LocalId,
         source: AssemblyError,
     },
     #[error("write the table of requests of database {database}")]
     Files {
-        database: DatabaseId,
+        database: LocalId,
         source: io::Error,
     },
     #[error(transparent)]

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidemark_consensus::{RequestTable, keep_fetched};
 use tidemark_engine::{AssemblyError, Image, ImageReceiver, OldPages, Prepared};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Transaction, with_causes};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Transaction, with_causes};
 use tidemark_replication::stream::SourceMessage;
 
 use super::body::Piece;
@@ -28,7 +28,7 @@ const PAGES_AT_ONCE: usize = 256;
 /// The fetch of one database. After an error it must be dropped. The pages that have arrived stay on disk.
 pub(super) struct Fetch<'a> {
     installer: &'a Installer,
-    database: DatabaseId,
+    database: LocalId,
     source_url: &'a str,
     /// The copy here, if it is sound. Its table takes the peer's requests.
     sound: Option<Arc<DatabaseHandle>>,
@@ -46,7 +46,7 @@ impl<'a> Fetch<'a> {
     /// Continues from what earlier tries have left. Nothing else may write to a `sound` copy meanwhile.
     pub(super) async fn begin(
         installer: &'a Installer,
-        database: DatabaseId,
+        database: LocalId,
         source_url: &'a str,
         sound: Option<Arc<DatabaseHandle>>,
     ) -> Result<Self, InstallError> {

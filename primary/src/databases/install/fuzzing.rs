@@ -1,12 +1,12 @@
 //! See [`crate::fuzzing`].
 
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 
 use super::body::{Piece, Pieces};
 
 /// Decodes an image that arrives in chunks of this size. Returns the number of its pieces if it is whole.
 pub fn image(bytes: &[u8], chunk: usize) -> Option<usize> {
-    let mut pieces = Pieces::of(DatabaseId::CATALOGUE);
+    let mut pieces = Pieces::of(LocalId::CATALOGUE);
     let mut count = 0;
     for bytes in bytes.chunks(chunk.max(1)) {
         pieces.extend(bytes);

@@ -63,7 +63,7 @@ use futures_util::{StreamExt, stream};
 use tidemark_consensus::{Consensus, Manifest};
 use tidemark_engine::genesis_position;
 use tidemark_net::PeerClient;
-use tidemark_protocol::{DatabaseId, NodeId, Position};
+use tidemark_protocol::{LocalId, NodeId, Position};
 use tokio::time::{Instant, timeout};
 
 use self::error::InstallError;
@@ -113,8 +113,8 @@ impl Installer {
             .iter()
             .map(|(id, at)| (*id, *at))
             .collect();
-        ordinary.retain(|(database, _)| *database != DatabaseId::CATALOGUE);
-        let install = |database: DatabaseId, at: Position| async move {
+        ordinary.retain(|(database, _)| *database != LocalId::CATALOGUE);
+        let install = |database: LocalId, at: Position| async move {
             let is_logged = before.positions.get(&database) == Some(&at);
             unless_deleted(self.install_database(database, at, is_logged, source).await)
         };
@@ -132,8 +132,8 @@ impl Installer {
             .buffer_unordered(FETCHES_MAX)
             .fold(Ok(()), async |first, next| first.and(next))
             .await?;
-        if let Some(at) = manifest.positions.get(&DatabaseId::CATALOGUE) {
-            install(DatabaseId::CATALOGUE, *at).await?;
+        if let Some(at) = manifest.positions.get(&LocalId::CATALOGUE) {
+            install(LocalId::CATALOGUE, *at).await?;
         }
         self.databases.begin_at(manifest);
         Ok(())
@@ -146,13 +146,13 @@ impl Installer {
     /// expected, the log continues, and so do the rounds.
     pub(crate) async fn repair(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         source: &str,
         consensus: &Consensus,
     ) -> Result<(), InstallError> {
         let source = self.route(source);
         unless_deleted(self.repair_in_rounds(database, &source, consensus).await)?;
-        if database == DatabaseId::CATALOGUE {
+        if database == LocalId::CATALOGUE {
             self.databases.context.catalogue_changed.notify_one();
         }
         Ok(())
@@ -160,7 +160,7 @@ impl Installer {
 
     async fn repair_in_rounds(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         source: &str,
         consensus: &Consensus,
     ) -> Result<(), InstallError> {
@@ -215,7 +215,7 @@ impl Installer {
     /// earlier try with a newer manifest, and the log will need them. The catalogue decides about those.
     fn remove_deleted(&self, manifest: &Manifest, before: &Manifest) {
         for database in before.positions.keys() {
-            if *database != DatabaseId::CATALOGUE && !manifest.positions.contains_key(database) {
+            if *database != LocalId::CATALOGUE && !manifest.positions.contains_key(database) {
                 self.databases.remove(*database);
             }
         }
@@ -224,7 +224,7 @@ impl Installer {
     /// Brings one database to `at`, or further. `is_logged` says that the log or an earlier manifest led there.
     async fn install_database(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         at: Position,
         is_logged: bool,
         source: &str,
@@ -248,7 +248,7 @@ impl Installer {
     }
 
     /// Returns the copy here once it has applied what it was given, unless it is damaged or at no known position.
-    async fn sound_copy(&self, database: DatabaseId) -> Option<Arc<DatabaseHandle>> {
+    async fn sound_copy(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         let copy = self.databases.wake(database).await?;
         (copy.drained().await && copy.damage().is_none()).then_some(copy)
     }
@@ -281,11 +281,7 @@ fn has_reached(copy: &DatabaseHandle, at: Position) -> bool {
     position.is_some_and(|position| covers(position, at))
 }
 
-fn check_covers(
-    database: DatabaseId,
-    position: Position,
-    at: Position,
-) -> Result<(), InstallError> {
+fn check_covers(database: LocalId, position: Position, at: Position) -> Result<(), InstallError> {
     let behind = InstallError::Behind {
         database,
         position,

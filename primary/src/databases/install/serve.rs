@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tidemark_consensus::Consensus;
 use tidemark_net::{ClusterSecret, unauthorized};
-use tidemark_protocol::{DatabaseId, Term};
+use tidemark_protocol::{LocalId, Term};
 use tidemark_replication::stream::SourceMessage;
 use tidemark_replication::{ImageError, ImageSender, Shipper};
 use tokio::sync::{Semaphore, mpsc};
@@ -51,7 +51,7 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 const TABLE_PIECE_BYTES: usize = 256 << 10;
 
 /// Where a peer is asked for a database.
-pub(super) fn image_url(base_url: &str, database: DatabaseId) -> String {
+pub(super) fn image_url(base_url: &str, database: LocalId) -> String {
     let path = IMAGE_PATH.replace("{uuid}", &database.to_string());
     format!("{}{path}", base_url.trim_end_matches('/'))
 }
@@ -95,7 +95,7 @@ async fn image(
     if server.secret.admit(&head.headers).is_none() {
         return unauthorized();
     }
-    let Ok(database) = uuid.parse::<DatabaseId>() else {
+    let Ok(database) = uuid.parse::<LocalId>() else {
         return (StatusCode::BAD_REQUEST, "the path names no database").into_response();
     };
     let hashes = match read_hashes(body).await {
@@ -157,7 +157,7 @@ async fn read_hashes(body: Body) -> Result<Vec<u64>, (StatusCode, &'static str)>
 }
 
 /// The receiver removes its copy too. The header tells this from the 410 of an unrelated server.
-fn deleted(database: DatabaseId) -> Response {
+fn deleted(database: LocalId) -> Response {
     let named = [(DELETED, database.to_string())];
     (StatusCode::GONE, named, "the database was deleted").into_response()
 }

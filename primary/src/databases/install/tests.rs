@@ -13,7 +13,7 @@ use axum::response::IntoResponse;
 use prometheus_client::registry::Registry;
 use tidemark_consensus::{LogIndex, Manifest, keep_fetched};
 use tidemark_engine::{ImageReceiver, Options, Prepared, Rebuild};
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, Seq};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Seq};
 
 use super::serve::DELETED;
 use super::{Fetch, InstallError, Installer};
@@ -23,8 +23,8 @@ use crate::metrics::Metrics;
 use crate::pipeline::PipelineContext;
 use crate::testing::{DEADLINE, Fixed, Gate, test_config, test_environment};
 
-const DATABASE: DatabaseId = DatabaseId::from_bytes([7; 16]);
-const OTHER: DatabaseId = DatabaseId::from_bytes([8; 16]);
+const DATABASE: LocalId = LocalId::from_bytes([7; 16]);
+const OTHER: LocalId = LocalId::from_bytes([8; 16]);
 const NOWHERE: &str = "http://127.0.0.1:1";
 
 /// The databases of a voter, without the voter.
@@ -52,7 +52,7 @@ impl Receiver {
     }
 
     /// A copy of `database`, ready beside its files, as a peer would have it after `seq` transactions.
-    async fn copy(&self, database: DatabaseId, seq: u64) -> Prepared {
+    async fn copy(&self, database: LocalId, seq: u64) -> Prepared {
         let empty = self.databases.open(OTHER).await.unwrap();
         let table = empty.requests().await.unwrap();
         let position = at(seq, empty.database().position().unwrap());
@@ -70,7 +70,7 @@ impl Receiver {
     }
 
     /// Has the copy of an earlier try.
-    async fn hold(&self, database: DatabaseId, seq: u64) -> Position {
+    async fn hold(&self, database: LocalId, seq: u64) -> Position {
         let copy = self.copy(database, seq).await;
         let position = copy.position();
         let reservation = self.databases.reserve(database).unwrap();
@@ -78,7 +78,7 @@ impl Receiver {
         position
     }
 
-    async fn files_are_gone(&self, database: DatabaseId) {
+    async fn files_are_gone(&self, database: LocalId) {
         let gone = async {
             while self.databases.directory(database).exists() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -95,7 +95,7 @@ fn at(seq: u64, like: Position) -> Position {
     }
 }
 
-fn manifest(index: u64, positions: &[(DatabaseId, Position)]) -> Manifest {
+fn manifest(index: u64, positions: &[(LocalId, Position)]) -> Manifest {
     Manifest {
         index: Some(LogIndex(index)),
         positions: positions.iter().copied().collect::<HashMap<_, _>>(),
@@ -103,7 +103,7 @@ fn manifest(index: u64, positions: &[(DatabaseId, Position)]) -> Manifest {
 }
 
 /// A server that gives everybody this answer.
-async fn peer(status: StatusCode, named: Option<DatabaseId>) -> String {
+async fn peer(status: StatusCode, named: Option<LocalId>) -> String {
     let answer = move || async move {
         let mut response = status.into_response();
         if let Some(database) = named {
@@ -151,7 +151,7 @@ async fn database_that_only_the_old_manifest_has_is_removed() {
 async fn only_a_peer_that_names_the_database_says_that_it_was_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let receiver = Receiver::new(directory.path());
-    for database in [DATABASE, DatabaseId::CATALOGUE] {
+    for database in [DATABASE, LocalId::CATALOGUE] {
         let held = receiver.hold(database, 3).await;
         let newer = manifest(800, &[(database, at(9, held))]);
         let install = async |status, named| {
@@ -169,7 +169,7 @@ async fn only_a_peer_that_names_the_database_says_that_it_was_deleted() {
             assert!(receiver.databases.get(database).is_some());
         }
         let taken = install(StatusCode::GONE, Some(database)).await;
-        let is_catalogue = database == DatabaseId::CATALOGUE;
+        let is_catalogue = database == LocalId::CATALOGUE;
         assert_eq!(taken.is_ok(), !is_catalogue);
         assert_eq!(receiver.databases.get(database).is_some(), is_catalogue);
     }

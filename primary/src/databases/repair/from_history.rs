@@ -12,7 +12,7 @@ use std::io;
 use tidemark_consensus::keep_fetched;
 use tidemark_engine::Prepared;
 use tidemark_history::HistoryError;
-use tidemark_protocol::{DatabaseId, Position};
+use tidemark_protocol::{LocalId, Position};
 
 use super::Repairer;
 use crate::databases::error::DatabasesError;
@@ -41,7 +41,7 @@ impl Repairer {
     /// of its log.
     pub(super) async fn rebuild_from_history(
         &self,
-        database: DatabaseId,
+        database: LocalId,
     ) -> Result<Position, FromHistoryError> {
         let archive = self.archive.as_ref().ok_or(FromHistoryError::NoHistory)?;
         let handle = self.databases.open(database).await?;
@@ -71,7 +71,7 @@ impl Repairer {
         });
         let copy = prepared.await.map_err(failed)??;
         self.databases.replace(reservation, copy).await?;
-        if database == DatabaseId::CATALOGUE {
+        if database == LocalId::CATALOGUE {
             self.databases.context.catalogue_changed.notify_one();
         }
         Ok(position)

@@ -12,7 +12,7 @@ use tidemark_history::{Archive, Gap, HistoryError, PastState, Peer};
 use tidemark_host::timestamp;
 use tidemark_moves::past::{CellHistory, End, FoundState, Stay};
 use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery};
-use tidemark_protocol::{DatabaseId, Failure, Position, Seq, ShortBookmark};
+use tidemark_protocol::{Failure, LocalId, Position, Seq, ShortBookmark};
 
 use super::{FailureContext, PastStates, present_position};
 
@@ -44,7 +44,7 @@ impl CellHistory for PastStates {
         self.rpc.refuse(headers)
     }
 
-    fn applied(&self, database: DatabaseId) -> Option<Position> {
+    fn applied(&self, database: LocalId) -> Option<Position> {
         self.databases.position(database)
     }
 

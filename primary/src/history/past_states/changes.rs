@@ -11,7 +11,8 @@ use tidemark_host::Deadline;
 use tidemark_moves::past::{Lineage, Next};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Failure, FailureKind, Moment, PAGE_SIZE, PageNo, Position, with_causes,
+    Catalogue, DatabaseId, Failure, FailureKind, LocalId, Moment, PAGE_SIZE, PageNo, Position,
+    with_causes,
 };
 use tidemark_watch::changes::past::{
     Blocks, Commit, EmptyState, Following, Pages, Past, PastState, PutPage,
@@ -143,7 +144,7 @@ impl PastStates {
 #[derive(Debug)]
 struct VoterState {
     history: Arc<PastStates>,
-    local: DatabaseId,
+    local: LocalId,
     pages: PastPages,
 }
 

@@ -13,7 +13,7 @@ use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::{Deletion, Origin};
 use tidemark_protocol::node::DeletedDatabase;
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, Position, Seq, Statement,
+    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Position, Seq, Statement,
 };
 use tokio::time::{sleep, timeout};
 
@@ -37,7 +37,7 @@ impl PastStates {
     /// Prepares the deletion of the copy that a move left. Its history is durable afterwards, unless the disk fails.
     pub(crate) async fn record_removal(
         &self,
-        database: DatabaseId,
+        database: LocalId,
     ) -> Result<Vec<Statement>, Failure> {
         if let Some((archive, last)) = self.archive.as_ref().zip(self.databases.position(database))
         {
@@ -59,7 +59,7 @@ impl PastStates {
     /// Returns the statements that record a deletion, if the database is listed and history is kept.
     pub(crate) fn record_deletion(
         &self,
-        database: DatabaseId,
+        database: LocalId,
         deleted_ms: u64,
     ) -> Option<Vec<Statement>> {
         self.archive.as_ref()?;
@@ -95,7 +95,7 @@ impl PastStates {
 
     /// Fails while this voter fetches history, unless it saw the last write to the database itself. Otherwise its history
     /// may end before the last state.
-    async fn check_fetched(&self, database: DatabaseId, uuid: DatabaseId) -> Result<(), Failure> {
+    async fn check_fetched(&self, database: LocalId, uuid: DatabaseId) -> Result<(), Failure> {
         if !self.is_fetching() {
             return Ok(());
         }
@@ -115,7 +115,7 @@ impl PastStates {
         kept: Position,
     ) -> Result<(), Failure> {
         let (database, uuid) = (entry.id, entry.uuid);
-        let handle = self.databases.handle(DatabaseId::CATALOGUE).await?;
+        let handle = self.databases.handle(LocalId::CATALOGUE).await?;
         let ask = move || last_positions::went_beyond(handle.database(), database, kept);
         let went_beyond = self.databases.context.on_sql_thread(ask).await?;
         if !went_beyond.map_err(unreadable)? {
@@ -129,10 +129,7 @@ impl PastStates {
     }
 
     /// The jurisdiction of a database, whether or not it was deleted.
-    pub(crate) async fn jurisdiction(
-        &self,
-        database: DatabaseId,
-    ) -> Result<Option<String>, Failure> {
+    pub(crate) async fn jurisdiction(&self, database: LocalId) -> Result<Option<String>, Failure> {
         let listed = async {
             loop {
                 let listed = self
@@ -172,15 +169,14 @@ impl PastStates {
         let catalogue = self.catalogue.require()?;
         let mut deletions = self.recorded(None).await?;
 
-        let is_gone =
-            |id: &DatabaseId| *id != DatabaseId::CATALOGUE && catalogue.get(*id).is_none();
+        let is_gone = |id: &LocalId| *id != LocalId::CATALOGUE && catalogue.get(*id).is_none();
         let mut others: BTreeSet<_> = histories.into_iter().filter(is_gone).collect();
         let (is_fetching, horizon_ms) = (self.is_fetching(), archive.horizon_ms());
         deletions.retain(|it| {
             others.remove(&it.entry.id)
                 || (it.was_empty || is_fetching) && it.deleted_ms > horizon_ms
         });
-        let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.uuid).collect();
+        let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.id).collect();
         let is_meant = |it: &Deletion| {
             it.entry.hidden().is_none() && name.is_none_or(|name| it.entry.final_name() == name)
         };
@@ -203,7 +199,7 @@ impl PastStates {
     }
 
     /// Looks up the deletions that the catalogue has no record of. Fails if a history cannot be read.
-    async fn look_up_all(&self, mut gone: BTreeSet<DatabaseId>) -> Result<Vec<Deletion>, Failure> {
+    async fn look_up_all(&self, mut gone: BTreeSet<LocalId>) -> Result<Vec<Deletion>, Failure> {
         let mut cache = self.unrecorded.lock().await;
         cache.retain(|database, _| gone.remove(database));
         for database in gone {
@@ -231,22 +227,23 @@ impl PastStates {
     /// Looks up a database that a client deleted in this cell.
     pub(crate) async fn deleted_as(&self, uuid: DatabaseId) -> Result<Deletion, Failure> {
         let is_meant = |it: &Deletion| it.entry.uuid == uuid && it.entry.hidden().is_none();
-        let recorded = self.recorded(Some(uuid)).await?;
+        let first = LocalId::first(uuid);
+        let recorded = self.recorded(Some(first)).await?;
         let found = recorded.iter().rfind(|it| is_meant(it)).cloned();
-        if found.is_none() && (!recorded.is_empty() || self.is_left_by_move(uuid).await?) {
+        if found.is_none() && (!recorded.is_empty() || self.is_left_by_move(first).await?) {
             return Err(no_database(uuid));
         }
-        self.check_fetched(found.as_ref().map_or(uuid, |it| it.entry.id), uuid)
+        self.check_fetched(found.as_ref().map_or(first, |it| it.entry.id), uuid)
             .await?;
         let found = match found {
-            None => Some(self.look_up(uuid).await?.0).filter(is_meant),
+            None => Some(self.look_up(first).await?.0).filter(is_meant),
             found => found,
         };
         found.ok_or_else(|| no_database(uuid))
     }
 
     /// Looks up a local id that the catalogue no longer lists.
-    async fn deleted(&self, database: DatabaseId) -> Result<Deletion, Failure> {
+    async fn deleted(&self, database: LocalId) -> Result<Deletion, Failure> {
         match self.record_of(database).await? {
             Some(deletion) => Ok(deletion),
             None => Ok(self.look_up(database).await?.0),
@@ -254,7 +251,7 @@ impl PastStates {
     }
 
     /// The origin of a branch, whether or not it is still here.
-    pub(super) async fn origin(&self, database: DatabaseId) -> Result<Option<Origin>, Failure> {
+    pub(super) async fn origin(&self, database: LocalId) -> Result<Option<Origin>, Failure> {
         let origin = self.catalogue.require()?.origin(database);
         if origin.is_some() || self.databases.has(database) {
             return Ok(origin);
@@ -262,41 +259,38 @@ impl PastStates {
         Ok(self.record_of(database).await?.and_then(|it| it.origin))
     }
 
-    async fn record_of(&self, database: DatabaseId) -> Result<Option<Deletion>, Failure> {
+    async fn record_of(&self, database: LocalId) -> Result<Option<Deletion>, Failure> {
         let mut recorded = self.recorded(Some(database)).await?.into_iter();
         Ok(recorded.rfind(|it| it.entry.id == database))
     }
 
-    async fn is_left_by_move(&self, database: DatabaseId) -> Result<bool, Failure> {
+    async fn is_left_by_move(&self, database: LocalId) -> Result<bool, Failure> {
         let left = "source = ?1 AND +state = 'given' OR target = ?1 AND +state = 'dropped'";
         let row = moves_table::newest(&*self.catalogue, left, text(database));
         Ok(row.await?.is_some())
     }
 
     /// Returns the end of a database's history, if it has one.
-    pub(crate) async fn last_stretch(
-        &self,
-        database: DatabaseId,
-    ) -> Result<Option<Stretch>, Failure> {
+    pub(crate) async fn last_stretch(&self, database: LocalId) -> Result<Option<Stretch>, Failure> {
         let last = self
             .archive()?
             .read(database, |history| Ok(history.stretches().pop()));
         last.await.map_err(unreadable)
     }
 
-    async fn recorded(&self, only: Option<DatabaseId>) -> Result<Vec<Deletion>, Failure> {
-        let handle = self.databases.handle(DatabaseId::CATALOGUE).await?;
+    async fn recorded(&self, only: Option<LocalId>) -> Result<Vec<Deletion>, Failure> {
+        let handle = self.databases.handle(LocalId::CATALOGUE).await?;
         let context = &self.databases.context;
         let read = context.on_sql_thread(move || read_deletions(handle.database(), only));
         read.await?.map_err(unreadable)
     }
 
     /// Finds a database in the catalogue of the time of its last write. Also returns whether it ever got its name.
-    async fn look_up(&self, database: DatabaseId) -> Result<(Deletion, bool), Failure> {
+    async fn look_up(&self, database: LocalId) -> Result<(Deletion, bool), Failure> {
         let archive = self.archive()?;
         let last = self.last_stretch(database).await?;
         let written_ms = last.ok_or_else(|| no_database(database))?.last_ms;
-        let states = archive.read(DatabaseId::CATALOGUE, move |history| {
+        let states = archive.read(LocalId::CATALOGUE, move |history| {
             let then = match history.at_time(written_ms)? {
                 Found::At(then) | Found::Last(then) | Found::Gap { before: then, .. } => Some(then),
                 Found::Before => history.stretches().iter().find_map(|it| it.restorable),
@@ -308,7 +302,7 @@ impl PastStates {
         let (mut found, mut was_named) = (None, true);
         for state in states.await.map_err(unreadable)? {
             let options = self.config.engine.clone();
-            let copy = archive.past_state(DatabaseId::CATALOGUE, state, None, options);
+            let copy = archive.past_state(LocalId::CATALOGUE, state, None, options);
             let copy = match copy.await {
                 Err(HistoryError::Archive(
                     ArchiveError::Gap { .. } | ArchiveError::Unknown { .. },

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidemark_archive::{History, State};
 use tidemark_engine::Prepared;
 use tidemark_history::{FOLDER, PAGES};
-use tidemark_protocol::{DatabaseId, Epoch, Position};
+use tidemark_protocol::{Epoch, LocalId, Position};
 
 use super::archive;
 use crate::recovered_cell::{begin_restore, end_restore, inherit_history};
@@ -24,13 +24,13 @@ async fn history_of_two_epochs_is_proved_and_its_old_epoch_is_removed_in_time() 
         let past = write(&handle, TABLE, term).await.unwrap();
         let last = write(&handle, INSERT, term).await.unwrap();
         let id = handle.id();
-        let catalogue = primary.databases.position(DatabaseId::CATALOGUE).unwrap();
+        let catalogue = primary.databases.position(LocalId::CATALOGUE).unwrap();
         let now_ms = archive(&primary).now_ms();
         drop(handle);
         primary.stop().await;
 
         let source = old.path().join(FOLDER);
-        let mut stood = HashMap::from([(DatabaseId::CATALOGUE, catalogue)]);
+        let mut stood = HashMap::from([(LocalId::CATALOGUE, catalogue)]);
         stood.extend(has_content.then_some((id, last)));
         begin_restore(new.path()).unwrap();
         for (database, at) in &stood {
@@ -66,7 +66,7 @@ async fn history_of_two_epochs_is_proved_and_its_old_epoch_is_removed_in_time() 
         drop(pages);
         archive.sweep_older(databases, Duration::ZERO).await;
         assert!(!has_past().await);
-        for database in [id, DatabaseId::CATALOGUE] {
+        for database in [id, LocalId::CATALOGUE] {
             assert_eq!(archive.restore_test(databases, database).await, Some(true));
         }
         primary.stop().await;

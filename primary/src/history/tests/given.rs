@@ -5,7 +5,7 @@ use tidemark_moves::past::{CellHistory, End, Stay};
 use tidemark_protocol::catalogue::{Deletion, Hidden};
 use tidemark_protocol::node::Undelete;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Statement};
+use tidemark_protocol::{LocalId, Statement};
 
 use super::*;
 use crate::testing::{DEADLINE, Ticking, start_by};
@@ -32,7 +32,7 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
         let written = Voter::write(
             &*primary.catalogue,
             term,
-            DatabaseId::CATALOGUE,
+            LocalId::CATALOGUE,
             statements,
             None,
         );
@@ -51,7 +51,7 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
     let stay = Stay {
         cell: CellId::HOME,
         id,
-        uuid: id,
+        uuid: id.uuid_if_first(),
         created_at: String::new(),
         arrival: None,
         end: End::Moved(last),
@@ -62,7 +62,7 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
     assert_eq!(history.jurisdiction(id).await.unwrap().unwrap(), "us");
     let undelete = || {
         primary.undelete(Undelete {
-            database: id,
+            database: id.uuid_if_first(),
             new_name: None,
             request: None,
             deadline: DEADLINE,

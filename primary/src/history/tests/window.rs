@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::node::{Branch, Moment, Restore, Undelete};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Executed, Failure, Freshness, Leader as _, Node,
+    Bookmark, Execute, Executed, Failure, Freshness, Leader as _, LocalId, Node,
 };
 
 use super::archive;
@@ -32,9 +32,9 @@ async fn run(primary: &Primary, request: Execute) -> Result<Bookmark, Failure> {
     }
 }
 
-async fn restore(primary: &Primary, database: DatabaseId, to: Bookmark) -> Bookmark {
+async fn restore(primary: &Primary, database: LocalId, to: Bookmark) -> Bookmark {
     let restore = Restore {
-        database,
+        database: database.uuid_if_first(),
         to: Moment::Bookmark(to),
         request: None,
         deadline: LIMIT,
@@ -80,27 +80,27 @@ async fn every_bookmark_of_the_window_restores_to_its_checksum() {
             match random.u8(..6) {
                 0 => {
                     let branch = Branch {
-                        source: *id,
+                        source: id.uuid_if_first(),
                         at: Some(Moment::Bookmark(past)),
                         name: format!("branch-{day}-{step}"),
                         request: None,
                         deadline: LIMIT,
                     };
-                    let branch = primary.branch(branch).await.unwrap().uuid;
+                    let branch = LocalId::first(primary.branch(branch).await.unwrap().uuid);
                     let first = state(branch, look).await;
                     assert_eq!(first.bookmark.claimed().checksum, past.claimed().checksum);
                     databases.push((branch, vec![first]));
                     continue;
                 }
                 1 if *id != root => {
-                    primary.delete(*id, None).await.unwrap();
+                    primary.delete(id.uuid_if_first(), None).await.unwrap();
                     let undelete = Undelete {
-                        database: *id,
+                        database: id.uuid_if_first(),
                         new_name: None,
                         request: None,
                         deadline: LIMIT,
                     };
-                    *id = primary.undelete(undelete).await.unwrap().uuid;
+                    *id = LocalId::first(primary.undelete(undelete).await.unwrap().uuid);
                     undeleted += 1;
                 }
                 2 => _ = restore(&primary, *id, past).await,

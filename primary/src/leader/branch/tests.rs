@@ -11,7 +11,7 @@ use tidemark_archive::Link;
 use tidemark_history::FOLDER;
 use tidemark_protocol::node::{HistoryQuery, Moment, Undelete};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Executed, FailureKind, Freshness, Leader as _, Node, Position,
+    Bookmark, Execute, Executed, FailureKind, Freshness, Leader as _, LocalId, Node, Position,
     ReadContract, RequestId, Term,
 };
 
@@ -27,7 +27,7 @@ const LARGE: &str = "CREATE TABLE t(v); INSERT INTO t VALUES ('first'); \
 const ALL: &str = "SELECT group_concat(v), (SELECT length(content) FROM large) FROM t";
 
 /// A cell of one with a large database, which stands at this position.
-async fn large(home: &Path, clock: Arc<Ticking>) -> (Arc<Primary>, DatabaseId, Position) {
+async fn large(home: &Path, clock: Arc<Ticking>) -> (Arc<Primary>, LocalId, Position) {
     let primary = start_by(home, clock).await;
     let handle = database(&primary).await;
     let term = serving_after(&primary, Term(0)).await;
@@ -35,9 +35,9 @@ async fn large(home: &Path, clock: Arc<Ticking>) -> (Arc<Primary>, DatabaseId, P
     (primary, handle.id(), position)
 }
 
-fn branch(source: DatabaseId, name: &str, at: Option<Moment>) -> Branch {
+fn branch(source: LocalId, name: &str, at: Option<Moment>) -> Branch {
     Branch {
-        source,
+        source: source.uuid_if_first(),
         at,
         name: name.to_owned(),
         request: None,
@@ -46,17 +46,23 @@ fn branch(source: DatabaseId, name: &str, at: Option<Moment>) -> Branch {
 }
 
 /// Makes a pending branch whose content does not come before the second part of the result is dropped.
-async fn held_back(primary: &Primary, branch: Branch) -> (DatabaseId, Creation<'_>) {
+async fn held_back(primary: &Primary, branch: Branch) -> (LocalId, Creation<'_>) {
     let name = branch.name.clone();
     let leader = primary.resources.leader().unwrap();
-    let plan = leader.plan_branch(branch, Deadline::after(LIMIT)).await;
+    let plan = leader
+        .plan_branch(
+            LocalId::first(branch.source),
+            branch,
+            Deadline::after(LIMIT),
+        )
+        .await;
     let Plan::Create(new) = plan.unwrap() else {
         panic!("branch {name} exists");
     };
     let database = leader.new_database_id();
     let creation = Creation::begin(&primary.resources, database);
     leader.list(database, new.create, new.origin).await.unwrap();
-    (primary.resolve(&name).unwrap(), creation)
+    (database, creation)
 }
 
 /// The first row of the last statement, and the bookmark.
@@ -69,12 +75,12 @@ async fn run(primary: &Primary, request: Execute) -> Result<(Json, Bookmark), Fa
     Ok((last["results"]["rows"][0].clone(), answer.bookmark))
 }
 
-async fn sql(primary: &Primary, database: DatabaseId, sql: &str) -> (Json, Bookmark) {
+async fn sql(primary: &Primary, database: LocalId, sql: &str) -> (Json, Bookmark) {
     let ran = run(primary, request(database, sql)).await;
     ran.unwrap_or_else(|failure| panic!("{sql}: {failure}"))
 }
 
-async fn check(primary: &Primary, database: DatabaseId, values: &str) {
+async fn check(primary: &Primary, database: LocalId, values: &str) {
     let (row, _) = sql(primary, database, ALL).await;
     assert_eq!(row, json!([values, 17_000_000]), "{database}");
 }
@@ -102,7 +108,7 @@ async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
         let catalogue = primary.catalogue.get().unwrap();
         let first = catalogue.origin(branch).unwrap().first();
         assert_eq!(first.checksum, stood.checksum);
-        let mark = Bookmark::issue(catalogue.bookmark_key(), branch, first);
+        let mark = Bookmark::issue_local(catalogue.bookmark_key(), branch, first);
         for sql in [
             "SELECT count(*) FROM sqlite_schema",
             "CREATE TABLE early(v)",
@@ -118,7 +124,10 @@ async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
     }
 
     drop((creation, creation_past));
-    assert_eq!(primary.branch(asked).await.unwrap().uuid, present);
+    assert_eq!(
+        primary.branch(asked).await.unwrap().uuid,
+        present.uuid_if_first()
+    );
     for (branch, mark) in marks {
         let insert = Execute {
             read: ReadContract::Bookmark(mark),
@@ -127,22 +136,22 @@ async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
         run(&primary, insert).await.unwrap();
         check(&primary, branch, "first,own").await;
         let found = primary
-            .bookmark_at(branch, Moment::Time(meanwhile), LIMIT)
+            .bookmark_at(branch.uuid_if_first(), Moment::Time(meanwhile), LIMIT)
             .await;
         assert_eq!(found.unwrap(), mark);
-        assert!(primary.verify(branch).await.unwrap().intact);
+        assert!(primary.verify(branch.uuid_if_first()).await.unwrap().intact);
     }
 
     // Its past is the same after a deletion.
-    primary.delete(present, None).await.unwrap();
+    primary.delete(present.uuid_if_first(), None).await.unwrap();
     assert_eq!(primary.catalogue.get().unwrap().origin(present), None);
     let undelete = Undelete {
-        database: present,
+        database: present.uuid_if_first(),
         new_name: None,
         request: None,
         deadline: LIMIT,
     };
-    let back = primary.undelete(undelete).await.unwrap().uuid;
+    let back = LocalId::first(primary.undelete(undelete).await.unwrap().uuid);
     let then = Execute {
         freshness: Freshness::At(Moment::Time(meanwhile)),
         ..request(back, ALL)
@@ -167,11 +176,14 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
     };
     let (kept, creation) = held_back(&primary, branch(parent, "kept", None)).await;
     let (unwanted, creation_unwanted) = held_back(&primary, branch(parent, "unwanted", None)).await;
-    primary.delete(parent, None).await.unwrap();
+    primary.delete(parent.uuid_if_first(), None).await.unwrap();
     assert!(sweep(&primary).await);
 
     let insert = request(unwanted, "INSERT INTO t VALUES ('own')");
-    let (refused, deleted) = tokio::join!(run(&primary, insert), primary.delete(unwanted, None));
+    let (refused, deleted) = tokio::join!(
+        run(&primary, insert),
+        primary.delete(unwanted.uuid_if_first(), None)
+    );
     deleted.unwrap();
     assert_eq!(refused.unwrap_err().kind, FailureKind::NoDatabase);
     primary.stop().await;
@@ -193,7 +205,7 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
     let home = tempfile::tempdir().unwrap();
     let clock = Arc::new(Ticking::default());
     let (primary, parent, _) = large(home.path(), Arc::clone(&clock)).await;
-    let folder = |database: DatabaseId| home.path().join(FOLDER).join(database.to_string());
+    let folder = |database: LocalId| home.path().join(FOLDER).join(database.to_string());
     let is_linked = |database| folder(database).join(Link::FILE).exists();
     let has_image = |database| {
         folder(database)
@@ -213,7 +225,7 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
     let logged = primary.consensus.metrics().written_bytes;
 
     let past = branch(parent, "past", Some(Moment::Bookmark(before)));
-    let past = primary.branch(past).await.unwrap().uuid;
+    let past = LocalId::first(primary.branch(past).await.unwrap().uuid);
     // This one's file lacks pages.
     sql(
         &primary,
@@ -226,6 +238,7 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
         .await
         .unwrap()
         .uuid;
+    let local = LocalId::first(twig);
     primary.delete(twig, None).await.unwrap();
     let undelete = Undelete {
         database: twig,
@@ -233,13 +246,13 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
         request: None,
         deadline: LIMIT,
     };
-    let back = primary.undelete(undelete).await.unwrap().uuid;
+    let back = LocalId::first(primary.undelete(undelete).await.unwrap().uuid);
     check(&primary, back, "first,own").await;
     let (_, first) = sql(&primary, back, "SELECT 1").await;
     sql(&primary, back, "DROP TABLE t").await;
     assert!(primary.consensus.metrics().written_bytes - logged < 1 << 20);
     assert!(
-        [past, twig, back]
+        [past, local, back]
             .iter()
             .all(|it| is_linked(*it) && !has_image(*it))
     );
@@ -257,7 +270,10 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
         1
     );
     for database in [parent, past] {
-        primary.delete(database, None).await.unwrap();
+        primary
+            .delete(database.uuid_if_first(), None)
+            .await
+            .unwrap();
     }
     primary.stop().await;
     drop(primary);
@@ -278,6 +294,6 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
         run(&primary, then).await.unwrap().0,
         json!(["first,own", 17_000_000])
     );
-    assert!(primary.verify(back).await.unwrap().intact);
+    assert!(primary.verify(back.uuid_if_first()).await.unwrap().intact);
     primary.stop().await;
 }

@@ -16,17 +16,17 @@ use crate::voter::Primary;
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-fn unfinished(primary: &Primary) -> Vec<DatabaseId> {
+fn unfinished(primary: &Primary) -> Vec<LocalId> {
     let catalogue = primary.catalogue.get().unwrap();
     catalogue.unfinished().map(|entry| entry.id).collect()
 }
 
 /// Waits until only `known` is there, in the catalogue and on disk.
-async fn nothing_is_left_but(primary: &Primary, known: DatabaseId) {
+async fn nothing_is_left_but(primary: &Primary, known: LocalId) {
     let left = async {
         loop {
             let mut there = primary.databases.on_disk().unwrap();
-            there.retain(|database| *database != DatabaseId::CATALOGUE);
+            there.retain(|database| *database != LocalId::CATALOGUE);
             if unfinished(primary).is_empty() && there == [known] {
                 return;
             }
@@ -36,9 +36,9 @@ async fn nothing_is_left_but(primary: &Primary, known: DatabaseId) {
     tokio::time::timeout(LIMIT, left).await.unwrap();
 }
 
-fn branch(source: DatabaseId, name: &str) -> Branch {
+fn branch(source: LocalId, name: &str) -> Branch {
     Branch {
-        source,
+        source: source.uuid_if_first(),
         at: None,
         name: name.to_owned(),
         request: None,
@@ -70,7 +70,7 @@ async fn client_that_goes_away_and_a_name_that_is_taken_meanwhile_leave_nothing(
 
     let (leader, deadline) = (primary.resources.leader().unwrap(), Deadline::after(LIMIT));
     let plan = leader
-        .plan_branch(branch(handle.id(), "copy"), deadline)
+        .plan_branch(handle.id(), branch(handle.id(), "copy"), deadline)
         .await
         .unwrap();
     let Plan::Create(mut new) = plan else {
@@ -95,7 +95,7 @@ async fn next_leader_removes_what_the_last_one_left_unfinished() {
         write(&handle, TABLE, term).await.unwrap();
         let (leader, deadline) = (primary.resources.leader().unwrap(), Deadline::after(LIMIT));
         let plan = leader
-            .plan_branch(branch(handle.id(), "copy"), deadline)
+            .plan_branch(handle.id(), branch(handle.id(), "copy"), deadline)
             .await
             .unwrap();
         let Plan::Create(new) = plan else {

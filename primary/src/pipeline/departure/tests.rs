@@ -17,7 +17,7 @@ use crate::testing::{DEADLINE, INSERT, TABLE, request, start_with_database, writ
 use crate::voter::Primary;
 
 /// Hides the row of the only database, as the decision does.
-async fn give(primary: &Primary, database: DatabaseId, term: Term) {
+async fn give(primary: &Primary, database: LocalId, term: Term) {
     let name = text(Hidden::Given(CellId(1)).name(database, "orders"));
     let hide = vec![statement("UPDATE databases SET name = ?", [name])];
     primary.catalogue.write(hide, None, term).await.unwrap();
@@ -90,7 +90,7 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
     let (_directory, primary, handle, term) = start_with_database().await;
     let (database, catalogue) = (
         handle.id(),
-        primary.databases.get(DatabaseId::CATALOGUE).unwrap(),
+        primary.databases.get(LocalId::CATALOGUE).unwrap(),
     );
     let edit = EditDatabase {
         replicated: Some(false),
@@ -104,8 +104,12 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
     let blocked = catalogue.hold_writer().await;
     let mut given = pin!(give(&primary, database, term));
     queue(&catalogue, &mut given, 1).await;
-    let mut behind =
-        pin!(async { tokio::join!(primary.edit(database, edit), primary.delete(database, None)) });
+    let mut behind = pin!(async {
+        tokio::join!(
+            primary.edit(database.uuid_if_first(), edit),
+            primary.delete(database.uuid_if_first(), None)
+        )
+    });
     queue(&catalogue, &mut behind, 3).await;
     drop(blocked);
     let ((), (edited, deleted)) = tokio::join!(given, behind);
@@ -140,7 +144,10 @@ async fn deletion_records_a_write_in_flight_while_the_writer_is_busy() {
     handle.post(move |_| _ = begin.send(()).map(|()| released.recv()));
     drop(blocked);
     begun.await.unwrap();
-    primary.delete(handle.id(), None).await.unwrap();
+    primary
+        .delete(handle.id().uuid_if_first(), None)
+        .await
+        .unwrap();
     let recorded = answers::earlier_writes(&*primary.catalogue, "orders").await;
     assert_eq!(recorded.unwrap(), [id]);
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 use tokio::sync::Notify;
 
 use crate::pipeline::handle::DatabaseHandle;
@@ -19,7 +19,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(crate) struct OpenTransactions {
     /// Each database, with the number of its open transactions.
-    handles: Mutex<HashMap<DatabaseId, (Weak<DatabaseHandle>, usize)>>,
+    handles: Mutex<HashMap<LocalId, (Weak<DatabaseHandle>, usize)>>,
     opened: Notify,
 }
 
@@ -27,13 +27,13 @@ pub(crate) struct OpenTransactions {
 #[derive(Debug)]
 pub(crate) struct Registration {
     open: Arc<OpenTransactions>,
-    database: DatabaseId,
+    database: LocalId,
 }
 
 impl OpenTransactions {
     pub(crate) fn register(
         self: &Arc<Self>,
-        database: DatabaseId,
+        database: LocalId,
         handle: Weak<DatabaseHandle>,
     ) -> Registration {
         let mut handles = self.handles.lock();
@@ -49,7 +49,7 @@ impl OpenTransactions {
         }
     }
 
-    pub(crate) fn has(&self, database: DatabaseId) -> bool {
+    pub(crate) fn has(&self, database: LocalId) -> bool {
         self.handles.lock().contains_key(&database)
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemark_protocol::DatabaseId;
+use tidemark_protocol::LocalId;
 
 use super::Writer;
 
@@ -20,7 +20,7 @@ impl Writer {
     pub(super) fn count_apply(&mut self) {
         self.applies.count += 1;
         // A start and the offline tools read the catalogue's files before the log.
-        let is_catalogue = self.database.id() == DatabaseId::CATALOGUE;
+        let is_catalogue = self.database.id() == LocalId::CATALOGUE;
         if self.applies.count == BUSY_APPLIES && !is_catalogue {
             self.owner.keep_dirty_pages(Arc::clone(&self.context.dirty));
         }

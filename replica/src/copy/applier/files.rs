@@ -9,7 +9,7 @@ use tidemark_engine::{
     CheckpointMode, Database, EngineError, OpenError, Opened, claimed_position, is_open,
 };
 use tidemark_host::poll_until;
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, Position, with_causes};
+use tidemark_protocol::{LocalId, PAGE_SIZE, Position, with_causes};
 use tokio::sync::oneshot;
 
 use super::{AfterRelease, Applier, CHECKPOINT_FRAMES, Phase, RESTART_FRAMES, WAL_BYTES_MAX};
@@ -32,7 +32,7 @@ pub(super) enum OpenFailure {
 impl Applier {
     /// Reports the copy's position to the source. Opens the files only if they do not record it.
     pub(super) fn on_begin(&mut self, copy: &Arc<DatabaseCopy>) {
-        let claimed = (self.id != DatabaseId::CATALOGUE)
+        let claimed = (self.id != LocalId::CATALOGUE)
             .then(|| claimed_position(&copy.directory(), self.id))
             .flatten();
         let Some(position) = claimed else {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidemark_engine::{ApplyError, ImageReceiver};
 use tidemark_host::file_handles;
 use tidemark_protocol::trace::TARGET;
-use tidemark_protocol::{DatabaseId, Transaction};
+use tidemark_protocol::{LocalId, Transaction};
 use tidemark_replication::stream::ReplicaMessage;
 use tracing::{Span, debug, debug_span, field};
 
@@ -172,7 +172,7 @@ impl Applier {
 }
 
 /// Returns the span around applying. It is a trace of its own, because a batch may hold many requests. It logs their ids.
-fn apply_span(database: DatabaseId, transactions: &[Transaction]) -> Span {
+fn apply_span(database: LocalId, transactions: &[Transaction]) -> Span {
     let span = debug_span!(
         target: TARGET,
         parent: None,

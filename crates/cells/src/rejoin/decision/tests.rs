@@ -1,9 +1,11 @@
 //! A database travels through three cells. Any of them then go back to any earlier moments.
 
+use tidemark_protocol::LocalId;
+
 use super::*;
 
-fn id(number: u32) -> DatabaseId {
-    DatabaseId::from_bytes(u128::from(number + 100).to_be_bytes())
+fn id(number: u32) -> LocalId {
+    LocalId::from_bytes(u128::from(number + 100).to_be_bytes())
 }
 
 /// Returns all stays after each commit of a journey that ends with a deletion. `left` is what remains of a deleted copy.
@@ -22,7 +24,7 @@ fn journey(cells: &[u32], left: Content) -> Vec<Vec<Stay>> {
         moments.push(stays.clone());
         stays.push(Stay {
             cell,
-            uuid: id(0),
+            uuid: id(0).uuid_if_first(),
             local,
             name: "shop".to_owned(),
             moves,
@@ -62,7 +64,7 @@ fn apply(mut stays: Vec<Stay>, actions: &[(Stay, Action)]) -> Vec<Stay> {
 }
 
 /// The stays that serve the database, or that a living cell is about to take over.
-fn owners(stays: &[Stay], recovered: &BTreeSet<CellId>) -> Vec<DatabaseId> {
+fn owners(stays: &[Stay], recovered: &BTreeSet<CellId>) -> Vec<LocalId> {
     let arrives = |stay: &Stay, to: Neighbour| {
         !recovered.contains(&stay.cell)
             && !recovered.contains(&to.cell)

@@ -32,7 +32,7 @@ fn voter(records: &[Record]) -> TempDir {
     let home = tempfile::tempdir().unwrap();
     let chain = Manifest {
         index: Some(LogIndex(0)),
-        positions: [(DatabaseId::CATALOGUE, transaction(1, 1).header().base)].into(),
+        positions: [(LocalId::CATALOGUE, transaction(1, 1).header().base)].into(),
     };
     std::fs::write(home.path().join("chain"), chain.encode()).unwrap();
     let mut bytes = Vec::new();
@@ -60,7 +60,7 @@ fn replay(voters: &[&TempDir]) -> Replay {
 
 /// The sequence number at which each replayed transaction begins, and its number of pages.
 fn replayed(voters: &[&TempDir]) -> Vec<(u64, usize)> {
-    let all = &replay(voters).transactions[&DatabaseId::CATALOGUE];
+    let all = &replay(voters).transactions[&LocalId::CATALOGUE];
     let all = all.iter().map(|logged| logged.read().unwrap());
     all.map(|it| (it.header().base.seq.0, it.page_count()))
         .collect()
@@ -115,7 +115,7 @@ fn damage_is_named_unless_another_log_has_the_entry() {
             bytes[at] ^= 1;
         });
         let alone = replay(&[&damaged]);
-        let mut known = alone.positions[&DatabaseId::CATALOGUE].iter();
+        let mut known = alone.positions[&LocalId::CATALOGUE].iter();
         let is_named = !alone.gaps.is_empty() || known.any(|position| position.seq.0 == 4);
         assert!(is_named, "{from_the_end}: {alone:?}");
         assert_eq!(replay(&[&damaged, &sound]).gaps, [""; 0], "{from_the_end}");
@@ -134,7 +134,7 @@ fn damage_is_named_unless_another_log_has_the_entry() {
 fn deltas(pages: &[u32]) -> Vec<Record> {
     let mut encoder = Encoder::default();
     let delta = |(index, page): (u64, &u32)| {
-        let delta = encoder.encode(&update(DatabaseId::CATALOGUE, index, *page));
+        let delta = encoder.encode(&update(LocalId::CATALOGUE, index, *page));
         Record::Delta(StoredLogId { term: 1, index }, delta.unwrap())
     };
     (1..).zip(pages).map(delta).collect()
@@ -155,13 +155,13 @@ fn deltas_that_need_a_damaged_one_are_named_and_the_others_are_read() {
     });
     assert_eq!(replayed(&[&damaged]), [(1, 1), (2, 1), (5, 1)]);
     let alone = replay(&[&damaged]);
-    let named = alone.positions[&DatabaseId::CATALOGUE].iter();
+    let named = alone.positions[&LocalId::CATALOGUE].iter();
     assert_eq!(named.map(|it| it.seq.0).collect::<Vec<_>>(), [1, 4, 5, 7]);
     let found = format!("{:?}", check_log(damaged.path(), NodeId(1)).findings);
     assert!(found.contains("cannot be decoded, 2 in all"), "{found}");
     let both = replay(&[&damaged, &sound]);
     assert_eq!(both.gaps, [""; 0]);
-    let backwards = both.transactions[&DatabaseId::CATALOGUE].iter().rev();
+    let backwards = both.transactions[&LocalId::CATALOGUE].iter().rev();
     assert_eq!(backwards.flat_map(LoggedTransaction::read).count(), 6);
 }
 

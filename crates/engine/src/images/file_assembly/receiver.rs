@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidemark_protocol::{
-    DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum, Transaction, TransactionBuilder,
+    LocalId, PAGE_SIZE, PageNo, Position, StateChecksum, Transaction, TransactionBuilder,
     TransactionHeader,
 };
 
@@ -37,7 +37,7 @@ const FILE_HEADER_BYTES: usize = 100;
 /// Receives the image of one database. A directory has at most one. Dropping it keeps the pages for the next.
 #[derive(Debug)]
 pub struct ImageReceiver {
-    database: DatabaseId,
+    database: LocalId,
     directory: PathBuf,
     partial: PartialFile,
     old: OldPages,
@@ -69,7 +69,7 @@ pub enum Image {
 
 impl ImageReceiver {
     /// Continues with what earlier receivers have left in the database's directory, and reads all of that.
-    pub fn open(directory: &Path, database: DatabaseId) -> Result<Self, AssemblyError> {
+    pub fn open(directory: &Path, database: LocalId) -> Result<Self, AssemblyError> {
         Ok(Self {
             database,
             directory: directory.to_owned(),

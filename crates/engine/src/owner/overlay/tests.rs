@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidemark_protocol::transaction::TransactionHeader;
-use tidemark_protocol::{DatabaseId, Epoch, Position, StateChecksum};
+use tidemark_protocol::{Epoch, LocalId, Position, StateChecksum};
 
 use super::*;
 use crate::ffi::{Connection, Prepared, Setup, Step};
@@ -83,7 +83,7 @@ impl Side {
             checksum: StateChecksum::default(),
         };
         let header = TransactionHeader {
-            database: DatabaseId::CATALOGUE,
+            database: LocalId::CATALOGUE,
             base: at(self.seq),
             next: at(self.seq + 1),
             request: None,

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use tidemark_protocol::render::Discard;
-use tidemark_protocol::{DatabaseId, Seq};
+use tidemark_protocol::{LocalId, Seq};
 
 use super::*;
 use crate::database::run_on;
@@ -26,7 +26,7 @@ const SEARCH: &str = "SELECT rowid FROM f('tide')";
 /// Whether the write that adds a match touches a page that `track` reports for the search.
 fn notices_a_match(track: impl FnOnce(&View) -> Vec<PageNo>) -> bool {
     let directory = tempfile::tempdir().unwrap();
-    let opened = Database::open(directory.path(), DatabaseId::CATALOGUE, &Options::default());
+    let opened = Database::open(directory.path(), LocalId::CATALOGUE, &Options::default());
     let Opened {
         database,
         mut owner,

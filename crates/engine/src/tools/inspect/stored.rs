@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use tidemark_protocol::{DatabaseId, PAGE_SIZE, PageNo, Position, StateChecksum};
+use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use super::wal::Frames;
 use super::{Content, read_if_there};
@@ -24,7 +24,7 @@ pub struct Stored {
 impl Stored {
     /// Reads the journal and the WAL in `directory`. Of a database that is marked as damaged it reads the files that were set
     /// aside. `None`: the database has no files.
-    pub fn open(directory: &Path, id: DatabaseId) -> Option<Self> {
+    pub fn open(directory: &Path, id: LocalId) -> Option<Self> {
         let path = |name| match set_aside(directory, name) {
             aside if is_marked(directory) && aside.exists() => aside,
             _ => directory.join(name),

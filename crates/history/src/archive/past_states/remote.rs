@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tidemark_archive::State;
 use tidemark_engine::{Database, Options, page_hash};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Position};
+use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position};
 
 use super::pages::snapshot_of;
 use super::{PastPages, PastState, Wanted};
@@ -29,7 +29,7 @@ pub(super) const DOWNLOADS_MAX: usize = 2;
 #[async_trait]
 pub trait RemoteState: Send + Sync + 'static {
     /// Returns the local id under which that cell keeps the state, and its position.
-    fn key(&self) -> (DatabaseId, Position);
+    fn key(&self) -> (LocalId, Position);
 
     /// Returns the hash of each page, page 1 first.
     async fn hashes(&self) -> Result<Vec<u64>, Failure>;
@@ -189,8 +189,8 @@ mod tests {
 
     #[async_trait]
     impl RemoteState for OtherCell {
-        fn key(&self) -> (DatabaseId, Position) {
-            (DatabaseId::from_bytes([7; 16]), self.state.position())
+        fn key(&self) -> (LocalId, Position) {
+            (LocalId::from_bytes([7; 16]), self.state.position())
         }
 
         async fn hashes(&self) -> Result<Vec<u64>, Failure> {

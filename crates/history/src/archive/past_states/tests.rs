@@ -34,7 +34,7 @@ fn dump(database: &Database) -> (Position, Vec<u8>) {
 }
 
 /// Compares the pages with those of the whole rebuild.
-async fn check(archive: &Archive, database: DatabaseId, pages: &PastPages) {
+async fn check(archive: &Archive, database: LocalId, pages: &PastPages) {
     let whole = archive.build_state(database, pages.position());
     let whole = whole.await.unwrap();
     assert_eq!(pages.hashes(), whole.hashes());

@@ -77,7 +77,7 @@ async fn list_of_ends_is_made_anew_and_forgets_only_what_has_expired() {
     assert!(listed().contains_key(&deleted.id()));
     voter.archive.sweep_older(&*voter, Duration::ZERO).await;
     let expected = listed();
-    assert!(expected.keys().eq(&[DatabaseId::CATALOGUE, kept.id()]));
+    assert!(expected.keys().eq(&[LocalId::CATALOGUE, kept.id()]));
     assert_eq!(expected[&kept.id()], (at.epoch, at.seq));
 
     std::fs::remove_file(root.join(Ends::FILE)).unwrap();

@@ -208,7 +208,7 @@ async fn branches_outlive_any_order_of_deletion_undeletion_and_expiry() {
             archive.sweep_older(&*voter, Duration::ZERO).await;
         }
         let left = archive.histories().await.unwrap();
-        assert_eq!(left, [DatabaseId::CATALOGUE], "{story}");
+        assert_eq!(left, [LocalId::CATALOGUE], "{story}");
     }
     assert!(detached > 0 && undeleted > 0, "{detached}, {undeleted}");
 }

@@ -16,7 +16,7 @@ use tidemark_protocol::{Position, Seq, Statement};
 
 use super::*;
 
-const ID: DatabaseId = DatabaseId::from_bytes([7; 16]);
+const ID: LocalId = LocalId::from_bytes([7; 16]);
 
 fn request(sql: &str) -> ([Statement; 1], Control) {
     let (sql, params) = (sql.to_owned(), Vec::new());

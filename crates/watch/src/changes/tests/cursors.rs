@@ -1,7 +1,7 @@
 //! Where streams begin, continue and end, and what a node does with a cursor that it cannot serve.
 
 use futures_util::FutureExt as _;
-use tidemark_protocol::{BookmarkKey, DatabaseId};
+use tidemark_protocol::{BookmarkKey, LocalId};
 use tokio::time::Instant;
 
 use tidemark_protocol::changes::Inside;
@@ -266,7 +266,7 @@ async fn heartbeats_name_the_present_unless_the_copy_is_stale() {
     expect(&stale, 15).await;
     fixture.edit(|copy| copy.stale = None);
     expect(&present, 0).await;
-    fixture.edit(|copy| copy.id = DatabaseId::REGISTRY);
+    fixture.edit(|copy| copy.id = LocalId::REGISTRY);
     expect(&Item::Forward(Forward::default()), 0).await;
     assert_eq!(server.metrics().decoders.get(), 0);
 }

@@ -249,7 +249,7 @@ async fn a_jump_to_the_same_state_costs_one_run() {
     let fixture = Fixture::new();
     let mut client = fixture.client(&[FIRST]);
     client.state().await;
-    fixture.queries.0.databases.read()[&fixture.node.id]
+    fixture.queries.0.databases.read()[&tidemark_protocol::LocalId::first(fixture.node.id)]
         .table
         .lock()
         .published(None);

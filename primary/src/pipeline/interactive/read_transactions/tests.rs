@@ -10,7 +10,7 @@ use tidemark_engine::{Control, Opened, Options, Owner, Stamp};
 use tidemark_protocol::render::{
     AnswerBounds, AnswerShape, Renderer, RowShape, ServedBy, ValueForm,
 };
-use tidemark_protocol::{DatabaseId, Statement};
+use tidemark_protocol::{LocalId, Statement};
 use tokio::time::advance;
 
 use super::*;
@@ -49,7 +49,7 @@ impl World {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("database");
-        let id = DatabaseId::CATALOGUE;
+        let id = LocalId::CATALOGUE;
         let Opened { database, owner } = Database::open(&path, id, &Options::default()).unwrap();
         let mut world = Self {
             reading: ReadTransactions::default(),

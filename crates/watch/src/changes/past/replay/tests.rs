@@ -1,6 +1,6 @@
 use std::sync::atomic::Ordering;
 
-use tidemark_protocol::{Seq, StateChecksum, TransactionBuilder, TransactionHeader};
+use tidemark_protocol::{LocalId, Seq, StateChecksum, TransactionBuilder, TransactionHeader};
 
 use super::*;
 use crate::changes::past::differing_pages;
@@ -34,7 +34,7 @@ fn history(count: u64, is_damaged: bool) -> (Arc<MemoryPast>, Vec<State>) {
             ..base
         };
         let header = TransactionHeader {
-            database: DATABASE,
+            database: LocalId::first(DATABASE),
             base,
             next,
             request: None,
