@@ -7,6 +7,7 @@ use std::io::Write as _;
 
 use anyhow::{Context as _, anyhow, bail};
 use serde_json::json;
+use tidemark_protocol::sql::skip_to_statement;
 
 use super::file_name::Kind;
 use super::layout::Member;
@@ -98,7 +99,7 @@ pub(super) async fn pending(
     if !checks.ignore_other_tools {
         plan.refuse_applied_by_others(ledger).await?;
     }
-    plan.refuse_renamed(ledger)?;
+    plan.refuse_renamed(&ledger.table)?;
     let mut unchecked = Vec::new();
     for name in &checks.skip_row_check {
         unchecked.push(&plan.layout.migrations[plan.find(name)?].name);
@@ -112,6 +113,10 @@ pub(super) async fn pending(
             bail!("{objection}");
         }
         let body = script::prepare(&sections::up(&plan.folder.read(&migration.file.path)?)?)?;
+        if skip_to_statement(&body).is_empty() {
+            let path = &migration.file.path;
+            note!("warning: {path} is empty: it has no statement to run");
+        }
         let is_checked = script::drops_table(&body) && !unchecked.contains(&&migration.name);
         has_checks |= is_checked;
         let check = if is_checked { CHECK_DROPS } else { "" };

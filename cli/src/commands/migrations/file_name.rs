@@ -5,6 +5,15 @@ const DOWN: [&str; 4] = ["down", "undo", "rollback", "revert"];
 const UP: [&str; 2] = ["up", "do"];
 /// File managers and people add these words to the name of a copy.
 const COPY: [&str; 7] = ["copy", "copia", "cópia", "copie", "kopie", "bak", "orig"];
+/// `git mergetool`, Syncthing and ownCloud add these to the name of a copy, before a number.
+const CONFLICT: [&str; 6] = [
+    "_BACKUP_",
+    "_BASE_",
+    "_LOCAL_",
+    "_REMOTE_",
+    ".sync-conflict-",
+    "_conflict-",
+];
 /// Several tools run migrations in these languages between those in SQL.
 const PROGRAMS: [&str; 11] = [
     "cjs", "fizz", "go", "java", "js", "kt", "mjs", "py", "rb", "rs", "ts",
@@ -112,6 +121,13 @@ impl FileName {
         !self.path.contains('/')
     }
 
+    /// Whether both names have a version, and the same one. The numbers right after it count too, as in `2026_01_15_name.sql`.
+    pub(super) fn has_number_of(&self, other: &Self) -> bool {
+        let own = self.words.iter().map_while(|it| number(it));
+        let others = other.words.iter().map_while(|it| number(it));
+        !self.version.is_empty() && self.version == other.version && own.eq(others)
+    }
+
     /// Whether the name is one that a copy of `original`, or of its folder, would get.
     pub(super) fn is_copy_of(&self, original: &Self) -> bool {
         // No other migration's name goes on after a whole `1_name.up` or `1_name.down`.
@@ -135,12 +151,15 @@ impl FileName {
     }
 }
 
-/// Whether the end of a name is like ` - Copy` in any language, ` (1)`, ` 2` or `_copy2`.
+/// Whether the end of a name is like ` - Copy` in any language, ` (1)`, ` 2`, `_copy2`, `.old` or `_LOCAL_123`.
 fn is_copy_mark(end: &str) -> bool {
     let is_filler = |it: char| it.is_ascii_digit() || " _-.".contains(it);
     let word = end.trim_matches(is_filler).to_lowercase();
     let beginnings = [" - ", " – ", " — ", " (", "("];
+    let conflict = CONFLICT.iter().find_map(|it| end.strip_prefix(*it));
     beginnings.iter().any(|it| end.starts_with(*it))
+        || conflict.is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
+        || (end.starts_with('.') && ["old", "backup", "sql"].contains(&word.as_str()))
         || (end.starts_with(' ') && word.is_empty())
         || (end.starts_with(is_filler) && COPY.contains(&word.as_str()))
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use md5::{Digest as _, Md5};
 use serde::Deserialize;
+use tidemark_protocol::sql::skip_to_statement;
 
 use super::file_name::{FileName, Kind};
 use super::folder::Folder;
@@ -39,7 +40,7 @@ struct Survey<'a> {
     files: Vec<FileName>,
     /// The files are those of a tool that, unlike wrangler, runs only numbered ones.
     is_of_other_tool: bool,
-    /// The file of Flyway that replaces all migrations up to its version in this database.
+    /// The file of Flyway that replaces all migrations up to its version in this database. It may be gone by now.
     baseline: Option<FileName>,
 }
 
@@ -94,10 +95,11 @@ impl<'a> Survey<'a> {
             Kind::Up | Kind::Nested | Kind::Flyway(_) => !has_plain,
             Kind::Down | Kind::Program | Kind::Elsewhere => false,
         });
-        let is_ours = |file: &&FileName| recorded.is_empty() || recorded.contains(&&*file.path);
-        let baselines = files.iter().filter(|file| file.kind == Kind::Flyway('B'));
+        let new = files.iter().filter(|_| recorded.is_empty()).cloned();
+        let ours = new.chain(recorded.iter().copied().filter_map(FileName::of));
+        let baselines = ours.filter(|file| file.kind == Kind::Flyway('B'));
         Ok(Self {
-            baseline: baselines.rev().find(is_ours).cloned(),
+            baseline: baselines.max_by_key(FileName::order),
             folder,
             recorded,
             files,
@@ -255,6 +257,17 @@ impl<'a> Survey<'a> {
         let others = || all.iter().filter(|it| it.path != file.path);
         let mut peers = others().filter(|it| !it.version.is_empty() && it.version == file.version);
         let text = self.folder.read(&file.path).unwrap_or_default();
+        let has_text = |other: String| other.split_whitespace().eq(text.split_whitespace());
+        let mut same_number = others().filter(|it| it.has_number_of(file));
+        if !skip_to_statement(&text).is_empty()
+            && let Some(twin) =
+                same_number.find(|it| self.folder.read(&it.path).is_ok_and(has_text))
+        {
+            let twin = &twin.path;
+            return Some(format!(
+                "{twin} has the same number and the same SQL: remove the copy"
+            ));
+        }
         let is_earlier = |stem: &&str| {
             let path = format!("{stem}.sql");
             self.recorded.contains(&&*path) || earlier.iter().any(|it| it.path == path)
@@ -376,7 +389,7 @@ mod tests {
         }
     }
 
-    const COPY_MARKS: [&str; 9] = [
+    const COPY_MARKS: [&str; 11] = [
         " - Copy",
         " - Copy (2)",
         " — копия",
@@ -386,6 +399,8 @@ mod tests {
         " copy 2",
         " 2",
         "_COPY",
+        "_BACKUP_123",
+        "_LOCAL_123",
     ];
 
     #[test]
@@ -431,6 +446,24 @@ mod tests {
                 assert_eq!(runs, [original.as_str()], "{copy}");
             }
         }
+        for mark in ["old", "sql", "sync-conflict-20260101-ABC"] {
+            let (_directory, folder) = folder(&["1_a.sql", &format!("1_a.{mark}.sql")]);
+            let layout = Layout::of(&folder, &[]).unwrap();
+            let mut runs = layout.migrations.iter().filter(|it| it.objection.is_none());
+            assert!(runs.all(|it| it.name == "1_a.sql"), "{mark}");
+        }
+    }
+
+    #[test]
+    fn the_same_sql_under_one_number_is_refused() {
+        check("1_a.sql=A; 1_a-1.sql=A;", "!1_a-1.sql !1_a.sql");
+        check("1_a.sql=A; 01_a.sql=A;\r\n", "!01_a.sql !1_a.sql");
+        check("1_a.sql=A; 2_a.sql=A;", "1_a.sql 2_a.sql");
+        check("1_a.sql=--Empty 1_b.sql=--Empty", "1_a.sql 1_b.sql");
+        check(
+            "2026_01_a.sql=A; 2026_02_a.sql=A;",
+            "2026_01_a.sql 2026_02_a.sql",
+        );
     }
 
     #[test]
@@ -442,6 +475,9 @@ mod tests {
             "4_copy_users.sql",
             "5_users.sql",
             "5_users_2.sql",
+            "5_users_backup.sql",
+            "5_users_index.sql",
+            "5_users_old.sql",
             "6_users_copy.sql",
             "7.down_votes.sql",
             "8_scale_down (again).sql",
@@ -496,6 +532,8 @@ mod tests {
         check_after(&[], &files, "B2__all.sql V3__c.sql");
         check_after(&["B2__all.sql"], &files, "B2__all.sql V3__c.sql");
         check_after(&["V1__a.sql"], &files, "V1__a.sql V2__b.sql V3__c.sql");
+        let files = ["V1__a.sql", "V2__b.sql", "B3__all.sql", "V3__c.sql"];
+        check_after(&["B2__gone.sql"], &files, "V3__c.sql");
     }
 
     #[test]

@@ -10,15 +10,20 @@ use super::ledger::Ledger;
 
 /// It has no names in older versions, but one row for each migration in order.
 const DRIZZLE: &str = "__drizzle_migrations";
+const FLYWAY: &str = "flyway_schema_history";
+/// These rows each stand for all versions up to their own.
+const FLYWAY_BASELINES: (&str, &str, &str) = (FLYWAY, "version", "type");
 /// Each table, its column with the version or name of a migration, and a column that only that tool's table has.
-const TABLES: [(&str, &str, &str); 12] = [
+const TABLES: [(&str, &str, &str); 14] = [
     (DRIZZLE, "hash", "created_at"),
     ("__diesel_schema_migrations", "version", "run_on"),
     ("_prisma_migrations", "migration_name", "checksum"),
     ("_sqlx_migrations", "version", "checksum"),
     ("_yoyo_migration", "migration_id", "migration_hash"),
-    ("atlas_schema_revisions", "version", "hash"),
-    ("flyway_schema_history", "script", "installed_rank"),
+    ("atlas_schema_revisions", "version", "version"),
+    (FLYWAY, "script", "installed_rank"),
+    (FLYWAY, "version", "installed_rank"),
+    FLYWAY_BASELINES,
     ("goose_db_version", "version_id", "is_applied"),
     ("gorp_migrations", "id", "applied_at"),
     ("migrations", "id", "down"),
@@ -54,9 +59,15 @@ pub(super) async fn last_applied<'m>(
         if !has(key) || !has(other) || ledger.table.eq_ignore_ascii_case(table) {
             continue;
         }
+        let are_baselines = (table, key, other) == FLYWAY_BASELINES;
         let keys = format!(
-            "SELECT coalesce(CAST({key} AS TEXT), '') AS text FROM {}",
-            quoted(table)
+            "SELECT coalesce(CAST({key} AS TEXT), '') AS text FROM {} WHERE {}",
+            quoted(table),
+            if are_baselines {
+                "type LIKE '%BASELINE'"
+            } else {
+                "1"
+            }
         );
         let keys = database.prepare(keys).all::<Row>().await;
         let keys = keys
@@ -64,6 +75,9 @@ pub(super) async fn last_applied<'m>(
             .rows;
         let is_applied = |(index, it): &(usize, &Member)| match table {
             DRIZZLE => *index < keys.len(),
+            _ if are_baselines => keys.iter().any(|key| {
+                !it.file.version.is_empty() && it.file.version <= split_version(&key.text, false).0
+            }),
             _ => keys.iter().any(|key| names(&key.text, &it.file)),
         };
         let mut pending = migrations

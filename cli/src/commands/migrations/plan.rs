@@ -88,20 +88,31 @@ impl Plan {
     }
 
     /// Fails if a pending migration seems to be one that is recorded under an earlier name.
-    pub(super) fn refuse_renamed(&self, ledger: &Ledger) -> anyhow::Result<()> {
+    pub(super) fn refuse_renamed(&self, table: &str) -> anyhow::Result<()> {
         let missing = self.missing().filter_map(FileName::of);
-        for old in missing.filter(|old| old.kind != Kind::Down) {
-            let is_same = |it: &&Member| {
-                it.file.words == old.words
-                    && (!old.words.is_empty() || it.file.version == old.version)
+        let missing = Vec::from_iter(missing.filter(|old| old.kind != Kind::Down));
+        for (index, Member { file, name, .. }) in self.pending().enumerate() {
+            let by_number = missing.iter().find(|old| old.has_number_of(file));
+            let by_words = missing.iter().find(|old| {
+                file.words == old.words && (!old.words.is_empty() || file.version == old.version)
+            });
+            let (old, part) = match (by_number, by_words) {
+                (Some(old), _) => (&old.path, "number"),
+                (None, Some(old)) => (&old.path, "description"),
+                (None, None) => continue,
             };
-            if let Some(new) = self.pending().find(is_same) {
-                let (old, new, table) = (&old.path, &new.name, &ledger.table);
-                bail!(
-                    "{new} seems to be {old}, which is applied already. If it is, change the name in the table {table}; \
-                     if not, give the new file another description"
-                );
-            }
+            // `baseline` would also record the pending migrations before this one.
+            let remedy = match index {
+                0 => format!(
+                    "record it with `tidemark migrations baseline --to {}`",
+                    file.path
+                ),
+                _ => format!("change the name in the table {table}"),
+            };
+            bail!(
+                "{name} seems to be {old}, which is applied already. If it is, {remedy}; if not, give the new file \
+                 another {part}"
+            );
         }
         Ok(())
     }
@@ -122,5 +133,60 @@ impl Plan {
             );
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn refusal(recorded: &str, files: &str) -> Option<String> {
+        let directory = tempfile::tempdir().unwrap();
+        for name in files.split(' ') {
+            std::fs::write(directory.path().join(name), name).unwrap();
+        }
+        let folder = Folder::new(directory.path().to_owned(), None).unwrap();
+        let entry = Entry {
+            name: recorded.to_owned(),
+            applied_at: String::new(),
+        };
+        let plan = Plan {
+            layout: Layout::of(&folder, &[recorded]).unwrap(),
+            folder,
+            entries: Some(vec![entry]),
+        };
+        plan.refuse_renamed("t").err().map(|it| it.to_string())
+    }
+
+    #[test]
+    fn a_renamed_migration_is_refused() {
+        for (recorded, files, advice) in [
+            (
+                "V1__a.sql",
+                "V1__better.sql",
+                "baseline --to V1__better.sql",
+            ),
+            ("1_a.up.sql", "1_b.up.sql", "another number"),
+            ("1_\u{e9}.sql", "1_e\u{301}.sql", "another number"),
+            ("1_a.sql", "2_a.sql", "another description"),
+            ("2_a.sql", "1_new.sql 2_b.sql", "the name in the table t"),
+        ] {
+            let refusal = refusal(recorded, files).unwrap();
+            assert!(refusal.contains(advice), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn a_new_migration_is_not_taken_for_a_renamed_one() {
+        for (recorded, files) in [
+            ("3_users.sql", "3_users.sql 3_posts.sql"),
+            ("1_a.sql", "2_b.sql"),
+            ("a.sql", "b.sql"),
+            ("2026_01_15_a.sql", "2026_02_01_b.sql"),
+        ] {
+            assert_eq!(refusal(recorded, files), None);
+        }
     }
 }

@@ -9,6 +9,7 @@
 
 use anyhow::ensure;
 use tidemark_protocol::connection_state::{FOREIGN_KEYS, is_on};
+use tidemark_protocol::dump::{FIRST_LINE, SECOND_LINE};
 use tidemark_protocol::sql::{comment_closer, is_complete, tokens, unquoted};
 
 /// This many tokens of a statement are enough to find its table.
@@ -30,6 +31,11 @@ enum Step {
 
 /// Returns SQL that further statements can follow. Every statement stays on its line.
 pub(super) fn prepare(text: &str) -> anyhow::Result<String> {
+    // An export that is cut off later has announced its last line, which the import then demands.
+    ensure!(
+        text.is_empty() || ![FIRST_LINE, SECOND_LINE].concat().starts_with(text),
+        "the file has only the beginning of an export, so it seems to be cut off: copy or export it again"
+    );
     let mut text = format!("{text}{}", comment_closer(text).unwrap_or_default());
     if !is_complete(&text) {
         text.push(';');
@@ -190,6 +196,16 @@ mod tests {
         let text = "COMMIT; BEGIN; DELETE FROM t; COMMIT; BEGIN;";
         assert_eq!(prepare(text).unwrap(), format!("{text}COMMIT;"));
         assert!(prepare("BEGIN; DELETE FROM t; COMMIT; BEGIN;").is_err());
+    }
+
+    #[test]
+    fn the_beginning_of_an_export_is_refused() {
+        let head = [FIRST_LINE, SECOND_LINE].concat();
+        for end in 1..=head.len() {
+            assert!(prepare(&head[..end]).is_err(), "{end}");
+        }
+        assert!(prepare("").is_ok());
+        assert!(prepare(&format!("{FIRST_LINE}DELETE FROM t;")).is_ok());
     }
 
     /// A file that swallowed its record would be applied again and again.

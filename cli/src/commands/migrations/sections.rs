@@ -1,9 +1,26 @@
 //! Reads the comments by which other tools direct a migration, and keeps only the part that migrates up.
 
 use anyhow::{bail, ensure};
-use tidemark_protocol::sql::{TokenKind, first_token, tokens};
+use tidemark_protocol::sql::{TokenKind, comment_closer, first_token, tokens};
 
-/// What a comment that begins with `--` says.
+/// A heading of only these words announces SQL that undoes the migration. It may have those of `FILLERS` too.
+const UNDO: [&str; 6] = ["down", "downgrade", "reverse", "revert", "rollback", "undo"];
+const FILLERS: [&str; 8] = [
+    "migrate",
+    "migration",
+    "script",
+    "section",
+    "sql",
+    "the",
+    "this",
+    "to",
+];
+/// A line that begins with one of these words looks like SQL.
+const VERBS: [&str; 7] = [
+    "alter", "create", "delete", "drop", "insert", "replace", "update",
+];
+
+/// What a comment says. Tools read only those that begin with `--`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Mark {
     /// A tool's own mark, such as `+goose Up` or `migrate:up`.
@@ -22,7 +39,7 @@ enum Mark {
     Needs(&'static str),
 }
 
-/// A comment that begins with `--`, or the text between two of them.
+/// A comment, or the text between two of them.
 struct Piece<'t> {
     text: &'t str,
     is_comment: bool,
@@ -42,6 +59,10 @@ pub(super) fn up(text: &str) -> anyhow::Result<String> {
     for (index, piece) in pieces.iter().enumerate() {
         let rest = &pieces[index + 1..];
         let was_up = is_up;
+        ensure!(
+            !is_up || !piece.hides_sql(),
+            "the comment that begins on line {line} never ends, so the SQL in it would not run: close it with `*/`"
+        );
         match piece.mark {
             Some(Mark::Needs(feature)) => {
                 bail!("line {line} needs {feature}: rewrite the file as plain SQL")
@@ -56,11 +77,20 @@ pub(super) fn up(text: &str) -> anyhow::Result<String> {
             Some(Mark::Down) => is_up = false,
             Some(Mark::End) | None => {}
             Some(_) if has_marks => {}
-            Some(Mark::PlainUp) => (is_up, has_begun) = (true, true),
+            Some(Mark::PlainUp) => {
+                let is_down =
+                    |it: &Piece<'_>| matches!(it.mark, Some(Mark::PlainDown | Mark::DescribedDown));
+                let mut down = rest.iter().skip_while(|it| !is_down(it));
+                ensure!(
+                    has_begun || !has_sql || !down.any(|it| it.has_sql),
+                    "there is SQL before the Up section on line {line}: move it into a section, or reword the comments \
+                     if they begin no sections"
+                );
+                (is_up, has_begun) = (true, true);
+            }
             Some(Mark::PlainDown | Mark::DescribedDown) if has_begun && has_sql => is_up = false,
-            Some(Mark::DescribedDown) => {}
-            Some(Mark::Rollback) if !has_sql => {}
-            Some(Mark::PlainDown | Mark::Rollback) => ensure!(
+            Some(Mark::DescribedDown | Mark::Rollback) if !has_sql => {}
+            Some(Mark::PlainDown | Mark::DescribedDown | Mark::Rollback) => ensure!(
                 !is_up || !heads_sql(rest),
                 "the SQL below line {line} seems to undo the migration: mark the parts with `-- migrate:up` and \
                  `-- migrate:down`, or reword the comment"
@@ -106,8 +136,20 @@ pub(super) fn has_placeholder(text: &str) -> bool {
 
 /// Whether statements follow a heading, other than below SQL that is commented out.
 fn heads_sql(rest: &[Piece<'_>]) -> bool {
-    let decides = |piece: &&Piece<'_>| piece.has_sql || piece.text.contains(';');
+    let decides = |piece: &&Piece<'_>| piece.has_sql || has_statement(piece.text);
     rest.iter().find(decides).is_some_and(|piece| piece.has_sql)
+}
+
+/// Whether a comment has SQL that is commented out, and not only a sentence with a semicolon.
+fn has_statement(comment: &str) -> bool {
+    let mut lines = comment
+        .lines()
+        .map(|it| it.trim_matches(['-', '/', '*', ' ', '\t']));
+    comment.contains(';') && lines.any(looks_like_sql)
+}
+
+fn looks_like_sql(line: &str) -> bool {
+    line.trim_end().ends_with(';') || tokens(line).next().is_some_and(|it| it.is_any(&VERBS))
 }
 
 /// SQLite ends a comment only at LF, so a comment would swallow all lines that end in CR alone. Strings keep their CR.
@@ -141,6 +183,7 @@ fn token(text: &str) -> Option<(TokenKind, usize)> {
 fn pieces(text: &str) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
     let (mut start, mut at, mut has_sql, mut depth) = (0, 0, false, 0);
+    let mut is_in_list = false;
     let between = |text, has_sql| Piece {
         text,
         is_comment: false,
@@ -149,7 +192,7 @@ fn pieces(text: &str) -> Vec<Piece<'_>> {
     };
     while let Some((kind, bytes)) = token(&text[at..]) {
         let token = &text[at..at + bytes];
-        if token.starts_with("--") {
+        if token.starts_with("--") || token.starts_with("/*") {
             pieces.push(between(&text[start..at], std::mem::take(&mut has_sql)));
             let before = text[..at].trim_end_matches([' ', '\t', '\u{feff}']);
             let begins_line = before.is_empty() || before.ends_with('\n');
@@ -157,12 +200,15 @@ fn pieces(text: &str) -> Vec<Piece<'_>> {
                 text: token,
                 is_comment: true,
                 has_sql: false,
-                mark: Mark::of(token, begins_line && depth == 0),
+                mark: Mark::of(token, begins_line && depth == 0 && !is_in_list),
             });
             start = at + bytes;
         }
         depth += i32::from(token == "(") - i32::from(token == ")");
-        has_sql |= kind != TokenKind::Blank;
+        if kind != TokenKind::Blank {
+            has_sql = true;
+            is_in_list = token == "," || token.eq_ignore_ascii_case("values");
+        }
         at += bytes;
     }
     pieces.push(between(&text[start..], has_sql));
@@ -172,6 +218,13 @@ fn pieces(text: &str) -> Vec<Piece<'_>> {
 impl Piece<'_> {
     fn is_tools_mark(&self) -> bool {
         matches!(self.mark, Some(Mark::Up | Mark::Down))
+    }
+
+    /// Whether it is a comment that never ends, and seems to have statements in it.
+    fn hides_sql(&self) -> bool {
+        self.is_comment
+            && comment_closer(self.text) == Some("*/")
+            && self.text.lines().any(looks_like_sql)
     }
 }
 
@@ -186,7 +239,10 @@ impl Mark {
         let is_tools = ["+goose", "+migrate", "migrate:up", "migrate:down"].contains(&first)
             || (words.len() == 2
                 && (first == "migrate:" || (first.starts_with('+') && first != "+")));
+        let undoes = may_be_heading && announces_undoing(text) && !has_statement(comment);
+        let rollback = undoes.then_some(Self::Rollback);
         Some(match words[..] {
+            _ if comment.starts_with("/*") => return rollback,
             ["statement", "breakpoint"] | ["goose" | "migrate", "statementend"] => Self::End,
             ["goose", "envsub", "on"] => Self::Needs("goose's substitution of variables"),
             ["liquibase", "formatted", "sql", ..] => Self::Needs("Liquibase's changesets"),
@@ -198,7 +254,7 @@ impl Mark {
             ["up" | "ups"] if has_sign => Self::Up,
             ["down" | "downs" | "undo"] if has_sign => Self::Down,
             ["create", "above", "drop", "below"] => Self::Down,
-            _ if !may_be_heading || text.contains(';') => return None,
+            _ if !may_be_heading || text.contains(';') => return rollback,
             ["up"] | ["up", "migration"] | ["migrate" | "migration" | "goose", "up"] => {
                 Self::PlainUp
             }
@@ -207,10 +263,20 @@ impl Mark {
             }
             ["up", ..] if is_described(text, "up") => Self::PlainUp,
             ["down", ..] if is_described(text, "down") => Self::DescribedDown,
-            ["rollback" | "undo" | "revert"] | ["rollback", "migration" | "sql"] => Self::Rollback,
-            _ => return None,
+            _ => return rollback,
         })
     }
+}
+
+/// Whether a comment is a heading such as `To roll back:` or `Undo (by hand)`, and not a sentence with such a word.
+fn announces_undoing(text: &str) -> bool {
+    let text = text.replace("roll back", "rollback").replace(" - ", ":");
+    let heading = text.split([':', '(']).next().unwrap_or_default();
+    let words = heading.split(|it: char| !it.is_alphanumeric());
+    let mut words = words
+        .filter(|it| !it.is_empty() && !FILLERS.contains(it))
+        .peekable();
+    words.peek().is_some() && words.all(|it| UNDO.contains(&it))
 }
 
 /// Whether a comment is a heading such as `Down: drop it`, and not a sentence that begins with that word.
@@ -259,7 +325,14 @@ mod tests {
     fn ordinary_comments_and_strings_are_no_marks() {
         for between in [
             "-- down the line we need it",
-            "-- Down: drop it",
+            "-- download counts",
+            "-- down votes are negative",
+            "-- Rollback plan: restore the backup",
+            "-- Revert the prices",
+            "-- Rollback: DROP TABLE a;",
+            "-- Up: raise the prices",
+            "-- To roll back:\n/* DROP TABLE a; */",
+            "/* Down\nDROP TABLE a; */",
             "-- migrate: down votes too",
             "-- + vote down",
             "-- Rollback:\n--   DROP TABLE a;",
@@ -268,8 +341,18 @@ mod tests {
             assert_eq!(statements(&format!("A;\n{between}\nB;")), "A;B;");
         }
         assert_eq!(statements("-- +goose Up\nA;\n-- Down\nB;"), "A;B;");
+        for text in [
+            "-- Down: drop it\nA;\nB;",
+            "A;\nB;\n-- To roll back:\n-- DROP TABLE a",
+            "A;\n-- Up\nB;\n-- Down\n",
+            "A;\nB;\n/* A note; it has no end.",
+            "-- Up\nA;\nB;\n-- Down\n/* note\nC;",
+        ] {
+            assert_eq!(statements(text), "A;B;", "{text}");
+        }
         assert_eq!(statements("A, -- down\nB;"), "A,B;");
         assert_eq!(statements("(\n-- up\nA,\n-- down\nB);"), "(A,B);");
+        assert_eq!(statements("VALUES\n-- up\nA,\n-- down\nB;"), "VALUESA,B;");
         let string = "'a\r\n-- +goose Down\rb';";
         assert_eq!(statements(string), string);
     }
@@ -286,6 +369,14 @@ mod tests {
         for second in [
             "-- Down",
             "-- Rollback",
+            "/* Down */",
+            "-- DOWN MIGRATION (rollback)",
+            "-- Down: drop it again",
+            "-- To roll back:",
+            "-- downgrade",
+            "-- Undo: by hand; it loses rows\n/* Be careful; ask first. */",
+            "-- up\nC;\n-- down",
+            "/* note",
             "-- +goose Up",
             "-- +goose ENVSUB ON",
             "--liquibase formatted sql",

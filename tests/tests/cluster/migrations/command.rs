@@ -168,6 +168,7 @@ async fn no_migration_loses_repeats_or_skips_anything_in_silence() {
     only_the_way_up_runs_and_other_files_are_named(&project).await;
     a_drop_that_costs_rows_needs_consent(&project).await;
     what_another_tool_has_applied_does_not_run_again(&project).await;
+    other_tools_versions_and_baselines_count(&project).await;
     a_repeatable_migration_runs_after_each_change(&project).await;
     a_temporary_table_does_not_take_the_record(&project).await;
     the_environment_comes_from_env_files(&project).await;
@@ -246,6 +247,30 @@ async fn what_another_tool_has_applied_does_not_run_again(project: &Project<'_>)
         .query("shop", "DROP TABLE goose_db_version")
         .ok()
         .await;
+}
+
+async fn other_tools_versions_and_baselines_count(project: &Project<'_>) {
+    for name in ["V1__a.sql", "V2__b.sql", "V4__c.sql"] {
+        project.write(&format!("theirs/{name}"), "-- Empty.");
+    }
+    let apply = "migrations apply --dir theirs --table of_theirs";
+    let api = project.node.api();
+    let flyway = "1 AS installed_rank, '3' AS version, 'BASELINE' AS type, '<< Flyway Baseline >>' AS script";
+    for (table, row) in [
+        ("flyway_schema_history", flyway),
+        ("atlas_schema_revisions", "'2' AS version"),
+    ] {
+        let create = format!("CREATE TABLE {table} AS SELECT {row}");
+        api.query("shop", &create).ok().await;
+        let text = project.fails(apply).await;
+        assert!(
+            text.contains(table) && text.contains("--to V2__b.sql"),
+            "{text}"
+        );
+        api.query("shop", &format!("DROP TABLE {table}")).ok().await;
+    }
+    let text = project.ok(apply).await;
+    assert!(text.contains("V4__c.sql is empty"), "{text}");
 }
 
 async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
