@@ -3,6 +3,7 @@
 mod portable;
 pub(crate) mod random;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -292,6 +293,38 @@ fn an_export_keeps_the_refusal_of_double_quoted_strings() {
     node.commit("CREATE TABLE t(a CHECK (a <> \"old\")); PRAGMA double_quoted_strings = OFF");
     import(&mut again, &export(&node));
     assert_eq!(again.read("PRAGMA double_quoted_strings").1.integer(), 0);
+}
+
+#[test]
+fn what_constraints_need_comes_before_or_with_the_rows() {
+    let mut node = Node::new();
+    node.commit(
+        "CREATE TABLE u(id INTEGER PRIMARY KEY, mail, a, b, boss REFERENCES U(MAIL));
+         CREATE TABLE p(a, b, id REFERENCES u(id), FOREIGN KEY(a, b) REFERENCES u(a, b));
+         CREATE TABLE c(a CHECK(rowid > 5));
+         CREATE TABLE d(oid CHECK(oid > 5));
+         CREATE UNIQUE INDEX late ON u(id, a);
+         CREATE UNIQUE INDEX one ON u(mail);
+         CREATE UNIQUE INDEX two ON u(b, a);
+         INSERT INTO u VALUES(1, 'm', 2, 3, 'm');
+         INSERT INTO p VALUES(2, 3, 1);
+         INSERT INTO c(rowid, a) VALUES(9, 1);
+         INSERT INTO d VALUES(6);",
+    );
+    for table in [None, Some("u"), Some("c")] {
+        let options = DumpOptions {
+            tables: Vec::from_iter(table.map(str::to_owned)),
+            ..DumpOptions::default()
+        };
+        let (_, text) = export_with(&node.database, &options);
+        let mut copy = Node::new();
+        import(&mut copy, &text);
+        let again = export(&copy);
+        assert_eq!(BTreeSet::from_iter(again.lines()), text.lines().collect());
+        Node::new().commit(&text);
+    }
+    let unchanged = "INSERT INTO \"d\" (\"oid\") VALUES(6);\nCREATE UNIQUE INDEX late";
+    assert!(export(&node).contains(unchanged));
 }
 
 #[test]

@@ -9,6 +9,7 @@
 //! PRAGMA defer_foreign_keys=TRUE;
 //! /* Tidemark export. … */ PRAGMA …;            an import then demands the last line
 //! CREATE TABLE …;                               all, in the order in which they were made
+//! CREATE UNIQUE INDEX …;                        those that foreign keys need
 //! INSERT INTO "t" ("a","b") VALUES(1,'x');
 //! INSERT INTO "sqlite_sequence" …               the counters of AUTOINCREMENT, if there are any: none is lowered
 //! CREATE INDEX …; CREATE VIEW …; CREATE TRIGGER …
@@ -20,8 +21,8 @@
 //! In D1's exports the rows follow their own table, so the text cannot be imported if they refer to a later table. Search
 //! indexes are exported with their content (`search_indexes.rs`); D1 refuses them.
 //!
-//! Hidden rowids are kept if there are search indexes, which refer to them. Otherwise they are dropped, as in the dumps of
-//! SQLite's shell.
+//! Hidden rowids are kept if there are search indexes, which refer to them, or if a CHECK reads them. Otherwise they are
+//! dropped, as in the dumps of SQLite's shell.
 
 use bytes::Bytes;
 use tidemark_protocol::dump::{DumpOutput, write_value_for};

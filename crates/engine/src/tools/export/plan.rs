@@ -92,6 +92,13 @@ impl Plan {
                 let _ = writeln!(text, "{}{}", creation(&object.sql), ending(&object.sql));
             }
         }
+        let is_early = |index: &Object| index.is_parent_key && part.has_schema() && part.has_data();
+        for index in schema.objects.iter().filter(|index| is_early(index)) {
+            let is_its = |table: &&Object| table.name.eq_ignore_ascii_case(&index.table);
+            if exported.iter().any(is_its) {
+                let _ = writeln!(text, "{}{}", index.sql, ending(&index.sql));
+            }
+        }
 
         let mut tables = Vec::new();
         let mut rebuilds = String::new();
@@ -130,7 +137,7 @@ impl Plan {
             // A view may have triggers.
             for kind in ["index", "view", "trigger"] {
                 let objects = schema.objects.iter().filter(|object| object.kind == kind);
-                for object in objects.filter(is_exported) {
+                for object in objects.filter(is_exported).filter(|it| !is_early(it)) {
                     let _ = writeln!(text, "{}{}", object.sql, ending(&object.sql));
                 }
             }
@@ -220,9 +227,9 @@ impl Part<'_> {
     fn rows(&self, table: &Object, rebuilds: &mut String) -> Option<Table> {
         let columns: Vec<&str> = table.columns.iter().map(String::as_str).collect();
         if table.storage != Storage::Virtual {
-            let rowid = table
-                .rowid
-                .filter(|_| self.keeps_rowids || has_random_rowids(&table.sql));
+            let rowid = table.rowid.filter(|_| {
+                self.keeps_rowids || has_random_rowids(&table.sql) || table.checks_rowid()
+            });
             let mut rows = Table::new(&table.name, rowid, &columns, Insert::New);
             // In the order of the rows themselves, not of an index that happens to have all columns.
             rows.select.push_str(" NOT INDEXED");

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
+use tidemark_protocol::sql::{tokens, unquoted};
 use tidemark_protocol::value::{Statement, Value, ValueRef};
 
 use super::plan::Plan;
@@ -19,6 +20,12 @@ const READ_KINDS: &str = "SELECT l.name, l.type, CASE WHEN l.type = 'table' AND 
     NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(l.name) WHERE pk > 0) OR \
     EXISTS (SELECT 1 FROM pragma_index_list(l.name) WHERE origin = 'pk') END \
     FROM pragma_table_list l WHERE l.schema = 'main'";
+/// The unique indexes of which a foreign key names every column.
+const READ_PARENT_KEYS: &str = "SELECT DISTINCT l.name \
+    FROM sqlite_schema s, pragma_foreign_key_list(s.name) k, pragma_index_list(k.\"table\") l \
+    WHERE s.type = 'table' AND l.\"unique\" AND NOT l.partial AND NOT EXISTS \
+    (SELECT 1 FROM pragma_index_info(l.name) i WHERE NOT EXISTS \
+    (SELECT 1 FROM pragma_foreign_key_list(s.name) o WHERE o.id = k.id AND o.\"to\" = i.name COLLATE NOCASE))";
 const READ_USER_VERSION: &str = "PRAGMA user_version";
 const READ_APPLICATION_ID: &str = "PRAGMA application_id";
 const READ_DOUBLE_QUOTES: &str = "PRAGMA double_quoted_strings";
@@ -31,7 +38,7 @@ const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 pub(super) struct SchemaReader {
     statement: usize,
     row: Vec<Value>,
-    rows: [Vec<Vec<Value>>; 6],
+    rows: [Vec<Vec<Value>>; 7],
 }
 
 /// The lines of `sqlite_schema` that have a text, in their order.
@@ -54,6 +61,8 @@ pub(super) struct Object {
     /// Of a table: the name of its rowid, if it has one that no column shows and that can be named.
     pub(super) rowid: Option<&'static str>,
     pub(super) storage: Storage,
+    /// Of an index: a foreign key needs it, so that SQLite takes no row of either table without it.
+    pub(super) is_parent_key: bool,
 }
 
 /// Who keeps the rows of a table.
@@ -68,11 +77,12 @@ pub(super) enum Storage {
 }
 
 impl SchemaReader {
-    pub(super) fn statements() -> [Statement; 6] {
+    pub(super) fn statements() -> [Statement; 7] {
         let texts = [
             READ_OBJECTS,
             READ_COLUMNS,
             READ_KINDS,
+            READ_PARENT_KEYS,
             READ_USER_VERSION,
             READ_APPLICATION_ID,
             READ_DOUBLE_QUOTES,
@@ -94,6 +104,7 @@ impl From<SchemaReader> for Schema {
             objects,
             columns,
             kinds,
+            parent_keys,
             user_version,
             application_id,
             double_quotes,
@@ -151,6 +162,7 @@ impl From<SchemaReader> for Schema {
                     .filter_map(|(name, is_settable)| is_settable.then_some(name))
                     .collect(),
                 storage,
+                is_parent_key: kind == "index" && parent_keys.contains(&vec![Value::from(&*name)]),
                 kind,
                 name,
                 table,
@@ -197,6 +209,15 @@ impl Schema {
 }
 
 impl Object {
+    /// Whether a CHECK of this table may read its hidden rowid.
+    pub(super) fn checks_rowid(&self) -> bool {
+        let mut checks = tokens(&self.sql).skip_while(|token| !token.is("CHECK"));
+        checks.any(|token| {
+            let is_named = |name: &str| name.eq_ignore_ascii_case(&unquoted(token.text));
+            ROWID_NAMES.into_iter().any(is_named) && !self.columns.iter().any(|it| is_named(it))
+        })
+    }
+
     /// Whether this shadow table is one of the virtual table of that name: up to its last underscore it has the same.
     pub(super) fn keeps_content_of(&self, table: &str) -> bool {
         let of = self.name.rsplit_once('_').map_or("", |(of, _)| of);
