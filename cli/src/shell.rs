@@ -27,10 +27,12 @@ mod statement_kind;
 mod statement_queue;
 mod whole_exports;
 
+use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Write};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use tidemark_convert::{has_lone_cr, with_line_feeds};
 use tidemark_protocol::dump::{EndCheck, cut_off_warning};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -185,6 +187,7 @@ async fn run_script(interpreter: &mut Interpreter, commands: &[String]) -> anyho
         return read_pipe(interpreter, Box::new(pipe), &mut out).await;
     }
     for command in commands {
+        let command = &*with_line_feeds(command);
         EndCheck::text(command)?;
         if interpreter.submit(command, &mut out).await? == Flow::Quit {
             break;
@@ -230,8 +233,18 @@ async fn read_pipe(
                 interpreter.run_queued(out).await?;
                 bail!("standard input is not UTF-8: .import reads other encodings");
             };
-            if take_line(interpreter, &mut text, line, out).await? == Flow::Quit {
-                return interpreter.end(out).await;
+            let mut lines = Cow::Borrowed(line);
+            if has_lone_cr(line) {
+                // `WholeExports` has taken these lines for one.
+                EndCheck::text(line.trim_end())?;
+                // The text before them may have begun a string.
+                let all = format!("{text}{line}");
+                lines = with_line_feeds(&all)[text.len()..].to_owned().into();
+            }
+            for line in lines.split_inclusive('\n') {
+                if take_line(interpreter, &mut text, line, out).await? == Flow::Quit {
+                    return interpreter.end(out).await;
+                }
             }
         }
         arrived.drain(..whole);

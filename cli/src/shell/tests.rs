@@ -173,6 +173,29 @@ async fn comments_in_a_pipe_may_precede_commands_and_the_end() {
 }
 
 #[tokio::test]
+async fn a_cr_ends_a_line_except_in_a_string() {
+    let sql = "-- note\rSELECT 'a\n--\rb',\r'\r';\r";
+    let sent = r#"{"sql":"-- note\nSELECT 'a\n--\rb',\n'\r';"}"#;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, sql).unwrap();
+    let shop = database("shop");
+    for input in [sql, &format!(".read {}\r", file.path().display())] {
+        let server = MockServer::start(&[(200, &shop), (200, ONE_ROW)]).await;
+        let mut interpreter = server.interpreter(Form::Tables);
+        let pipe = io::Cursor::new(format!(".open shop\r{input}"));
+        let ended = read_pipe(&mut interpreter, Box::new(pipe), &mut Vec::new()).await;
+        ended.unwrap();
+        assert_eq!(server.bodies(), ["", sent]);
+    }
+
+    use tidemark_protocol::dump::{FIRST_LINE, SECOND_LINE};
+    let mut interpreter = MockServer::start(&[]).await.interpreter(Form::Tables);
+    let pipe = io::Cursor::new([FIRST_LINE, SECOND_LINE].concat().replace('\n', "\r"));
+    let ended = read_pipe(&mut interpreter, Box::new(pipe), &mut Vec::new()).await;
+    assert!(ended.unwrap_err().to_string().contains("cut off"));
+}
+
+#[tokio::test]
 async fn pipe_ends_at_the_first_error() {
     let shop = database("shop");
     let server = MockServer::start(&[(200, &shop), (400, REFUSED), (200, ONE_ROW)]).await;

@@ -5,6 +5,7 @@ use std::io::{BufWriter, Write};
 use anyhow::Context as _;
 use md5::{Digest as _, Md5};
 use tempfile::NamedTempFile;
+use tidemark_engine::SqlFile;
 use tidemark_protocol::convert::{Converted, Origin};
 use tidemark_protocol::{ValueRef, dump};
 
@@ -31,6 +32,23 @@ impl ScriptFile {
         let mut script = Script::new()?;
         script.write(sql.as_bytes())?;
         script.finish()
+    }
+
+    /// Returns this script with its foreign keys checked only at the end, if it is an export with a unique index. Those of D1
+    /// and of earlier releases create it after the rows, even if a foreign key needs it.
+    pub fn with_keys_checked_last(&self) -> anyhow::Result<Option<Self>> {
+        let sql = SqlFile::open(self.file.reopen()?)?;
+        let text = sql.text();
+        if !text.starts_with(dump::FIRST_LINE.trim_end())
+            || !text.contains("\nCREATE UNIQUE INDEX ")
+        {
+            return Ok(None);
+        }
+        let mut script = Script::new()?;
+        // All lines keep their numbers.
+        script.write(b"PRAGMA foreign_keys=OFF;")?;
+        script.write(text.as_bytes())?;
+        script.finish().map(Some)
     }
 }
 

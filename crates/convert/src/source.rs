@@ -223,7 +223,9 @@ fn from_text(args: &Source, bytes: &[u8], known: Option<&Table>) -> anyhow::Resu
         // A node refuses a script without a statement.
         defer_foreign_keys(&mut script)?;
     }
-    script.note(format!("{} for the table {name}", counted(rows, "row")));
+    // The table's constraints and triggers may store fewer.
+    let rows = counted(rows, "row");
+    script.note(format!("the file has {rows} for the table {name}"));
     script.finish()
 }
 

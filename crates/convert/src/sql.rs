@@ -1,7 +1,9 @@
 //! Passes a file of SQL on. It looks for signs that it was cut off, and changes only line ends that SQLite would overlook.
 
+use std::borrow::Cow;
+
 use tidemark_protocol::dump::{EndCheck, cut_off_warning};
-use tidemark_protocol::sql::{TokenKind, first_token};
+use tidemark_protocol::sql::first_token;
 
 use super::script::Script;
 
@@ -16,6 +18,7 @@ const OTHER_DUMPS: [&str; 4] = [
 
 pub(super) fn write(script: &mut Script, text: &str) -> anyhow::Result<()> {
     EndCheck::text(text)?;
+    let text = &*with_line_feeds(text);
     if let Some(warning) = cut_off_warning(text) {
         script.note(warning.to_owned());
     }
@@ -30,28 +33,33 @@ pub(super) fn write(script: &mut Script, text: &str) -> anyhow::Result<()> {
             "this is a {dump}, and SQLite reads its SQL differently or not at all: export the tables as CSV instead"
         ));
     }
-    let mut rest = text.as_bytes();
-    if text
-        .split('\r')
-        .skip(1)
-        .all(|after| after.starts_with('\n'))
-    {
-        return script.write(rest);
+    script.write(text.as_bytes())
+}
+
+/// Replaces each CR that ends a line by itself with LF. SQLite ends a comment only at LF, so a comment would swallow all such
+/// lines. Strings keep their CR, and the text keeps its length.
+pub fn with_line_feeds(text: &str) -> Cow<'_, str> {
+    if !has_lone_cr(text) {
+        return Cow::Borrowed(text);
     }
-    // SQLite ends a comment only at LF, so a comment would swallow all lines that end in CR alone.
+    let (mut changed, mut rest) = (String::with_capacity(text.len()), text);
     loop {
-        if rest.starts_with(b"--") {
-            let end = rest.iter().position(|byte| b"\r\n".contains(byte));
-            let (comment, after) = rest.split_at(end.unwrap_or(rest.len()));
-            script.write(comment)?;
-            rest = after;
-        }
-        let Some((kind, bytes)) = first_token(rest) else {
-            return Ok(());
+        let bytes = if rest.starts_with("--") {
+            rest.find(['\r', '\n']).unwrap_or(rest.len())
+        } else if let Some((_, bytes)) = first_token(rest.as_bytes()) {
+            bytes
+        } else {
+            return Cow::Owned(changed);
         };
         let (token, after) = rest.split_at(bytes);
-        let is_line_end = kind == TokenKind::Blank && token == b"\r" && !after.starts_with(b"\n");
-        script.write(if is_line_end { b"\n" } else { token })?;
+        let is_line_end = token == "\r" && !after.starts_with('\n');
+        changed += if is_line_end { "\n" } else { token };
         rest = after;
     }
+}
+
+/// Whether the text has a CR that no LF follows.
+pub fn has_lone_cr(text: &str) -> bool {
+    let mut after_each = text.split('\r').skip(1);
+    after_each.any(|after| !after.starts_with('\n'))
 }

@@ -134,3 +134,25 @@ async fn ten_files_come_out_equal_by_program_shell_and_console() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_with_a_parent_key_after_its_rows_is_imported_and_checked() {
+    let cluster = Cluster::start(crate::PROGRAM, &[Place::near("WEUR")]).await;
+    let folder = tempfile::tempdir().expect("make a directory");
+    let (node, folder) = (&cluster.replicas[0], folder.path());
+    let write = |author: &str| {
+        let sql = format!(
+            "PRAGMA defer_foreign_keys=TRUE;\nCREATE TABLE u(email);\nCREATE TABLE p(author REFERENCES u(email));\n\
+             INSERT INTO u VALUES('a');\nINSERT INTO p VALUES('{author}');\nCREATE UNIQUE INDEX k ON u(email);\n"
+        );
+        fs::write(folder.join("old.sql"), sql).expect("write");
+    };
+    let words = ["import", "old.sql", "--database", "old", "--create"];
+    write("nobody");
+    let output = node.command(folder, &words).await;
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success(), "{said}");
+    assert!(said.contains("refers to no row of \"u\""), "{said}");
+    write("a");
+    works(node, folder, &words).await;
+}

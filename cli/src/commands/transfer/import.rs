@@ -94,7 +94,17 @@ async fn import_as(
         note!("{note}");
     }
     let request = endpoint.client.new_request_id();
-    let done = endpoint.remote.import(source, &script, request).await;
+    let mut done = endpoint.remote.import(source, &script, request).await;
+    let refused = done.as_ref().err().and_then(|error| error.downcast_ref());
+    if matches!(refused, Some(Refused(text)) if text.contains("foreign key mismatch"))
+        && let Some(again) = script.with_keys_checked_last()?
+    {
+        note!(
+            "a foreign key lacks its unique index: trying again, with the keys checked at the end"
+        );
+        let request = endpoint.client.new_request_id();
+        done = endpoint.remote.import(source, &again, request).await;
+    }
     let bookmark = done.map_err(|error| match error.downcast::<Refused>() {
         Ok(Refused(text)) => Refused(script.converted.locate(source, &text)).into(),
         Err(unsettled) => unsettled,

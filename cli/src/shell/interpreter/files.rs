@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use clap::error::ErrorKind;
 use tidemark_client::SessionStart;
-use tidemark_convert::Source;
+use tidemark_convert::{Source, with_line_feeds};
 use tidemark_protocol::dump::{EndCheck, cut_off_warning};
 
 use super::{Form, Interpreter};
@@ -46,6 +46,7 @@ impl Interpreter {
         out: &mut (dyn Write + Send),
     ) -> anyhow::Result<()> {
         let sql = text_of(path)?;
+        let sql = with_line_feeds(&sql);
         EndCheck::text(&sql).with_context(|| format!("read '{}'", path.display()))?;
         if let Some(warning) = cut_off_warning(&sql) {
             note!("{warning}");

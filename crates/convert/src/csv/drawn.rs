@@ -88,11 +88,16 @@ fn continued_row(text: &str, is_table: bool) -> Option<usize> {
         let cells = line.trim_matches('|').split('|');
         cells.map(|cell| !cell.trim().is_empty()).collect()
     };
+    let has_id = |line: &str| {
+        let first = line.split('|').nth(1);
+        first.is_some_and(|cell| cell.trim().parse::<i64>().is_ok())
+    };
     let rows = lines.filter(|(_, line)| line.starts_with('|'));
-    let mut rows = rows.map(|(number, line)| (number, has_values(line)));
-    let (_, mut above) = rows.next()?;
+    let mut rows = rows.map(|(number, line)| (number, has_values(line), has_id(line)));
+    let (_, mut above, mut all_have_ids) = rows.next()?;
     let mut found = None;
-    for (number, row) in rows {
+    for (number, row, has_id) in rows {
+        all_have_ids &= has_id;
         let is_part = row.iter().zip(&above).all(|(has, above)| *above || !has);
         // A table has no rules between its rows only if none has several lines, or if there is just one.
         if is_table && !is_part {
@@ -105,7 +110,8 @@ fn continued_row(text: &str, is_table: bool) -> Option<usize> {
         }
         above = row;
     }
-    found
+    // A first column of integers has no line breaks, so each of them begins a row.
+    found.filter(|_| !all_have_ids)
 }
 
 /// Whether all cells are literals of SQL, and some are between apostrophes.

@@ -551,6 +551,7 @@ fn tables_that_sqlite3_draws_are_read_or_refused_by_name() {
         ),
         (table("| 1 | a   |\n|   | b   |\n"), "table"),
         (markdown("| 1 | a|b |\n"), "markdown"),
+        (markdown("| a | 1   |\n| b |     |\n"), "markdown"),
         (markdown("| 1 | a   |\n|   | b   |\n"), "markdown"),
     ] {
         refuses("t.txt", "", text, &format!("`.mode {mode}`"));
@@ -558,6 +559,10 @@ fn tables_that_sqlite3_draws_are_read_or_refused_by_name() {
     let rows = "| 1 | \"a\" |\n| 2 | b,c |\n";
     for text in [table(rows), markdown(rows)] {
         reads("t.txt", "", text, r#"n:1,v:'"a"' n:2,v:'b,c'"#, "");
+    }
+    let rows = "| 1 | a   |\n| 2 |     |\n";
+    for text in [table(rows), markdown(rows)] {
+        reads("t.txt", "", text, "n:1,v:'a' n:2,v:null", "");
     }
     reads("t.csv --delimiter comma", "", "v\n--\n", "v:'--'", "");
     reads("t.csv --delimiter comma", "", "'v'\n1\n", "'v':1", "");
@@ -629,4 +634,11 @@ fn a_file_that_may_be_cut_off_gets_a_warning() {
     let sql = "CREATE TABLE t(a); INSERT INTO t VALUES(1),(2);\nDELETE FROM t WHERE a = 1";
     reads("t.sql", "", sql, "a:2", "no semicolon");
     reads("t.csv", "", "a,b\n1,2", "a:1,b:2", "no line end");
+}
+
+#[test]
+fn the_count_of_rows_is_said_of_the_file() {
+    let columns = "a INT UNIQUE ON CONFLICT IGNORE, b";
+    let note = "the file has 2 rows";
+    reads("t.csv", columns, "a,b\n1,x\n1,y\n", "a:1,b:'x'", note);
 }
