@@ -10,6 +10,7 @@ mod generations;
 mod home;
 mod join;
 mod metrics;
+mod moved_requests;
 pub mod moves_table;
 mod names;
 mod operations;
@@ -28,11 +29,12 @@ pub use claims::{Claimed, name_exists};
 pub use cluster::{Cluster, ClusterConfig, OwnCell};
 pub use drain::{Drain, DrainProgress};
 pub use generations::GenerationRange;
+pub use moved_requests::MovedRequests;
 pub use names::Names;
 pub use operations::{CellSummary, OPERATIONS_PATH, Operation, Operations, OwnDatabases};
 pub use rehearsal::REHEARSAL;
 pub use rejoin::not_rejoined;
-pub use replaced::ReplacementCheck;
+pub use replaced::{ReplacementCheck, note_seen};
 pub use settings::set_revoked;
 pub use statements::{
     SET_SETTING, integer, is_unmet, remove_setting, require, require_owned, set_setting, statement,

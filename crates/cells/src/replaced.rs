@@ -14,7 +14,7 @@ mod rounds;
 
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
-use tidemark_protocol::{Epoch, Failure, LocalId, Statement, Term};
+use tidemark_protocol::{Epoch, Failure, LocalId, Position, Statement, Term};
 
 pub use self::check::ReplacementCheck;
 pub(crate) use self::rounds::Answers;
@@ -30,8 +30,24 @@ pub(crate) const REPORTED: &str = "reported/";
 pub(crate) const FENCED: &str = "fenced/";
 /// The prefix of the setting that says how this cell found that its disks are old. The rest is the epoch in which it did.
 const OUTDATED: &str = "outdated/";
+/// The prefix of the settings that have a state of another cell's catalogue, from the end of the last move to it.
+const SEEN: &str = "seen/";
+
+/// Returns the statement that records a state of another cell's catalogue. A disk of that cell which lacks it is old.
+pub fn note_seen(cell: CellId, catalogue: Position) -> Statement {
+    set_setting(SEEN, cell, serde_json::json!(catalogue))
+}
 
 impl Cluster {
+    /// Returns the newest state of another cell's catalogue that this process has heard of, or that is on record.
+    async fn newest_seen(&self, cell: CellId) -> Result<Option<Position>, Failure> {
+        let sql = "SELECT value FROM settings WHERE key = ?";
+        let recorded = statement(sql, [text(format!("{SEEN}{cell}"))]);
+        let mut all: Vec<Position> = read_json(&*self.voter, LocalId::CATALOGUE, recorded).await?;
+        all.extend(self.seen.lock().get(&cell));
+        Ok(all.into_iter().max_by_key(|it| (it.epoch, it.seq)))
+    }
+
     /// Fails if this voter knows that its cell must not serve.
     pub fn check_in_cluster(&self) -> Result<(), Failure> {
         self.check.failure().map_or(Ok(()), Err)

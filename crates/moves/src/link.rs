@@ -152,7 +152,10 @@ impl Leader {
             Ask::Pages { base, wish } => {
                 return self.on_pages(attempt, base, hashes, wish, output).await;
             }
-            Ask::Done { position } => self.on_done(attempt, position).await?,
+            Ask::Done {
+                position,
+                catalogue,
+            } => self.on_done(attempt, position, catalogue).await?,
         };
         output.answer(&answer).await
     }

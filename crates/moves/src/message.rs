@@ -33,7 +33,12 @@ pub(crate) enum Ask {
     /// The copy is committed at `base`.
     Pages { base: Position, wish: Wish },
     /// The target serves the database, from this state on.
-    Done { position: Position },
+    Done {
+        position: Position,
+        /// The state of the target's catalogue. 0.2.0 does not send it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        catalogue: Option<Position>,
+    },
 }
 
 /// What the target wants of an attempt that is not decided.

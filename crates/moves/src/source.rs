@@ -310,6 +310,7 @@ impl Leader {
         &self,
         attempt: LocalId,
         opened: Position,
+        catalogue: Option<Position>,
     ) -> Result<Answer, Failure> {
         let row = self.row(attempt).await?;
         if let Some(row) = row.filter(|row| row.state == RowState::Given)
@@ -317,6 +318,7 @@ impl Leader {
         {
             let mut statements = self.copies.record_removal(row.source).await?;
             statements.extend(statements::delete_given(&row, opened));
+            statements.extend(catalogue.map(|at| tidemark_cells::note_seen(row.cell, at)));
             fail_point!("moves::before_delete");
             self.write(statements).await?;
             fail_point!("moves::after_delete");

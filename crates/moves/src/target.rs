@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use fail::fail_point;
+use tidemark_cells::MovedRequests;
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
+use tidemark_engine::genesis_position;
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellState;
 use tidemark_protocol::{
-    CatalogueEntry, CellId, Failure, FailureKind, LocalId, Position, RequestId, Transaction,
+    CatalogueEntry, CellId, Failure, FailureKind, LocalId, Position, RequestId, Statement,
+    Transaction,
 };
 use tokio::sync::SemaphorePermit;
 use tokio::time::sleep;
@@ -95,14 +98,16 @@ impl Leader {
         }
     }
 
-    /// Step 6.
+    /// Step 6. `requests` are the statements that record the ids of the last writes.
     async fn open(
         &self,
         row: &MoveRow,
         at: Position,
         belongings: &Belongings,
+        requests: Vec<Statement>,
     ) -> Result<(), Failure> {
         let mut statements = statements::open(row, at, belongings, self.now_ms());
+        statements.extend(requests);
         if let Some(range) = belongings.generations {
             statements.extend(range.record(&row.name, self.catalogue_position()?));
         }
@@ -122,7 +127,16 @@ impl Leader {
     pub(crate) async fn say_done(&self, row: &MoveRow) -> Result<(), Failure> {
         let has_source = self.state_of(row.cell) != Some(CellState::Removed);
         if let Some(position) = row.position.filter(|_| has_source) {
-            let answer = self.ask_briefly(row, Ask::Done { position }).await?;
+            let catalogue = Some(self.catalogue_position()?);
+            let answer = self
+                .ask_briefly(
+                    row,
+                    Ask::Done {
+                        position,
+                        catalogue,
+                    },
+                )
+                .await?;
             if answer != Answer::Deleted {
                 return Err(answer.into_failure());
             }
@@ -149,6 +163,8 @@ pub(crate) struct Arrival<'a> {
     wish: Wish,
     last_round_bytes: usize,
     finishes: u32,
+    /// The catalogue has the ids of the writes up to this state.
+    recorded: Position,
 }
 
 impl<'a> Arrival<'a> {
@@ -160,6 +176,7 @@ impl<'a> Arrival<'a> {
             wish: Wish::More,
             last_round_bytes: usize::MAX,
             finishes: 0,
+            recorded: genesis_position(),
         }
     }
 
@@ -228,10 +245,21 @@ impl<'a> Arrival<'a> {
         leader.note(attempt, |progress| progress.stage = stage);
         let (at, bytes) = self.commit_pages(attempt, frames).await?;
         leader.note(attempt, |progress| progress.problem = None);
-        match given {
-            Some(belongings) => leader.open(row, at, &belongings).await?,
-            None => self.choose_wish(bytes),
+        let requests = MovedRequests {
+            target: attempt,
+            position: at,
+            at_ms: leader.now_ms(),
+            requests: (leader.copies.requests(attempt).await?).ids_between(self.recorded, at),
+        };
+        if let Some(belongings) = given {
+            return leader.open(row, at, &belongings, requests.record()).await;
         }
+        self.choose_wish(bytes);
+        // This leaves only the last round's ids for the commit for which writers wait.
+        if !requests.requests.is_empty() {
+            leader.write(requests.record()).await?;
+        }
+        self.recorded = at;
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use tidemark_cells::moves_table::{MoveRow, RowState};
-use tidemark_cells::statement;
+use tidemark_cells::{MovedRequests, statement};
 use tidemark_engine::{Control, Database, Options, Prepared};
 use tidemark_host::timestamp;
 use tidemark_protocol::render::RowCollector;
@@ -14,9 +14,13 @@ use crate::{Goal, Remains};
 
 const READ_WAIT: Duration = Duration::from_secs(60);
 
-/// The moves into and out of a cell, oldest first.
+/// The moves into and out of a cell.
 #[derive(Default)]
-pub(crate) struct Moves(Vec<MoveRow>);
+pub(crate) struct Moves {
+    /// Oldest first.
+    rows: Vec<MoveRow>,
+    pub(crate) requests: Vec<MovedRequests>,
+}
 
 impl Moves {
     /// Reads them from the newest catalogue. It also knows where a database was before it came here.
@@ -48,18 +52,27 @@ impl Moves {
         }
         let rows =
             select("SELECT * FROM moves WHERE state IN ('given', 'open', 'done') ORDER BY rowid")?;
+        let mut requests = Vec::new();
+        if !select("SELECT 1 FROM sqlite_schema WHERE name = 'moved_requests'")?.is_empty() {
+            requests = select("SELECT * FROM moved_requests ORDER BY rowid")?;
+        }
         let rows: Option<_> = rows.iter().map(|row| MoveRow::parse(row)).collect();
-        rows.map(Self).context("a row is malformed")
+        let requests: Option<_> = requests
+            .iter()
+            .map(|row| MovedRequests::parse(row))
+            .collect();
+        let (rows, requests) = rows.zip(requests).context("a row is malformed")?;
+        Ok(Self { rows, requests })
     }
 
     pub(crate) fn uuid_of(&self, local: LocalId) -> DatabaseId {
-        let arrival = self.0.iter().find(|row| row.target == local);
+        let arrival = self.rows.iter().find(|row| row.target == local);
         arrival.map_or(local.uuid_if_first(), |row| row.uuid)
     }
 
     /// The last database of this name that moved, if it was in another cell at `goal`.
     pub(super) fn absent(&self, name: &str, goal: Goal) -> Option<DatabaseId> {
-        let uuid = self.0.iter().rfind(|row| row.name == name)?.uuid;
+        let uuid = self.rows.iter().rfind(|row| row.name == name)?.uuid;
         self.local(uuid, goal).is_err().then_some(uuid)
     }
 
@@ -73,7 +86,7 @@ impl Moves {
             Goal::Exactly(state) if is_departure(row) => handed_over(row) < Some(state),
             Goal::Exactly(state) => handed_over(row) <= Some(state),
         };
-        let rows = || self.0.iter().filter(|row| row.uuid == uuid);
+        let rows = || self.rows.iter().filter(|row| row.uuid == uuid);
         let (row, way, side) = match (rows().take_while(has_happened).last(), rows().next()) {
             (None, None) => return Ok(LocalId::first(uuid)),
             (Some(last), _) if is_departure(last) => (last, "to", "later"),

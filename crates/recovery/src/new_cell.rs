@@ -191,8 +191,12 @@ fn find_all(
         std::iter::once((LocalId::CATALOGUE, ("the catalogue".to_owned(), true))).chain(listed);
     let (mut positions, mut lacking) = (HashMap::new(), Vec::new());
     let out = recovery.output;
+    let moves = match remains.has_cells {
+        true => Moves::read(remains).context("read the catalogue's record of moves")?,
+        false => Moves::default(),
+    };
     for (database, (name, is_needed)) in all {
-        let found = find(remains, database, &catalogue, goal, target);
+        let found = find(remains, database, (&catalogue, &moves), goal, target);
         let found = found.with_context(|| format!("recover {name}"))?;
         let mut losses = remains.losses(&found);
         match (remains.abandoned(&found, &catalogue), abandoned) {
@@ -232,9 +236,8 @@ fn find_all(
             }
         }
     }
-    if remains.has_cells && !gone.is_empty() {
+    if remains.has_cells {
         // A database that came back has the history of each earlier stay under another local id.
-        let moves = Moves::read(remains).context("read the catalogue's record of moves")?;
         let uuids = gone.into_iter().map(|local| moves.uuid_of(local));
         gone = uuids
             .filter(|uuid| catalogue.get(catalogue.local(*uuid)).is_none())
@@ -304,7 +307,7 @@ fn find_all(
 fn find<'s>(
     remains: &'s Remains<'s>,
     database: LocalId,
-    catalogue: &Catalogue,
+    (catalogue, moves): (&Catalogue, &Moves),
     goal: Goal,
     target: Option<&Target<'_>>,
 ) -> anyhow::Result<Found<'s>> {
@@ -318,7 +321,7 @@ fn find<'s>(
     if found.proved.position.seq == Seq::ZERO {
         std::fs::remove_dir_all(&directory)?;
     } else {
-        requests(remains, &found).save(&directory)?;
+        requests(remains, &found, moves).save(&directory)?;
         keep_replayed(&found, &target.replayed.join(database.to_string()))?;
     }
     Ok(found)
@@ -364,7 +367,7 @@ fn some_of(all: &[impl ToString]) -> String {
 }
 
 /// The last requests that led to the state. Their clients may not know that yet, and send them again.
-fn requests(remains: &Remains<'_>, found: &Found<'_>) -> RestoredRequests {
+fn requests(remains: &Remains<'_>, found: &Found<'_>, moves: &Moves) -> RestoredRequests {
     let (evidence, state) = (&found.evidence, found.proved.position);
     let mut requests = RestoredRequests::default();
     let blocks = evidence.histories.iter().flat_map(|(_, it)| &it.blocks);
@@ -380,7 +383,9 @@ fn requests(remains: &Remains<'_>, found: &Found<'_>) -> RestoredRequests {
             }
         }
     }
-    let logged = evidence.logged().filter(|it| it.header.request.is_some());
+    // The record of a move has no id of its own, but a table of requests.
+    let has_arrived = moves.uuid_of(evidence.database) != evidence.database.uuid_if_first();
+    let logged = (evidence.logged()).filter(|it| has_arrived || it.header.request.is_some());
     for transaction in logged.filter_map(|logged| logged.read().ok()) {
         requests.add_transaction(&transaction);
     }
@@ -389,6 +394,13 @@ fn requests(remains: &Remains<'_>, found: &Found<'_>) -> RestoredRequests {
         if let Some(Err(error)) = directory.map(|directory| requests.add_table(&directory)) {
             remains.workspace.note(error);
         }
+    }
+    for moved in moves
+        .requests
+        .iter()
+        .filter(|it| it.target == evidence.database)
+    {
+        requests.add_missing(&moved.requests, moved.position, moved.at_ms);
     }
     // A write that is not part of the state has to run again.
     let epochs = evidence.epochs();

@@ -39,7 +39,7 @@ pub(crate) struct Evidence {
     /// The epoch of the asking cell, if that was recovered.
     pub(super) epoch: Option<Epoch>,
     pub(super) is_removed: bool,
-    /// The newest state of the asking cell's catalogue that this process has heard of.
+    /// The newest state of the asking cell's catalogue that is known there.
     pub(super) seen: Option<Position>,
     /// The newest moves from the asking cell.
     pub(super) arrivals: Vec<Arrival>,
@@ -121,7 +121,7 @@ impl Cluster {
             leads: term.is_some(),
             epoch,
             is_removed: self.directory.is_removed(cell),
-            seen: self.seen.lock().get(&cell).copied(),
+            seen: self.newest_seen(cell).await?,
             arrivals: arrivals.collect(),
         })
     }

@@ -1,6 +1,6 @@
 //! The request table that a restored database begins with. It is collected from histories, logs and the tables of voters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::path::Path;
 
@@ -24,6 +24,14 @@ impl RestoredRequests {
             at_ms,
         };
         self.insert(request, outcome);
+    }
+
+    /// Adds those of these requests that it lacks. They led to `position`, or to states before it.
+    pub fn add_missing(&mut self, requests: &[RequestId], position: Position, at_ms: u64) {
+        let known: HashSet<_> = self.0.keys().map(|(_, _, request)| *request).collect();
+        for request in requests.iter().filter(|it| !known.contains(it)) {
+            self.add(*request, position, at_ms);
+        }
     }
 
     /// Adds the request of a transaction, with its answer.

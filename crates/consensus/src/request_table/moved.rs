@@ -22,6 +22,13 @@ impl TableSnapshot {
         self.between(base, next).map(|(_, it)| bytes(it)).sum()
     }
 
+    /// Returns their ids, newest first.
+    pub fn ids_between(&self, base: Position, next: Position) -> Vec<RequestId> {
+        self.between(base, next)
+            .map(|(request, _)| *request)
+            .collect()
+    }
+
     /// Newest first. It does not read older requests, because writers wait for the last round.
     fn between(
         &self,

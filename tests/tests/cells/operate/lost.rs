@@ -199,6 +199,40 @@ async fn rejoin_settles_all_that_a_cell_did_after_its_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn write_from_before_a_move_counts_once_after_the_target_is_recovered() {
+    let runs = [true, false].map(async |has_log| {
+        let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+        create(&cluster, "shop", 0).await;
+        let api = cluster.api(0).await;
+        let insert = || {
+            let body = json!({ "sql": "INSERT INTO t VALUES (7) RETURNING n" });
+            crate::names::send(&api, Method::POST, "shop/query", body, 1)
+        };
+        let first = insert().await;
+        cluster.move_to("shop", 1).await;
+        at_rest(&cluster).await;
+        let mut source = cluster.voters[1][0].data();
+        if has_log {
+            cluster.kill_cell(1);
+        } else {
+            // A voter that stops in order writes all of its history.
+            cluster.voters[1][0].stop().await;
+            let archive = source.join("archive");
+            source = cluster.directory().join("only-history");
+            std::fs::rename(archive, &source).expect("rename a folder");
+        }
+        recover(&mut cluster, 1, &[&source]).await;
+        rejoin(&cluster, 1).await;
+        let again = insert().await;
+        assert_eq!(again.status, 200, "{}", again.text);
+        assert!(!has_log || again.rows() == first.rows(), "{}", again.text);
+        let rows = api.query("shop", "SELECT n FROM t WHERE n = 7").ok().await;
+        assert_eq!(rows.rows().len(), 1, "from {}", source.display());
+    });
+    futures_util::future::join_all(runs).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cell_that_is_lost_during_a_move_leaves_one_owner() {
     let cases = [
         ((1, 0), "moves::before_give", 1),

@@ -181,6 +181,21 @@ async fn disk_from_before_a_move_makes_no_second_owner() {
 }
 
 #[tokio::test]
+async fn disk_from_before_an_arrival_is_found_after_the_source_has_restarted() {
+    let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
+    create(&cluster, "shop", 0).await;
+    create(&cluster, "kept", 1).await;
+    let old = back_up(&mut cluster, 1).await;
+    cluster.move_to("shop", 1).await;
+    at_rest(&cluster).await;
+    swap_disk(&mut cluster.voters[1][0], &old);
+    cluster.kill_cell(0);
+    cluster.start_cell(0).await;
+    cluster.voters[1][0].start();
+    refuses_all(&cluster.voters[1][0], "kept", OUTDATED).await;
+}
+
+#[tokio::test]
 async fn disk_from_before_a_deletion_is_found_by_the_position_of_its_catalogue() {
     let mut cluster = Cells::start(PROGRAM, &CELLS[..2]).await;
     create(&cluster, "shop", 1).await;
