@@ -206,7 +206,10 @@ impl Directory {
         }
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut tried = Vec::new();
-        let mut reason = "none of its voters is known".to_owned();
+        let mut reason = match self.only_url.get() {
+            Some(_) => "the rehearsal of a recovery reaches no other cell".to_owned(),
+            None => "none of its voters is known".to_owned(),
+        };
         while let Some(url) = self.leader(cell) {
             if tried.contains(&url) {
                 tried.clear();

@@ -40,6 +40,9 @@ impl Leader<'_> {
         if let Some(created) = self.created_before(&name, request).await? {
             return Ok(Plan::Done(created));
         }
+        let create = with_settings_of(&entry, name, request);
+        // A leader outside the jurisdiction may have no history of it.
+        self.config.regions.check(&create, &self.config.region)?;
         let content = match self.history.last_stretch(database).await? {
             Some(kept) => {
                 let position = kept.last;
@@ -49,7 +52,6 @@ impl Leader<'_> {
             None if deleted.was_empty => None,
             None => return Err(no_database(uuid)),
         };
-        let create = with_settings_of(&entry, name, request);
         let former = Former {
             id: database,
             created_at: entry.created_at,

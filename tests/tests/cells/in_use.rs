@@ -484,3 +484,71 @@ async fn second_cell_on_one_backup_prefix_is_refused() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_joined_from_outside_says_that_it_lacks_the_history_of_eu_databases() {
+    let cluster = Cells::start(PROGRAM, &[("WEUR", 1), ("EEUR", 1)]).await;
+    let (first, api) = (&cluster.voters[0][0], cluster.api(0).await);
+    let send = async |method, path: &str, body: Value| {
+        let sent = api
+            .send(method, &Api::path(path), &[], body.to_string())
+            .await;
+        sent.expect("an answer")
+    };
+    for name in ["moved", "gone"] {
+        let body = json!({ "name": name, "cell": 0, "jurisdiction": "eu" });
+        assert_eq!(send(Method::POST, "", body).await.status, 200);
+        api.query(name, "CREATE TABLE t(v)").ok().await;
+    }
+    cluster.move_to("moved", 1).await;
+    assert_eq!(send(Method::DELETE, "gone", json!({})).await.status, 200);
+    wait::soon("the source deletes its copy", async || {
+        let folders = std::fs::read_dir(first.data().join("databases")).ok()?;
+        // The catalogue and the registry stay.
+        (folders.count() == 2).then_some(())
+    })
+    .await;
+    let words = ["primary", "--region", "ENAM", "--join", &first.url()];
+    let mut outside = cluster.node("outside", &words);
+    outside.start();
+    wait::soon("the new voter leads", async || {
+        let (api, transfer) = (
+            outside.api(),
+            ["cell", "transfer", "--cluster-secret", Cells::SECRET],
+        );
+        let has_fetched = api.metric("tidemark_history_fetching").await.ok()? == Some(0.0);
+        if has_fetched && first.api().status().await.ok()?.leading {
+            first.command(cluster.directory(), &transfer).await;
+        }
+        api.status().await.ok()?.leading.then_some(())
+    })
+    .await;
+
+    let far = cluster.api(1).await;
+    wait::soon("the history is refused", async || {
+        let history = far
+            .get(&Api::path("moved/time_travel/history"))
+            .await
+            .ok()?;
+        assert_eq!(history.status, 503, "{}", history.text);
+        history
+            .text
+            .contains("outside the jurisdiction")
+            .then_some(())
+    })
+    .await;
+    let api = outside.api();
+    let deleted = api.get(&format!("{}?deleted=true", Api::path(""))).await;
+    let deleted = deleted.expect("an answer");
+    assert_eq!(
+        deleted.json["result"][0]["name"], "gone",
+        "{}",
+        deleted.text
+    );
+    let path = Api::path("gone/undelete");
+    let refused = api
+        .send(Method::POST, &path, &[], "{}")
+        .await
+        .expect("an answer");
+    assert!(refused.text.contains("jurisdiction"), "{}", refused.text);
+}

@@ -112,6 +112,9 @@ impl CellHistory for PastStates {
         let Some(archive) = &self.archive else {
             return Ok(Vec::new());
         };
+        if !self.databases.has(stay.id) {
+            self.check_inside(stay.id).await?;
+        }
         let failures = self.failures_of(stay)?;
         let commits = archive.commits(stay.id, (stay.first(), until), query).await;
         let commits = commits.map_err(|error| failures.failure("the transactions", error))?;

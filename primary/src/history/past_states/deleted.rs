@@ -128,6 +128,27 @@ impl PastStates {
         Err(Failure::new(FailureKind::BadRequest, text))
     }
 
+    /// Whether this voter is outside a database's jurisdiction. It may have joined after the database was deleted or moved away.
+    fn is_outside(&self, entry: &CatalogueEntry) -> bool {
+        let jurisdiction = entry.jurisdiction.as_deref();
+        !self.config.regions.allow(jurisdiction, &self.config.region)
+    }
+
+    /// Fails if only other voters may have the history of a database that has left this cell.
+    pub(super) async fn check_inside(&self, database: LocalId) -> Result<(), Failure> {
+        let deletion = self.record_of(database).await?;
+        let Some(Deletion { entry, .. }) = deletion.filter(|it| self.is_outside(&it.entry)) else {
+            return Ok(());
+        };
+        let text = format!(
+            "the leader has no history of database '{}', because its region {} is outside the jurisdiction. Give the \
+             leadership to a voter inside with `tidemark cell transfer`",
+            entry.final_name(),
+            self.config.region
+        );
+        Err(Failure::new(FailureKind::Unavailable, text))
+    }
+
     /// The jurisdiction of a database, whether or not it was deleted.
     pub(crate) async fn jurisdiction(&self, database: LocalId) -> Result<Option<String>, Failure> {
         let listed = async {
@@ -174,7 +195,8 @@ impl PastStates {
         let (is_fetching, horizon_ms) = (self.is_fetching(), archive.horizon_ms());
         deletions.retain(|it| {
             others.remove(&it.entry.id)
-                || (it.was_empty || is_fetching) && it.deleted_ms > horizon_ms
+                || (it.was_empty || is_fetching || self.is_outside(&it.entry))
+                    && it.deleted_ms > horizon_ms
         });
         let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.id).collect();
         let is_meant = |it: &Deletion| {
