@@ -128,6 +128,24 @@ impl FileName {
         !self.version.is_empty() && self.version == other.version && own.eq(others)
     }
 
+    /// Whether one description has all words of the other. Two words are equal if they are so up to an accent.
+    pub(super) fn resembles(&self, other: &Self) -> bool {
+        let is_like = |a: &String, b: &String| {
+            let before_accent = a.split_once(|it: char| !it.is_ascii());
+            a == b
+                || before_accent.is_some_and(|(start, _)| !start.is_empty() && b.starts_with(start))
+        };
+        let has_all = |long: &Self, short: &Self| {
+            let has = |word| {
+                long.words
+                    .iter()
+                    .any(|it| is_like(it, word) || is_like(word, it))
+            };
+            short.words.iter().all(has)
+        };
+        has_all(self, other) || has_all(other, self)
+    }
+
     /// Whether the name is one that a copy of `original`, or of its folder, would get.
     pub(super) fn is_copy_of(&self, original: &Self) -> bool {
         // No other migration's name goes on after a whole `1_name.up` or `1_name.down`.

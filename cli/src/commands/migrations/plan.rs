@@ -91,8 +91,19 @@ impl Plan {
     pub(super) fn refuse_renamed(&self, table: &str) -> anyhow::Result<()> {
         let missing = self.missing().filter_map(FileName::of);
         let missing = Vec::from_iter(missing.filter(|old| old.kind != Kind::Down));
+        // Two folders may share the table and count for themselves, such as one for the schema and one for seeds.
+        let mut applied = self
+            .layout
+            .migrations
+            .iter()
+            .filter(|it| !self.is_pending(it));
+        let is_second_folder = applied.clone().next().is_none()
+            || applied.any(|it| missing.iter().any(|old| old.has_number_of(&it.file)));
         for (index, Member { file, name, .. }) in self.pending().enumerate() {
-            let by_number = missing.iter().find(|old| old.has_number_of(file));
+            let may_count_anew = is_second_folder && file.kind == Kind::Plain;
+            let by_number = missing
+                .iter()
+                .find(|old| old.has_number_of(file) && (!may_count_anew || old.resembles(file)));
             let by_words = missing.iter().find(|old| {
                 file.words == old.words && (!old.words.is_empty() || file.version == old.version)
             });
@@ -148,14 +159,15 @@ mod tests {
             std::fs::write(directory.path().join(name), name).unwrap();
         }
         let folder = Folder::new(directory.path().to_owned(), None).unwrap();
-        let entry = Entry {
-            name: recorded.to_owned(),
+        let recorded = Vec::from_iter(recorded.split(' '));
+        let entries = recorded.iter().map(|name| Entry {
+            name: (*name).to_owned(),
             applied_at: String::new(),
-        };
+        });
         let plan = Plan {
-            layout: Layout::of(&folder, &[recorded]).unwrap(),
+            layout: Layout::of(&folder, &recorded).unwrap(),
             folder,
-            entries: Some(vec![entry]),
+            entries: Some(entries.collect()),
         };
         plan.refuse_renamed("t").err().map(|it| it.to_string())
     }
@@ -169,9 +181,11 @@ mod tests {
                 "baseline --to V1__better.sql",
             ),
             ("1_a.up.sql", "1_b.up.sql", "another number"),
-            ("1_\u{e9}.sql", "1_e\u{301}.sql", "another number"),
+            ("1_caf\u{e9}.sql", "1_cafe\u{301}.sql", "another number"),
+            ("1_a.sql", "1_create_a.sql", "another number"),
+            ("1_a.sql 2_b.sql", "1_a.sql 2_c.sql", "another number"),
             ("1_a.sql", "2_a.sql", "another description"),
-            ("2_a.sql", "1_new.sql 2_b.sql", "the name in the table t"),
+            ("2_a.sql", "1_new.sql 2_a_b.sql", "the name in the table t"),
         ] {
             let refusal = refusal(recorded, files).unwrap();
             assert!(refusal.contains(advice), "{refusal}");
@@ -184,6 +198,8 @@ mod tests {
             ("3_users.sql", "3_users.sql 3_posts.sql"),
             ("1_a.sql", "2_b.sql"),
             ("a.sql", "b.sql"),
+            ("1_init.sql 2_users.sql", "1_seed.sql"),
+            ("1_init.sql 2_users.sql 1_seed.sql", "1_seed.sql 2_more.sql"),
             ("2026_01_15_a.sql", "2026_02_01_b.sql"),
         ] {
             assert_eq!(refusal(recorded, files), None);
