@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use tidemark_protocol::dump::{EndCheck, cut_off_warning};
+use tidemark_protocol::dump::{EndCheck, FIRST_LINE, cut_off_warning};
 use tidemark_protocol::sql::first_token;
 
 use super::script::Script;
@@ -38,21 +38,28 @@ pub(super) fn write(script: &mut Script, text: &str) -> anyhow::Result<()> {
 
 /// Replaces each CR that ends a line by itself with LF. SQLite ends a comment only at LF, so a comment would swallow all such
 /// lines. Strings keep their CR, and the text keeps its length.
+///
+/// An export stays as it is, and so does any text most of whose lines end in LF. A CR in its comments ends no line.
 pub fn with_line_feeds(text: &str) -> Cow<'_, str> {
-    if !has_lone_cr(text) {
+    if !has_lone_cr(text) || text.starts_with(FIRST_LINE) {
         return Cow::Borrowed(text);
     }
     let (mut changed, mut rest) = (String::with_capacity(text.len()), text);
+    let (mut returns, mut feeds) = (0, 0);
     loop {
         let bytes = if rest.starts_with("--") {
             rest.find(['\r', '\n']).unwrap_or(rest.len())
         } else if let Some((_, bytes)) = first_token(rest.as_bytes()) {
             bytes
-        } else {
+        } else if returns > feeds {
             return Cow::Owned(changed);
+        } else {
+            return Cow::Borrowed(text);
         };
         let (token, after) = rest.split_at(bytes);
         let is_line_end = token == "\r" && !after.starts_with('\n');
+        returns += usize::from(is_line_end);
+        feeds += usize::from(token == "\n");
         changed += if is_line_end { "\n" } else { token };
         rest = after;
     }
@@ -62,4 +69,19 @@ pub fn with_line_feeds(text: &str) -> Cow<'_, str> {
 pub fn has_lone_cr(text: &str) -> bool {
     let mut after_each = text.split('\r').skip(1);
     after_each.any(|after| !after.starts_with('\n'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cr_ends_a_comment_only_if_most_lines_end_so() {
+        let mixed = "-- header\n-- note\rA;\rB;\r";
+        assert_eq!(with_line_feeds(mixed), mixed.replace('\r', "\n"));
+        let export = format!("{FIRST_LINE}SELECT 1 -- was\r+1\r+2\r+3\n;");
+        for text in ["A;\r\n-- old:\rB;\r\n", "-- old:\rB;\n", &export] {
+            assert_eq!(with_line_feeds(text), text);
+        }
+    }
 }
