@@ -128,6 +128,10 @@ impl FileName {
         !self.version.is_empty() && self.version == other.version && own.eq(others)
     }
 
+    pub(super) fn is_seed(&self) -> bool {
+        self.words.iter().any(|it| it == "seed" || it == "seeds")
+    }
+
     /// Whether one description has all words of the other. Two words are equal if they are so up to an accent.
     pub(super) fn resembles(&self, other: &Self) -> bool {
         let is_like = |a: &String, b: &String| {

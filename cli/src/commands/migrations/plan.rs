@@ -9,6 +9,9 @@ use super::ledger::{Entry, Ledger};
 use super::other_tools;
 use crate::terminal::note;
 
+/// A larger number in a file's name is a date or a time, which two folders do not share by chance.
+const COUNTER_MAX: u128 = 1_000_000;
+
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) folder: Folder,
@@ -100,11 +103,17 @@ impl Plan {
         let is_second_folder = applied.clone().next().is_none()
             || applied.any(|it| missing.iter().any(|old| old.has_number_of(&it.file)));
         for (index, Member { file, name, .. }) in self.pending().enumerate() {
-            let may_count_anew = is_second_folder && file.kind == Kind::Plain;
+            let is_counter = file.version.first().is_some_and(|it| *it < COUNTER_MAX);
+            let may_count_anew = is_second_folder && file.kind == Kind::Plain && is_counter;
+            let is_of_other_folder = |old: &FileName| match file.is_seed() {
+                true => is_second_folder && !old.is_seed(),
+                false => old.is_seed() && !old.resembles(file),
+            };
+            let missing = missing.iter().filter(|old| !is_of_other_folder(old));
             let by_number = missing
-                .iter()
+                .clone()
                 .find(|old| old.has_number_of(file) && (!may_count_anew || old.resembles(file)));
-            let by_words = missing.iter().find(|old| {
+            let by_words = missing.clone().find(|old| {
                 file.words == old.words && (!old.words.is_empty() || file.version == old.version)
             });
             let (old, part) = match (by_number, by_words) {
@@ -122,7 +131,7 @@ impl Plan {
             };
             bail!(
                 "{name} seems to be {old}, which is applied already. If it is, {remedy}; if not, give the new file \
-                 another {part}"
+                 another {part}, or give a second folder its own --table"
             );
         }
         Ok(())
@@ -183,6 +192,8 @@ mod tests {
             ("1_a.up.sql", "1_b.up.sql", "another number"),
             ("1_caf\u{e9}.sql", "1_cafe\u{301}.sql", "another number"),
             ("1_a.sql", "1_create_a.sql", "another number"),
+            ("1_a.sql 2_b.sql", "1_a.sql 2_seed_b.sql", "another number"),
+            ("20240101_a.sql", "20240101_b.sql", "--table"),
             ("1_a.sql 2_b.sql", "1_a.sql 2_c.sql", "another number"),
             ("1_a.sql", "2_a.sql", "another description"),
             ("2_a.sql", "1_new.sql 2_a_b.sql", "the name in the table t"),
@@ -198,6 +209,8 @@ mod tests {
             ("3_users.sql", "3_users.sql 3_posts.sql"),
             ("1_a.sql", "2_b.sql"),
             ("a.sql", "b.sql"),
+            ("0_init.sql 1_seed.sql", "0_init.sql 1_more.sql"),
+            ("1_users.up.sql", "1_seed_users.up.sql"),
             ("1_init.sql 2_users.sql", "1_seed.sql"),
             ("1_init.sql 2_users.sql 1_seed.sql", "1_seed.sql 2_more.sql"),
             ("2026_01_15_a.sql", "2026_02_01_b.sql"),

@@ -15,6 +15,17 @@ const FILLERS: [&str; 8] = [
     "this",
     "to",
 ];
+/// With a description after them, these words may as well say what the migration itself does.
+const AMBIGUOUS: [&str; 3] = ["downgrade", "reverse", "revert"];
+/// A heading with only this description says that there is no SQL that undoes.
+const DENIALS: [&str; 6] = [
+    "n/a",
+    "none",
+    "not needed",
+    "not possible",
+    "not supported",
+    "nothing",
+];
 /// A line that begins with one of these words looks like SQL.
 const VERBS: [&str; 7] = [
     "alter", "create", "delete", "drop", "insert", "replace", "update",
@@ -262,7 +273,7 @@ impl Mark {
                 Self::PlainDown
             }
             ["up", ..] if is_described(text, "up") => Self::PlainUp,
-            ["down", ..] if is_described(text, "down") => Self::DescribedDown,
+            ["down", ..] if is_described(text, "down") && !denies(text) => Self::DescribedDown,
             _ => return rollback,
         })
     }
@@ -272,11 +283,18 @@ impl Mark {
 fn announces_undoing(text: &str) -> bool {
     let text = text.replace("roll back", "rollback").replace(" - ", ":");
     let heading = text.split([':', '(']).next().unwrap_or_default();
+    let has_description = text[heading.len()..].contains(char::is_alphanumeric);
+    let is_undo = |word| UNDO.contains(&word) && !(has_description && AMBIGUOUS.contains(&word));
     let words = heading.split(|it: char| !it.is_alphanumeric());
     let mut words = words
         .filter(|it| !it.is_empty() && !FILLERS.contains(it))
         .peekable();
-    words.peek().is_some() && words.all(|it| UNDO.contains(&it))
+    words.peek().is_some() && words.all(is_undo) && !denies(&text)
+}
+
+fn denies(text: &str) -> bool {
+    let description = text.split_once(':').map_or("", |(_, rest)| rest);
+    DENIALS.contains(&description.trim_matches([' ', '.']))
 }
 
 /// Whether a comment is a heading such as `Down: drop it`, and not a sentence that begins with that word.
@@ -329,6 +347,9 @@ mod tests {
             "-- down votes are negative",
             "-- Rollback plan: restore the backup",
             "-- Revert the prices",
+            "-- Revert: the default was wrong",
+            "-- Rollback: not needed",
+            "-- Down: none",
             "-- Rollback: DROP TABLE a;",
             "-- Up: raise the prices",
             "-- To roll back:\n/* DROP TABLE a; */",
