@@ -181,10 +181,26 @@ impl Operations {
             uuids.extend(self.read_registry::<DatabaseId>(there).await?);
         }
         for batch in Vec::from_iter(uuids).chunks(BATCH) {
-            let asked = all
-                .iter()
-                .map(|cell| self.ask::<Vec<Stay>>(*cell, Step::Stays(batch.to_vec())));
-            let stays = try_join_all(asked).await?.concat();
+            let read_stays = async || {
+                let ask = |cell: &CellId| self.ask::<Vec<Stay>>(*cell, Step::Stays(batch.to_vec()));
+                Ok::<_, Failure>(try_join_all(all.iter().map(ask)).await?.concat())
+            };
+            let mut stays = read_stays().await?;
+            let mut vanished = decision::vanished(&stays);
+            if !vanished.is_empty() {
+                // A target may have answered just before a move ended, and its source just after.
+                stays = read_stays().await?;
+                vanished = &vanished & &decision::vanished(&stays);
+                // Their sources may be able to undelete these databases now.
+                let sources = stays
+                    .iter()
+                    .filter(|it| it.to.is_some_and(|to| vanished.contains(&to.local)));
+                partners.extend(
+                    sources
+                        .map(|it| it.cell)
+                        .filter(|it| !waiting.contains_key(it)),
+                );
+            }
             for (&cell, &epoch) in &waiting {
                 let now = self.describe(cell).await?;
                 if !now.awaits_rejoin || now.epoch() != epoch {
@@ -193,7 +209,8 @@ impl Operations {
                     )));
                 }
             }
-            self.settle(term, &recovered, batch, stays).await?;
+            self.settle(term, &recovered, batch, stays, &vanished)
+                .await?;
         }
 
         for cell in self.cluster.cells()?.all.values() {
@@ -225,6 +242,7 @@ impl Operations {
         recovered: &Recovered,
         uuids: &[DatabaseId],
         stays: Vec<Stay>,
+        vanished: &BTreeSet<LocalId>,
     ) -> Result<(), Failure> {
         let sql = format!("{REGISTERED} WHERE uuid IN (SELECT value FROM json_each(?))");
         let rows: Vec<Registered> = self.read_registry(statement(&sql, [json(&uuids)])).await?;
@@ -237,7 +255,7 @@ impl Operations {
         }
         let cells = recovered.keys().copied().collect();
         for (uuid, (registered, stays)) in known {
-            let decision = decide(stays, registered.as_ref(), &cells);
+            let decision = decide(stays, registered.as_ref(), &cells, vanished);
             for line in &decision.report {
                 self.note(term, recovered, line).await?;
             }

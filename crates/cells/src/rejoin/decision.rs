@@ -8,14 +8,16 @@
 //! | gave it to a recovered cell, and has only its history | it can be undeleted there |
 //! | gave it to a recovered cell, and has nothing | the stay before counts. Without one, the database is lost |
 //!
+//! A target that has lost the stay in an earlier recovery counts like a recovered one.
+//!
 //! Recovered cells give up the copies of earlier stays. The actions are ordered so that the same stay counts after any of them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::DatabaseId;
 use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{DatabaseId, LocalId};
 
 use super::stays::{Content, Neighbour, Stay};
 use crate::registry::NameState;
@@ -56,10 +58,19 @@ pub(super) struct Decision {
     pub(super) report: Vec<String>,
 }
 
+/// Returns the stays that have begun, since their source has deleted its copy, and that no cell has on record.
+pub(super) fn vanished(stays: &[Stay]) -> BTreeSet<LocalId> {
+    let known = BTreeSet::from_iter(stays.iter().map(|it| it.local));
+    let given = stays.iter().filter(|it| it.content != Content::Held);
+    let begun = given.filter_map(|it| Some(it.to?.local));
+    begun.filter(|it| !known.contains(it)).collect()
+}
+
 pub(super) fn decide(
     mut stays: Vec<Stay>,
     registered: Option<&Registered>,
     recovered: &BTreeSet<CellId>,
+    vanished: &BTreeSet<LocalId>,
 ) -> Decision {
     let forgot = |cell: CellId| recovered.contains(&cell);
     let is_touched = |stay: &Stay| forgot(stay.cell) || stay.to.is_some_and(|to| forgot(to.cell));
@@ -83,7 +94,7 @@ pub(super) fn decide(
     let ends_in_loss = stays.first().is_some_and(|newest| {
         newest
             .to
-            .is_some_and(|to| forgot(to.cell) || is_outrun(newest))
+            .is_some_and(|to| forgot(to.cell) || vanished.contains(&to.local) || is_outrun(newest))
     });
     let is_lost = |stay: &Stay| ends_in_loss && !was_deleted && stay.to.is_some();
     let lost = stays

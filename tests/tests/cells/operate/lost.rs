@@ -232,6 +232,27 @@ async fn write_from_before_a_move_counts_once_after_the_target_is_recovered() {
     futures_util::future::join_all(runs).await;
 }
 
+#[tokio::test]
+async fn second_recovery_names_a_database_that_the_first_has_lost_and_frees_its_name() {
+    let mut cluster = Cells::start(PROGRAM, &CELLS).await;
+    let uuid = create(&cluster, "shop", 0).await;
+    let backups = [
+        back_up(&mut cluster, 0).await,
+        back_up(&mut cluster, 1).await,
+    ];
+    for cell in [1, 2, 1, 0, 1] {
+        cluster.move_to("shop", cell).await;
+    }
+    at_rest(&cluster).await;
+    for (cell, left) in [(1, "left cell 0"), (0, "left cell 2")] {
+        cluster.kill_cell(cell);
+        recover(&mut cluster, cell, &[&backups[cell]]).await;
+        assert_says(&rejoin(&cluster, cell).await, &["shop: LOST", left]);
+    }
+    undelete(&cluster, &uuid).await;
+    write(&cluster.voters[0][0].api(), "shop").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn cell_that_is_lost_during_a_move_leaves_one_owner() {
     let cases = [
