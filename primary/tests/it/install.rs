@@ -117,13 +117,16 @@ async fn voter_that_the_log_no_longer_reaches_fetches_the_pages_that_differ_and_
     let db = filled(&cell, "shop", 100).await;
     let untouched = filled(&cell, "archive", 200).await;
     let deleted = filled(&cell, "old", 300).await;
-    let (absent, last) = kill_a_follower(&cell).await;
+    let (absent, _) = kill_a_follower(&cell).await;
 
     let new = filled(&cell, "new", 400).await;
     let empty = create(&cell, "empty").await;
-    let (_, leader) = cell.leader().await;
+    cell.run(request(db, CHANGE, &[Value::Integer(7)])).await;
+    let (node, leader) = cell.leader().await;
     leader.delete(deleted, None).await.unwrap();
     drop(leader);
+    // The manifest must have all of these changes. The log would bring those that it lacks, and nothing would be fetched.
+    let last = cell.counted(node, "tidemark_log_appended_index");
     let written = write_past(&cell, db, last, 1000).await;
 
     cell.start_voter(absent).await;

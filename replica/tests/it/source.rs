@@ -370,6 +370,10 @@ impl Source {
         for origin in state.databases.values_mut() {
             origin.history.clear();
         }
+        // The connection of a replica that has just stopped may still be here.
+        for connection in state.connections.values_mut() {
+            connection.following.values_mut().for_each(|next| *next = 0);
+        }
     }
 
     /// Forgets the transactions of one database, which no replica follows yet.
