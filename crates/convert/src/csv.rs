@@ -51,8 +51,11 @@ pub(super) fn write(
     known: Option<&Table>,
     options: &RowOptions,
 ) -> anyhow::Result<u64> {
-    if options.delimiter.is_none() && options.header_line.is_none() {
-        drawn::check(text)?;
+    if options.delimiter.is_none()
+        && options.header_line.is_none()
+        && let Some(note) = drawn::check(text)?
+    {
+        script.note(note);
     }
     let Some(layout) = Layout::find(text, usual, known, options, script)? else {
         return known

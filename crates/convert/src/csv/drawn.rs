@@ -10,14 +10,14 @@ const SAMPLE_LINES: usize = 100;
 const WIDTH_MAX: usize = 1000;
 const ADVICE: &str = "write the rows with `sqlite3 -csv -header`, or `--mode csv` of our shell";
 
-/// Fails if the text is drawn in a way that would be misread.
-pub(super) fn check(text: &str) -> anyhow::Result<()> {
+/// Fails if the text is drawn in a way that would be misread. Returns a note if that is possible, but unlikely.
+pub(super) fn check(text: &str) -> anyhow::Result<Option<String>> {
     let lines: Vec<_> = filled(text)
         .map(|(_, line)| line)
         .take(SAMPLE_LINES)
         .collect();
     let Some(first) = lines.first() else {
-        return Ok(());
+        return Ok(None);
     };
     let mode = if first.starts_with(['┌', '╭']) && first.contains('─') {
         "box"
@@ -32,7 +32,7 @@ pub(super) fn check(text: &str) -> anyhow::Result<()> {
     } else if is_mode_column(&lines) {
         "column"
     } else {
-        return Ok(());
+        return Ok(None);
     };
     bail!(
         "the file looks like the output of sqlite3's `.mode {mode}`, which an import does not read: {ADVICE}. If it is CSV, \
@@ -48,7 +48,7 @@ pub(super) fn has_frame(text: &str) -> bool {
         || first.starts_with('|') && is_rule(second)
 }
 
-fn check_frame(text: &str) -> anyhow::Result<()> {
+fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
     let rows = || filled(text).filter(|(_, line)| line.starts_with('|') && !is_border(line));
     let mut rules = filled(text).filter(|(_, line)| is_border(line));
     let is_table = text.trim_start().starts_with('+');
@@ -62,12 +62,27 @@ fn check_frame(text: &str) -> anyhow::Result<()> {
         let mut pairs = rows().zip(rows().skip(1));
         match pairs.find(|((one, _), (next, _))| one + 1 == *next) {
             Some(((number, _), _)) => format!("the row on line {number} has several lines"),
-            None => return Ok(()),
+            None => return Ok(None),
         }
     } else if let Some(number) = continued_row(text, is_table) {
+        let has_id = |line: &str| {
+            let first = line.split('|').nth(1);
+            first.is_some_and(|cell| cell.trim().parse::<i64>().is_ok())
+        };
+        // A first column of integers hardly has line breaks.
+        if rows()
+            .filter(|(_, line)| !is_rule(line))
+            .skip(1)
+            .all(|(_, line)| has_id(line))
+        {
+            return Ok(Some(format!(
+                "line {number} has empty cells, and is read as a row of its own. If it continues a text of the line above, \
+                 {ADVICE}"
+            )));
+        }
         format!("line {number} may continue a cell of the line above")
     } else {
-        return Ok(());
+        return Ok(None);
     };
     bail!(
         "the file looks like the output of sqlite3's `.mode {mode}`, and {doubt}: {ADVICE}. `--delimiter bar` reads each \
@@ -88,16 +103,11 @@ fn continued_row(text: &str, is_table: bool) -> Option<usize> {
         let cells = line.trim_matches('|').split('|');
         cells.map(|cell| !cell.trim().is_empty()).collect()
     };
-    let has_id = |line: &str| {
-        let first = line.split('|').nth(1);
-        first.is_some_and(|cell| cell.trim().parse::<i64>().is_ok())
-    };
     let rows = lines.filter(|(_, line)| line.starts_with('|'));
-    let mut rows = rows.map(|(number, line)| (number, has_values(line), has_id(line)));
-    let (_, mut above, mut all_have_ids) = rows.next()?;
+    let mut rows = rows.map(|(number, line)| (number, has_values(line)));
+    let (_, mut above) = rows.next()?;
     let mut found = None;
-    for (number, row, has_id) in rows {
-        all_have_ids &= has_id;
+    for (number, row) in rows {
         let is_part = row.iter().zip(&above).all(|(has, above)| *above || !has);
         // A table has no rules between its rows only if none has several lines, or if there is just one.
         if is_table && !is_part {
@@ -110,8 +120,7 @@ fn continued_row(text: &str, is_table: bool) -> Option<usize> {
         }
         above = row;
     }
-    // A first column of integers has no line breaks, so each of them begins a row.
-    found.filter(|_| !all_have_ids)
+    found
 }
 
 /// Whether all cells are literals of SQL, and some are between apostrophes.

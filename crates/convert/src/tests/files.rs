@@ -562,7 +562,13 @@ fn tables_that_sqlite3_draws_are_read_or_refused_by_name() {
     }
     let rows = "| 1 | a   |\n| 2 |     |\n";
     for text in [table(rows), markdown(rows)] {
-        reads("t.txt", "", text, "n:1,v:'a' n:2,v:null", "");
+        reads(
+            "t.txt",
+            "",
+            text,
+            "n:1,v:'a' n:2,v:null",
+            "a row of its own",
+        );
     }
     reads("t.csv --delimiter comma", "", "v\n--\n", "v:'--'", "");
     reads("t.csv --delimiter comma", "", "'v'\n1\n", "'v':1", "");
