@@ -73,6 +73,9 @@ struct Checks {
     /// Apply migrations even if another tool's table lists them as applied
     #[arg(long)]
     ignore_other_tools: bool,
+    /// Apply a migration even if it has the number or description of a recorded one whose file is missing
+    #[arg(long)]
+    ignore_missing: bool,
 }
 
 #[derive(clap::Args, Debug)]

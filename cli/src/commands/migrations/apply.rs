@@ -99,7 +99,9 @@ pub(super) async fn pending(
     if !checks.ignore_other_tools {
         plan.refuse_applied_by_others(ledger).await?;
     }
-    plan.refuse_renamed(&ledger.table)?;
+    if !checks.ignore_missing {
+        plan.refuse_renamed(&ledger.table)?;
+    }
     let mut unchecked = Vec::new();
     for name in &checks.skip_row_check {
         unchecked.push(&plan.layout.migrations[plan.find(name)?].name);

@@ -128,28 +128,6 @@ impl FileName {
         !self.version.is_empty() && self.version == other.version && own.eq(others)
     }
 
-    pub(super) fn is_seed(&self) -> bool {
-        self.words.iter().any(|it| it == "seed" || it == "seeds")
-    }
-
-    /// Whether one description has all words of the other. Two words are equal if they are so up to an accent.
-    pub(super) fn resembles(&self, other: &Self) -> bool {
-        let is_like = |a: &String, b: &String| {
-            let before_accent = a.split_once(|it: char| !it.is_ascii());
-            a == b
-                || before_accent.is_some_and(|(start, _)| !start.is_empty() && b.starts_with(start))
-        };
-        let has_all = |long: &Self, short: &Self| {
-            let has = |word| {
-                long.words
-                    .iter()
-                    .any(|it| is_like(it, word) || is_like(word, it))
-            };
-            short.words.iter().all(has)
-        };
-        has_all(self, other) || has_all(other, self)
-    }
-
     /// Whether the name is one that a copy of `original`, or of its folder, would get.
     pub(super) fn is_copy_of(&self, original: &Self) -> bool {
         // No other migration's name goes on after a whole `1_name.up` or `1_name.down`.
@@ -173,13 +151,18 @@ impl FileName {
     }
 }
 
-/// Whether the end of a name is like ` - Copy` in any language, ` (1)`, ` 2`, `_copy2`, `.old` or `_LOCAL_123`.
+/// Whether the end of a name is like ` - Copy` in any language, ` (1)`, ` 2`, `_copy2`, `.old`, `_LOCAL_123` or `-DESKTOP-AB12`.
 fn is_copy_mark(end: &str) -> bool {
     let is_filler = |it: char| it.is_ascii_digit() || " _-.".contains(it);
     let word = end.trim_matches(is_filler).to_lowercase();
     let beginnings = [" - ", " – ", " — ", " (", "("];
     let conflict = CONFLICT.iter().find_map(|it| end.strip_prefix(*it));
-    beginnings.iter().any(|it| end.starts_with(*it))
+    // OneDrive adds the name of the computer.
+    let is_computer = end.starts_with('-')
+        && !word.is_empty()
+        && (end.bytes()).all(|it| it == b'-' || it.is_ascii_uppercase() || it.is_ascii_digit());
+    is_computer
+        || beginnings.iter().any(|it| end.starts_with(*it))
         || conflict.is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
         || (end.starts_with('.') && ["old", "backup", "sql"].contains(&word.as_str()))
         || (end.starts_with(' ') && word.is_empty())

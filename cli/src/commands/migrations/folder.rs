@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use glob::{MatchOptions, Pattern};
@@ -14,6 +14,8 @@ use crate::terminal::note;
 
 /// Subfolders are searched to this depth, which also ends a loop of links.
 const DEPTH_MAX: usize = 8;
+/// A second folder of migrations is looked for among so many, the nearest first.
+const NEARBY_MAX: usize = 2000;
 const MATCHING: MatchOptions = MatchOptions {
     case_sensitive: true,
     require_literal_separator: true,
@@ -73,16 +75,37 @@ impl Folder {
                     let chosen = || FileName::of(&format!("{name}.sql")).filter(|_| is_chosen);
                     let file = FileName::of(&name).or_else(chosen);
                     files.extend(file.map(|file| FileName { path: name, ..file }));
-                } else if !own.starts_with('.')
-                    && own != "node_modules"
-                    && folder.matches('/').count() < DEPTH_MAX
-                {
+                } else if is_searched(&own) && folder.matches('/').count() < DEPTH_MAX {
                     folders.push(name + "/");
                 }
             }
         }
         files.sort_by_cached_key(FileName::order);
         Ok(files)
+    }
+
+    /// Returns the other folders below this one's parent, and below the current directory if this one is there too.
+    pub(super) fn nearby(&self) -> Vec<Self> {
+        let own = self.path.canonicalize().unwrap_or_default();
+        let current = Path::new(".").canonicalize().ok();
+        let roots = own.parent().map(Path::to_owned).into_iter();
+        let mut found = Vec::from_iter(roots.chain(current.filter(|it| own.starts_with(it))));
+        for next in 0..NEARBY_MAX {
+            let Some(folder) = found.get(next) else {
+                break;
+            };
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                let is_folder = entry.file_type().is_ok_and(|it| it.is_dir());
+                let is_wanted = is_folder && is_searched(&entry.file_name().to_string_lossy());
+                if is_wanted && found.len() < NEARBY_MAX && !found.contains(&entry.path()) {
+                    found.push(entry.path());
+                }
+            }
+        }
+        let others = found.into_iter().filter(|path| *path != own);
+        others
+            .filter_map(|path| Self::new(path, None).ok())
+            .collect()
     }
 
     pub(super) fn read(&self, name: &str) -> anyhow::Result<String> {
@@ -133,4 +156,8 @@ impl Folder {
             .with_context(|| format!("create '{}'", path.display()))?;
         Ok(path)
     }
+}
+
+fn is_searched(folder: &str) -> bool {
+    !folder.starts_with('.') && folder != "node_modules"
 }

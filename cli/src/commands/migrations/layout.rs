@@ -389,7 +389,7 @@ mod tests {
         }
     }
 
-    const COPY_MARKS: [&str; 11] = [
+    const COPY_MARKS: [&str; 12] = [
         " - Copy",
         " - Copy (2)",
         " — копия",
@@ -401,6 +401,7 @@ mod tests {
         "_COPY",
         "_BACKUP_123",
         "_LOCAL_123",
+        "-DESKTOP-AB12",
     ];
 
     #[test]

@@ -1,6 +1,9 @@
 //! Compares the folder with the database's record, to find what is pending and what the user must know of.
 
+use std::cell::LazyCell;
+
 use anyhow::{bail, ensure};
+use tidemark_protocol::sql::tokens;
 
 use super::file_name::{FileName, Kind};
 use super::folder::Folder;
@@ -8,9 +11,6 @@ use super::layout::{CHECKSUM_SIGN, Layout, Member};
 use super::ledger::{Entry, Ledger};
 use super::other_tools;
 use crate::terminal::note;
-
-/// A larger number in a file's name is a date or a time, which two folders do not share by chance.
-const COUNTER_MAX: u128 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) struct Plan {
@@ -94,28 +94,18 @@ impl Plan {
     pub(super) fn refuse_renamed(&self, table: &str) -> anyhow::Result<()> {
         let missing = self.missing().filter_map(FileName::of);
         let missing = Vec::from_iter(missing.filter(|old| old.kind != Kind::Down));
-        // Two folders may share the table and count for themselves, such as one for the schema and one for seeds.
-        let mut applied = self
-            .layout
-            .migrations
-            .iter()
-            .filter(|it| !self.is_pending(it));
-        let is_second_folder = applied.clone().next().is_none()
-            || applied.any(|it| missing.iter().any(|old| old.has_number_of(&it.file)));
+        let nearby = LazyCell::new(|| self.folder.nearby());
         for (index, Member { file, name, .. }) in self.pending().enumerate() {
-            let is_counter = file.version.first().is_some_and(|it| *it < COUNTER_MAX);
-            let may_count_anew = is_second_folder && file.kind == Kind::Plain && is_counter;
-            let is_of_other_folder = |old: &FileName| match file.is_seed() {
-                true => is_second_folder && !old.is_seed(),
-                false => old.is_seed() && !old.resembles(file),
-            };
-            let missing = missing.iter().filter(|old| !is_of_other_folder(old));
-            let by_number = missing
-                .clone()
-                .find(|old| old.has_number_of(file) && (!may_count_anew || old.resembles(file)));
-            let by_words = missing.clone().find(|old| {
+            // Two folders may share the table and count for themselves, such as one for the schema and one for seeds.
+            let is_gone = |old: &&FileName| !self.is_in_other_folder(old, file, &nearby);
+            let has_words = |old: &&FileName| {
                 file.words == old.words && (!old.words.is_empty() || file.version == old.version)
-            });
+            };
+            let by_number = missing
+                .iter()
+                .filter(|old| old.has_number_of(file))
+                .find(is_gone);
+            let by_words = missing.iter().filter(has_words).find(is_gone);
             let (old, part) = match (by_number, by_words) {
                 (Some(old), _) => (&old.path, "number"),
                 (None, Some(old)) => (&old.path, "description"),
@@ -131,10 +121,35 @@ impl Plan {
             };
             bail!(
                 "{name} seems to be {old}, which is applied already. If it is, {remedy}; if not, give the new file \
-                 another {part}, or give a second folder its own --table"
+                 another {part}, or give --ignore-missing"
             );
         }
         Ok(())
+    }
+
+    /// Whether one of these folders has the recorded file, with other SQL than the pending one.
+    fn is_in_other_folder(
+        &self,
+        recorded: &FileName,
+        pending: &FileName,
+        others: &[Folder],
+    ) -> bool {
+        let own = self.folder.read(&pending.path).unwrap_or_default();
+        let is_same = |text: &String| {
+            let [own, other] = [&own, text].map(|it| tokens(it).map(|token| token.text));
+            own.eq(other)
+        };
+        // A folder that has one of this folder's files is a copy of it, such as the output of a build.
+        let is_copy = |other: &Folder| {
+            let mut paths = self.layout.migrations.iter().map(|it| &it.file.path);
+            paths.any(|path| other.path.join(path).is_file())
+        };
+        let others = others.iter().filter_map(|other| {
+            let text = other.read(&recorded.path).ok()?;
+            (!is_copy(other)).then_some(text)
+        });
+        let texts = Vec::from_iter(others);
+        !texts.is_empty() && !texts.iter().any(is_same)
     }
 
     /// Fails if another tool has applied a pending migration.
@@ -162,12 +177,17 @@ mod tests {
 
     use super::*;
 
+    /// Each of `files` is `path` or `path=text`.
     fn refusal(recorded: &str, files: &str) -> Option<String> {
         let directory = tempfile::tempdir().unwrap();
-        for name in files.split(' ') {
-            std::fs::write(directory.path().join(name), name).unwrap();
+        let root = directory.path().join("migrations");
+        std::fs::create_dir(&root).unwrap();
+        for file in files.split(' ') {
+            let (name, text) = file.split_once('=').unwrap_or((file, file));
+            std::fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
+            std::fs::write(root.join(name), text).unwrap();
         }
-        let folder = Folder::new(directory.path().to_owned(), None).unwrap();
+        let folder = Folder::new(root, None).unwrap();
         let recorded = Vec::from_iter(recorded.split(' '));
         let entries = recorded.iter().map(|name| Entry {
             name: (*name).to_owned(),
@@ -193,7 +213,20 @@ mod tests {
             ("1_caf\u{e9}.sql", "1_cafe\u{301}.sql", "another number"),
             ("1_a.sql", "1_create_a.sql", "another number"),
             ("1_a.sql 2_b.sql", "1_a.sql 2_seed_b.sql", "another number"),
-            ("20240101_a.sql", "20240101_b.sql", "--table"),
+            ("20240101_a.sql", "20240101_b.sql", "--ignore-missing"),
+            ("0_wild_hulk.sql", "0_init.sql", "another number"),
+            ("2_seed_users.sql", "2_data.sql", "another number"),
+            (
+                "1_a.sql 2_b.sql 1_s.sql 2_t.sql",
+                "1_a.sql 2_x.sql ../seeds/1_s.sql ../seeds/2_t.sql",
+                "seems to be 2_b.sql",
+            ),
+            ("1_a.sql", "1_b.sql=A;--new ../old/1_a.sql=A;", "1_a.sql"),
+            (
+                "1_a.sql 2_b.sql",
+                "1_a.sql 2_c.sql ../dist/1_a.sql ../dist/2_b.sql",
+                "seems to be 2_b.sql",
+            ),
             ("1_a.sql 2_b.sql", "1_a.sql 2_c.sql", "another number"),
             ("1_a.sql", "2_a.sql", "another description"),
             ("2_a.sql", "1_new.sql 2_a_b.sql", "the name in the table t"),
@@ -209,10 +242,13 @@ mod tests {
             ("3_users.sql", "3_users.sql 3_posts.sql"),
             ("1_a.sql", "2_b.sql"),
             ("a.sql", "b.sql"),
-            ("0_init.sql 1_seed.sql", "0_init.sql 1_more.sql"),
-            ("1_users.up.sql", "1_seed_users.up.sql"),
-            ("1_init.sql 2_users.sql", "1_seed.sql"),
-            ("1_init.sql 2_users.sql 1_seed.sql", "1_seed.sql 2_more.sql"),
+            (
+                "0_init.sql 1_demo.sql",
+                "0_init.sql 1_more.sql seeds/1_demo.sql",
+            ),
+            ("1_users.up.sql", "1_seed_users.up.sql ../db/1_users.up.sql"),
+            ("1_init.sql", "1_init_data.sql ../db/schema/1_init.sql"),
+            ("2_users/up.sql", "1_users.sql ../schema/2_users/up.sql"),
             ("2026_01_15_a.sql", "2026_02_01_b.sql"),
         ] {
             assert_eq!(refusal(recorded, files), None);

@@ -1,11 +1,15 @@
 //! Reads the comments by which other tools direct a migration, and keeps only the part that migrates up.
 
 use anyhow::{bail, ensure};
+use tidemark_convert::with_line_feeds;
 use tidemark_protocol::sql::{TokenKind, comment_closer, first_token, tokens};
 
 /// A heading of only these words announces SQL that undoes the migration. It may have those of `FILLERS` too.
 const UNDO: [&str; 6] = ["down", "downgrade", "reverse", "revert", "rollback", "undo"];
-const FILLERS: [&str; 8] = [
+const FILLERS: [&str; 11] = [
+    "above",
+    "change",
+    "changes",
     "migrate",
     "migration",
     "script",
@@ -74,6 +78,11 @@ pub(super) fn up(text: &str) -> anyhow::Result<String> {
             !is_up || !piece.hides_sql(),
             "the comment that begins on line {line} never ends, so the SQL in it would not run: close it with `*/`"
         );
+        ensure!(
+            !is_up || !piece.has_doubtful_line_end(),
+            "line {line} has a carriage return in a comment, so it is unclear whether the SQL after that is to run: save \
+             the file with one kind of line end"
+        );
         match piece.mark {
             Some(Mark::Needs(feature)) => {
                 bail!("line {line} needs {feature}: rewrite the file as plain SQL")
@@ -141,7 +150,8 @@ pub(super) fn dependencies(text: &str) -> impl Iterator<Item = &str> {
 
 /// Whether the SQL has a `${name}`, which Flyway replaces even in a string.
 pub(super) fn has_placeholder(text: &str) -> bool {
-    let mut sql = pieces(text).into_iter().filter(|piece| !piece.is_comment);
+    let text = with_line_feeds(text);
+    let mut sql = pieces(&text).into_iter().filter(|piece| !piece.is_comment);
     sql.any(|piece| piece.text.contains("${"))
 }
 
@@ -163,30 +173,10 @@ fn looks_like_sql(line: &str) -> bool {
     line.trim_end().ends_with(';') || tokens(line).next().is_some_and(|it| it.is_any(&VERBS))
 }
 
-/// SQLite ends a comment only at LF, so a comment would swallow all lines that end in CR alone. Strings keep their CR.
-fn with_line_feeds(text: &str) -> String {
-    let mut changed = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((kind, mut bytes)) = token(rest) {
-        if kind == TokenKind::Blank && rest.starts_with("\r\n") {
-            bytes = 2;
-        }
-        let (token, after) = rest.split_at(bytes);
-        if kind == TokenKind::Blank && !token.ends_with("\r\n") {
-            changed += &token.replace("\r\n", "\n").replace('\r', "\n");
-        } else {
-            changed += token;
-        }
-        rest = after;
-    }
-    changed
-}
-
-/// Like [`first_token`], but a comment that begins with `--` ends before CR or LF.
+/// Like [`first_token`], but a comment that begins with `--` ends before its LF.
 fn token(text: &str) -> Option<(TokenKind, usize)> {
     if text.starts_with("--") {
-        let bytes = text.find(['\r', '\n']).unwrap_or(text.len());
-        return Some((TokenKind::Blank, bytes));
+        return Some((TokenKind::Blank, text.find('\n').unwrap_or(text.len())));
     }
     first_token(text.as_bytes())
 }
@@ -236,6 +226,18 @@ impl Piece<'_> {
         self.is_comment
             && comment_closer(self.text) == Some("*/")
             && self.text.lines().any(looks_like_sql)
+    }
+
+    /// Whether it is a comment with a CR before SQL or a mark. An editor shows a new line there, and SQLite sees none.
+    fn has_doubtful_line_end(&self) -> bool {
+        let matters = |line: &str| {
+            let line = line.trim_start();
+            match line.starts_with("--") {
+                true => Mark::of(line, true).is_some(),
+                false => looks_like_sql(line),
+            }
+        };
+        self.text.starts_with("--") && self.text.split('\r').skip(1).any(matters)
     }
 }
 
@@ -344,6 +346,7 @@ mod tests {
         for between in [
             "-- down the line we need it",
             "-- download counts",
+            "-- was\r+1",
             "-- down votes are negative",
             "-- Rollback plan: restore the backup",
             "-- Revert the prices",
@@ -395,6 +398,9 @@ mod tests {
             "-- Down: drop it again",
             "-- To roll back:",
             "-- downgrade",
+            "-- Revert changes",
+            "-- old:\rDELETE FROM t;",
+            "-- note\r-- +goose Down",
             "-- Undo: by hand; it loses rows\n/* Be careful; ask first. */",
             "-- up\nC;\n-- down",
             "/* note",
@@ -417,7 +423,10 @@ mod tests {
         for _ in 0..3000 {
             let mut some = || String::from_iter((0..5).map(|_| random.choice(pieces).unwrap()));
             let text = format!("{}\n-- +goose Down\n{}\nDROP", some(), some());
-            assert!(!up(&text).unwrap().contains("DROP"), "{text:?}");
+            match up(&text) {
+                Ok(sql) => assert!(!sql.contains("DROP"), "{text:?}"),
+                Err(error) => assert!(error.to_string().contains("carriage return"), "{text:?}"),
+            }
         }
     }
 }

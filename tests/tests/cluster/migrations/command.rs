@@ -177,7 +177,13 @@ async fn no_migration_loses_repeats_or_skips_anything_in_silence() {
 async fn only_the_way_up_runs_and_other_files_are_named(project: &Project<'_>) {
     let goose = format!("-- +goose Up\r{INIT}\r-- +goose Down\rDROP TABLE likes;");
     project.write("migrations/9_init.sql", &goose);
-    project.write("migrations/10_more/up.sql", "INSERT INTO users VALUES (3);");
+    let text = project.fails("migrations apply").await;
+    assert!(text.contains("one kind of line end"), "{text}");
+    project.write("migrations/9_init.sql", &goose.replace("\r\n", "\r"));
+    project.write(
+        "migrations/10_more/up.sql",
+        "INSERT INTO users VALUES (NULL);",
+    );
     project.write("migrations/10_more/down.sql", "DELETE FROM users;");
     project.write("migrations/seed.sql", "DELETE FROM users;");
     let text = project.ok("migrations apply").await;
@@ -194,6 +200,7 @@ async fn only_the_way_up_runs_and_other_files_are_named(project: &Project<'_>) {
         text.contains("11_more/up.sql seems to be 10_more/up.sql"),
         "{text}"
     );
+    project.ok("migrations apply --try --ignore-missing").await;
     std::fs::remove_dir_all(folder.join("11_more")).expect("remove");
     let text = project.ok("migrations apply").await;
     let missing = "10_more/up.sql is recorded as applied, but its file is missing";
