@@ -1,5 +1,6 @@
 //! The source's side of a move: it offers the database, answers the target's questions, and decides.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use fail::fail_point;
@@ -11,7 +12,7 @@ use tidemark_replication::ImageSender;
 use tidemark_replication::stream::SourceMessage;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::copies::{Held, unreadable};
+use crate::copies::Held;
 use crate::frame::{self, Kind};
 use crate::incoming::PAGES_MAX;
 use crate::link::Output;
@@ -267,19 +268,16 @@ impl Leader {
             progress.stage = Stage::Copying;
             progress.bytes = (theirs.len() * PAGE_SIZE) as u64;
         });
-        let (mut sender, mut next) = (ImageSender::new(self.term, theirs, !is_last), base);
-        loop {
-            // The files are held for one step only, so that a slow target delays no deletion or repair.
-            let copy = self.copies.open(row.source).await?;
-            let stepped;
-            (stepped, sender) = self.blocking(move || (sender.step(&copy), sender)).await?;
-            let messages = stepped.map_err(unreadable)?.unwrap_or_default();
+        let position = &OnceLock::new();
+        // The files are held for one step only, so that a slow target delays no deletion or repair.
+        let copy = || self.copies.open(row.source);
+        let sink = |messages: Vec<SourceMessage>| async move {
             for message in &messages {
                 output
                     .send(frame::encode(Kind::Image, &message.encode()))
                     .await?;
-                if let SourceMessage::ImageBegin { position, .. } = message {
-                    next = *position;
+                if let SourceMessage::ImageBegin { position: at, .. } = message {
+                    position.get_or_init(|| *at);
                 } else if let SourceMessage::Pages { pages, .. } = message {
                     self.metrics.sent_bytes.inc_by(pages.bytes() as u64);
                     self.note(row.target, |progress| {
@@ -287,13 +285,15 @@ impl Leader {
                     });
                 }
             }
-            if let Some(SourceMessage::ImageEnd { .. }) = messages.last() {
-                break;
-            }
-            if !is_last && self.verdict(row.target).await? != Answer::Undecided {
+            let has_ended = matches!(messages.last(), Some(SourceMessage::ImageEnd { .. }));
+            if !has_ended && !is_last && self.verdict(row.target).await? != Answer::Undecided {
                 return Err(unavailable("the move was decided meanwhile"));
             }
-        }
+            Ok(())
+        };
+        let sender = ImageSender::new(self.term, theirs, !is_last);
+        sender.send(&*self.environment.threads, copy, sink).await?;
+        let next = *position.get().expect("a whole image has a beginning");
         // The table is read after the image, so it has every request of the image.
         let table = self.copies.requests(row.source).await?;
         let from = if sabotage::leaves_requests() {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`Feed`] | keeps the newest committed transactions in memory, and wakes its subscribers |
 //! | [`Shipper`] | sends them to replicas, over one WebSocket each |
-//! | [`ImageSender`] | reads the pages that a replica or voter lacks |
+//! | [`ImageSender`] | sends the pages that a replica, a voter or another cell lacks |
 //! | [`Source`] | is what the shipper needs from its node, a leader or a parent |
 //! | [`stream`] | defines the messages on that WebSocket |
 //! | [`read`] | answers a read by bookmark from a copy |

@@ -1,4 +1,4 @@
-//! Makes the messages of an image, for a replica or a voter: the pages whose hashes differ from the receiver's.
+//! Sends an image to a replica, a voter or another cell: the pages whose hashes differ from the receiver's.
 //!
 //! It reads only those pages. It holds no snapshot while the caller waits for the receiver, because a snapshot makes the WAL grow.
 //!
@@ -14,9 +14,11 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 
 use tidemark_engine::{Database, EngineError, SavedPages, Snapshot, page_hash};
-use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Term};
+use tidemark_host::{Threads, on_thread};
+use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Term};
 
 use crate::stream::{PAGES_PER_MESSAGE_MAX, PagesBuilder, SourceMessage};
 
@@ -38,6 +40,18 @@ pub enum ImageError {
         "page {page} changed before it was sent: check that the disk has room for a copy of the database"
     )]
     Changed { page: PageNo },
+    #[error("the node is shutting down")]
+    Stopped,
+}
+
+impl From<ImageError> for Failure {
+    fn from(error: ImageError) -> Self {
+        let text = match matches!(error, ImageError::Stopped) {
+            true => "this node is shutting down".to_owned(),
+            false => format!("the database cannot be read: {error}"),
+        };
+        Self::new(FailureKind::Unavailable, text)
+    }
 }
 
 /// Makes one image, step by step.
@@ -77,9 +91,33 @@ impl ImageSender {
         }
     }
 
-    /// Returns the next messages, or `None` after the image's end. It blocks. An empty list means that it holds a snapshot, so
-    /// call it again at once. Do not call it after an error.
-    pub fn step(&mut self, database: &Database) -> Result<Option<Vec<SourceMessage>>, ImageError> {
+    /// Sends the whole image. Before each step `open` returns the copy, and either function gives up by failing.
+    ///
+    /// `sink` frames the messages of one step, and waits for the receiver. While it gets an empty list a snapshot is held, so
+    /// it must then return soon.
+    pub async fn send<E, O, S>(
+        mut self,
+        threads: &dyn Threads,
+        open: impl Fn() -> O,
+        mut sink: impl FnMut(Vec<SourceMessage>) -> S,
+    ) -> Result<(), E>
+    where
+        E: From<ImageError>,
+        O: Future<Output = Result<Arc<Database>, E>>,
+        S: Future<Output = Result<(), E>>,
+    {
+        while !matches!(self.stage, Stage::Ended) {
+            let copy = open().await?;
+            let stepped = on_thread(threads, move || (self.step(&copy), self));
+            let messages;
+            (messages, self) = stepped.await.ok_or(ImageError::Stopped)?;
+            sink(messages?.unwrap_or_default()).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the next messages, or `None` after the image's end. It blocks. Do not call it after an error.
+    fn step(&mut self, database: &Database) -> Result<Option<Vec<SourceMessage>>, ImageError> {
         let id = database.id();
         let messages = match std::mem::replace(&mut self.stage, Stage::Ended) {
             Stage::Early if self.due.is_empty() => self.next_pass(database),

@@ -1,17 +1,16 @@
 //! The images on their way to one replica. They take turns, so a large one holds no small one back.
 
 use std::collections::{HashMap, VecDeque};
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use tidemark_host::on_thread;
 use tidemark_protocol::{LocalId, PageNo, Position, Term, with_causes};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::{ImageSender, Shipper};
+use super::{ImageError, ImageSender, Shipper};
 use crate::feed::After;
 use crate::stream::SourceMessage;
 
@@ -168,10 +167,10 @@ async fn make(
     database: LocalId,
     sender: ImageSender,
     to: mpsc::Sender<SourceMessage>,
-) -> Option<()> {
-    let open = shipper.source.open(database).await?;
-    // The sender may hold a snapshot, so it must be dropped before `open`.
-    let mut sender = sender;
+) {
+    let Some(open) = shipper.source.open(database).await else {
+        return;
+    };
     let is_wanted = || !open.is_leaving() && !to.is_closed();
     // The feed may not continue an older state, and the replica may have a newer one.
     let committed = shipper.feed.newest(database);
@@ -184,25 +183,27 @@ async fn make(
             sleep(APPLY_LOOK_EVERY).await;
         }
     };
-    timeout(APPLY_WAIT, applied).await.ok()?;
-    while is_wanted() {
-        let files = Arc::clone(&open);
-        let step = move || (sender.step(files.database()), sender);
-        let messages;
-        (messages, sender) = on_thread(&*shipper.threads, step).await?;
-        let messages = messages.inspect_err(|error| {
-            tracing::error!(%database, error = with_causes(error), "cannot read a state to send");
-        });
-        for message in messages.ok()?? {
+    // The error `None` means that the image is no longer wanted.
+    let copy = || ready(is_wanted().then(|| Arc::clone(open.database())).ok_or(None));
+    let sink = |messages: Vec<_>| async {
+        for message in messages {
             let room = loop {
                 match timeout(LEAVING_LOOK_EVERY, to.reserve()).await {
-                    Ok(room) => break room.ok()?,
+                    Ok(Ok(room)) => break room,
                     Err(_elapsed) if is_wanted() => {}
-                    Err(_elapsed) => return None,
+                    Ok(Err(_)) | Err(_) => return Err(None),
                 }
             };
             room.send(message);
         }
+        Ok(())
+    };
+    if timeout(APPLY_WAIT, applied).await.is_ok()
+        && let Err(Some(error)) = sender
+            .send::<Option<ImageError>, _, _>(&*shipper.threads, copy, sink)
+            .await
+        && !matches!(error, ImageError::Stopped)
+    {
+        tracing::error!(%database, error = with_causes(&error), "cannot read a state to send");
     }
-    None
 }

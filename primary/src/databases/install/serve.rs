@@ -191,24 +191,22 @@ async fn send(
 ) -> Result<(), SendError> {
     // The receiver may have applied more than the writer here.
     handle.caught_up().await.map_err(|_| SendError::Closed)?;
-    let mut sender = ImageSender::new(term, hashes, headers.contains_key(RESUMES));
-    loop {
-        if handle.is_closing() {
-            return Err(SendError::Closed);
-        }
-        let copy = Arc::clone(handle.database());
-        let stepped;
-        (stepped, sender) = databases
-            .on_thread(move || (sender.step(&copy), sender))
-            .await?;
-        let Some(mut messages) = stepped? else { break };
+    let copy = || async {
+        let copy = (!handle.is_closing()).then(|| Arc::clone(handle.database()));
+        copy.ok_or(SendError::Closed)
+    };
+    let sink = |mut messages: Vec<_>| async move {
         if messages.is_empty() {
             messages.push(SourceMessage::Heartbeat { stamp: 0, term });
         }
         for message in messages {
             pass_on(to, message.encode()).await?;
         }
-    }
+        Ok(())
+    };
+    let sender = ImageSender::new(term, hashes, headers.contains_key(RESUMES));
+    let threads = &*databases.context.environment.threads;
+    sender.send(threads, copy, sink).await?;
     // The table is read after the image, so it has every request of the image.
     let table = handle.with_requests(|table| table.snapshot()).await;
     let table = table.ok_or(SendError::Closed)?;
