@@ -118,7 +118,7 @@ pub fn main() -> ExitCode {
 fn run(command: Option<Command>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
-        .max_blocking_threads(tidemark_host::SQL_THREADS_MAX)
+        .max_blocking_threads(tidemark_host::budget::Sizes::default().sql_threads)
         .build()?;
     let done = runtime.block_on(async {
         match command {

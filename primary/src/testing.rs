@@ -211,6 +211,7 @@ pub(crate) fn test_config(directory: &Path) -> PrimaryConfig {
 
 pub(crate) fn test_environment(threads: Arc<dyn Threads>, clock: Arc<dyn Clock>) -> Environment {
     Environment {
+        budget: Arc::default(),
         threads,
         clock,
         random: Arc::new(Fixed::default()),

@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_archive::Appender;
 use tidemark_engine::{Control, Database, Opened, Options, Owner, Stamp};
-use tidemark_host::{Environment, Pool, TcpConnector};
+use tidemark_host::budget::Pool;
+use tidemark_host::{Environment, TcpConnector, ThreadPool};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::Discard;
 use tidemark_protocol::{Failure, Incarnation, LocalId, Position, Seq, Statement, Transaction};
@@ -49,7 +50,8 @@ pub(crate) fn open_archive(directory: &Path, index: Option<u64>) -> Arc<Archive>
         retention: Duration::from_secs(30 * 24 * 3600),
     };
     let environment = Environment {
-        threads: Arc::new(Pool::new(8)),
+        budget: Arc::default(),
+        threads: Arc::new(ThreadPool::new(Pool::new(8))),
         clock: Arc::new(Counter::default()),
         random: Arc::new(Counter::default()),
         connector: Arc::new(TcpConnector),

@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use tidemark_protocol::env::{Clock, Random};
 
+use crate::budget::Budget;
 use crate::{Connector, SlowDisk, Threads};
 
 /// The handles through which a node reaches its machine.
 #[derive(Clone)]
 pub struct Environment {
+    /// What this node may hold at one time.
+    pub budget: Arc<Budget>,
     /// The threads that run SQL and other work that blocks.
     pub threads: Arc<dyn Threads>,
     pub clock: Arc<dyn Clock>,

@@ -9,11 +9,13 @@
 //! | the time that a request has left | [`Deadline`] |
 //! | pauses between tries | [`Backoff`] |
 //! | a file that must survive a crash | [`replace_file`], [`rename_durably`] |
+//! | a bound of the whole node | [`budget`] |
 //! | a connection or a file that stays open | [`file_handles`] |
 //! | what only Linux has | [`os`] |
 
 mod address;
 mod backoff;
+pub mod budget;
 mod connector;
 mod deadline;
 pub mod eager;
@@ -21,11 +23,11 @@ mod environment;
 pub mod file_handles;
 mod files;
 pub mod os;
-mod pool;
 mod slow_disk;
 mod strand;
 mod system;
 mod tasks;
+mod thread_pool;
 mod threads;
 
 pub use address::{Address, AddressError};
@@ -34,9 +36,9 @@ pub use connector::{Connecting, Connector, Io, TcpConnector};
 pub use deadline::{Deadline, poll_until};
 pub use environment::{Environment, timestamp};
 pub use files::{is_disk_broken, rename_durably, replace_file, sync_directory};
-pub use pool::Pool;
 pub use slow_disk::{Flush, SlowDisk};
 pub use strand::{PostError, Strand};
-pub use system::{SQL_THREADS_MAX, SystemClock, SystemRandom};
+pub use system::{SystemClock, SystemRandom};
 pub use tasks::{TaskFailure, Tasks, panic_text};
+pub use thread_pool::ThreadPool;
 pub use threads::{Threads, on_thread, wait_on};

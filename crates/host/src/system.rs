@@ -27,6 +27,3 @@ impl Random for SystemRandom {
         bytes
     }
 }
-
-/// SQL threads at most. More than cores: some wait for a disk, and a read may wait for a connection.
-pub const SQL_THREADS_MAX: usize = 256;

@@ -9,7 +9,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use anyhow::Context;
-use tidemark_host::{Environment, Pool, SQL_THREADS_MAX, SystemClock, SystemRandom};
+use tidemark_host::budget::Budget;
+use tidemark_host::{Environment, SystemClock, SystemRandom, ThreadPool};
 use tidemark_net::{TlsConnector, TlsListener};
 use tidemark_protocol::node::Role;
 use tokio::net::TcpListener;
@@ -50,13 +51,15 @@ pub fn run_in(
     Box::pin(async move {
         let tls = Tls::open(&config).await?;
         let secrets = Secrets::open(&config)?;
+        let budget = Arc::new(Budget::default());
         let setup = Setup {
             config: &config,
             identity: directory.identity(),
             secrets: &secrets,
             address: listener.local_addr()?,
             environment: Environment {
-                threads: Arc::new(Pool::new(SQL_THREADS_MAX)),
+                budget: Arc::clone(&budget),
+                threads: Arc::new(ThreadPool::new(budget.sql_threads.clone())),
                 clock: Arc::new(SystemClock),
                 random: Arc::new(SystemRandom),
                 connector: Arc::new(TlsConnector::new(

@@ -104,6 +104,7 @@ impl World {
         config.behind_max = BEHIND_MAX;
         config.silence_slack = SILENCE_SLACK;
         let environment = Environment {
+            budget: Arc::default(),
             threads: Arc::new(SpawnedThreads),
             random: Arc::new(Counter(AtomicU64::new(1))),
             connector: Arc::new(TcpConnector),

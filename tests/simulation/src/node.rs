@@ -205,6 +205,7 @@ impl Site {
             })
         };
         Environment {
+            budget: Arc::default(),
             threads: Arc::new(threads),
             clock: Arc::new(SkewedClock {
                 time: Arc::clone(&self.time),

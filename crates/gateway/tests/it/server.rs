@@ -10,7 +10,8 @@ use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tidemark_gateway::{GatewayConfig, Identity, ServeConfig, router, serve};
-use tidemark_host::{Environment, Pool, TcpConnector};
+use tidemark_host::budget::Pool;
+use tidemark_host::{Environment, TcpConnector, ThreadPool};
 use tidemark_net::Listen;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::crc::{MessageCrc, body_crc};
@@ -113,7 +114,8 @@ impl Server {
         let mut config = GatewayConfig::new(identity);
         change(&mut config);
         let environment = Environment {
-            threads: Arc::new(Pool::new(1)),
+            budget: Arc::default(),
+            threads: Arc::new(ThreadPool::new(Pool::new(1))),
             clock: Arc::new(StoppedClock),
             random: Arc::new(Counting::default()),
             connector: Arc::new(TcpConnector),

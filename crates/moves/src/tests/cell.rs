@@ -179,6 +179,7 @@ impl Cell {
         cell.execute(CATALOGUE, &statements, None);
         cell.refresh();
         let environment = Environment {
+            budget: Arc::default(),
             threads: world.clone(),
             clock: world.clone(),
             random: world.clone(),

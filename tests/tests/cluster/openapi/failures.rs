@@ -7,7 +7,8 @@ use async_trait::async_trait;
 use reqwest::Method;
 use serde_json::json;
 use tidemark_gateway::{GatewayConfig, Identity, Limits, ServeConfig};
-use tidemark_host::{Environment, Pool, TcpConnector};
+use tidemark_host::budget::Pool;
+use tidemark_host::{Environment, TcpConnector, ThreadPool};
 use tidemark_protocol::changes::{ChangeSource, ChangesRequest, Opened};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
@@ -295,7 +296,8 @@ async fn serve(kind: FailureKind) -> Api {
         };
     }
     let environment = Environment {
-        threads: Arc::new(Pool::new(1)),
+        budget: Arc::default(),
+        threads: Arc::new(ThreadPool::new(Pool::new(1))),
         clock: Arc::new(Still),
         random: Arc::new(Still),
         connector: Arc::new(TcpConnector),

@@ -3,8 +3,9 @@ use std::sync::mpsc;
 
 use openraft::EntryPayload;
 use openraft::type_config::TypeConfigExt;
+use tidemark_host::budget::Pool;
 use tidemark_host::eager::eager;
-use tidemark_host::{Flush, Pool, Threads};
+use tidemark_host::{Flush, ThreadPool, Threads};
 use tidemark_protocol::NodeId;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -151,7 +152,7 @@ async fn neither_a_busy_task_nor_a_blocked_job_that_a_flush_starts_stops_later_f
     let (began, thread) = oneshot::channel();
     let files = log.shared.files.lock();
     let appended = futures_util::FutureExt::now_or_never(append(&log, 0..1)).expect("has room");
-    let pool = Pool::new(1);
+    let pool = ThreadPool::new(Pool::new(1));
     let stop = CancellationToken::new();
     let stops = stop.clone().drop_guard();
     let mut follows = Box::pin(eager(async move {

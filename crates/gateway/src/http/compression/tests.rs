@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use axum::body::to_bytes;
 use axum::http::HeaderMap;
-use tidemark_host::Pool;
+use tidemark_host::ThreadPool;
+use tidemark_host::budget::Pool;
 use tokio::time::timeout;
 
 use super::*;
 use crate::http::decompression::from_node;
 
 fn compressor() -> Compressor {
-    Compressor::new(Arc::new(Pool::new(1)))
+    Compressor::new(Arc::new(ThreadPool::new(Pool::new(1))))
 }
 
 fn in_pieces(data: &[u8], size: usize) -> Body {

@@ -1,7 +1,8 @@
 //! Random transactions and restores. `TIDEMARK_SEED` and `TIDEMARK_ROUNDS` choose other and more seeds.
 
 use fastrand::Rng;
-use tidemark_host::Pool;
+use tidemark_host::ThreadPool;
+use tidemark_host::budget::Pool;
 use tidemark_protocol::{PAGE_SIZE, Value};
 use tidemark_rows::testing::Generator;
 
@@ -184,7 +185,7 @@ async fn streams_that_begin_during_writes_miss_nothing() {
                 ));
             }
         });
-        let threads = Arc::new(Pool::new(4));
+        let threads = Arc::new(ThreadPool::new(Pool::new(4)));
         let mut clients = Vec::new();
         let configs: [fn(&mut ChangesConfig); 2] = [
             |config| config.wait_max *= 30,

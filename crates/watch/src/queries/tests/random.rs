@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use fastrand::Rng;
-use tidemark_host::Pool;
+use tidemark_host::ThreadPool;
+use tidemark_host::budget::Pool;
 use tidemark_protocol::PAGE_SIZE;
 
 use super::*;
@@ -266,7 +267,7 @@ async fn answers_are_true_at_their_bookmark_beside_a_writer() {
         let (node, config) = (fixture.node.clone(), fixture.queries.0.config);
         fixture.queries = Arc::new(Queries::new(
             node.clone(),
-            Arc::new(Pool::new(4)),
+            Arc::new(ThreadPool::new(Pool::new(4))),
             config,
             &mut Registry::default(),
         ));

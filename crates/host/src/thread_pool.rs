@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
+use crate::budget::{Holder, Pool, Reservation};
 use crate::threads::Threads;
 
 /// A thread ends after resting for so long.
@@ -24,30 +25,34 @@ const REST_MAX: Duration = Duration::from_secs(10);
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Threads that are started on demand. Jobs run within the runtime in which the pool was made.
-pub struct Pool(Arc<Shared>);
+pub struct ThreadPool(Arc<Shared>);
 
 struct Shared {
     runtime: Handle,
-    threads_max: usize,
     state: Mutex<State>,
 }
 
-#[derive(Default)]
 struct State {
     /// Bounded by those who queue them: a strand has one here, a read holds a turn.
     jobs: VecDeque<Job>,
     resting: Vec<Thread>,
-    threads: usize,
+    /// Counts the threads that run or rest.
+    threads: Reservation,
     /// A thread was woken or started, and has not looked at the queue yet.
     is_called: bool,
 }
 
-impl Pool {
-    pub fn new(threads_max: usize) -> Self {
+impl ThreadPool {
+    /// Each thread is reserved from `threads`, which nobody else may use.
+    pub fn new(threads: Pool) -> Self {
         Self(Arc::new(Shared {
             runtime: Handle::current(),
-            threads_max,
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                jobs: VecDeque::new(),
+                resting: Vec::new(),
+                threads: Reservation::empty(threads, Holder::REQUEST),
+                is_called: false,
+            }),
         }))
     }
 }
@@ -57,7 +62,7 @@ fn run(job: Job) {
     let _ = catch_unwind(AssertUnwindSafe(job));
 }
 
-impl Threads for Pool {
+impl Threads for ThreadPool {
     fn run(&self, job: Job) {
         let mut state = self.0.state();
         state.jobs.push_back(job);
@@ -65,9 +70,9 @@ impl Threads for Pool {
     }
 }
 
-impl std::fmt::Debug for Pool {
+impl std::fmt::Debug for ThreadPool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Pool")
+        f.write_str("ThreadPool")
     }
 }
 
@@ -85,9 +90,8 @@ impl Shared {
             state.is_called = true;
             drop(state);
             thread.unpark();
-        } else if state.threads < self.threads_max {
+        } else if state.threads.try_grow(1) {
             state.is_called = true;
-            state.threads += 1;
             drop(state);
             self.start();
         }
@@ -100,7 +104,7 @@ impl Shared {
             tracing::warn!(%error, "cannot start another SQL thread");
             let mut state = self.state();
             state.is_called = false;
-            state.threads -= 1;
+            state.threads.shrink(1);
             if !state.resting.is_empty() {
                 self.call(state);
             }
@@ -128,7 +132,7 @@ impl Shared {
         while let Some(at) = state.resting.iter().rposition(|thread| thread.id() == own) {
             let Some(left) = REST_MAX.checked_sub(since.elapsed()) else {
                 state.resting.remove(at);
-                state.threads -= 1;
+                state.threads.shrink(1);
                 return None;
             };
             drop(state);
@@ -149,7 +153,7 @@ mod tests {
     #[tokio::test]
     async fn no_job_waits_behind_one_that_blocks() {
         const THREADS: usize = 5;
-        let pool = Pool::new(THREADS);
+        let pool = ThreadPool::new(Pool::new(THREADS));
         pool.run(Box::new(|| panic!("on purpose")));
         let (done, ended) = mpsc::channel();
         for _ in 0..2000 {
@@ -166,6 +170,6 @@ mod tests {
                 .recv_timeout(Duration::from_secs(60))
                 .expect("all ran at once");
         }
-        assert_eq!(pool.0.state().threads, THREADS);
+        assert_eq!(pool.0.state().threads.amount(), THREADS);
     }
 }
