@@ -6,15 +6,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use tidemark_consensus::Consensus;
-use tidemark_engine::Database;
+use tidemark_engine::OpenDatabase;
 use tidemark_history::Archive;
 use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
-use tidemark_replication::{OpenDatabase, Source, Withheld};
+use tidemark_replication::{Source, Withheld};
 use tokio::sync::watch;
 
 use crate::databases::Databases;
 use crate::leader_tracker::LeaderTracker;
-use crate::pipeline::DatabaseHandle;
 
 /// The time for confirming that this node leads.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
@@ -68,19 +67,5 @@ impl Source for VoterSource {
     ) -> Option<bool> {
         let archive = self.archive.as_ref()?;
         archive.went_through(database, state, end).await
-    }
-}
-
-impl OpenDatabase for DatabaseHandle {
-    fn database(&self) -> &Arc<Database> {
-        Self::database(self)
-    }
-
-    fn is_damaged(&self) -> bool {
-        Self::is_damaged(self)
-    }
-
-    fn is_leaving(&self) -> bool {
-        Self::is_closing(self)
     }
 }

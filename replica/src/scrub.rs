@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_protocol::{LocalId, Position};
-use tidemark_replication::scrub::{Copies, Scrub};
+use tidemark_replication::scrub::{Scrub, ScrubbedCopies};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -39,7 +39,7 @@ struct ReplicaCopies {
     age: Arc<Age>,
 }
 
-impl Copies for ReplicaCopies {
+impl ScrubbedCopies for ReplicaCopies {
     type Open = Arc<OpenCopy>;
 
     fn list(&self) -> Vec<LocalId> {

@@ -15,14 +15,13 @@ use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidemark_host::{Backoff, Connector, Deadline};
-use tidemark_net::{Answer, ClusterSecret, PeerClient, read_whole};
+use tidemark_net::{Answer, ClusterSecret, PeerClient, check_crc, read_whole};
 use tidemark_protocol::placement::{CellId, CellState, Cells};
 use tidemark_protocol::{Failure, FailureKind, NodeId, headers, with_causes};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use crate::cache::Cache;
-use crate::crc::{check_crc, with_crc};
 use crate::messages::SETTINGS_PATH;
 use crate::reply::to_json;
 
@@ -218,10 +217,10 @@ impl Directory {
                     break;
                 }
             }
-            let target = format!("{}{path}", url.trim_end_matches('/'));
-            let request = self.client.request(method.clone(), &target);
-            let request = with_crc(request.header(headers::CELL, cell.0), &body);
-            let sent = deadline.timeout(self.client.send(request, body.clone()));
+            let request = self
+                .client
+                .request(method.clone(), &url, path, body.clone());
+            let sent = deadline.timeout(request.header(headers::CELL, cell.0).with_crc().send());
             let sent = tokio::select! {
                 biased;
                 sent = sent => sent,

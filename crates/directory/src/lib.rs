@@ -1,13 +1,11 @@
 //! How any node finds the leader of a cell, and the cell of a database. All that a [`Directory`] remembers is only a hint.
 
 mod cache;
-mod crc;
 mod directory;
 mod messages;
 mod reply;
 
 pub use cache::Names;
-pub use crc::{check_crc, with_crc};
 pub use directory::Directory;
 pub use directory::lookup::HOPS_UNPAUSED;
 pub use directory::probe::PROBE_INTERVAL;

@@ -30,6 +30,7 @@ mod error;
 mod ffi;
 mod files;
 mod images;
+mod open_database;
 mod options;
 mod owner;
 mod read;
@@ -57,6 +58,7 @@ pub use images::file_assembly::{
     AssemblyError, Image, ImageReceiver, OldPages, PageError, PageSource, Received, SavedPages,
 };
 pub use images::rebuild::{Prepared, Rebuild};
+pub use open_database::OpenDatabase;
 pub use options::{Limits, Options, SMALL_BYTES_MAX};
 pub use owner::copier::{Copied, Copier};
 pub use owner::{CheckpointMode, CheckpointReport, Owner};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tidemark_engine::Database;
+use tidemark_engine::OpenDatabase;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, LocalId, Position};
 
@@ -47,17 +47,4 @@ pub trait Databases: Send + Sync + 'static {
     async fn is_cancelled_copy(&self, _database: LocalId) -> bool {
         false
     }
-}
-
-/// A database whose files stay open while this handle exists.
-#[async_trait]
-pub trait OpenDatabase: Send + Sync + 'static {
-    /// Returns the database, for reading.
-    fn database(&self) -> &Arc<Database>;
-
-    /// Resolves when all transactions that are committed by now are applied.
-    async fn caught_up(&self);
-
-    /// Whether the voter waits for this handle to be dropped, because it deletes or replaces the files.
-    fn is_leaving(&self) -> bool;
 }

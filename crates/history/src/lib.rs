@@ -16,4 +16,4 @@ pub use archive::{
     REMOTE_PAGES_MAX, RemoteState, RestoredCell, RetentionPins, history_is_of_deleted,
     history_is_whole, inherit_history, routes,
 };
-pub use databases::{Databases, OpenDatabase};
+pub use databases::Databases;

@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_archive::Appender;
+use tidemark_engine::OpenDatabase;
 use tidemark_engine::{Control, Database, Opened, Options, Owner, Stamp};
 use tidemark_host::budget::Pool;
 use tidemark_host::{Environment, TcpConnector, ThreadPool};
@@ -19,7 +20,7 @@ use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::Discard;
 use tidemark_protocol::{Failure, Incarnation, LocalId, Position, Seq, Statement, Transaction};
 
-use crate::{Archive, ArchiveConfig, Databases, OpenDatabase, PastPages};
+use crate::{Archive, ArchiveConfig, Databases, PastPages};
 
 pub(crate) const TABLE: &str = "CREATE TABLE t(n)";
 pub(crate) const INSERT: &str = "INSERT INTO t VALUES (1)";
@@ -213,13 +214,10 @@ impl Databases for Voter {
     }
 }
 
-#[async_trait]
 impl OpenDatabase for TestDatabase {
     fn database(&self) -> &Arc<Database> {
         &self.database
     }
-
-    async fn caught_up(&self) {}
 
     fn is_leaving(&self) -> bool {
         false

@@ -11,7 +11,7 @@ use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Statement, Term
 
 /// The databases of one voter, by local id.
 #[async_trait]
-pub trait Copies: Debug + Send + Sync + 'static {
+pub trait MovableCopies: Debug + Send + Sync + 'static {
     /// Opens a listed database, with all that is committed. Fails while it is a branch that lacks its content.
     async fn open(&self, database: LocalId) -> Result<Arc<Database>, Failure>;
 

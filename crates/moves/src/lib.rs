@@ -38,6 +38,6 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-pub use copies::{Copies, Held, Hold};
+pub use copies::{Held, Hold, MovableCopies};
 pub use message::Question;
 pub use moves::Moves;

@@ -19,7 +19,7 @@ use tidemark_protocol::{
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::copies::Copies;
+use crate::copies::MovableCopies;
 use crate::link::Link;
 use crate::metrics::Metrics;
 use crate::statements;
@@ -38,7 +38,7 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(3600);
 #[derive(Debug)]
 pub struct Moves {
     pub(crate) voter: Arc<dyn Voter>,
-    pub(crate) copies: Arc<dyn Copies>,
+    pub(crate) copies: Arc<dyn MovableCopies>,
     pub(crate) link: Arc<dyn Link>,
     pub(crate) environment: Environment,
     pub(crate) regions: Regions,
@@ -74,7 +74,7 @@ pub(crate) enum Stage {
 impl Moves {
     pub fn new(
         voter: Arc<dyn Voter>,
-        copies: Arc<dyn Copies>,
+        copies: Arc<dyn MovableCopies>,
         directory: Arc<Directory>,
         environment: Environment,
         regions: Regions,
@@ -86,7 +86,7 @@ impl Moves {
     pub(crate) fn over(
         link: Arc<dyn Link>,
         voter: Arc<dyn Voter>,
-        copies: Arc<dyn Copies>,
+        copies: Arc<dyn MovableCopies>,
         environment: Environment,
         regions: Regions,
         registry: &mut Registry,

@@ -3,9 +3,10 @@
 //! A node opens connections through a [`tidemark_host::Connector`] and accepts them from a [`Listen`], so that a simulation can
 //! replace the network. [`HttpClient`] sends requests on pooled connections. It connects directly to the URL's address, follows
 //! no redirect and does not interpret answers. [`TlsConnector`] and [`TlsListener`] encrypt connections. Nodes authenticate
-//! each other with the [`ClusterSecret`]. [`Packer`] and [`Unpacker`] compress the messages of a connection.
+//! each other with the [`ClusterSecret`], which every [`PeerRequest`] carries. [`Packer`] and [`Unpacker`] compress the messages of a connection.
 
 mod compression;
+mod crc;
 mod file_watch;
 mod http;
 mod listen;
@@ -15,11 +16,12 @@ mod secret;
 mod tls;
 
 pub use compression::{Packer, UnpackError, Unpacker};
+pub use crc::check_crc;
 pub use file_watch::{Content, follow as follow_files};
 pub use http::{Answer, HttpClient, HttpError, HttpOptions, read_whole};
 pub use listen::Listen;
 pub use node_certificates::require_certificate;
-pub use peer::{PeerClient, PeerHttpError, unauthorized};
+pub use peer::{PeerClient, PeerHttpError, PeerRequest, unauthorized};
 pub use secret::{Admitted, ClusterSecret, ClusterSecretError};
 pub use tls::{
     Accepted, Certificate, CertificateError, PlainHttp, TlsConnector, TlsListener, Transport,

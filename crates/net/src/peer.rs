@@ -1,5 +1,6 @@
 //! HTTP between the nodes of a cell: the client that sends the cluster secret, and the answer to a request without it.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,9 +8,13 @@ use axum::http::{Method, Request, Response as Answered, StatusCode, request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::Full;
+use serde::de::DeserializeOwned;
 use tidemark_host::Connector;
-use tidemark_protocol::with_causes;
+use tidemark_protocol::crc::CrcError;
+use tidemark_protocol::headers::{INCARNATION, VOTER};
+use tidemark_protocol::{Incarnation, NodeId, with_causes};
 
+use crate::crc::{check_crc, with_crc};
 use crate::{Answer, ClusterSecret, HttpClient, HttpError, HttpOptions};
 
 /// Time for a connection to come about: two round trips with TLS, and much to spare.
@@ -42,39 +47,109 @@ impl PeerClient {
         }
     }
 
-    /// A request to a node, without a body yet.
-    pub fn request(&self, method: Method, url: &str) -> request::Builder {
-        let mut request = Request::builder().method(method).uri(url);
-        // An invalid URL has no headers. Its error surfaces when the body is added.
-        if let Some(headers) = request.headers_mut() {
+    /// Begins a request to the node whose base URL is `url`.
+    pub fn request(&self, method: Method, url: &str, path: &str, body: Bytes) -> PeerRequest {
+        let url = format!("{}{path}", url.trim_end_matches('/'));
+        let mut head = Request::builder().method(method).uri(url);
+        // An invalid URL has no headers. Its error surfaces when the request is sent.
+        if let Some(headers) = head.headers_mut() {
             headers.extend(self.secret.shown());
         }
-        request
+        PeerRequest {
+            client: self.client.clone(),
+            head,
+            body,
+            has_crc: false,
+        }
     }
 
-    /// Sends it; returns when the head of the answer is there. The caller bounds the time.
-    pub async fn send(
-        &self,
-        request: request::Builder,
-        body: Bytes,
-    ) -> Result<Answer, PeerHttpError> {
-        let request = request.body(Full::new(body))?;
-        Ok(self.client.send(request).await?)
+    pub fn get(&self, url: &str, path: &str) -> PeerRequest {
+        self.request(Method::GET, url, path, Bytes::new())
     }
 
-    /// Sends it; returns the whole answer.
-    pub async fn exchange(
-        &self,
-        request: request::Builder,
-        body: Bytes,
-        within: Duration,
-        bytes_max: usize,
-    ) -> Result<Answered<Bytes>, PeerHttpError> {
-        let request = request.body(Full::new(body))?;
-        Ok(self.client.exchange(request, within, bytes_max).await?)
+    pub fn post(&self, url: &str, path: &str, body: impl Into<Bytes>) -> PeerRequest {
+        self.request(Method::POST, url, path, body.into())
     }
 }
 
+/// A request to another node. It carries the cluster secret.
+#[derive(Debug)]
+#[must_use]
+pub struct PeerRequest {
+    client: HttpClient<Full<Bytes>>,
+    head: request::Builder,
+    body: Bytes,
+    has_crc: bool,
+}
+
+impl PeerRequest {
+    pub fn header(mut self, name: &str, value: impl Display) -> Self {
+        self.head = self.head.header(name, value.to_string());
+        self
+    }
+
+    /// Names the member that is meant. Any other node at its address refuses.
+    pub fn for_member(self, node: NodeId, incarnation: Incarnation) -> Self {
+        self.header(VOTER, node).header(INCARNATION, incarnation)
+    }
+
+    /// Adds a CRC. An answer that is read whole is then checked too.
+    pub fn with_crc(mut self) -> Self {
+        self.has_crc = true;
+        self
+    }
+
+    /// Returns the JSON of a successful answer.
+    pub async fn call<A: DeserializeOwned>(
+        self,
+        within: Duration,
+        bytes_max: usize,
+    ) -> Result<A, PeerHttpError> {
+        Ok(serde_json::from_slice(
+            &self.bytes(within, bytes_max).await?,
+        )?)
+    }
+
+    /// Returns the body of a successful answer.
+    pub async fn bytes(self, within: Duration, bytes_max: usize) -> Result<Bytes, PeerHttpError> {
+        let answer = self.exchange(within, bytes_max).await?;
+        match answer.status().is_success() {
+            true => Ok(answer.into_body()),
+            false => Err(PeerHttpError::Refused(answer.into())),
+        }
+    }
+
+    /// Returns the whole answer, whatever its status is.
+    pub async fn exchange(
+        self,
+        within: Duration,
+        bytes_max: usize,
+    ) -> Result<Answered<Bytes>, PeerHttpError> {
+        let request = finish(self.head, self.body, self.has_crc)?;
+        let answer = self.client.exchange(request, within, bytes_max).await?;
+        if self.has_crc {
+            check_crc(&answer)?;
+        }
+        Ok(answer)
+    }
+
+    /// Returns when the head of the answer is there. The caller bounds the time.
+    pub async fn send(self) -> Result<Answer, PeerHttpError> {
+        let request = finish(self.head, self.body, self.has_crc)?;
+        Ok(self.client.send(request).await?)
+    }
+}
+
+fn finish(
+    head: request::Builder,
+    body: Bytes,
+    has_crc: bool,
+) -> axum::http::Result<Request<Full<Bytes>>> {
+    let head = if has_crc { with_crc(head, &body) } else { head };
+    head.body(Full::new(body))
+}
+
+/// Why a node did not give what was asked for.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerHttpError {
     /// The node's address is not a valid URL.
@@ -83,6 +158,12 @@ pub enum PeerHttpError {
     /// The node was not reached, or the connection broke.
     #[error("{}", with_causes(.0))]
     Http(#[from] HttpError),
+    #[error(transparent)]
+    Damaged(#[from] CrcError),
+    #[error("{}: {}", .0.status(), String::from_utf8_lossy(.0.body()))]
+    Refused(Box<Answered<Bytes>>),
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
 }
 
 /// The answer to a request without the cluster secret.

@@ -23,4 +23,4 @@ pub mod stream;
 
 pub use feed::{After, Feed};
 pub use ship::{ImageError, ImageSender, Jurisdictions, Shipper, ShipperConfig, ShipperMetrics};
-pub use source::{OpenDatabase, Source, Withheld};
+pub use source::{Source, Withheld};

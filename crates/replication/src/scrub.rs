@@ -40,7 +40,7 @@ const SAVE_EVERY: Duration = Duration::from_secs(10);
 const PLACE_FILE: &str = "scrub";
 
 /// The copies of a node.
-pub trait Copies: Send + Sync {
+pub trait ScrubbedCopies: Send + Sync {
     /// Keeps a copy's files open.
     type Open: Deref<Target: Borrow<Database>> + Send + 'static;
 
@@ -89,7 +89,7 @@ struct Task<C> {
 
 impl Scrub {
     /// Reads the copies until the future is dropped.
-    pub async fn run(self, copies: impl Copies) {
+    pub async fn run(self, copies: impl ScrubbedCopies) {
         let pause = PAUSE_MAX.min(self.every / 4);
         let mut task = Task {
             scrub: self,
@@ -108,7 +108,7 @@ impl Scrub {
     }
 }
 
-impl<C: Copies> Task<C> {
+impl<C: ScrubbedCopies> Task<C> {
     /// Forgets the copies that are gone, and adds new ones.
     fn list(&mut self, due_in: Duration) {
         let new = (Instant::now(), Instant::now() + due_in);
@@ -271,7 +271,7 @@ mod tests {
     /// One database under two names, and the name under which each slice was read.
     struct Twins(Arc<Database>, parking_lot::Mutex<Vec<u8>>);
 
-    impl Copies for &Twins {
+    impl ScrubbedCopies for &Twins {
         type Open = Arc<Database>;
 
         fn list(&self) -> Vec<LocalId> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use tidemark_engine::Database;
+use tidemark_engine::OpenDatabase;
 use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tokio::sync::watch;
 
@@ -56,14 +56,4 @@ pub enum Withheld {
     Dropped,
     /// The source is a parent, and must catch up first.
     NotYet,
-}
-
-/// A copy whose files stay open while this handle exists.
-pub trait OpenDatabase: Send + Sync {
-    fn database(&self) -> &Arc<Database>;
-
-    fn is_damaged(&self) -> bool;
-
-    /// Whether the node waits to delete or replace the files. A long reader must then give up.
-    fn is_leaving(&self) -> bool;
 }

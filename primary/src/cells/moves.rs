@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tidemark_consensus::{Command, Proposed, TableSnapshot};
 use tidemark_engine::Database;
-use tidemark_moves::{Copies, Held};
+use tidemark_moves::{Held, MovableCopies};
 use tidemark_protocol::{Failure, FailureKind, LocalId, Statement, Term, Transaction};
 use tokio::sync::oneshot;
 
@@ -38,7 +38,7 @@ impl VoterCopies {
 }
 
 #[async_trait]
-impl Copies for VoterCopies {
+impl MovableCopies for VoterCopies {
     async fn open(&self, database: LocalId) -> Result<Arc<Database>, Failure> {
         Ok(Arc::clone(self.handle(database).await?.database()))
     }

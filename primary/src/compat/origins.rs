@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::future::join_all;
 use tidemark_consensus::MemberStatus;
+use tidemark_net::PeerHttpError;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::{Failure, FailureKind, NodeId};
 use tokio::time::timeout;
@@ -48,16 +49,12 @@ impl PastStates {
     }
 
     async fn ask_to_keep(&self, member: &MemberStatus, origin: Origin) -> Result<(), String> {
-        let (client, request) = self.request_to(member, ORIGINS_PATH);
-        let body = origin.to_string().into();
-        let answer = client.exchange(request, body, ANSWER_WAIT, BODY_BYTES_MAX);
+        let request = self.request_to(member, ORIGINS_PATH, origin.to_string().into());
+        let answer = request.exchange(ANSWER_WAIT, BODY_BYTES_MAX);
         let answer = answer.await.map_err(|error| error.to_string())?;
         match answer.status() {
             StatusCode::NO_CONTENT => Ok(()),
-            status => Err(format!(
-                "{status}: {}",
-                String::from_utf8_lossy(answer.body())
-            )),
+            _ => Err(PeerHttpError::Refused(answer.into()).to_string()),
         }
     }
 

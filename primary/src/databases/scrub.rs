@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidemark_engine::Database;
 use tidemark_protocol::{LocalId, Position};
-use tidemark_replication::scrub::{Copies, Scrub};
+use tidemark_replication::scrub::{Scrub, ScrubbedCopies};
 
 use super::Databases;
 use crate::config::PrimaryConfig;
@@ -32,7 +32,7 @@ impl Databases {
 
 struct VoterCopies(Arc<Databases>);
 
-impl Copies for VoterCopies {
+impl ScrubbedCopies for VoterCopies {
     type Open = Arc<Database>;
 
     fn list(&self) -> Vec<LocalId> {

@@ -14,8 +14,8 @@ use prometheus_client::registry::Registry;
 use tidemark_cells::Voter as _;
 use tidemark_cells::moves_table::{self, RowState};
 use tidemark_consensus::{LogIndex, MemberStatus};
-use tidemark_engine::Database;
-use tidemark_history::{Archive, ArchiveConfig, Databases, OpenDatabase, Peer, backup};
+use tidemark_engine::{Database, OpenDatabase};
+use tidemark_history::{Archive, ArchiveConfig, Databases, Peer, backup};
 use tidemark_host::{Environment, Tasks};
 use tidemark_net::PeerClient;
 use tidemark_protocol::placement::CellId;
@@ -188,6 +188,10 @@ impl Databases for PastStates {
 impl OpenDatabase for DatabaseHandle {
     fn database(&self) -> &Arc<Database> {
         DatabaseHandle::database(self)
+    }
+
+    fn is_damaged(&self) -> bool {
+        DatabaseHandle::is_damaged(self)
     }
 
     async fn caught_up(&self) {

@@ -6,13 +6,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::header::{CONTENT_TYPE, HeaderValue};
-use axum::http::{Method, request};
-use bytes::Bytes;
+use axum::http::header::CONTENT_TYPE;
 use serde::de::DeserializeOwned;
-use tidemark_directory::{check_crc, with_crc};
 use tidemark_host::Connector;
-use tidemark_net::PeerClient;
+use tidemark_net::{PeerClient, PeerHttpError, PeerRequest};
 use tidemark_protocol::cell::{
     CELL_PATH, CellIntroduction, CellRefusal, CellRefusalCode, JOIN_PATH, JoinAnswer, JoinRequest,
 };
@@ -72,8 +69,7 @@ impl Peers {
 
     /// Asks a node to describe itself.
     pub(super) async fn introduction(&self, url: &str) -> Result<CellIntroduction, PeerError> {
-        let request = self.client.request(Method::GET, &at(url, CELL_PATH));
-        Self::exchange(&self.client, url, request, Bytes::new(), INTRODUCTION_WAIT).await
+        call(url, self.client.get(url, CELL_PATH), INTRODUCTION_WAIT).await
     }
 
     /// Like [`Peers::introduction`], on a connection that stays open.
@@ -81,16 +77,13 @@ impl Peers {
         &self,
         url: &str,
     ) -> Result<CellIntroduction, PeerError> {
-        let request = self.kept.request(Method::GET, &at(url, CELL_PATH));
-        Self::exchange(&self.kept, url, request, Bytes::new(), INTRODUCTION_WAIT).await
+        call(url, self.kept.get(url, CELL_PATH), INTRODUCTION_WAIT).await
     }
 
     /// The region of a node of a version 0.1.0. It names its region only in the header with which it signs answers.
     pub(super) async fn signed_region(&self, node: NodeId, url: &str) -> Option<Region> {
-        let request = self.kept.request(Method::GET, &at(url, READY_PATH));
-        let answer = self
-            .kept
-            .exchange(request, Bytes::new(), INTRODUCTION_WAIT, ANSWER_BYTES_MAX);
+        let request = self.kept.get(url, READY_PATH);
+        let answer = request.exchange(INTRODUCTION_WAIT, ANSWER_BYTES_MAX);
         let answer = answer.await.ok()?;
         let signature = answer.headers().get(SERVED_BY)?.to_str().ok()?;
         let region = signature.strip_suffix(&format!("/primary/{node}"))?;
@@ -103,47 +96,34 @@ impl Peers {
         url: &str,
         join: &JoinRequest,
     ) -> Result<JoinAnswer, PeerError> {
-        let json = HeaderValue::from_static("application/json");
-        let request = self.client.request(Method::POST, &at(url, JOIN_PATH));
-        let request = request.header(CONTENT_TYPE, json);
         let body = serde_json::to_vec(join).expect("plain fields");
-        Self::exchange(&self.client, url, request, body.into(), JOIN_WAIT).await
+        let request = self.client.post(url, JOIN_PATH, body);
+        let request = request.header(CONTENT_TYPE.as_str(), "application/json");
+        call(url, request, JOIN_WAIT).await
     }
+}
 
-    async fn exchange<A: DeserializeOwned>(
-        client: &PeerClient,
-        url: &str,
-        request: request::Builder,
-        body: Bytes,
-        within: Duration,
-    ) -> Result<A, PeerError> {
-        let silent = |reason: String| PeerError::Silent {
-            url: url.to_owned(),
-            reason,
-        };
-        let request = with_crc(request, &body);
-        let answer = client.exchange(request, body, within, ANSWER_BYTES_MAX);
-        let response = answer.await.map_err(|error| silent(error.to_string()))?;
-        check_crc(&response).map_err(|damaged| silent(damaged.to_string()))?;
-        let status = response.status();
-        let leader = response.headers().get(LEADER);
-        let leader = leader
-            .and_then(|value| value.to_str().ok())
-            .map(str::to_owned);
-        let body = response.into_body();
-        if status.is_success() {
-            return serde_json::from_slice(&body).map_err(|error| silent(error.to_string()));
-        }
-        match serde_json::from_slice::<CellRefusal>(&body) {
-            Ok(refusal) => Err(PeerError::Refused {
-                url: url.to_owned(),
-                refusal,
-                leader,
-            }),
-            // Something else listens there, or an older version.
-            Err(_) => Err(silent(format!("it answered {status}"))),
-        }
-    }
+async fn call<A: DeserializeOwned>(
+    url: &str,
+    request: PeerRequest,
+    within: Duration,
+) -> Result<A, PeerError> {
+    let silent = |reason: String| PeerError::Silent {
+        url: url.to_owned(),
+        reason,
+    };
+    let answer = match request.with_crc().call(within, ANSWER_BYTES_MAX).await {
+        Err(PeerHttpError::Refused(answer)) => answer,
+        other => return other.map_err(|error| silent(error.to_string())),
+    };
+    // Without a refusal, something else listens there, or an older version.
+    let refusal = serde_json::from_slice(answer.body());
+    let leader = answer.headers().get(LEADER);
+    Err(PeerError::Refused {
+        url: url.to_owned(),
+        refusal: refusal.map_err(|_| silent(format!("it answered {}", answer.status())))?,
+        leader: leader.and_then(|url| Some(url.to_str().ok()?.to_owned())),
+    })
 }
 
 impl PeerError {
@@ -151,8 +131,4 @@ impl PeerError {
     pub(super) fn stranger(&self) -> bool {
         matches!(self, Self::Refused { refusal, .. } if refusal.code == CellRefusalCode::Unauthenticated)
     }
-}
-
-fn at(url: &str, path: &str) -> String {
-    format!("{}{path}", url.trim_end_matches('/'))
 }

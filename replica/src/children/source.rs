@@ -8,10 +8,10 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tidemark_engine::Database;
+use tidemark_engine::{Database, OpenDatabase};
 use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tidemark_replication::stream::Lineage;
-use tidemark_replication::{Feed, OpenDatabase, Source, Withheld};
+use tidemark_replication::{Feed, Source, Withheld};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -207,10 +207,6 @@ struct Opened {
 impl OpenDatabase for Opened {
     fn database(&self) -> &Arc<Database> {
         &self.open.database
-    }
-
-    fn is_damaged(&self) -> bool {
-        self.open.database.damage().is_some()
     }
 
     fn is_leaving(&self) -> bool {

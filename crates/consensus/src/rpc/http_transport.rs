@@ -14,12 +14,12 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderValue, Method, request};
+use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidemark_host::Connector;
-use tidemark_net::{ClusterSecret, PeerClient};
+use tidemark_net::{ClusterSecret, PeerClient, PeerHttpError, PeerRequest};
 use tidemark_protocol::NodeId;
 use tidemark_protocol::headers::{INCARNATION, VOTER};
 use tokio::time::timeout;
@@ -121,17 +121,15 @@ impl Transport for HttpTransport {
         request: Bytes,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let url = format!("{}{RAFT_PATH}", self.base_url(node, member));
-        let client = self.client.clone();
-        let mut head = client.request(Method::POST, &url);
-        if let Some(headers) = head.headers_mut() {
-            headers.extend(Self::headers(node, member));
-        }
+        let request = self
+            .client
+            .post(&self.base_url(node, member), RAFT_PATH, request);
+        let request = request.for_member(node, member.incarnation);
         let lost = Arc::clone(&self.lost);
         let address = member.address.clone();
         Box::pin(async move {
             let at_most = within.saturating_add(LATE_WAIT);
-            let sent = tokio::spawn(async move { exchange(&client, head, request, at_most).await });
+            let sent = tokio::spawn(exchange(request, at_most));
             let answer = match timeout(within, sent).await {
                 Ok(ended) => ended.unwrap_or_else(|panicked| Err(panicked.to_string())),
                 Err(_late) => Err(format!("no answer within {within:?}")),
@@ -147,25 +145,10 @@ impl Transport for HttpTransport {
     }
 }
 
-async fn exchange(
-    client: &PeerClient,
-    head: request::Builder,
-    body: Bytes,
-    within: Duration,
-) -> Result<Bytes, String> {
-    let answer = client
-        .exchange(head, body, within, append_socket::ANSWER_BYTES_MAX)
-        .await;
-    let answer = answer.map_err(|error| error.to_string())?;
-    let status = answer.status();
-    let body = answer.into_body();
-    if status.is_success() {
-        Ok(body)
-    } else {
-        Err(format!(
-            "it answered {status}: {}",
-            String::from_utf8_lossy(&body)
-        ))
+async fn exchange(request: PeerRequest, within: Duration) -> Result<Bytes, String> {
+    match request.bytes(within, append_socket::ANSWER_BYTES_MAX).await {
+        Err(refusal @ PeerHttpError::Refused(_)) => Err(format!("it answered {refusal}")),
+        answer => answer.map_err(|error| error.to_string()),
     }
 }
 

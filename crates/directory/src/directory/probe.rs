@@ -6,8 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Method;
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tidemark_protocol::placement::CellId;
@@ -119,13 +117,9 @@ impl Directory {
 
     /// Returns whether a voter leads, and otherwise the leader that it names.
     async fn ask_voter(&self, cell: CellId, url: &str) -> (bool, Option<String>) {
-        let (url, id) = (url.trim_end_matches('/'), DatabaseId::CATALOGUE);
-        let target = format!("{url}{NAMES_PATH}/{id}?local=true");
-        let request = self.client.request(Method::GET, &target);
-        let request = request.header(headers::CELL, cell.0);
-        let sent = self
-            .client
-            .exchange(request, Bytes::new(), PROBE_WAIT, ANSWER_BYTES_MAX);
+        let path = format!("{NAMES_PATH}/{}?local=true", DatabaseId::CATALOGUE);
+        let request = self.client.get(url, &path).header(headers::CELL, cell.0);
+        let sent = request.exchange(PROBE_WAIT, ANSWER_BYTES_MAX);
         sent.await.map_or((false, None), |answer| {
             (
                 answer.status().is_success(),

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use axum::http::{Method, StatusCode};
-use bytes::Bytes;
+use axum::http::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidemark_host::Deadline;
@@ -11,7 +10,6 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, headers};
 
 use super::{Directory, failure_of, is_not_leader, read_json, unreachable};
-use crate::crc::with_crc;
 use crate::reply::to_json;
 
 /// Why a voter gave no answer.
@@ -41,17 +39,13 @@ impl Directory {
         question: Option<&(impl Serialize + Sync)>,
         limit: Duration,
     ) -> Result<A, VoterError> {
-        let (method, body) = match question {
-            Some(question) => (Method::POST, to_json(question)?.into()),
-            None => (Method::GET, Bytes::new()),
+        let request = match question {
+            Some(question) => self.client.post(url, path, to_json(question)?),
+            None => self.client.get(url, path),
         };
-        let (target, deadline) = (
-            format!("{}{path}", url.trim_end_matches('/')),
-            Deadline::after(limit),
-        );
-        let request = self.client.request(method, &target);
-        let request = with_crc(request.header(headers::CELL, cell.0), &body);
-        let sent = deadline.timeout(self.client.send(request, body)).await;
+        let request = request.header(headers::CELL, cell.0).with_crc();
+        let deadline = Deadline::after(limit);
+        let sent = deadline.timeout(request.send()).await;
         let answer = sent
             .map_err(|_| unreachable(cell, &format!("{url} did not answer in time")))?
             .map_err(|error| unreachable(cell, &format!("{url}: {error}")))?;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, Start};
-use tidemark_engine::{Snapshot, genesis_position};
+use tidemark_engine::{OpenDatabase, Snapshot, genesis_position};
 use tidemark_host::sync_directory;
 use tidemark_protocol::{LocalId, Position};
 use tokio::sync::OwnedSemaphorePermit;
@@ -20,7 +20,6 @@ use tokio::time::timeout;
 
 use super::files::{failed, remove_if_present};
 use super::{Archive, HistoryError, PAGES, disk_space};
-use crate::OpenDatabase;
 
 /// At most this many images of large databases are written at a time. Each occupies a thread, and keeps the WAL of its
 /// database from starting over.

@@ -52,7 +52,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, History, PageFormat};
-use tidemark_engine::{Owner, page_hash};
+use tidemark_engine::{OpenDatabase, Owner, page_hash};
 use tidemark_host::{Environment, Strand, on_thread};
 use tidemark_protocol::{Incarnation, LocalId, Transaction};
 use tokio::sync::{OwnedMutexGuard, RwLock, Semaphore, oneshot};
@@ -79,7 +79,7 @@ pub use self::routes::routes;
 use self::shared::Shared;
 pub(crate) use self::shared::SyncedFiles;
 use self::writer::Writer;
-use crate::{Databases, OpenDatabase};
+use crate::Databases;
 
 /// The engine's page format, for the functions of `tidemark_archive`.
 pub const PAGES: PageFormat = PageFormat {

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use axum::http::{Method, Response, StatusCode};
+use axum::http::{Method, StatusCode};
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
-use tidemark_net::PeerClient;
-use tidemark_protocol::headers::{FAILURE, INCARNATION, VOTER};
+use tidemark_net::{PeerClient, PeerHttpError, PeerRequest};
+use tidemark_protocol::headers::FAILURE;
 use tidemark_protocol::{Failure, FailureKind, Incarnation, LocalId, NodeId};
 
 use super::routes::{HISTORY_PATH, HistoryList, Listing};
@@ -23,6 +22,15 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 #[error("{0}")]
 pub(super) struct PeerError(pub(super) String);
 
+impl From<PeerHttpError> for PeerError {
+    fn from(error: PeerHttpError) -> Self {
+        match matches!(error, PeerHttpError::Malformed(_)) {
+            true => Self(format!("a malformed answer: {error}")),
+            false => Self(error.to_string()),
+        }
+    }
+}
+
 /// Another member of the cell.
 #[derive(Debug)]
 pub struct Peer {
@@ -35,21 +43,26 @@ pub struct Peer {
 impl Peer {
     /// `url` is the base URL under which this voter reaches the member.
     pub fn new(node: NodeId, incarnation: Incarnation, url: &str, client: PeerClient) -> Self {
-        let url = url.trim_end_matches('/').to_owned();
         Self {
             client,
-            url,
+            url: url.to_owned(),
             node,
             incarnation,
         }
     }
 
     pub(super) async fn histories(&self) -> Result<HistoryList, PeerError> {
-        parse(&self.get("", FIRST_WAIT).await?)
+        match self.get("").call(FIRST_WAIT, ANSWER_BYTES_MAX).await {
+            Err(PeerHttpError::Refused(answer)) if answer.status() == StatusCode::NOT_FOUND => Err(
+                PeerError("its version cannot give its history to others: upgrade it".to_owned()),
+            ),
+            answer => Ok(answer?),
+        }
     }
 
     pub(super) async fn listing(&self, database: LocalId) -> Result<Listing, PeerError> {
-        parse(&self.get(&format!("/{database}"), ANSWER_WAIT).await?)
+        let request = self.get(&format!("/{database}"));
+        Ok(request.call(ANSWER_WAIT, ANSWER_BYTES_MAX).await?)
     }
 
     /// Downloads some bytes of a file, from an offset on.
@@ -59,8 +72,8 @@ impl Peer {
         file: &str,
         from: u64,
     ) -> Result<Bytes, PeerError> {
-        let path = format!("/{database}/{file}/{from}");
-        let piece = self.get(&path, ANSWER_WAIT).await?;
+        let request = self.get(&format!("/{database}/{file}/{from}"));
+        let piece = request.bytes(ANSWER_WAIT, ANSWER_BYTES_MAX).await?;
         if piece.is_empty() {
             return Err(PeerError(format!("its file {file} ends at byte {from}")));
         }
@@ -70,8 +83,10 @@ impl Peer {
     /// Posts to any route of the member. The failure has the member's kind if it names one, and is retryable otherwise.
     pub async fn post(&self, path: &str, body: Bytes, within: Duration) -> Result<Bytes, Failure> {
         let failed = |kind, text: &str| Failure::new(kind, format!("voter {}: {text}", self.node));
-        let answer = self.exchange(Method::POST, path, body, within).await;
-        let answer = answer.map_err(|error| failed(FailureKind::Unavailable, &error.0))?;
+        let request = self.request(Method::POST, path, body);
+        let answer = request.exchange(within, ANSWER_BYTES_MAX).await;
+        let answer =
+            answer.map_err(|error| failed(FailureKind::Unavailable, &error.to_string()))?;
         let kind = answer.headers().get(FAILURE);
         let kind = kind.and_then(|kind| FailureKind::from_name(kind.to_str().ok()?));
         match answer.status() {
@@ -86,42 +101,12 @@ impl Peer {
         }
     }
 
-    async fn exchange(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-        within: Duration,
-    ) -> Result<Response<Bytes>, PeerError> {
-        let request = self
-            .client
-            .request(method, &format!("{}{path}", self.url))
-            .header(VOTER, self.node.to_string())
-            .header(INCARNATION, self.incarnation.to_string());
-        let answer = self
-            .client
-            .exchange(request, body, within, ANSWER_BYTES_MAX);
-        answer.await.map_err(|error| PeerError(error.to_string()))
+    fn request(&self, method: Method, path: &str, body: Bytes) -> PeerRequest {
+        let request = self.client.request(method, &self.url, path, body);
+        request.for_member(self.node, self.incarnation)
     }
 
-    async fn get(&self, path: &str, within: Duration) -> Result<Bytes, PeerError> {
-        let route = format!("{HISTORY_PATH}{path}");
-        let answer = self
-            .exchange(Method::GET, &route, Bytes::new(), within)
-            .await?;
-        match answer.status() {
-            StatusCode::OK => Ok(answer.into_body()),
-            StatusCode::NOT_FOUND if path.is_empty() => Err(PeerError(
-                "its version cannot give its history to others: upgrade it".to_owned(),
-            )),
-            status => {
-                let text = String::from_utf8_lossy(answer.body());
-                Err(PeerError(format!("{status}: {text}")))
-            }
-        }
+    fn get(&self, path: &str) -> PeerRequest {
+        self.request(Method::GET, &format!("{HISTORY_PATH}{path}"), Bytes::new())
     }
-}
-
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, PeerError> {
-    serde_json::from_slice(body).map_err(|error| PeerError(format!("a malformed answer: {error}")))
 }

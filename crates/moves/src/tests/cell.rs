@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 use crate::frame::Body;
 use crate::link::Link;
 use crate::moves::{not_leading, unavailable};
-use crate::{Copies, Held, Hold, Moves, Question};
+use crate::{Held, Hold, MovableCopies, Moves, Question};
 
 const CATALOGUE: LocalId = LocalId::CATALOGUE;
 
@@ -348,7 +348,7 @@ impl Hold for OwnedMutexGuard<Mutex<bool>> {
 }
 
 #[async_trait]
-impl Copies for Cell {
+impl MovableCopies for Cell {
     async fn open(&self, id: LocalId) -> Result<Arc<Database>, Failure> {
         self.catalogue()
             .unwrap()

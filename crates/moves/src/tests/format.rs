@@ -5,7 +5,7 @@ use tidemark_protocol::{Epoch, Position, Seq, StateChecksum, Term};
 use tidemark_replication::stream::SourceMessage;
 
 use super::*;
-use crate::Copies;
+use crate::MovableCopies;
 use crate::frame::{self, Kind};
 use crate::incoming::Incoming;
 

@@ -8,7 +8,7 @@ use tidemark_protocol::{
 };
 
 use super::*;
-use crate::Copies;
+use crate::MovableCopies;
 use crate::incoming::check_room;
 use crate::source::LAST_BYTES_MAX;
 use crate::statements::KEPT_MS;

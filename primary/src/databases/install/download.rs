@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::http::{HeaderValue, Method, StatusCode};
+use axum::http::{HeaderValue, StatusCode};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use tidemark_net::{Answer, PeerClient};
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::body::{Piece, Pieces};
 use super::error::InstallError;
-use super::serve::{DELETED, HASHES_MAX, REQUESTS_AFTER, RESUMES, image_url};
+use super::serve::{DELETED, HASHES_MAX, IMAGE_PATH, REQUESTS_AFTER, RESUMES};
 
 /// The longest silence of the peer. It sends heartbeats while it has no pages to send.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -44,18 +44,18 @@ impl Download {
         for hash in hashes.iter().take(HASHES_MAX) {
             body.extend_from_slice(&hash.to_le_bytes());
         }
-        let url = image_url(source_url, database);
-        let mut request = client.request(Method::POST, &url).header(RESUMES, "1");
-        if let Some(position) = requests_after {
-            request = request.header(REQUESTS_AFTER, serde_json::json!(position).to_string());
-        }
         let sending = Duration::from_millis(body.len() as u64 / BYTES_PER_MS_MIN);
+        let path = IMAGE_PATH.replace("{uuid}", &database.to_string());
+        let mut request = client.post(source_url, &path, body).header(RESUMES, 1);
+        if let Some(position) = requests_after {
+            request = request.header(REQUESTS_AFTER, serde_json::json!(position));
+        }
         let failed = |reason| InstallError::Connection { database, reason };
         let silent = |_elapsed| InstallError::Silent {
             database,
             silence: SILENCE_MAX,
         };
-        let mut response = timeout(sending + SILENCE_MAX, client.send(request, body.freeze()))
+        let mut response = timeout(sending + SILENCE_MAX, request.send())
             .await
             .map_err(silent)?
             .map_err(|error| failed(error.to_string()))?;

@@ -32,7 +32,7 @@ use crate::databases::{Databases, DatabasesError};
 use crate::pipeline::DatabaseHandle;
 
 /// Where a voter fetches the image of a database.
-const IMAGE_PATH: &str = "/tidemark/v1/cell/databases/{uuid}/image";
+pub(super) const IMAGE_PATH: &str = "/tidemark/v1/cell/databases/{uuid}/image";
 /// Header of a 410 that names the deleted database. Without it no answer says that one was deleted.
 pub(super) const DELETED: &str = "tidemark-deleted";
 /// Header of a receiver that takes pages before the image's beginning.
@@ -49,12 +49,6 @@ const PERMIT_WAIT: Duration = Duration::from_secs(10);
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// Pieces in which a table of requests leaves.
 const TABLE_PIECE_BYTES: usize = 256 << 10;
-
-/// Where a peer is asked for a database.
-pub(super) fn image_url(base_url: &str, database: LocalId) -> String {
-    let path = IMAGE_PATH.replace("{uuid}", &database.to_string());
-    format!("{}{path}", base_url.trim_end_matches('/'))
-}
 
 /// Sends images to other voters.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode, request};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::stream;
@@ -20,10 +20,9 @@ use http_body_util::BodyExt as _;
 use tidemark_archive::Link;
 use tidemark_consensus::{MemberStatus, RequestTable, keep_fetched};
 use tidemark_host::Deadline;
-use tidemark_net::PeerClient;
+use tidemark_net::{PeerClient, PeerRequest};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::contract::LONG_WORK_MAX;
-use tidemark_protocol::headers::{INCARNATION, VOTER};
 use tidemark_protocol::{Catalogue, Failure, FailureKind, with_causes};
 use tokio::time::{sleep, timeout};
 
@@ -61,16 +60,13 @@ impl PastStates {
         &self,
         member: &MemberStatus,
         path: &str,
-    ) -> (PeerClient, request::Builder) {
+        body: Vec<u8>,
+    ) -> PeerRequest {
         let connector = &self.databases.context.environment.connector;
         let client = PeerClient::new(&self.config.cluster_secret, connector, 0);
         let way = self.config.via.get(&member.node).unwrap_or(&member.address);
-        let url = format!("{}{path}", way.trim_end_matches('/'));
-        let request = client
-            .request(Method::POST, &url)
-            .header(VOTER, member.node.to_string())
-            .header(INCARNATION, member.incarnation.to_string());
-        (client, request)
+        let request = client.post(way, path, body);
+        request.for_member(member.node, member.incarnation)
     }
 
     /// Waits until this node's copy of the parent, if it has one, has reached the origin. The caller bounds the time.
@@ -158,10 +154,13 @@ impl PastStates {
         link: Link,
         clock_ms: u64,
     ) -> Result<bool, String> {
-        let (client, request) = self.request_to(member, COPIES_PATH);
         let body = [&link.encode()[..], &clock_ms.to_le_bytes()].concat();
         let silent = |_| format!("it was silent for {MEMBER_WAIT:?}");
-        let answer = timeout(MEMBER_WAIT, client.send(request, body.into())).await;
+        let answer = timeout(
+            MEMBER_WAIT,
+            self.request_to(member, COPIES_PATH, body).send(),
+        )
+        .await;
         let mut answer = answer.map_err(silent)?.map_err(|error| error.to_string())?;
         let mut text = String::new();
         while text.len() < BODY_BYTES_MAX

@@ -170,8 +170,9 @@ mod tests {
 
     use parking_lot::Mutex;
 
+    use tidemark_engine::OpenDatabase;
+
     use super::*;
-    use crate::OpenDatabase;
     use crate::test_voter::{INSERT, TABLE, Voter};
 
     #[derive(Clone, Copy, PartialEq, Debug)]

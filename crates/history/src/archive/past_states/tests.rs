@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
+use tidemark_engine::OpenDatabase;
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::*;
-use crate::OpenDatabase;
 use crate::test_voter::{TABLE, TestDatabase, Voter};
 
 /// Each row takes a page.

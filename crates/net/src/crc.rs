@@ -11,7 +11,7 @@ fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &[u8])> {
 }
 
 /// Adds a CRC to a request.
-pub fn with_crc(request: request::Builder, body: &Bytes) -> request::Builder {
+pub(crate) fn with_crc(request: request::Builder, body: &Bytes) -> request::Builder {
     let (Some(method), Some(url)) = (request.method_ref(), request.uri_ref()) else {
         // The URL is invalid. Sending the request reports that.
         return request;
