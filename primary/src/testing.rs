@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tempfile::TempDir;
-use tidemark_host::{Deadline, Environment, TcpConnector, Threads};
+use tidemark_host::{Deadline, Environment, SystemDisk, TcpConnector, Threads};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::render::{RowShape, ValueForm};
@@ -216,7 +216,7 @@ pub(crate) fn test_environment(threads: Arc<dyn Threads>, clock: Arc<dyn Clock>)
         clock,
         random: Arc::new(Fixed::default()),
         connector: Arc::new(TcpConnector),
-        slow_disk: None,
+        disk: Arc::new(SystemDisk),
     }
 }
 

@@ -104,7 +104,7 @@ impl Primary {
         };
         let disk = Disk {
             threads: Arc::clone(&environment.threads),
-            slow: environment.slow_disk.clone(),
+            slow: Arc::clone(&environment.disk).slow(),
         };
         seed_cell(&config, &group, &disk).await?;
         databases.open(LocalId::CATALOGUE).await?;

@@ -15,7 +15,7 @@ use tidemark_archive::Appender;
 use tidemark_engine::OpenDatabase;
 use tidemark_engine::{Control, Database, Opened, Options, Owner, Stamp};
 use tidemark_host::budget::Pool;
-use tidemark_host::{Environment, TcpConnector, ThreadPool};
+use tidemark_host::{Environment, SystemDisk, TcpConnector, ThreadPool};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::Discard;
 use tidemark_protocol::{Failure, Incarnation, LocalId, Position, Seq, Statement, Transaction};
@@ -56,7 +56,7 @@ pub(crate) fn open_archive(directory: &Path, index: Option<u64>) -> Arc<Archive>
         clock: Arc::new(Counter::default()),
         random: Arc::new(Counter::default()),
         connector: Arc::new(TcpConnector),
-        slow_disk: None,
+        disk: Arc::new(SystemDisk),
     };
     let archive = Archive::open(&config, index, environment, &mut Registry::default()).unwrap();
     archive.pins.set_branches(Vec::new());

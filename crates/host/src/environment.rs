@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidemark_protocol::env::{Clock, Random};
 
 use crate::budget::Budget;
-use crate::{Connector, SlowDisk, Threads};
+use crate::{Connector, Disk, Threads};
 
 /// The handles through which a node reaches its machine.
 #[derive(Clone)]
@@ -18,8 +18,8 @@ pub struct Environment {
     pub random: Arc<dyn Random>,
     /// Opens connections to other nodes.
     pub connector: Arc<dyn Connector>,
-    /// In a simulation, this decides when the log is flushed. It is `None` on a real disk.
-    pub slow_disk: Option<Arc<dyn SlowDisk>>,
+    /// Holds the node's files. The paths in its settings are on this disk.
+    pub disk: Arc<dyn Disk>,
 }
 
 impl std::fmt::Debug for Environment {

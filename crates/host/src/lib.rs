@@ -8,7 +8,7 @@
 //! | a task that runs as long as the node | [`Tasks`] |
 //! | the time that a request has left | [`Deadline`] |
 //! | pauses between tries | [`Backoff`] |
-//! | a file that must survive a crash | [`replace_file`], [`rename_durably`] |
+//! | a file | [`DiskPath`], whose [`replace`](DiskPath::replace) survives a crash |
 //! | a bound of the whole node | [`budget`] |
 //! | a connection or a file that stays open | [`file_handles`] |
 //! | what only Linux has | [`os`] |
@@ -18,12 +18,12 @@ mod backoff;
 pub mod budget;
 mod connector;
 mod deadline;
+mod disk;
 pub mod eager;
 mod environment;
 pub mod file_handles;
 mod files;
 pub mod os;
-mod slow_disk;
 mod strand;
 mod system;
 mod tasks;
@@ -34,9 +34,11 @@ pub use address::{Address, AddressError};
 pub use backoff::{Backoff, jitter};
 pub use connector::{Connecting, Connector, Io, TcpConnector};
 pub use deadline::{Deadline, poll_until};
+pub use disk::{
+    Disk, DiskFile, DiskPath, Flush, Metadata, Mode, OpenFile, SlowDisk, Space, SystemDisk, TempDir,
+};
 pub use environment::{Environment, timestamp};
 pub use files::{is_disk_broken, rename_durably, replace_file, sync_directory};
-pub use slow_disk::{Flush, SlowDisk};
 pub use strand::{PostError, Strand};
 pub use system::{SystemClock, SystemRandom};
 pub use tasks::{TaskFailure, Tasks, panic_text};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use tidemark_host::budget::Budget;
-use tidemark_host::{Environment, SystemClock, SystemRandom, ThreadPool};
+use tidemark_host::{Environment, SystemClock, SystemDisk, SystemRandom, ThreadPool};
 use tidemark_net::{TlsConnector, TlsListener};
 use tidemark_protocol::node::Role;
 use tokio::net::TcpListener;
@@ -66,7 +66,7 @@ pub fn run_in(
                     tls.trust.clone(),
                     tls.certificate.as_ref(),
                 )),
-                slow_disk: None,
+                disk: Arc::new(SystemDisk),
             },
             resources: Some(Resources {
                 file_handles: file_handles::raise_limit(),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::registry::Registry;
-use tidemark_host::{Environment, TcpConnector, Threads};
+use tidemark_host::{Environment, SystemDisk, TcpConnector, Threads};
 use tidemark_net::ClusterSecret;
 use tidemark_primary::{Primary, PrimaryConfig, PrimaryError};
 use tidemark_protocol::env::{Clock, Random};
@@ -98,7 +98,7 @@ pub(crate) async fn start_registered(
         clock: Arc::new(SystemClock),
         random: Arc::new(Counting(AtomicU64::new(random << 32))),
         connector: Arc::new(TcpConnector),
-        slow_disk: None,
+        disk: Arc::new(SystemDisk),
     };
     Primary::start(config, environment, registry).await
 }

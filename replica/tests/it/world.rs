@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
-use tidemark_host::{Environment, SystemClock, TcpConnector, Threads};
+use tidemark_host::{Environment, SystemClock, SystemDisk, TcpConnector, Threads};
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::env::Random;
 use tidemark_protocol::node::{Answer, Node};
@@ -109,7 +109,7 @@ impl World {
             random: Arc::new(Counter(AtomicU64::new(1))),
             connector: Arc::new(TcpConnector),
             clock: Arc::new(SystemClock),
-            slow_disk: None,
+            disk: Arc::new(SystemDisk),
         };
         self.registry = Registry::default();
         let replica = Replica::start(config, environment, &mut self.registry)

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tidemark_host::{Environment, SlowDisk};
+use tidemark_host::{Disk, Environment, SystemDisk};
 use tidemark_net::Listen;
 use tidemark_primary::Primary;
 use tidemark_protocol::node::Role;
@@ -197,7 +197,7 @@ impl Site {
 
     fn environment(&self) -> Environment {
         let threads = SimThreads::new(Arc::clone(&self.scheduler), self.draw(), self.pause_max);
-        let disk = || -> Arc<dyn SlowDisk> {
+        let disk = || -> Arc<dyn Disk> {
             Arc::new(SimDisk {
                 runtime: Handle::current(),
                 speed: Arc::clone(&self.speed),
@@ -213,7 +213,11 @@ impl Site {
             }),
             random: Arc::new(SeededRandom(Mutex::new(self.draw()))),
             connector: Arc::new(self.connector.clone()),
-            slow_disk: (self.role == Role::Primary).then(disk),
+            disk: if self.role == Role::Primary {
+                disk()
+            } else {
+                Arc::new(SystemDisk)
+            },
         }
     }
 

@@ -11,7 +11,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tidemark_gateway::{GatewayConfig, Identity, ServeConfig, router, serve};
 use tidemark_host::budget::Pool;
-use tidemark_host::{Environment, TcpConnector, ThreadPool};
+use tidemark_host::{Environment, SystemDisk, TcpConnector, ThreadPool};
 use tidemark_net::Listen;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::crc::{MessageCrc, body_crc};
@@ -119,7 +119,7 @@ impl Server {
             clock: Arc::new(StoppedClock),
             random: Arc::new(Counting::default()),
             connector: Arc::new(TcpConnector),
-            slow_disk: None,
+            disk: Arc::new(SystemDisk),
         };
         let base = format!("http://{}", listener.local_address().unwrap());
         let stop = CancellationToken::new();

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tidemark_cells::{Voter, Written, moves_table, set_setting, statement};
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Control, Database, Opened, Options, Stamp};
-use tidemark_host::{Deadline, Environment, TcpConnector, Threads};
+use tidemark_host::{Deadline, Environment, SystemDisk, TcpConnector, Threads};
 use tidemark_protocol::catalogue::{
     CELL, CHANGES_SCHEMA, CatalogueReading, PLACEMENT_SCHEMA, SCHEMA,
 };
@@ -184,7 +184,7 @@ impl Cell {
             clock: world.clone(),
             random: world.clone(),
             connector: Arc::new(TcpConnector),
-            slow_disk: None,
+            disk: Arc::new(SystemDisk),
         };
         let (regions, mut registry) = (Regions::default(), Registry::default());
         let moves = Moves::over(

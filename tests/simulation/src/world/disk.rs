@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tidemark_host::{Flush, SlowDisk};
+use tidemark_host::{Disk, Flush, SlowDisk};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
@@ -32,6 +32,12 @@ pub(crate) struct SimDisk {
     pub(crate) runtime: Handle,
     pub(crate) speed: Arc<Speed>,
     pub(crate) random: Mutex<fastrand::Rng>,
+}
+
+impl Disk for SimDisk {
+    fn slow(self: Arc<Self>) -> Option<Arc<dyn SlowDisk>> {
+        Some(self)
+    }
 }
 
 impl SlowDisk for SimDisk {

@@ -8,7 +8,7 @@ use reqwest::Method;
 use serde_json::json;
 use tidemark_gateway::{GatewayConfig, Identity, Limits, ServeConfig};
 use tidemark_host::budget::Pool;
-use tidemark_host::{Environment, TcpConnector, ThreadPool};
+use tidemark_host::{Environment, SystemDisk, TcpConnector, ThreadPool};
 use tidemark_protocol::changes::{ChangeSource, ChangesRequest, Opened};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::{Pull, Pulled};
@@ -301,7 +301,7 @@ async fn serve(kind: FailureKind) -> Api {
         clock: Arc::new(Still),
         random: Arc::new(Still),
         connector: Arc::new(TcpConnector),
-        slow_disk: None,
+        disk: Arc::new(SystemDisk),
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");

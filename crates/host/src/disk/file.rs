@@ -1,0 +1,113 @@
+//! An open file of a disk.
+
+use std::fmt;
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::ops::Deref;
+use std::sync::Arc;
+
+use super::OpenFile;
+
+/// An open file. It has the methods of [`OpenFile`], and a position of its own for [`Read`], [`Write`] and [`Seek`].
+///
+/// A clone takes no further handle. The file is closed with the last one.
+#[derive(Clone)]
+pub struct DiskFile {
+    file: Arc<dyn OpenFile>,
+    appends: bool,
+    position: u64,
+}
+
+impl DiskFile {
+    pub(super) fn new(file: Arc<dyn OpenFile>, appends: bool) -> Self {
+        Self {
+            file,
+            appends,
+            position: 0,
+        }
+    }
+
+    /// Returns a clone whose position is `offset`.
+    pub fn at(&self, offset: u64) -> Self {
+        Self {
+            position: offset,
+            ..self.clone()
+        }
+    }
+
+    /// Returns its length in bytes.
+    pub fn size(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.size)
+    }
+
+    /// Reads until `into` is full or the file ends. Returns the number of bytes read.
+    pub fn fill_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        let mut done = 0;
+        while done < into.len() {
+            match self.read_at(&mut into[done..], offset + done as u64) {
+                Ok(0) => break,
+                Ok(read) => done += read,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(done)
+    }
+
+    pub fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
+        if self.fill_at(into, offset)? == into.len() {
+            return Ok(());
+        }
+        let text = "failed to fill whole buffer";
+        Err(io::Error::new(ErrorKind::UnexpectedEof, text))
+    }
+}
+
+impl Deref for DiskFile {
+    type Target = dyn OpenFile;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.file
+    }
+}
+
+impl Read for DiskFile {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let read = self.read_at(into, self.position)?;
+        self.position += read as u64;
+        Ok(read)
+    }
+}
+
+impl Write for DiskFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.appends {
+            self.append(bytes)?;
+        } else {
+            self.write_all_at(bytes, self.position)?;
+            self.position += bytes.len() as u64;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Seek for DiskFile {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(offset) => Some(offset),
+            SeekFrom::Current(step) => self.position.checked_add_signed(step),
+            SeekFrom::End(step) => self.size()?.checked_add_signed(step),
+        };
+        self.position = position.ok_or(rustix::io::Errno::INVAL)?;
+        Ok(self.position)
+    }
+}
+
+impl fmt::Debug for DiskFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.system_file().fmt(f)
+    }
+}

@@ -1,0 +1,256 @@
+//! The disk of a node. All its files are reached through it, SQLite's too.
+//!
+//! Code holds a [`DiskPath`], which knows its disk, and opens it as a [`DiskFile`]. Another kind of disk implements [`Disk`]
+//! and [`OpenFile`]. Their methods do by default what the machine does, so it overrides only what differs.
+
+mod file;
+mod path;
+mod slow;
+mod temp_dir;
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub use file::DiskFile;
+pub use path::DiskPath;
+pub use slow::{Flush, SlowDisk};
+pub use temp_dir::TempDir;
+
+use crate::os;
+
+/// Opens files and keeps their names. A method means what its namesake in [`std::fs`] means. All of them block.
+pub trait Disk: Send + Sync + 'static {
+    /// Opens a file, or a directory in order to sync it.
+    fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
+        let file = File::options()
+            .read(true)
+            .write(mode.writes)
+            .append(mode.appends)
+            .create(mode.creates)
+            .create_new(mode.must_be_new)
+            .truncate(mode.truncates)
+            .mode(if mode.is_private { 0o600 } else { 0o666 })
+            .open(path)?;
+        Ok(Arc::new(file))
+    }
+
+    /// Makes a file without a name, which is gone when it is closed.
+    fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        Ok(Arc::new(tempfile::tempfile_in(directory)?))
+    }
+
+    /// Makes a directory in `directory` whose name begins with `prefix` and is new.
+    fn temporary_dir(&self, directory: &Path, prefix: &str) -> io::Result<PathBuf> {
+        Ok(tempfile::TempDir::with_prefix_in(prefix, directory)?.keep())
+    }
+
+    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        fs::metadata(path).map(Metadata::from)
+    }
+
+    /// Returns the paths in a directory, in any order.
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        fs::read_dir(directory)?.map(|it| Ok(it?.path())).collect()
+    }
+
+    fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {
+        fs::canonicalize(path)
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        fs::create_dir(path)
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        fs::create_dir_all(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::hard_link(from, to)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        fs::remove_file(path)
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        fs::remove_dir(path)
+    }
+
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        fs::remove_dir_all(path)
+    }
+
+    /// Measures the file system that `path` is on.
+    fn space(&self, path: &Path) -> io::Result<Space> {
+        let seen = rustix::fs::statvfs(path)?;
+        let [free, all] = [seen.f_bavail, seen.f_blocks].map(|it| it.saturating_mul(seen.f_frsize));
+        Ok(Space { free, all })
+    }
+
+    /// Makes everything on the file system of `path` durable. After `false` the caller must sync each file.
+    fn try_sync_file_system(&self, path: &Path) -> io::Result<bool> {
+        os::try_sync_file_system(path)
+    }
+
+    /// Returns what decides when the log is flushed. With `None`, the log's thread flushes at once.
+    fn slow(self: Arc<Self>) -> Option<Arc<dyn SlowDisk>> {
+        None
+    }
+}
+
+/// The machine's disk, as it is.
+#[derive(Debug)]
+pub struct SystemDisk;
+
+impl Disk for SystemDisk {}
+
+/// A file that a [`Disk`] has opened. A method means what its namesake of [`File`] means.
+pub trait OpenFile: Send + Sync + 'static {
+    /// Returns the machine's file below this one.
+    fn system_file(&self) -> &File;
+
+    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        FileExt::read_at(self.system_file(), into, offset)
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        FileExt::write_all_at(self.system_file(), bytes, offset)
+    }
+
+    /// Writes at the end of a file that was opened to append.
+    fn append(&self, bytes: &[u8]) -> io::Result<()> {
+        self.system_file().write_all(bytes)
+    }
+
+    fn set_len(&self, size: u64) -> io::Result<()> {
+        self.system_file().set_len(size)
+    }
+
+    fn metadata(&self) -> io::Result<Metadata> {
+        self.system_file().metadata().map(Metadata::from)
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.system_file().sync_all()
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.system_file().sync_data()
+    }
+
+    fn try_lock(&self) -> Result<(), TryLockError> {
+        self.system_file().try_lock()
+    }
+
+    /// Gives this empty file the content of `from` by sharing its blocks. After `false` the caller must write all of it.
+    fn try_share_blocks(&self, from: &dyn OpenFile) -> bool {
+        os::try_share_blocks(from.system_file(), self.system_file())
+    }
+
+    /// Returns a descriptor that shows this file's content when it is mapped into memory.
+    fn to_map(&self) -> io::Result<BorrowedFd<'_>> {
+        Ok(self.system_file().as_fd())
+    }
+}
+
+impl OpenFile for File {
+    fn system_file(&self) -> &File {
+        self
+    }
+}
+
+/// How a file is opened. It can always be read.
+#[derive(Clone, Copy, Debug)]
+pub struct Mode {
+    pub writes: bool,
+    pub appends: bool,
+    /// A file that is missing is made.
+    pub creates: bool,
+    pub must_be_new: bool,
+    pub truncates: bool,
+    /// Only its owner may read a file that is made.
+    pub is_private: bool,
+}
+
+impl Mode {
+    pub const READ: Self = Self {
+        writes: false,
+        appends: false,
+        creates: false,
+        must_be_new: false,
+        truncates: false,
+        is_private: false,
+    };
+    pub const WRITE: Self = Self {
+        writes: true,
+        ..Self::READ
+    };
+    pub const APPEND: Self = Self {
+        appends: true,
+        ..Self::WRITE
+    };
+    /// Makes a file, or empties the one that is there.
+    pub const CREATE: Self = Self {
+        truncates: true,
+        ..Self::WRITE.or_create()
+    };
+    pub const CREATE_NEW: Self = Self {
+        must_be_new: true,
+        ..Self::WRITE.or_create()
+    };
+
+    pub const fn or_create(mut self) -> Self {
+        self.creates = true;
+        self
+    }
+
+    pub const fn private(mut self) -> Self {
+        self.is_private = true;
+        self
+    }
+}
+
+/// What a disk knows of a file or a directory.
+#[derive(Clone, Copy, Debug)]
+pub struct Metadata {
+    /// Its length in bytes.
+    pub size: u64,
+    /// The bytes that it takes on the disk, where holes take none.
+    pub allocated: u64,
+    /// How many names it has.
+    pub links: u64,
+    /// When it was last written: seconds since 1970, and nanoseconds.
+    pub modified: (i64, u32),
+    pub is_file: bool,
+    pub is_dir: bool,
+}
+
+impl From<fs::Metadata> for Metadata {
+    fn from(seen: fs::Metadata) -> Self {
+        Self {
+            size: seen.len(),
+            allocated: seen.blocks() * 512,
+            links: seen.nlink(),
+            modified: (seen.mtime(), u32::try_from(seen.mtime_nsec()).unwrap_or(0)),
+            is_file: seen.is_file(),
+            is_dir: seen.is_dir(),
+        }
+    }
+}
+
+/// The bytes of a file system.
+#[derive(Clone, Copy, Debug)]
+pub struct Space {
+    /// What this process may still use.
+    pub free: u64,
+    pub all: u64,
+}

@@ -1,0 +1,318 @@
+//! A path that knows its disk.
+
+use std::cmp::Ordering;
+use std::ffi::OsStr;
+use std::fmt;
+use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::{Disk, DiskFile, Metadata, Mode, Space, SystemDisk};
+
+/// A large file is synced after each step of this size. One sync of it all would keep the log waiting for the disk.
+const STEP_BYTES: usize = 1 << 20;
+
+/// A path on a [`Disk`]. A method means what its namesake in [`std::fs`] or of [`Path`] means.
+///
+/// It is also a [`Path`], to be shown and taken apart. Two are compared by that alone.
+#[derive(Clone)]
+pub struct DiskPath {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+}
+
+/// Other paths on the same disk.
+impl DiskPath {
+    pub fn new(disk: Arc<dyn Disk>, path: impl Into<PathBuf>) -> Self {
+        let path = path.into();
+        Self { disk, path }
+    }
+
+    /// Returns a path on the machine's disk, for tests and commands. A node takes the disk of its environment.
+    pub fn system(path: impl Into<PathBuf>) -> Self {
+        Self::new(Arc::new(SystemDisk), path)
+    }
+
+    pub fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
+    pub fn with_path(&self, path: impl Into<PathBuf>) -> Self {
+        Self::new(Arc::clone(&self.disk), path)
+    }
+
+    pub fn join(&self, name: impl AsRef<Path>) -> Self {
+        self.with_path(self.path.join(name))
+    }
+
+    pub fn with_file_name(&self, name: impl AsRef<OsStr>) -> Self {
+        self.with_path(self.path.with_file_name(name))
+    }
+
+    pub fn with_extension(&self, extension: impl AsRef<OsStr>) -> Self {
+        self.with_path(self.path.with_extension(extension))
+    }
+
+    /// Returns the directory that holds it, which is `.` for a bare name.
+    pub fn parent(&self) -> Option<Self> {
+        let parent = self.path.parent()?;
+        let is_bare = parent.as_os_str().is_empty();
+        Some(self.with_path(if is_bare { Path::new(".") } else { parent }))
+    }
+
+    /// Returns its last part, or nothing if that is not Unicode, as no name of ours is.
+    pub fn name(&self) -> &str {
+        let name = self.path.file_name();
+        name.and_then(OsStr::to_str).unwrap_or_default()
+    }
+
+    pub fn canonicalize(&self) -> io::Result<Self> {
+        Ok(self.with_path(self.disk.canonicalize(self)?))
+    }
+
+    /// Returns the paths in this directory, in any order.
+    pub fn list(&self) -> io::Result<Vec<Self>> {
+        let paths = self.disk.list(self)?.into_iter();
+        Ok(paths.map(|path| self.with_path(path)).collect())
+    }
+}
+
+/// What is at a path.
+impl DiskPath {
+    pub fn metadata(&self) -> io::Result<Metadata> {
+        self.disk.metadata(self)
+    }
+
+    /// Returns the file's length in bytes.
+    pub fn size(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.size)
+    }
+
+    pub fn exists(&self) -> bool {
+        self.metadata().is_ok()
+    }
+
+    pub fn try_exists(&self) -> io::Result<bool> {
+        match self.metadata() {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            seen => seen.map(|_| true),
+        }
+    }
+
+    pub fn is_file(&self) -> bool {
+        self.metadata().is_ok_and(|it| it.is_file)
+    }
+
+    pub fn is_dir(&self) -> bool {
+        self.metadata().is_ok_and(|it| it.is_dir)
+    }
+
+    /// Measures the file system that it is on.
+    pub fn space(&self) -> io::Result<Space> {
+        self.disk.space(self)
+    }
+}
+
+/// The content of files.
+impl DiskPath {
+    pub fn open_with(&self, mode: Mode) -> io::Result<DiskFile> {
+        Ok(DiskFile::new(self.disk.open(self, mode)?, mode.appends))
+    }
+
+    pub fn open(&self) -> io::Result<DiskFile> {
+        self.open_with(Mode::READ)
+    }
+
+    pub fn create(&self) -> io::Result<DiskFile> {
+        self.open_with(Mode::CREATE)
+    }
+
+    pub fn create_new(&self) -> io::Result<DiskFile> {
+        self.open_with(Mode::CREATE_NEW)
+    }
+
+    /// Makes a file without a name in this directory.
+    pub fn temporary_file(&self) -> io::Result<DiskFile> {
+        Ok(DiskFile::new(self.disk.temporary_file(self)?, false))
+    }
+
+    pub fn read(&self) -> io::Result<Vec<u8>> {
+        let mut file = self.open()?;
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(usize::try_from(file.size()?).unwrap_or(usize::MAX))?;
+        file.read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    pub fn read_to_string(&self) -> io::Result<String> {
+        io::read_to_string(self.open()?)
+    }
+
+    pub fn write(&self, content: impl AsRef<[u8]>) -> io::Result<()> {
+        self.create()?.write_all(content.as_ref())
+    }
+
+    /// Copies the file's content, and returns the open copy.
+    pub fn copy(&self, to: &Self) -> io::Result<DiskFile> {
+        let (from, mut to) = (self.open()?, to.create()?);
+        if !to.try_share_blocks(&*from) {
+            io::copy(&mut BufReader::with_capacity(STEP_BYTES, from), &mut to)?;
+        }
+        Ok(to)
+    }
+}
+
+/// Names.
+impl DiskPath {
+    pub fn create_dir(&self) -> io::Result<()> {
+        self.disk.create_dir(self)
+    }
+
+    pub fn create_dir_all(&self) -> io::Result<()> {
+        self.disk.create_dir_all(self)
+    }
+
+    pub fn rename(&self, to: &Self) -> io::Result<()> {
+        self.disk.rename(self, to)
+    }
+
+    pub fn hard_link(&self, to: &Self) -> io::Result<()> {
+        self.disk.hard_link(self, to)
+    }
+
+    pub fn remove_file(&self) -> io::Result<()> {
+        self.disk.remove_file(self)
+    }
+
+    pub fn remove_dir(&self) -> io::Result<()> {
+        self.disk.remove_dir(self)
+    }
+
+    pub fn remove_dir_all(&self) -> io::Result<()> {
+        self.disk.remove_dir_all(self)
+    }
+}
+
+/// Surviving a crash.
+impl DiskPath {
+    /// Makes the content of a file durable, or the names in a directory.
+    pub fn sync(&self) -> io::Result<()> {
+        self.open()?.sync_all()
+    }
+
+    /// Replaces the content of a file durably. A crash leaves the old file or the new one, whole.
+    ///
+    /// It is written as `<name>.new`, synced, and renamed. Then its directory is synced.
+    pub fn replace(&self, content: &[u8]) -> io::Result<()> {
+        let Some(name) = self.file_name() else {
+            let text = format!("'{}' names no file", self.display());
+            return Err(io::Error::new(ErrorKind::InvalidInput, text));
+        };
+        let mut name = name.to_owned();
+        name.push(".new");
+        let temporary = self.with_file_name(name);
+        let mut file = temporary.create()?;
+        for (index, step) in content.chunks(STEP_BYTES).enumerate() {
+            if index > 0 {
+                file.sync_data()?;
+            }
+            file.write_all(step)?;
+        }
+        temporary.sync_and_rename(&file, self)
+    }
+
+    /// Syncs a file or directory that is complete, and gives it its final name durably.
+    pub fn rename_durably(&self, to: &Self) -> io::Result<()> {
+        self.sync_and_rename(&self.open()?, to)
+    }
+
+    fn sync_and_rename(&self, file: &DiskFile, to: &Self) -> io::Result<()> {
+        file.sync_all()?;
+        self.rename(to)?;
+        to.parent().map_or(Ok(()), |directory| directory.sync())
+    }
+}
+
+impl Deref for DiskPath {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl AsRef<Path> for DiskPath {
+    fn as_ref(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl AsRef<OsStr> for DiskPath {
+    fn as_ref(&self) -> &OsStr {
+        self.path.as_os_str()
+    }
+}
+
+impl PartialEq for DiskPath {
+    fn eq(&self, other: &Self) -> bool {
+        self.path == other.path
+    }
+}
+
+impl Eq for DiskPath {}
+
+impl PartialOrd for DiskPath {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for DiskPath {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.path.cmp(&other.path)
+    }
+}
+
+impl fmt::Debug for DiskPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.path.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Seek, SeekFrom};
+
+    use super::*;
+    use crate::TempDir;
+
+    #[test]
+    fn replaced_file_has_the_new_content_and_nothing_is_left_beside_it() {
+        let home = TempDir::new().expect("a directory");
+        let path = home.path().join("state");
+        for content in ["old".repeat(STEP_BYTES), "new".to_owned()] {
+            path.replace(content.as_bytes()).expect("replaced");
+            assert_eq!(path.read_to_string().expect("read"), content);
+        }
+        assert_eq!(home.path().list().expect("listed"), [path]);
+    }
+
+    #[test]
+    fn each_clone_of_a_file_has_its_own_position_and_appends_ignore_it() -> io::Result<()> {
+        let home = TempDir::new()?;
+        let path = home.path().join("file");
+        let mut file = path.create_new()?;
+        file.write_all(b"abcd")?;
+        file.at(1).write_all(b"B")?;
+        file.write_all(b"e")?;
+        path.open_with(Mode::APPEND)?.write_all(b"f")?;
+        assert_eq!(path.copy(&home.path().join("copy"))?.size()?, 6);
+        assert_eq!(home.path().join("copy").read()?, b"aBcdef");
+        assert_eq!(file.seek(SeekFrom::End(-2))?, 4);
+        assert_eq!(io::read_to_string(&mut file)?, "ef");
+        let short = file.read_exact_at(&mut [0; 3], 4).expect_err("it ends");
+        assert_eq!(short.kind(), ErrorKind::UnexpectedEof);
+        Ok(())
+    }
+}

@@ -1,0 +1,39 @@
+//! A directory that lasts as long as a value.
+
+use std::io;
+use std::path::Path;
+
+use super::DiskPath;
+
+/// A new directory, which is removed with its content when this is dropped.
+#[derive(Debug)]
+pub struct TempDir(DiskPath);
+
+impl TempDir {
+    /// Makes one among the machine's temporary files.
+    pub fn new() -> io::Result<Self> {
+        Self::with_prefix_in(".tmp", &DiskPath::system(std::env::temp_dir()))
+    }
+
+    pub fn with_prefix_in(prefix: &str, directory: &DiskPath) -> io::Result<Self> {
+        let made = directory.disk().temporary_dir(directory, prefix)?;
+        Ok(Self(directory.with_path(made)))
+    }
+
+    pub fn path(&self) -> &DiskPath {
+        &self.0
+    }
+}
+
+impl AsRef<Path> for TempDir {
+    fn as_ref(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for TempDir {
+    fn drop(&mut self) {
+        // Nobody is left to hear of a failure.
+        let _ = self.0.remove_dir_all();
+    }
+}
