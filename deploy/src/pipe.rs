@@ -110,3 +110,36 @@ async fn wait_open(cut: &mut tokio::sync::watch::Receiver<bool>) {
     // An error means that the relay is gone, and this task with it.
     let _ = cut.wait_for(|cut| !cut).await;
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::time::Duration;
+
+    use tokio::io::duplex;
+
+    use super::*;
+    use crate::link::Link;
+
+    #[tokio::test(start_paused = true)]
+    async fn bytes_pay_the_current_delay_once_and_do_not_wait_for_each_other() {
+        let ((mut near, source), (sink, mut far)) = (duplex(64), duplex(64));
+        let (lane, delivered) = (Lane::new(Link::default(), 1), AtomicU64::new(0));
+        let exchange = async {
+            for delay in [100, 0, 150].map(Duration::from_millis) {
+                lane.set_link(Link::with_delay(delay));
+                let sent = Instant::now();
+                for _ in 0..20 {
+                    near.write_all(b"a").await.unwrap();
+                    tokio::task::yield_now().await;
+                }
+                far.read_exact(&mut [0; 20]).await.unwrap();
+                assert_eq!(sent.elapsed(), delay);
+            }
+            near.shutdown().await.unwrap();
+        };
+        let carry = pipe(source, sink, &lane, Instant::now(), &delivered);
+        tokio::join!(carry, exchange).0.unwrap();
+    }
+}

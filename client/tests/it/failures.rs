@@ -13,6 +13,14 @@ use crate::mock_server::{MockServer, Reply, Request, mute, nobody, quick};
 
 const BOOKMARK: &str = "00000001-00000000-00000001-000000000000000000000000deadbeef";
 
+const LONGEST_DEADLINE: Duration = Duration::from_secs(120);
+
+/// Fails if a call with [`LONGEST_DEADLINE`] spends a good part of it waiting.
+async fn before_the_deadline<T>(call: impl IntoFuture<Output = T>) -> T {
+    let ended = tokio::time::timeout(LONGEST_DEADLINE / 4, call).await;
+    ended.expect("the call does not wait")
+}
+
 fn fine() -> Reply {
     Reply::rows(BOOKMARK, &["n"], &["[1]"])
 }
@@ -232,20 +240,19 @@ async fn next_node_is_asked_when_the_first_cannot_be_reached_and_is_kept() {
 }
 
 /// A client with two nodes, the first of which does `reply`; the second answers well.
-async fn turns_away_from(reply: Reply) -> (Duration, Vec<Request>, Vec<Request>) {
+async fn turns_away_from(reply: Reply) -> (Vec<Request>, Vec<Request>) {
     let first = MockServer::start([reply]).await;
     let second = MockServer::start([fine(), fine()]).await;
     let client = quick(Client::builder(first.url()))
         .url(second.url())
+        .deadline(LONGEST_DEADLINE)
         .build()
         .unwrap();
     let database = client.database("s");
-    let started = Instant::now();
-    database.exec("INSERT").await.unwrap();
-    let took = started.elapsed();
+    before_the_deadline(database.exec("INSERT")).await.unwrap();
     // The one that answered well is kept.
     database.exec("INSERT").await.unwrap();
-    (took, first.requests(), second.requests())
+    (first.requests(), second.requests())
 }
 
 /// At stake: a restart of a whole cell, one node after the other, that no client notices.
@@ -256,7 +263,7 @@ async fn next_node_takes_over_from_one_that_goes_whatever_it_did_last() {
         ("reset", Reply::Disconnect),
         ("half an answer", Reply::Truncated),
         ("not leading", outage()),
-        ("outage", outage().with("retry-after", "5")),
+        ("outage", outage().with("retry-after", "100")),
         (
             "leader elsewhere",
             outage().with("tidemark-leader", "http://127.0.0.1:1"),
@@ -271,8 +278,7 @@ async fn next_node_takes_over_from_one_that_goes_whatever_it_did_last() {
         ),
         ("a balancer's page", Reply::foreign(502, "bad gateway")),
     ] {
-        let (took, first, second) = turns_away_from(reply).await;
-        assert!(took < Duration::from_secs(2), "{case}: {took:?}");
+        let (first, second) = turns_away_from(reply).await;
         assert_eq!((first.len(), second.len()), (1, 2), "{case}");
         let id = |asked: &Request| asked.header("tidemark-request-id").map(str::to_owned);
         assert_eq!(
@@ -322,15 +328,11 @@ async fn silent_node_is_left_and_one_that_lives_may_take_its_time() {
     let second = MockServer::start([fine()]).await;
     let client = quick(Client::builder(url))
         .url(second.url())
+        .deadline(LONGEST_DEADLINE)
         .build()
         .unwrap();
-    let started = Instant::now();
-    client.database("s").exec("INSERT").await.unwrap();
-    assert!(
-        started.elapsed() < Duration::from_secs(8),
-        "{:?}",
-        started.elapsed()
-    );
+    let outcome = before_the_deadline(client.database("s").exec("INSERT")).await;
+    assert_eq!(outcome.unwrap().attempts, 2);
 
     let gate = Arc::new(Notify::new());
     let slow = MockServer::start([Reply::AnswerAfter(Arc::clone(&gate), Box::new(fine()))]).await;
@@ -357,17 +359,17 @@ async fn retry_after_is_waited_for() {
 
 #[tokio::test]
 async fn retry_after_beyond_the_deadline_ends_the_call_at_once() {
-    let busy = Reply::failure(429, "overloaded", 7500, "queue is full").with("retry-after", "60");
-    let started = Instant::now();
-    let (outcome, ids) = outcome([busy, fine()]).await;
+    let busy = Reply::failure(429, "overloaded", 7500, "queue is full").with("retry-after", "200");
+    let server = MockServer::start([busy, fine()]).await;
+    let query = server.client().database("s").prepare("INSERT");
+    let outcome = before_the_deadline(query.deadline(LONGEST_DEADLINE).first::<i64>()).await;
     let error = outcome.unwrap_err();
     let Error::Failed { retry_after, .. } = &error else {
         panic!("{error:?}");
     };
     assert_eq!(error.kind(), Some(FailureKind::Overloaded));
-    assert_eq!(*retry_after, Some(Duration::from_secs(60)));
-    assert_eq!(ids.len(), 1);
-    assert!(started.elapsed() < Duration::from_secs(5));
+    assert_eq!(*retry_after, Some(Duration::from_secs(200)));
+    assert_eq!(server.requests().len(), 1);
 }
 
 #[test]

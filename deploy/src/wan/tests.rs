@@ -114,12 +114,15 @@ async fn delay_is_shown_changed_and_restored() {
     assert_eq!(state["bytes_per_second"], 1_000_000);
     assert!(round_trip(&mut way).await >= Duration::from_millis(300));
 
+    // With this delay no byte would come back in time.
+    let (status, state) = (service.ask("PATCH", "/links/there", r#"{"delay_ms":10000}"#)).await;
+    assert_eq!(status, 200, "{state}");
     let (_, state) = service.ask("PUT", "/links/there", "").await;
     assert_eq!(state["delay_ms"], 20.0);
     assert_eq!(state["bytes_per_second"], serde_json::Value::Null);
     assert_eq!(state["connections"], 1);
     assert_eq!(state["bytes_from_target"], 2);
-    assert!(round_trip(&mut way).await < Duration::from_millis(300));
+    assert!(round_trip(&mut way).await >= Duration::from_millis(40));
 }
 
 #[tokio::test]

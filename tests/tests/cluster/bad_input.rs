@@ -257,18 +257,12 @@ async fn statement_past_its_deadline_is_stopped() {
                 format!("{endless} SELECT max(i) FROM n"),
             ),
         ] {
-            let started = std::time::Instant::now();
             let headers = [("x-d1-bookmark", contract), ("tidemark-deadline", "300ms")];
             let body = json!({ "sql": sql }).to_string();
             let reply = line
                 .send(Method::POST, &Api::path("good/query"), &headers, body)
                 .await;
             let reply = reply.expect("the node answers");
-            let took = started.elapsed();
-            assert!(
-                took < std::time::Duration::from_secs(5),
-                "{sql} took {took:?}"
-            );
             assert!(
                 (400..500).contains(&reply.status),
                 "{sql}: {} {}",
@@ -283,7 +277,10 @@ async fn statement_past_its_deadline_is_stopped() {
             );
             let (code, message) = reply.error();
             assert_eq!(code, 7903, "{message}");
-            assert!(message.contains("deadline"), "{message}");
+            assert!(
+                message.contains("deadline of") && message.contains("ms"),
+                "{message}"
+            );
         }
         let read = node
             .api()

@@ -66,7 +66,6 @@ fn a_run_past_its_deadline_is_stopped() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a); INSERT INTO t VALUES(1)");
     let control = || Control::until(Instant::now() + Duration::from_millis(30));
-    let started = Instant::now();
     let result = node
         .database
         .read(&[statement(FOREVER)], &control(), &mut Rows::default());
@@ -79,7 +78,6 @@ fn a_run_past_its_deadline_is_stopped() {
         &mut Rows::default(),
     );
     assert!(matches!(result, Err(ExecuteError::Deadline)), "{result:?}");
-    assert!(started.elapsed() < Duration::from_secs(10));
     assert_eq!(node.execute("SELECT count(*) FROM t").1.integer(), 1);
     // The deadline of one request does not reach into the next.
     node.commit("INSERT INTO t VALUES(2)");

@@ -1,7 +1,7 @@
 //! Tries: SQL on a thread that others wait for. What could keep it for long is not begun there, however little SQLite
 //! can say of its progress, and does not come out otherwise elsewhere.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidemark_engine::{Control, ExecuteError, ReadError};
 use tidemark_protocol::{Statement, Value};
@@ -22,19 +22,25 @@ fn tried(node: &Node, read: &Statement) -> Result<Rows, ReadError> {
     Ok(rows)
 }
 
+/// How long this thread has run. Other programs do not add to it.
+fn processor_time() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    time.try_into().unwrap()
+}
+
 #[track_caller]
 fn check_refused(node: &Node, read: &Statement, elsewhere: i64) {
     let name: String = read.sql.chars().take(100).collect();
     // Twice: the second time it is prepared already.
     for _ in 0..2 {
-        let begun = Instant::now();
+        let begun = processor_time();
         let outcome = tried(node, read);
         assert!(
             matches!(outcome, Err(ReadError::Budget { .. })),
             "{name}: {outcome:?}"
         );
         // Each of them takes seconds.
-        let took = begun.elapsed();
+        let took = processor_time() - begun;
         assert!(took < Duration::from_millis(500), "{name}: {took:?}");
     }
     if elsewhere >= 0 {
