@@ -3,7 +3,6 @@
 use std::cell::LazyCell;
 
 use anyhow::{bail, ensure};
-use tidemark_protocol::sql::tokens;
 
 use super::file_name::{FileName, Kind};
 use super::folder::Folder;
@@ -94,10 +93,10 @@ impl Plan {
     pub(super) fn refuse_renamed(&self, table: &str) -> anyhow::Result<()> {
         let missing = self.missing().filter_map(FileName::of);
         let missing = Vec::from_iter(missing.filter(|old| old.kind != Kind::Down));
-        let nearby = LazyCell::new(|| self.folder.nearby());
+        // A folder of seeds may share the table with that of the schema, and count for itself.
+        let others = LazyCell::new(|| self.folder.counterparts());
+        let is_gone = |old: &&FileName| !others.iter().any(|it| it.join(&old.path).is_file());
         for (index, Member { file, name, .. }) in self.pending().enumerate() {
-            // Two folders may share the table and count for themselves, such as one for the schema and one for seeds.
-            let is_gone = |old: &&FileName| !self.is_in_other_folder(old, file, &nearby);
             let has_words = |old: &&FileName| {
                 file.words == old.words && (!old.words.is_empty() || file.version == old.version)
             };
@@ -127,31 +126,6 @@ impl Plan {
         Ok(())
     }
 
-    /// Whether one of these folders has the recorded file, with other SQL than the pending one.
-    fn is_in_other_folder(
-        &self,
-        recorded: &FileName,
-        pending: &FileName,
-        others: &[Folder],
-    ) -> bool {
-        let own = self.folder.read(&pending.path).unwrap_or_default();
-        let is_same = |text: &String| {
-            let [own, other] = [&own, text].map(|it| tokens(it).map(|token| token.text));
-            own.eq(other)
-        };
-        // A folder that has one of this folder's files is a copy of it, such as the output of a build.
-        let is_copy = |other: &Folder| {
-            let mut paths = self.layout.migrations.iter().map(|it| &it.file.path);
-            paths.any(|path| other.path.join(path).is_file())
-        };
-        let others = others.iter().filter_map(|other| {
-            let text = other.read(&recorded.path).ok()?;
-            (!is_copy(other)).then_some(text)
-        });
-        let texts = Vec::from_iter(others);
-        !texts.is_empty() && !texts.iter().any(is_same)
-    }
-
     /// Fails if another tool has applied a pending migration.
     pub(super) async fn refuse_applied_by_others(&self, ledger: &Ledger) -> anyhow::Result<()> {
         if self.pending().next().is_none() {
@@ -177,15 +151,14 @@ mod tests {
 
     use super::*;
 
-    /// Each of `files` is `path` or `path=text`.
+    /// `files` may begin with the name of the folder and a colon.
     fn refusal(recorded: &str, files: &str) -> Option<String> {
         let directory = tempfile::tempdir().unwrap();
-        let root = directory.path().join("migrations");
-        std::fs::create_dir(&root).unwrap();
-        for file in files.split(' ') {
-            let (name, text) = file.split_once('=').unwrap_or((file, file));
+        let (own, files) = files.split_once(": ").unwrap_or(("migrations", files));
+        let root = directory.path().join(own);
+        for name in files.split(' ') {
             std::fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
-            std::fs::write(root.join(name), text).unwrap();
+            std::fs::write(root.join(name), name).unwrap();
         }
         let folder = Folder::new(root, None).unwrap();
         let recorded = Vec::from_iter(recorded.split(' '));
@@ -221,7 +194,8 @@ mod tests {
                 "1_a.sql 2_x.sql ../seeds/1_s.sql ../seeds/2_t.sql",
                 "seems to be 2_b.sql",
             ),
-            ("1_a.sql", "1_b.sql=A;--new ../old/1_a.sql=A;", "1_a.sql"),
+            ("1_a.sql", "1_all.sql ../archive/1_a.sql", "1_a.sql"),
+            ("1_a.sql", "seeds: 1_all.sql archive/1_a.sql", "1_a.sql"),
             (
                 "1_a.sql 2_b.sql",
                 "1_a.sql 2_c.sql ../dist/1_a.sql ../dist/2_b.sql",
@@ -246,9 +220,18 @@ mod tests {
                 "0_init.sql 1_demo.sql",
                 "0_init.sql 1_more.sql seeds/1_demo.sql",
             ),
-            ("1_users.up.sql", "1_seed_users.up.sql ../db/1_users.up.sql"),
-            ("1_init.sql", "1_init_data.sql ../db/schema/1_init.sql"),
-            ("2_users/up.sql", "1_users.sql ../schema/2_users/up.sql"),
+            (
+                "1_users.up.sql",
+                "seeds: 1_seed_users.up.sql ../db/1_users.up.sql",
+            ),
+            (
+                "1_init.sql",
+                "Seed: 1_init_data.sql ../db/schema/1_init.sql",
+            ),
+            (
+                "2_users/up.sql",
+                "fixtures: 1_users.sql ../schema/2_users/up.sql",
+            ),
             ("2026_01_15_a.sql", "2026_02_01_b.sql"),
         ] {
             assert_eq!(refusal(recorded, files), None);

@@ -6,15 +6,25 @@ use tidemark_protocol::sql::{TokenKind, comment_closer, first_token, tokens};
 
 /// A heading of only these words announces SQL that undoes the migration. It may have those of `FILLERS` too.
 const UNDO: [&str; 6] = ["down", "downgrade", "reverse", "revert", "rollback", "undo"];
-const FILLERS: [&str; 11] = [
+const FILLERS: [&str; 21] = [
     "above",
+    "begin",
     "change",
     "changes",
+    "commands",
+    "following",
     "migrate",
     "migration",
+    "part",
+    "queries",
+    "run",
     "script",
     "section",
     "sql",
+    "start",
+    "statements",
+    "step",
+    "steps",
     "the",
     "this",
     "to",
@@ -110,8 +120,8 @@ pub(super) fn up(text: &str) -> anyhow::Result<String> {
             }
             Some(Mark::PlainDown | Mark::DescribedDown) if has_begun && has_sql => is_up = false,
             Some(Mark::DescribedDown | Mark::Rollback) if !has_sql => {}
-            Some(Mark::PlainDown | Mark::DescribedDown | Mark::Rollback) => ensure!(
-                !is_up || !heads_sql(rest),
+            Some(mark @ (Mark::PlainDown | Mark::DescribedDown | Mark::Rollback)) => ensure!(
+                !is_up || !heads_sql(mark, rest),
                 "the SQL below line {line} seems to undo the migration: mark the parts with `-- migrate:up` and \
                  `-- migrate:down`, or reword the comment"
             ),
@@ -155,9 +165,10 @@ pub(super) fn has_placeholder(text: &str) -> bool {
     sql.any(|piece| piece.text.contains("${"))
 }
 
-/// Whether statements follow a heading, other than below SQL that is commented out.
-fn heads_sql(rest: &[Piece<'_>]) -> bool {
-    let decides = |piece: &&Piece<'_>| piece.has_sql || has_statement(piece.text);
+/// Whether statements follow a heading. SQL that is commented out ends the part below any heading but `-- Down`.
+fn heads_sql(heading: Mark, rest: &[Piece<'_>]) -> bool {
+    let may_end = heading != Mark::PlainDown;
+    let decides = |piece: &&Piece<'_>| piece.has_sql || (may_end && has_statement(piece.text));
     rest.iter().find(decides).is_some_and(|piece| piece.has_sql)
 }
 
@@ -284,14 +295,23 @@ impl Mark {
 /// Whether a comment is a heading such as `To roll back:` or `Undo (by hand)`, and not a sentence with such a word.
 fn announces_undoing(text: &str) -> bool {
     let text = text.replace("roll back", "rollback").replace(" - ", ":");
+    let text = text.replace(" for ", ":");
+    let is_filler =
+        |word: &str| FILLERS.contains(&word) || word.bytes().all(|it| it.is_ascii_digit());
+    let is_sign = |it: char| !it.is_alphanumeric();
+    let text = match text.split_once(':') {
+        Some((step, rest)) if step.split(is_sign).all(is_filler) => rest,
+        Some(_) | None => &text,
+    };
     let heading = text.split([':', '(']).next().unwrap_or_default();
-    let has_description = text[heading.len()..].contains(char::is_alphanumeric);
+    let has_description = text[heading.len()..].contains(char::is_alphanumeric)
+        || heading.trim_end().ends_with(|it: char| it.is_ascii_digit());
     let is_undo = |word| UNDO.contains(&word) && !(has_description && AMBIGUOUS.contains(&word));
-    let words = heading.split(|it: char| !it.is_alphanumeric());
-    let mut words = words
-        .filter(|it| !it.is_empty() && !FILLERS.contains(it))
+    let mut words = heading
+        .split(is_sign)
+        .filter(|it| !is_filler(it))
         .peekable();
-    words.peek().is_some() && words.all(is_undo) && !denies(&text)
+    words.peek().is_some() && words.all(is_undo) && !denies(text)
 }
 
 fn denies(text: &str) -> bool {
@@ -350,6 +370,8 @@ mod tests {
             "-- down votes are negative",
             "-- Rollback plan: restore the backup",
             "-- Revert the prices",
+            "-- Step 2: revert the prices",
+            "-- Revert 0003",
             "-- Revert: the default was wrong",
             "-- Rollback: not needed",
             "-- Down: none",
@@ -399,6 +421,13 @@ mod tests {
             "-- To roll back:",
             "-- downgrade",
             "-- Revert changes",
+            "-- To revert, run:",
+            "-- Rollback script for 0001",
+            "-- Down migration for 0001_a",
+            "-- Step 2: Rollback",
+            "-- 2. Down",
+            "-- BEGIN DOWN",
+            "-- Down\n-- DROP INDEX i;",
             "-- old:\rDELETE FROM t;",
             "-- note\r-- +goose Down",
             "-- Undo: by hand; it loses rows\n/* Be careful; ask first. */",
