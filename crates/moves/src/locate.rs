@@ -50,7 +50,7 @@ impl Moves {
                 (RowState::Copying | RowState::Given, _) => {
                     return Ok(Some(if is_here() { cells.own } else { row.cell }));
                 }
-                _ if self.was_deleted(row.target).await? => return Ok(None),
+                _ if self.is_gone(row.target, name_or_id).await? => return Ok(None),
                 // The catalogue in memory is behind the row.
                 _ => deadline,
             };
@@ -73,12 +73,12 @@ impl Moves {
         Ok(Some(cells.own))
     }
 
-    /// Whether a database that arrived here is gone without another move.
-    async fn was_deleted(&self, local: LocalId) -> Result<bool, Failure> {
-        let sql = "SELECT 1 FROM databases WHERE uuid = ?1 UNION ALL SELECT 1 FROM moves WHERE source = ?1 AND +state = 'given'";
-        let rows = self
-            .voter
-            .read(LocalId::CATALOGUE, statement(sql, [text(local)]));
+    /// Whether a database that arrived here was deleted without another move, or lost this name in a recovery.
+    async fn is_gone(&self, local: LocalId, name_or_id: &str) -> Result<bool, Failure> {
+        let sql = "SELECT 1 FROM databases WHERE uuid = ?1 AND ?2 IN (name, public_uuid) \
+             UNION ALL SELECT 1 FROM moves WHERE source = ?1 AND +state = 'given' AND ?2 IN (name, uuid)";
+        let is_listed = statement(sql, [text(local), text(name_or_id)]);
+        let rows = self.voter.read(LocalId::CATALOGUE, is_listed);
         Ok(rows.await?.is_empty())
     }
 }
