@@ -10,6 +10,9 @@
 //! - The home grants a name together with its rows.
 //!
 //! So the cell that owns a name has all its rows, also those of earlier databases.
+//!
+//! The deletion of the copy that a move left has a row too, under a hidden name. It counts only if the target is
+//! lost, which makes that deletion a real one.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::node::{FirstAnswer, Outcome};
@@ -82,6 +85,13 @@ impl AnswerRow {
         Self { writes, ..self }
     }
 
+    /// Keeps the row of a given copy out of sight until [`reveal`].
+    #[must_use]
+    pub fn hidden(self, local: LocalId) -> Self {
+        let name = hidden_prefix(local) + &self.name;
+        Self { name, ..self }
+    }
+
     /// Returns the statements that add the row. They fail their transaction if the request has one already.
     pub fn record(&self) -> Vec<Statement> {
         self.record_at(self.at_ms)
@@ -140,6 +150,19 @@ pub fn adopt(rows: &[AnswerRow], now_ms: u64) -> Vec<Statement> {
     let mut statements = prepare(now_ms);
     statements.extend(rows.iter().map(|row| row.insert("INSERT OR IGNORE")));
     statements
+}
+
+fn hidden_prefix(local: LocalId) -> String {
+    format!("!given/{local}/")
+}
+
+/// Returns the statements that make the last writes to a given copy count as those of a deleted database.
+pub(crate) fn reveal(local: LocalId) -> [Statement; 2] {
+    let sql = "UPDATE answers SET name = substr(name, length(?1) + 1) WHERE instr(name, ?1) = 1";
+    [
+        statement(SCHEMA, []),
+        statement(sql, [text(hidden_prefix(local))]),
+    ]
 }
 
 /// Rewords the failure of a transaction whose request has a row already.

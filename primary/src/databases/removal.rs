@@ -17,16 +17,19 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use tidemark_cells::answers::{KEPT_MS, WRITES_MAX};
 use tidemark_consensus::Manifest;
 use tidemark_engine::{genesis_position, is_open};
 use tidemark_host::poll_until;
-use tidemark_protocol::LocalId;
 use tidemark_protocol::catalogue::{Catalogue, Hidden};
+use tidemark_protocol::{LocalId, RequestId};
 use tokio::task::JoinHandle;
 
 use super::error::{DatabasesError, io_error};
 use super::{Databases, READERS_WAIT, Slot};
 
+/// A deletion records so many writes whatever their age, in case the clock has jumped.
+const WRITES_MIN: usize = 100;
 /// The extension of the directory that marks a deletion.
 const DELETED: &str = "deleted";
 
@@ -48,6 +51,22 @@ pub(super) fn finish_removals(root: &Path) -> Result<HashSet<LocalId>, Databases
 }
 
 impl Databases {
+    /// Returns the ids of the last writes to a database that is about to be deleted. No further write may begin.
+    pub(crate) async fn last_writes(self: &Arc<Self>, database: LocalId) -> Vec<RequestId> {
+        let Some(handle) = self.wake(database).await else {
+            return Vec::new();
+        };
+        let (undecided, table) = handle.last_requests();
+        let now_ms = self.context.environment.clock.unix_ms();
+        let since_ms = now_ms.saturating_sub(KEPT_MS);
+        let committed = table.newest_first().enumerate();
+        let committed = committed.filter_map(|(younger, (request, at_ms))| {
+            (at_ms >= since_ms || younger < WRITES_MIN).then_some(request)
+        });
+        let newest_first = undecided.into_iter().chain(committed);
+        newest_first.take(WRITES_MAX).collect()
+    }
+
     /// Removes a deleted database. The task of the first call ends when the files are gone.
     pub(crate) fn remove(self: &Arc<Self>, database: LocalId) -> JoinHandle<()> {
         tracing::info!(%database, "database deleted");

@@ -1,16 +1,13 @@
 //! Recognizes the retries that a database's own request table cannot: those of operations on a whole database, and those of
 //! writes whose database was deleted since. Both are in the catalogue's table of [`answers`].
 
-use tidemark_cells::answers::{self, AnswerRow, KEPT_MS, WRITES_MAX};
+use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_protocol::node::Outcome;
 use tidemark_protocol::{CatalogueEntry, Failure, FailureKind, LocalId, RequestId, Statement};
 
 use super::Leader;
 use crate::failures::no_database;
 use crate::pipeline::DatabaseHandle;
-
-/// A deletion records so many writes whatever their age, in case the clock has jumped.
-const WRITES_MIN: usize = 100;
 
 impl Leader<'_> {
     /// Returns the statements that keep the answer to a request. They belong in the transaction that carries it out.
@@ -26,17 +23,7 @@ impl Leader<'_> {
 
     /// Returns the ids of the last writes to a database that is about to be deleted. No further write may begin.
     pub(super) async fn last_writes(&self, database: LocalId) -> Vec<RequestId> {
-        let Some(handle) = self.databases.wake(database).await else {
-            return Vec::new();
-        };
-        let (undecided, table) = handle.last_requests();
-        let since_ms = self.now_ms().saturating_sub(KEPT_MS);
-        let committed = table.newest_first().enumerate();
-        let committed = committed.filter_map(|(younger, (request, at_ms))| {
-            (at_ms >= since_ms || younger < WRITES_MIN).then_some(request)
-        });
-        let newest_first = undecided.into_iter().chain(committed);
-        newest_first.take(WRITES_MAX).collect()
+        self.databases.last_writes(database).await
     }
 
     /// Refuses a write whose first try went to an earlier database of the same name.

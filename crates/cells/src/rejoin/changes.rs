@@ -6,6 +6,7 @@ use tidemark_protocol::{DatabaseId, Failure, Statement, Term};
 
 use super::decision::Action;
 use super::stays::{Neighbour, Stay};
+use crate::answers;
 use crate::operations::Operations;
 use crate::registry::json;
 use crate::statements::{integer, remove_setting, statement, text};
@@ -56,6 +57,7 @@ impl Operations {
             }
             Action::UndoMove => Deletion::reveal(stay.local)
                 .into_iter()
+                .chain(answers::reveal(stay.local))
                 .chain([undo])
                 .collect(),
             Action::GiveUp(to) => {

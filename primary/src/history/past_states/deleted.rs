@@ -7,13 +7,14 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, Found, Stretch};
+use tidemark_cells::answers::AnswerRow;
 use tidemark_cells::{moves_table, text};
 use tidemark_history::HistoryError;
 use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::{Deletion, Origin};
-use tidemark_protocol::node::DeletedDatabase;
+use tidemark_protocol::node::{DeletedDatabase, Outcome};
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Position, Seq, Statement,
+    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Position, RequestId, Seq, Statement,
 };
 use tokio::time::{sleep, timeout};
 
@@ -52,8 +53,21 @@ impl PastStates {
                 }
             }
         }
-        let now_ms = self.databases.context.environment.clock.unix_ms();
-        Ok(self.record_deletion(database, now_ms).unwrap_or_default())
+        let writes = self.databases.last_writes(database).await;
+        let environment = &self.databases.context.environment;
+        let now_ms = environment.clock.unix_ms();
+        let Some(mut statements) = self.record_deletion(database, now_ms) else {
+            return Ok(Vec::new());
+        };
+        // If the target is lost, this copy can be undeleted, and a retry must not repeat one of its writes.
+        if let Some(entry) = self.catalogue.require()?.get(database)
+            && !writes.is_empty()
+        {
+            let key = RequestId::from_bytes(environment.random.bytes16());
+            let row = AnswerRow::new(key, entry, &Outcome::Deleted, now_ms);
+            statements.extend(row.with_writes(writes).hidden(database).record());
+        }
+        Ok(statements)
     }
 
     /// Returns the statements that record a deletion, if the database is listed and history is kept.

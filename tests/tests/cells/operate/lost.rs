@@ -102,8 +102,15 @@ async fn rejoin_settles_all_that_a_cell_did_after_its_backup() {
         create(&cluster, name, 1).await;
     }
     let returned = create(&cluster, "returned", 1).await;
-    let reused = create(&cluster, "reused", 1).await;
+    let reused = create(&cluster, "reused", 0).await;
+    cluster.move_to("reused", 1).await;
     let received = create(&cluster, "received", 0).await;
+    let insert = || {
+        let body = json!({ "sql": "INSERT INTO t VALUES (7)" });
+        crate::names::send(&api, Method::POST, "received/query", body, 1)
+    };
+    assert_eq!(insert().await.status, 200);
+    at_rest(&cluster).await;
     let backup = back_up(&mut cluster, 1).await;
     let lost = api
         .query("kept", "INSERT INTO t VALUES (1)")
@@ -176,6 +183,7 @@ async fn rejoin_settles_all_that_a_cell_did_after_its_backup() {
     let read = api.query("kept", "SELECT 1").bookmark(&lost).send().await;
     assert_eq!(read.expect("the node answers").error().0, 7901);
     undelete(&cluster, &received).await;
+    assert_says(&insert().await.text, &["did not run again"]);
     undelete(&cluster, &returned).await;
     cluster.create("created", 0).await;
     cluster.move_to("given", 1).await;
@@ -184,7 +192,7 @@ async fn rejoin_settles_all_that_a_cell_did_after_its_backup() {
         ("given", 1, 2),
         ("onward", 2, 3),
         ("deleted", 1, 1),
-        ("received", 0, 1),
+        ("received", 0, 2),
         ("returned", 2, 2),
         ("created", 0, 0),
         ("reused", 2, 0),
