@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::memory_limit::AnswerMemory;
 use self::memory_limit::Reservation;
-pub use self::memory_limit::bound_answer_memory;
 use self::meta::Meta;
 pub use self::rows::{Discard, RowCollector};
 pub use self::script::ScriptRenderer;
@@ -117,6 +117,12 @@ pub trait ResultSink {
     /// The statement is complete. An error stops the request: statements without rows add up too.
     fn end_statement(&mut self, statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
         let _ = statistics;
+        Ok(())
+    }
+
+    /// Called after each row and each statement. A sink that keeps a large answer reserves its memory here.
+    fn reserve(&mut self, memory: &AnswerMemory<'_>) -> Result<(), AnswerLimit> {
+        let _ = memory;
         Ok(())
     }
 
@@ -427,12 +433,12 @@ impl Renderer {
         Ok(())
     }
 
-    fn check_bytes(&mut self) -> Result<(), AnswerLimit> {
+    fn check_bytes(&self) -> Result<(), AnswerLimit> {
         let max = self.bounds.bytes_max;
         if self.overflowed || self.out.len() > max {
             return Err(AnswerLimit::Bytes { max });
         }
-        self.reservation.hold(self.out.len())
+        Ok(())
     }
 }
 
@@ -629,6 +635,11 @@ impl ResultSink for Renderer {
         self.meta.write(&mut self.out, &statistics);
         self.out.extend_from_slice(b"}]");
         self.check_bytes()
+    }
+
+    #[inline]
+    fn reserve(&mut self, memory: &AnswerMemory<'_>) -> Result<(), AnswerLimit> {
+        self.reservation.hold(self.out.len(), memory)
     }
 
     fn reset(&mut self) {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_directory::Directory;
 use tidemark_engine::IdleRule;
-use tidemark_host::file_handles;
+use tidemark_engine::Options;
 use tidemark_host::{Environment, TaskFailure, Tasks, on_thread};
 use tidemark_protocol::LocalId;
 use tidemark_replication::read::EXPORTS_MAX;
@@ -113,10 +113,14 @@ impl Replica {
                 source,
             })?;
 
+        *tidemark_host::file_handles::BUDGET.lock() = Some(Arc::clone(&environment.budget));
         let age = Arc::new(Age::new());
         let resources = Arc::new(Resources {
             directory: databases,
-            options: config.engine.clone(),
+            options: Options {
+                budget: Arc::clone(&environment.budget),
+                ..config.engine.clone()
+            },
             listeners: Arc::default(),
             threads: Arc::clone(&environment.threads),
             runtime: Handle::current(),
@@ -247,10 +251,8 @@ async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
         let awake = copies
             .filter(|copy| copy.id() != LocalId::CATALOGUE && copy.with_status(Status::readable));
         let awake: Vec<_> = awake.map(|copy| (copy.used_at(), copy)).collect();
-        let files = (
-            file_handles::of_databases(),
-            file_handles::share_of_databases(),
-        );
+        let handles = &state.environment.budget.file_handles;
+        let files = (handles.databases.used(), handles.share_of_databases());
         for copy in rule.pick(now, awake, files) {
             copy.send(Command::Sleep);
         }

@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tidemark_convert::{Table, from_sql, to_sql};
-use tidemark_engine::bound_statement_memory;
 use tidemark_protocol::convert::{Conversion, Converted, INPUT, JOB, Job, OUTPUT};
 
 /// Memory of the one statement that runs.
-const STATEMENT_BYTES_MAX: u64 = 128 << 20;
+const STATEMENT_BYTES_MAX: usize = 128 << 20;
 /// The number of line origins that the node receives, at most. It holds them in memory.
 const ORIGINS_MAX: usize = 200_000;
 
@@ -35,13 +34,14 @@ pub(crate) fn run() -> anyhow::Result<()> {
                 input,
                 Table::of(columns).as_ref(),
                 allowed,
+                STATEMENT_BYTES_MAX,
                 || (),
             )?;
             script.file.persist(OUTPUT)?;
             script.converted
         }
         Conversion::FromSql(output) => {
-            let (made, notes) = from_sql(input, &output, Path::new("."))?;
+            let (made, notes) = from_sql(input, &output, Path::new("."), STATEMENT_BYTES_MAX)?;
             fs::rename(made, OUTPUT)?;
             Converted {
                 notes,
@@ -60,7 +60,6 @@ pub(crate) fn run() -> anyhow::Result<()> {
 
 /// Keeps this process from taking the node's disk or memory.
 fn confine(file_bytes_max: u64) {
-    bound_statement_memory(STATEMENT_BYTES_MAX);
     for (resource, max) in [(Resource::Fsize, file_bytes_max), (Resource::Core, 0)] {
         let (current, maximum) = (Some(max), Some(max));
         // Fails only where the limit is lower already.

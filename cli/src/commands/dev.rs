@@ -223,6 +223,7 @@ impl Cluster {
             let mut config = Config {
                 data: args.data.join(&folder),
                 region: site.region.clone(),
+                nodes_in_process: sites.len(),
                 ..shared.clone()
             };
             let mut role = Role::Primary;

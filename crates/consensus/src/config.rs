@@ -1,16 +1,16 @@
 //! Settings of consensus.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
+use tidemark_host::budget::Budget;
 use tidemark_protocol::{Incarnation, NodeId};
 
 use crate::ConsensusError;
 use crate::log::store::READ_BYTES_MAX;
 use crate::log::{LogOptions, SEGMENT_BYTES_MIN};
 
-const LOG_CACHE_BYTES: u64 = 64 << 20;
 const LOG_CACHE_ENTRIES: u64 = 16 << 10;
 pub const LOG_SEGMENT_BYTES: u64 = 64 << 20;
 pub const LOG_ENTRIES_KEPT: u64 = 16 << 10;
@@ -19,9 +19,6 @@ pub const LOG_BYTES_KEPT: u64 = 1 << 30;
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 // A command of this size delays others only briefly, even on a slow disk.
 const INTERLEAVE_FROM: usize = 16 << 20;
-// Room for the largest transaction of a request and for others beside it, so that neither waits for the other.
-const IN_FLIGHT_BYTES_MAX: u64 = TRANSACTION_BYTES_MAX as u64 + (96 << 20);
-const IN_FLIGHT_COUNT_MAX: u64 = 16 << 10;
 const HEARTBEAT: Duration = Duration::from_millis(100);
 // A follower starts an election after a whole lease and then its own timeout: 0.9 s to 1.2 s after the last heartbeat.
 // So a successor acknowledges writes within 2 s.
@@ -40,8 +37,8 @@ pub struct ConsensusConfig {
     pub directory: PathBuf,
     /// The incarnation of that directory. If the log's membership has this node, it must have this incarnation.
     pub incarnation: Incarnation,
-    /// Durable payloads kept in memory, in bytes. Default 64 MiB.
-    pub log_cache_bytes: u64,
+    /// The node's budget, which bounds the proposals without an outcome and the bytes of the log's cache.
+    pub budget: Arc<Budget>,
     /// Durable payloads kept in memory, in number. Default 16,384.
     pub log_cache_entries: u64,
     /// Size of a log segment, the unit in which the log is purged. Default 64 MiB, at least 1 MiB.
@@ -56,10 +53,6 @@ pub struct ConsensusConfig {
     /// Largest command whose chunks are contiguous. The chunks of a larger one are interleaved with other entries.
     /// Default 16 MiB.
     pub interleave_from: usize,
-    /// Proposals without an outcome, in bytes; more are refused. Default 352 MiB.
-    pub in_flight_bytes_max: u64,
-    /// Proposals without an outcome, in number; more are refused. Default 16,384.
-    pub in_flight_count_max: u64,
     /// Time between a leader's heartbeats. Default 100 ms.
     pub heartbeat: Duration,
     /// Shortest election timeout. It begins when the lease has ended. Default 300 ms.
@@ -76,15 +69,13 @@ impl ConsensusConfig {
             node,
             directory,
             incarnation,
-            log_cache_bytes: LOG_CACHE_BYTES,
+            budget: Arc::default(),
             log_cache_entries: LOG_CACHE_ENTRIES,
             log_segment_bytes: LOG_SEGMENT_BYTES,
             log_entries_kept: LOG_ENTRIES_KEPT,
             log_bytes_kept: LOG_BYTES_KEPT,
             entry_bytes_max: ENTRY_BYTES_MAX,
             interleave_from: INTERLEAVE_FROM,
-            in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
-            in_flight_count_max: IN_FLIGHT_COUNT_MAX,
             heartbeat: HEARTBEAT,
             election_min: ELECTION_MIN,
             election_max: ELECTION_MAX,
@@ -106,7 +97,7 @@ impl ConsensusConfig {
         LogOptions {
             directory: self.log_directory(),
             node: self.node,
-            cache_bytes: self.log_cache_bytes,
+            cache: self.budget.log_cache_bytes.clone(),
             cache_entries: self.log_cache_entries,
             segment_bytes: self.log_segment_bytes,
             is_used,
@@ -127,8 +118,8 @@ impl ConsensusConfig {
             problems.push(format!("entries of {got} bytes, at most {READ_BYTES_MAX}"));
         }
         // With this bound, submitting a proposal never has to wait.
-        if self.in_flight_count_max > API_QUEUE / 2 {
-            let got = self.in_flight_count_max;
+        let got = self.budget.proposals.size() as u64;
+        if got > API_QUEUE / 2 {
             problems.push(format!(
                 "{got} proposals in flight, at most {}",
                 API_QUEUE / 2

@@ -13,13 +13,13 @@ use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Raft, RaftMetrics, RaftState};
 use prometheus_client::metrics::counter::Counter;
 use tidemark_host::Tasks;
+use tidemark_host::budget::Budget;
 use tidemark_protocol::{Incarnation, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::budget::Budget;
 use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
 use crate::log::purge_mark::PurgeMark;
@@ -48,7 +48,7 @@ pub(crate) struct Inner {
     pub(crate) runtime: Handle,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) fence: Fence,
-    pub(crate) budget: Budget,
+    pub(crate) budget: Arc<Budget>,
     pub(crate) unflushed_bytes_max: u64,
     pub(crate) log_entries_kept: u64,
     pub(crate) log_bytes_kept: u64,

@@ -42,7 +42,6 @@
 //! | `delta` | a transaction as its differences from earlier ones, in the log and between voters |
 //! | `entry` | what an entry holds: a command, or a chunk of one |
 
-mod budget;
 mod codec;
 mod compaction;
 mod config;

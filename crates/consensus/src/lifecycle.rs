@@ -14,7 +14,6 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::budget::Budget;
 use crate::consensus::Inner;
 use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
@@ -125,8 +124,8 @@ impl Consensus {
                 runtime: Handle::current(),
                 transport,
                 fence,
-                budget: Budget::new(config.in_flight_bytes_max, config.in_flight_count_max),
-                unflushed_bytes_max: config.in_flight_bytes_max.saturating_mul(2),
+                budget: Arc::clone(&config.budget),
+                unflushed_bytes_max: (config.budget.proposal_bytes.size() as u64).saturating_mul(2),
                 log_entries_kept: config.log_entries_kept,
                 log_bytes_kept: config.log_bytes_kept,
                 purge_mark,

@@ -11,20 +11,24 @@ use tidemark_protocol::dump::quoted;
 use super::{RowFormat, RowWriter};
 
 /// Writes the SQL of an export in another format, into the folder `work`. Returns the file, and notes for the user. Blocks.
+/// SQLite may take `statement_bytes` of memory for one statement.
 pub fn from_sql(
     sql: &Path,
     output: &OutputFile,
     work: &Path,
+    statement_bytes: usize,
 ) -> anyhow::Result<(PathBuf, Vec<String>)> {
     let form = match output.format {
         FileFormat::Sql => return Ok((sql.to_owned(), Vec::new())),
-        FileFormat::Sqlite => return built(sql, work).map(|_| (work.join(BUILT), Vec::new())),
+        FileFormat::Sqlite => {
+            return built(sql, work, statement_bytes).map(|_| (work.join(BUILT), Vec::new()));
+        }
         FileFormat::Csv => RowFormat::Csv,
         FileFormat::Tsv => RowFormat::Tsv,
         FileFormat::Json => RowFormat::Json,
         FileFormat::Jsonl => RowFormat::JsonLines,
     };
-    let mut file = built(sql, work)?;
+    let mut file = built(sql, work, statement_bytes)?;
     let table = only_table(&mut file, &output.tables)?;
     let path = work.join("rows");
     let out = std::fs::File::create(&path).context("write the rows")?;
@@ -46,9 +50,13 @@ pub fn from_sql(
 /// The name of the SQLite file before it takes its place.
 const BUILT: &str = "export.db";
 
-fn built(sql: &Path, work: &Path) -> anyhow::Result<SqliteFile> {
+fn built(sql: &Path, work: &Path, statement_bytes: usize) -> anyhow::Result<SqliteFile> {
     let sql = SqlFile::open(std::fs::File::open(sql)?).context("read the export")?;
-    Ok(SqliteFile::create(&work.join(BUILT), sql.text())?)
+    Ok(SqliteFile::create(
+        &work.join(BUILT),
+        sql.text(),
+        statement_bytes,
+    )?)
 }
 
 /// The table that is meant.

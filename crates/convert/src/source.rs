@@ -134,11 +134,13 @@ impl TryFrom<SourceFile> for Source {
 
 /// The file at `path` as SQL. `known` is the table that rows would go to, if it exists. Blocks.
 /// What `show_progress` returns is kept until the work ends.
+/// SQLite may take `statement_bytes` of memory for one statement.
 pub fn to_sql<P>(
     args: &Source,
     path: &Path,
     known: Option<&Table>,
     allowed: Allowed,
+    statement_bytes: usize,
     show_progress: fn() -> P,
 ) -> anyhow::Result<ScriptFile> {
     // The user may be typing the input.
@@ -152,8 +154,8 @@ pub fn to_sql<P>(
         {
             bail!("this is a SQLite database file, whatever --format says")
         }
-        Input::Sqlite => from_sqlite(path),
-        Input::SqliteCopy(folder) => from_sqlite(&folder.path().join(INPUT)),
+        Input::Sqlite => from_sqlite(path, statement_bytes),
+        Input::SqliteCopy(folder) => from_sqlite(&folder.path().join(INPUT), statement_bytes),
     };
     // The caller names the file as the user knows it.
     script.map_err(|error| match error.downcast_ref() {
@@ -229,8 +231,8 @@ fn from_text(args: &Source, bytes: &[u8], known: Option<&Table>) -> anyhow::Resu
     script.finish()
 }
 
-fn from_sqlite(path: &Path) -> anyhow::Result<ScriptFile> {
-    let mut file = SqliteFile::open(path)?;
+fn from_sqlite(path: &Path, statement_bytes: usize) -> anyhow::Result<ScriptFile> {
+    let mut file = SqliteFile::open(path, statement_bytes)?;
     file.check_modules()?;
     let mut script = Script::without_lines()?;
     // With this line, the import checks all foreign keys at its end, and names one that is violated.

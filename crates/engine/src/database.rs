@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use tidemark_host::budget::Budget;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Seq, Statement, ValueRef};
 
@@ -84,6 +85,11 @@ impl Database {
 
     pub(crate) fn read_queue(&self) -> &ReadQueue {
         &self.read_queue
+    }
+
+    /// Returns the budget of the node that has this database.
+    pub fn budget(&self) -> &Budget {
+        &self.shared.options.budget
     }
 
     pub fn id(&self) -> LocalId {

@@ -44,7 +44,7 @@ pub use error::{
     ApplyError, EngineError, ExecuteError, ExportError, OpenError, PlanError, ReadError,
     RebuildError, SqlError,
 };
-pub use ffi::{bound_statement_memory, caches_share_a_lock, write_back};
+pub use ffi::{caches_share_a_lock, write_back};
 pub use files::finding::{Finding, Severity};
 pub use files::genesis::position as genesis_position;
 pub use files::hash::{LOCK_PAGE, page_hash};
@@ -69,7 +69,6 @@ pub use read::snapshot::Snapshot;
 pub use read::view::{Tracked, View};
 pub use sql::cache_metrics::{CacheFigures, cache_figures};
 pub use sql::run_control::{Control, Stamp};
-pub use state::dirty_pages::DirtyBudget;
 pub use state::idle::IdleRule;
 pub use state::listeners::{Batch, Listener, Listeners, Listening};
 pub use tools::export::{FileError, SqliteFile};

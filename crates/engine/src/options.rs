@@ -1,15 +1,19 @@
 //! How a database is opened: sizes of caches and pools, bounds, SQLite's limits.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_host::budget::Budget;
 use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 
 /// A database up to this size is read whole in a few milliseconds.
 pub const SMALL_BYTES_MAX: u64 = 4 << 20;
 
 /// How a database is opened. `Default` is meant for servers.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct Options {
+    /// The budget of the node that has the database. The default is a new one.
+    pub budget: Arc<Budget>,
     /// Use SQLite's `unix-excl` VFS: this process alone may open the files, the WAL index lives on the
     /// heap, and a point read costs less than half. Off only where another process must read the file.
     pub exclusive: bool,
@@ -30,6 +34,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
+            budget: Arc::default(),
             exclusive: true,
             cache_kib: 4096,
             readers_max: 8,

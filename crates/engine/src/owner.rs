@@ -52,6 +52,7 @@ use std::io;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use tidemark_host::budget::Pool;
 use tidemark_protocol::render::{Interest, ResultSink};
 use tidemark_protocol::transaction::{
     RECORD_BYTES_MAX, TRANSACTION_BYTES_MAX, TransactionError, TransactionHeader,
@@ -76,7 +77,6 @@ use crate::files::{self, at};
 use crate::owner::overlay::Overlay;
 use crate::sql::run_control::{Control, Stamp};
 use crate::sql::{Access, Ran, RunError, RunOptions, Sql};
-use crate::state::dirty_pages::DirtyBudget;
 use crate::state::known_hashes::Version;
 use crate::state::shared::Shared;
 
@@ -104,7 +104,7 @@ pub struct Owner {
     /// The version that the files hold. Later ones have dirty pages.
     written: Version,
     /// Without it, each apply writes its pages.
-    dirty_budget: Option<Arc<DirtyBudget>>,
+    dirty_budget: Option<Pool>,
     backfill: BackfillState,
     /// The files are marked as damaged, so no checksum identifies them.
     is_marked: bool,

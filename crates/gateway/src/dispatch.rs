@@ -14,6 +14,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::Body as HttpBody;
+use tidemark_host::budget::Budget;
 use tower::Service as _;
 
 use crate::d1::query;
@@ -46,6 +47,10 @@ impl Dispatch {
     pub fn merge(self, other: Router) -> Self {
         let router = self.router.merge(other);
         Self { router, ..self }
+    }
+
+    pub(crate) fn budget(&self) -> &Arc<Budget> {
+        &self.gateway.environment.budget
     }
 
     pub(crate) fn sockets(&self) -> &Sockets {

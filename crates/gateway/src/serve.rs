@@ -38,8 +38,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tidemark_host::Io;
+use tidemark_host::budget::{Budget, Holder};
 use tidemark_host::eager::eager;
-use tidemark_host::file_handles::{self, Handles};
 use tidemark_net::{Listen, Transport, Way};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -111,6 +111,7 @@ pub async fn serve<L: Listen>(
 ) {
     let permits_max = config.connections_max.min(Semaphore::MAX_PERMITS);
     let permits = Arc::new(Semaphore::new(permits_max));
+    let budget = Arc::clone(dispatch.budget());
     let connections = TaskTracker::new();
     let cut = CancellationToken::new();
     let closing = dispatch.sockets().closing.clone();
@@ -134,7 +135,7 @@ pub async fn serve<L: Listen>(
     loop {
         let accepted = if last {
             // Accept what waits in the kernel's queue, or it would be reset.
-            let waiting = accept(&listener, &permits).now_or_never();
+            let waiting = accept(&listener, &permits, &budget).now_or_never();
             let Some(Ok(accepted)) = waiting else { break };
             Ok(accepted)
         } else {
@@ -143,7 +144,7 @@ pub async fn serve<L: Listen>(
                     last = true;
                     continue;
                 }
-                accepted = accept(&listener, &permits) => accepted,
+                accepted = accept(&listener, &permits, &budget) => accepted,
             }
         };
         let (mut stream, permit) = match accepted {
@@ -168,7 +169,10 @@ pub async fn serve<L: Listen>(
             closing: closing.child_token(),
             cut: cut.clone(),
         };
-        let handle = Handles::of_connection();
+        let handle = budget
+            .file_handles
+            .connections
+            .reserve_anyway(Holder::REQUEST, 1);
         connections.spawn(async move {
             let handshake = L::handshake(&mut stream);
             if let Some(Ok(())) = signals.closing.run_until_cancelled(handshake).await {
@@ -193,12 +197,16 @@ pub async fn serve<L: Listen>(
 
 type Permit = tokio::sync::OwnedSemaphorePermit;
 
-async fn accept<L: Listen>(listener: &L, permits: &Arc<Semaphore>) -> io::Result<(L::Io, Permit)> {
+async fn accept<L: Listen>(
+    listener: &L,
+    permits: &Arc<Semaphore>,
+    budget: &Budget,
+) -> io::Result<(L::Io, Permit)> {
     let permit = Arc::clone(permits)
         .acquire_owned()
         .await
         .map_err(io::Error::other)?;
-    file_handles::room_to_accept().await;
+    budget.file_handles.room_to_accept().await;
     Ok((listener.accept().await?, permit))
 }
 

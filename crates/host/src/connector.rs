@@ -8,6 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::address::Address;
+use crate::budget::Reservation;
 
 /// A connection's bytes.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -19,6 +20,11 @@ pub type Connecting<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> +
 pub trait Connector: Send + Sync + 'static {
     /// The caller bounds the time.
     fn connect<'a>(&'a self, to: &'a Address) -> Connecting<'a>;
+
+    /// Reserves the file handle of an HTTP client's connection. A connector that no node owns counts nothing.
+    fn reserve_handle(&self) -> io::Result<Option<Reservation>> {
+        Ok(None)
+    }
 }
 
 impl fmt::Debug for dyn Connector {

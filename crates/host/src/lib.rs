@@ -10,7 +10,7 @@
 //! | pauses between tries | [`Backoff`] |
 //! | a file | [`DiskPath`], whose [`replace`](DiskPath::replace) survives a crash |
 //! | a bound of the whole node | [`budget`] |
-//! | a connection or a file that stays open | [`file_handles`] |
+//! | a connection or a file that stays open | [`budget::FileHandles`] |
 //! | what only Linux has | [`os`] |
 
 mod address;

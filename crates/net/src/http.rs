@@ -16,7 +16,7 @@ use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{Client, Error as ClientError};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tidemark_host::file_handles::{self, Handles};
+use tidemark_host::budget::Reservation;
 use tidemark_host::{Address, Connector, Io};
 use tokio::time::timeout;
 use tower::Service;
@@ -177,10 +177,7 @@ impl Service<Uri> for Dial {
         Box::pin(async move {
             let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
             let address = Address::of(&url).map_err(invalid)?;
-            if file_handles::left() == 0 {
-                return Err(io::Error::other("this process has no file handle to spare"));
-            }
-            let _handle = Handles::of_connection();
+            let _handle = connector.reserve_handle()?;
             let io = timeout(connect_wait, connector.connect(&address)).await??;
             Ok(Dialled {
                 io: TokioIo::new(io),
@@ -193,7 +190,7 @@ impl Service<Uri> for Dial {
 /// A connection as hyper wants it.
 struct Dialled {
     io: TokioIo<Box<dyn Io>>,
-    _handle: Handles,
+    _handle: Option<Reservation>,
 }
 
 impl Connection for Dialled {

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tidemark_gateway::{Limits, Origin, SpoolConfig};
+use tidemark_host::budget::Sizes;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{NodeId, Region, Regions, render::AnswerBounds};
 use tidemark_watch::{ChangesConfig, QueriesConfig};
@@ -190,6 +191,8 @@ pub struct Config {
     pub spool_age: Duration,
     /// The program that converts files for imports and exports. No setting changes it. `None`: the node converts nothing.
     pub converter: Option<PathBuf>,
+    /// How many nodes divide the file handles of this process. No setting changes it.
+    pub nodes_in_process: usize,
     /// Replaces the defaults of a voter's log. No setting changes it.
     pub log_bounds: Option<LogBounds>,
     /// Replaces the defaults of change streams and watched queries. No setting changes it.
@@ -283,6 +286,7 @@ impl Default for Config {
             spool_bytes: spool.bytes_max,
             spool_age: spool.age_max,
             converter: None,
+            nodes_in_process: 1,
             log_bounds: None,
             watch_bounds: None,
         }
@@ -350,6 +354,17 @@ impl Config {
             "http"
         };
         format!("{scheme}://{address}")
+    }
+
+    /// Applies the settings to the sizes that the machine gives.
+    pub fn sizes(&self, machine: Sizes) -> Sizes {
+        Sizes {
+            // There is always room for one answer of the greatest length.
+            answer_bytes: machine
+                .answer_bytes
+                .max(self.answer().bytes_max.saturating_mul(2)),
+            ..machine
+        }
     }
 
     /// Returns the bounds on requests.

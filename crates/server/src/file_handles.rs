@@ -22,6 +22,5 @@ pub(crate) fn raise_limit() -> usize {
         usize::try_from(handles).unwrap_or(usize::MAX)
     });
     tracing::debug!(handles, "file handles that this process may have");
-    tidemark_host::file_handles::set_limit(handles);
     handles
 }

@@ -13,7 +13,6 @@ mod file_handles;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod logging;
-mod memory;
 mod metrics;
 mod run;
 mod secrets;

@@ -1,11 +1,15 @@
-//! The metrics of the whole process: the engine's cache hits and misses, and dropped log lines.
+//! The metrics that no part of a node owns: its budget, the engine's cache hits and misses, and dropped log lines.
 
 use std::fmt::Error;
+use std::sync::Arc;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
 use tidemark_engine::{CacheFigures, cache_figures};
+use tidemark_host::budget::Budget;
 
 use crate::logging;
 
@@ -55,6 +59,23 @@ impl Collector for ProcessCollector {
                 None,
                 counter.metric_type(),
             )?)?;
+        }
+        Ok(())
+    }
+}
+
+/// Reports how much of each pool is reserved.
+#[derive(Debug)]
+pub(crate) struct BudgetCollector(pub(crate) Arc<Budget>);
+
+impl Collector for BudgetCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
+        let help = "What is reserved of each pool of the node's budget";
+        let mut gauges =
+            encoder.encode_descriptor("tidemark_budget_used", help, None, MetricType::Gauge)?;
+        for (pool, used) in self.0.used() {
+            let used = ConstGauge::new(i64::try_from(used).unwrap_or(i64::MAX));
+            used.encode(gauges.encode_family(&[("pool", pool)])?)?;
         }
         Ok(())
     }

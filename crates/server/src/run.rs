@@ -9,7 +9,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use anyhow::Context;
-use tidemark_host::budget::Budget;
+use tidemark_host::budget::{Budget, Sizes};
+use tidemark_host::os::memory_bytes;
 use tidemark_host::{Environment, SystemClock, SystemDisk, SystemRandom, ThreadPool};
 use tidemark_net::{TlsConnector, TlsListener};
 use tidemark_protocol::node::Role;
@@ -18,10 +19,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, NodeCertificates};
 use crate::data_directory::DataDirectory;
+use crate::file_handles;
 use crate::secrets::Secrets;
 use crate::server::{Resources, Server, Setup};
 use crate::tls::Tls;
-use crate::{file_handles, memory};
 
 /// Binds a listener. The error names the address.
 pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -51,7 +52,9 @@ pub fn run_in(
     Box::pin(async move {
         let tls = Tls::open(&config).await?;
         let secrets = Secrets::open(&config)?;
-        let budget = Arc::new(Budget::default());
+        let memory = usize::try_from(memory_bytes()).unwrap_or(usize::MAX);
+        let handles = file_handles::raise_limit() / config.nodes_in_process;
+        let budget = Budget::new(config.sizes(Sizes::within(memory, handles)));
         let setup = Setup {
             config: &config,
             identity: directory.identity(),
@@ -62,21 +65,15 @@ pub fn run_in(
                 threads: Arc::new(ThreadPool::new(budget.sql_threads.clone())),
                 clock: Arc::new(SystemClock),
                 random: Arc::new(SystemRandom),
-                connector: Arc::new(TlsConnector::new(
-                    tls.trust.clone(),
-                    tls.certificate.as_ref(),
-                )),
+                connector: Arc::new(
+                    TlsConnector::new(tls.trust.clone(), tls.certificate.as_ref()).within(&budget),
+                ),
                 disk: Arc::new(SystemDisk),
             },
             resources: Some(Resources {
-                file_handles: file_handles::raise_limit(),
-                bodies_bytes: memory::for_bodies(),
+                bodies_bytes: memory / 8,
             }),
         };
-        tidemark_engine::bound_statement_memory(memory::for_statements());
-        tidemark_protocol::render::bound_answer_memory(memory::for_answers(
-            config.answer().bytes_max,
-        ));
         tracing::info!(
             node = %setup.identity.node,
             role = ?setup.identity.role,

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, Copies, JurisdictionStore, NodeCertificates, StreamCompression};
 use crate::data_directory::Identity;
-use crate::metrics::ProcessCollector;
+use crate::metrics::{BudgetCollector, ProcessCollector};
 use crate::secrets::Secrets;
 
 /// The folder of the audit trail, in the data directory.
@@ -51,8 +51,6 @@ pub struct Setup<'a> {
 /// How much of its machine a node may use.
 #[derive(Clone, Copy, Debug)]
 pub struct Resources {
-    /// The file handles that the process may have.
-    pub(crate) file_handles: usize,
     /// The bytes of request bodies that may be in memory.
     pub(crate) bodies_bytes: usize,
 }
@@ -232,7 +230,10 @@ impl Setup<'_> {
             regions: config.regions.clone(),
             cluster_secret: self.secrets.cluster.clone(),
             node_certificates: config.node_certificates == NodeCertificates::Required,
-            engine: config.engine(),
+            engine: tidemark_engine::Options {
+                budget: Arc::clone(&self.environment.budget),
+                ..config.engine()
+            },
             answer: config.answer(),
             persist_every_bytes: config.checkpoint_every_bytes,
             // The log is purged in whole segments, and keeps a few for reuse.
@@ -324,6 +325,7 @@ impl Setup<'_> {
             ]),
         );
         registry.register_collector(Box::new(ProcessCollector));
+        registry.register_collector(Box::new(BudgetCollector(Arc::clone(&environment.budget))));
         let bodies_bytes = self
             .resources
             .map_or(usize::MAX, |resources| resources.bodies_bytes);
@@ -341,13 +343,11 @@ impl Setup<'_> {
             limits: config.limits(bodies_bytes),
             directory: Some(directory),
             regions: config.regions.clone(),
-            file_handles: self
-                .resources
-                .map(|resources| tidemark_gateway::FileHandles {
-                    // The last quarter of the process's handles stays for the log, other nodes and queries.
-                    max: resources.file_handles / 4 * 3,
-                    of_databases: tidemark_host::file_handles::of_databases,
-                }),
+            file_handles: self.resources.map(|_| tidemark_gateway::FileHandles {
+                // The last quarter of the process's handles stays for the log, other nodes and queries.
+                max: environment.budget.file_handles.limit / 4 * 3,
+                of_databases: environment.budget.file_handles.databases.clone(),
+            }),
             ..GatewayConfig::new(identity)
         };
         if self.resources.is_some() {

@@ -27,7 +27,7 @@ use tidemark_engine::{
     mark_damaged, opens_quickly,
 };
 use tidemark_history::Archive;
-use tidemark_host::file_handles::Handles;
+use tidemark_host::budget::Holder;
 use tidemark_host::{on_thread, poll_until};
 use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Seq, with_causes};
 use tidemark_replication::read::{EXPORTS_MAX, export_permit};
@@ -274,10 +274,10 @@ impl Databases {
         let handle = match self.get(database) {
             Some(handle) => handle,
             None => {
-                let files = self
-                    .reserve_files(database)
-                    .await
-                    .or_else(Handles::try_reserve_last);
+                let files = self.reserve_files(database).await.or_else(|| {
+                    self.file_handles()
+                        .try_reserve_last(Holder::REQUEST.of(database))
+                });
                 if files.is_none() && self.peek(database).is_none() {
                     let text = "this node has no file handles to open the database: try again, or raise its limit of open files";
                     return Err(Failure::new(FailureKind::Overloaded, text));

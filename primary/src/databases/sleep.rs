@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tidemark_engine::{IdleRule, is_open};
-use tidemark_host::file_handles::{self, Handles};
+use tidemark_host::budget::{FileHandles, Holder, Reservation};
 use tidemark_host::poll_until;
 use tidemark_protocol::{LocalId, Position};
 use tokio::time::{MissedTickBehavior, interval};
@@ -71,18 +71,22 @@ impl Databases {
     }
 
     /// Holds back a request that would open one more database. Requests can open them faster than the scan closes them.
-    pub(crate) async fn reserve_files(&self, database: LocalId) -> Option<Handles> {
+    pub(crate) async fn reserve_files(&self, database: LocalId) -> Option<Reservation> {
         let is_open = || self.peek(database).is_some();
         if is_open() {
             return None;
         }
-        Box::pin(Handles::reserve(is_open)).await
+        Box::pin(
+            self.file_handles()
+                .reserve(Holder::REQUEST.of(database), is_open),
+        )
+        .await
     }
 
     /// Closes the least recently used databases if the log lacks the file handles to open this one. It cannot wait for a scan,
     /// because none runs while a starting voter replays its log.
     pub(super) async fn make_room_for(&self, database: LocalId) {
-        if !file_handles::are_short_for_commits() || self.peek(database).is_some() {
+        if !self.file_handles().are_short_for_commits() || self.peek(database).is_some() {
             return;
         }
         let open = self.all().into_iter();
@@ -92,6 +96,10 @@ impl Databases {
         unused.sort_unstable();
         let oldest = unused.into_iter().map(|(_, id)| id).take(2 * AT_ONCE);
         Box::pin(self.put_all_to_sleep(oldest.collect())).await;
+    }
+
+    pub(super) fn file_handles(&self) -> &FileHandles {
+        &self.context.environment.budget.file_handles
     }
 
     fn may_sleep(&self, database: LocalId) -> bool {
@@ -110,10 +118,8 @@ impl Databases {
         let count = i64::try_from(open.len() + 1).unwrap_or(i64::MAX);
         self.context.metrics.open_databases.set(count);
         // An export or an import may outlast `idle_wait`. Each scan would then wait for a checkpoint in vain.
-        let files = (
-            file_handles::of_databases(),
-            file_handles::share_of_databases(),
-        );
+        let handles = self.file_handles();
+        let files = (handles.databases.used(), handles.share_of_databases());
         let idle = rule.pick(now, open, files);
         idle.filter(|id| self.peek(*id).is_some_and(|handle| is_unused(&handle)))
             .collect()

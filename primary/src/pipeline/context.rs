@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 
 use tidemark_consensus::Consensus;
-use tidemark_engine::DirtyBudget;
 use tidemark_host::{Environment, on_thread};
 use tidemark_protocol::render::{AnswerBounds, ServedBy};
 use tidemark_protocol::{Failure, Term};
@@ -17,9 +16,6 @@ use super::memory_budget::MemoryBudget;
 use crate::config::PrimaryConfig;
 use crate::failures::shut_down;
 use crate::metrics::Metrics;
-
-/// The memory for applied pages that are not written yet.
-const DIRTY_BYTES_MAX: usize = 64 << 20;
 
 /// The state that all writers of a node share.
 #[derive(Debug)]
@@ -38,7 +34,6 @@ pub(crate) struct PipelineContext {
     /// The VM steps that a read may take on the thread that received it.
     pub(crate) inline_steps_max: u64,
     pub(crate) memory: MemoryBudget,
-    pub(crate) dirty: Arc<DirtyBudget>,
     pub(crate) open: Arc<OpenTransactions>,
     pub(crate) departures: Departures,
     pub(crate) metrics: Metrics,
@@ -64,7 +59,6 @@ impl PipelineContext {
             writes_in_flight_max: config.writes_in_flight_max,
             inline_steps_max: config.inline_steps_max,
             memory: MemoryBudget::new(config.committed_bytes_max),
-            dirty: DirtyBudget::new(DIRTY_BYTES_MAX),
             open: Arc::default(),
             departures: Departures::default(),
             metrics,

@@ -203,7 +203,7 @@ pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow:
             escape_formulas: args.escape_formulas,
         };
         let writing = Progress::spinner("writing");
-        let (made, notes) = from_sql(&sql, &output, work.path())?;
+        let (made, notes) = from_sql(&sql, &output, work.path(), usize::MAX)?;
         drop(writing);
         let made = compress(made, args.output.as_deref()).context("compress the export")?;
         deliver(&made, args.output.as_deref())?;

@@ -87,8 +87,16 @@ async fn import_as(
     }
     let file = args.clone();
     let reading = || Progress::spinner("reading");
-    let script =
-        spawn_blocking(move || to_sql(&file, &file.file, known.as_ref(), Allowed::ALL, reading));
+    let script = spawn_blocking(move || {
+        to_sql(
+            &file,
+            &file.file,
+            known.as_ref(),
+            Allowed::ALL,
+            usize::MAX,
+            reading,
+        )
+    });
     let script = script.await?.with_context(|| source.to_owned())?;
     for note in &script.converted.notes {
         note!("{note}");

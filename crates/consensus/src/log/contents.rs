@@ -8,6 +8,8 @@
 use std::collections::VecDeque;
 use std::io;
 
+use tidemark_host::budget::{Holder, Reservation};
+
 use super::cursor::{Cursor, Location};
 use super::options::{LogOptions, SEGMENT_BYTES_MIN};
 use super::record::{ENTRY_FRAME_BYTES, LogState, Record};
@@ -22,7 +24,7 @@ pub(crate) struct Contents {
     entries: VecDeque<Slot>,
     /// The payloads of the newest entries.
     cached: VecDeque<StoredPayload>,
-    cached_bytes: u64,
+    cached_bytes: Reservation,
     cache_misses: u64,
     /// The full segments, oldest first.
     closed: VecDeque<Closed>,
@@ -86,15 +88,19 @@ pub(super) enum Step {
     Begin(LogState),
 }
 
+fn memory_of(payload: &StoredPayload) -> usize {
+    usize::try_from(payload.cached_bytes()).expect("it is in memory")
+}
+
 impl Contents {
     /// An empty log whose first segment begins at this offset.
     pub(super) fn new(options: LogOptions, begins: u64) -> Self {
         Self {
+            cached_bytes: Reservation::empty(options.cache.clone(), Holder::COMMIT),
             options,
             state: LogState::default(),
             entries: VecDeque::new(),
             cached: VecDeque::new(),
-            cached_bytes: 0,
             cache_misses: 0,
             closed: VecDeque::new(),
             open: begins,
@@ -136,10 +142,10 @@ impl Contents {
             .front()
             .map_or(self.whole.end, |slot| slot.whole_offset);
         let committed = self.place_of(self.state.committed.map_or(0, |id| id.index + 1));
-        let first = committed.max(self.places_before(self.options.cache_bytes));
+        let first = committed.max(self.places_before(self.options.cache.size() as u64));
         let read = (first..self.uncached()).map(|place| self.read_file(place, &mut cursor));
         for payload in read.collect::<io::Result<Vec<_>>>()?.into_iter().rev() {
-            self.cached_bytes += payload.cached_bytes();
+            self.cached_bytes.grow(memory_of(&payload));
             self.cached.push_front(payload);
         }
         Ok(())
@@ -236,10 +242,13 @@ impl Contents {
             }
             match payload {
                 Some(payload) => {
-                    self.cached_bytes += payload.cached_bytes();
+                    self.cached_bytes.grow(memory_of(&payload));
                     self.cached.push_back(payload);
                 }
-                None => (self.cached, self.cached_bytes) = Default::default(),
+                None => {
+                    self.cached = VecDeque::new();
+                    self.cached_bytes.clear();
+                }
             }
         }
         let index = |id: Option<StoredLogId>| id.map(|id| id.index);
@@ -262,7 +271,8 @@ impl Contents {
     }
 
     fn forget(&mut self, pop: fn(&mut VecDeque<StoredPayload>) -> Option<StoredPayload>) {
-        self.cached_bytes -= pop(&mut self.cached).map_or(0, |payload| payload.cached_bytes());
+        let bytes = pop(&mut self.cached).map_or(0, |payload| memory_of(&payload));
+        self.cached_bytes.shrink(bytes);
     }
 
     /// Returns what was written since the last time.
@@ -278,7 +288,7 @@ impl Contents {
         self.whole.synced = self.whole.taken;
         while let Some(oldest) = self.entries.get(self.uncached())
             && oldest.offset < self.synced
-            && (self.cached_bytes > self.options.cache_bytes
+            && (self.cached_bytes.amount() > self.options.cache.size()
                 || self.cached.len() as u64 > self.options.cache_entries)
         {
             self.forget(VecDeque::pop_front);
@@ -410,7 +420,7 @@ impl Contents {
 
     /// Bytes of the payloads in memory.
     pub(crate) fn cached_bytes(&self) -> u64 {
-        self.cached_bytes
+        self.cached_bytes.amount() as u64
     }
 
     /// Entries that were read from a file since the start.

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use tidemark_host::budget::Pool;
 use tidemark_protocol::NodeId;
 
 /// Smallest segment: each is a file.
@@ -15,7 +16,7 @@ pub(crate) struct LogOptions {
     /// The node that owns the log.
     pub(crate) node: NodeId,
     /// Payloads kept in memory, in bytes, besides those that are not durable yet.
-    pub(crate) cache_bytes: u64,
+    pub(crate) cache: Pool,
     /// Payloads kept in memory, in number, besides those that are not durable yet.
     pub(crate) cache_entries: u64,
     /// Size on disk at which a segment is closed.

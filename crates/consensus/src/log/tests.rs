@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use openraft::EntryPayload;
 use tempfile::TempDir;
 use tidemark_engine::Severity;
+use tidemark_host::budget::Pool;
 use tidemark_protocol::{LocalId, NodeId};
 
 use super::*;
@@ -45,7 +46,7 @@ impl Log {
         let (contents, files) = open_log(&LogOptions {
             directory: home.path().join("log"),
             node: NodeId(1),
-            cache_bytes: 10_000,
+            cache: Pool::new(10_000),
             cache_entries: 100,
             segment_bytes: 30_000,
             is_used: false,
@@ -320,7 +321,7 @@ fn reading_deltas_in_order_passes_a_segment_once_and_bounds_count_whole_pages() 
     let options = LogOptions {
         directory: home.path().join("log"),
         node: NodeId(1),
-        cache_bytes: 100_000,
+        cache: Pool::new(100_000),
         cache_entries: 100,
         segment_bytes: 4 << 20,
         is_used: false,
@@ -373,7 +374,7 @@ fn mixed_log(home: &Path) -> (LogOptions, Vec<(StoredLogId, StoredPayload)>) {
     let options = LogOptions {
         directory: home.join("log"),
         node: NodeId(1),
-        cache_bytes: 100_000,
+        cache: Pool::new(100_000),
         cache_entries: 100,
         segment_bytes: 64 << 20,
         is_used: false,

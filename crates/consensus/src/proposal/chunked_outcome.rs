@@ -96,7 +96,7 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
-    use crate::budget::Budget;
+    use crate::proposal::share;
     use crate::{LogIndex, Refusal};
 
     const UNKNOWN: Proposed = Proposed::Unknown;
@@ -112,7 +112,7 @@ mod tests {
     #[track_caller]
     fn check(outcomes: &[Option<Proposed>], expected: &Proposed) {
         let (done, told) = mpsc::channel();
-        let share = Budget::new(100, 100).take(1).expect("fits");
+        let share = share::take(&Default::default(), 1).expect("fits");
         let promise = Promise::new(move |outcome| done.send(outcome).expect("heard"), share);
         let chunks = chunk_promises(promise, outcomes.len());
         for (chunk, outcome) in chunks.into_iter().zip(outcomes) {
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn a_refused_chunk_settles_it_at_once() {
         let (done, told) = mpsc::channel();
-        let share = Budget::new(100, 100).take(1).expect("fits");
+        let share = share::take(&Default::default(), 1).expect("fits");
         let promise = Promise::new(move |outcome| done.send(outcome).expect("heard"), share);
         let mut chunks = chunk_promises(promise, 3);
         let (third, second) = (chunks.pop(), chunks.pop());

@@ -18,8 +18,8 @@ use tidemark_protocol::{Incarnation, NodeId, Term};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::OVERHEAD_BYTES;
 use super::outcome::{Promise, Proposed, Refusal};
+use super::{OVERHEAD_BYTES, share};
 use crate::entry::Proposal;
 use crate::entry::chunk::{COMMAND_BYTES_MAX, Chunk};
 use crate::entry::command::KIND_INTERLEAVED;
@@ -52,9 +52,8 @@ impl Consensus {
         done: impl FnOnce(Proposed) + Send + 'static,
     ) {
         let budget = &self.inner.budget;
-        let Some(share) = budget.take(OVERHEAD_BYTES) else {
-            let (bytes, count) = (budget.bytes(), budget.count());
-            return done(Proposed::Refused(Refusal::Busy { bytes, count }));
+        let Some(share) = share::take(budget, OVERHEAD_BYTES) else {
+            return done(Proposed::Refused(share::busy(budget)));
         };
         let promise = Promise::new(done, share);
         let consensus = self.clone();

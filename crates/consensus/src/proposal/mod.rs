@@ -3,6 +3,7 @@
 mod chunked_outcome;
 mod interleave;
 pub(crate) mod outcome;
+mod share;
 
 use futures_util::FutureExt;
 use tidemark_protocol::Term;
@@ -17,7 +18,7 @@ use crate::types::{CommittedLeaderId, Completion};
 use crate::{Command, Consensus};
 
 /// What a command costs in flight besides its body, in bytes.
-pub(crate) const OVERHEAD_BYTES: u64 = 512;
+pub(crate) const OVERHEAD_BYTES: usize = 512;
 
 impl Consensus {
     /// Proposes `command`, which was made in `term`, and returns at once.
@@ -97,11 +98,14 @@ impl Consensus {
         let inner = &*self.inner;
         // A leader whose disk is slower than its followers' commits what it has not flushed.
         let lags = inner.log.unflushed_bytes() > inner.unflushed_bytes_max;
-        let bytes = bytes as u64 + OVERHEAD_BYTES;
-        let share = if lags { None } else { inner.budget.take(bytes) };
+        let bytes = bytes + OVERHEAD_BYTES;
+        let share = if lags {
+            None
+        } else {
+            share::take(&inner.budget, bytes)
+        };
         let Some(share) = share else {
-            let (bytes, count) = (inner.budget.bytes(), inner.budget.count());
-            done(Proposed::Refused(Refusal::Busy { bytes, count }));
+            done(Proposed::Refused(share::busy(&inner.budget)));
             return None;
         };
         Some(Promise::new(done, share))

@@ -3,7 +3,7 @@
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
 
-use crate::budget::Share;
+use super::share::Share;
 use crate::types::Cell;
 use crate::{LeaderInfo, LogIndex};
 

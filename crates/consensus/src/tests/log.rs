@@ -10,6 +10,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, RaftLogReader, StorageError};
 use tempfile::TempDir;
 use tidemark_engine::{Finding, Severity};
+use tidemark_host::budget::Pool;
 use tidemark_protocol::{Incarnation, NodeId, PAGE_SIZE, Term};
 
 use super::harness::*;
@@ -32,7 +33,7 @@ fn open(directory: &Path) -> Result<LogStore, ConsensusError> {
     let options = LogOptions {
         directory: directory.to_owned(),
         node: NodeId(1),
-        cache_bytes: 1 << 20,
+        cache: Pool::new(1 << 20),
         cache_entries: 100,
         segment_bytes: 1 << 20,
         is_used: false,
@@ -362,7 +363,7 @@ async fn a_vote_closes_the_fence_and_survives() {
     let options = LogOptions {
         directory: directory.path().join("log"),
         node: NodeId(1),
-        cache_bytes: 0,
+        cache: Pool::new(0),
         cache_entries: 0,
         segment_bytes: 1 << 20,
         is_used: false,

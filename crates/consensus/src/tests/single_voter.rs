@@ -1,5 +1,6 @@
 //! A cell of one: what is acknowledged survives, what is refused leaves no trace.
 
+use tidemark_host::budget::{Budget, Sizes};
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::mpsc;
 
@@ -108,7 +109,10 @@ async fn a_proposal_of_another_term_is_refused_and_leaves_no_trace() {
 async fn too_much_in_flight_is_refused_as_busy() {
     let directory = tempfile::tempdir().unwrap();
     let mut config = config(directory.path());
-    config.in_flight_bytes_max = 20_000;
+    config.budget = Budget::new(Sizes {
+        proposal_bytes: 20_000,
+        ..Sizes::default()
+    });
     let (consensus, recorder, term) = start_with(config).await;
     let (done, mut outcomes) = mpsc::unbounded_channel();
     for seq in 0..100 {

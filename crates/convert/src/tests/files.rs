@@ -476,7 +476,7 @@ fn a_sqlite_file_that_ends_inside_its_last_page_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("t.db");
     let sql = "CREATE TABLE t(v); INSERT INTO t VALUES(123456789);";
-    drop(tidemark_engine::SqliteFile::create(&path, sql).unwrap());
+    drop(tidemark_engine::SqliteFile::create(&path, sql, usize::MAX).unwrap());
     let file = std::fs::read(path).unwrap();
     reads("t.db", "", [&file[..], b"\n"].concat(), "v:123456789", "");
     let cut = &file[..file.len() - 1];

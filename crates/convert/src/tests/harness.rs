@@ -19,7 +19,7 @@ pub(super) struct Database {
 impl Database {
     pub(super) fn new(sql: &str) -> anyhow::Result<Self> {
         let _folder = TempDir::new()?;
-        let file = SqliteFile::create(&_folder.path().join("db"), sql)?;
+        let file = SqliteFile::create(&_folder.path().join("db"), sql, usize::MAX)?;
         Ok(Self { file, _folder })
     }
 
@@ -74,6 +74,7 @@ pub(super) fn import(
         file.path(),
         known.as_ref(),
         Allowed::ALL,
+        usize::MAX,
         || (),
     )?;
     sql += &fs::read_to_string(&script.file)?;

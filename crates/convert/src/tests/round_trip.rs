@@ -83,7 +83,7 @@ fn export(database: &mut Database, format: FileFormat, escape_formulas: bool) ->
         tables: Vec::new(),
         escape_formulas,
     };
-    let (file, notes) = from_sql(&sql, &output, folder.path()).unwrap();
+    let (file, notes) = from_sql(&sql, &output, folder.path(), usize::MAX).unwrap();
     (fs::read(file).unwrap(), notes.concat())
 }
 

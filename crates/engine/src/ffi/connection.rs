@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, ptr};
 
 use libsql_ffi as c;
-use tidemark_host::file_handles::Handles;
+use tidemark_host::budget::{Budget, Holder, Reservation};
 
 use super::inner_wal::InnerWal;
 use super::result_code::Code;
@@ -29,8 +29,7 @@ use crate::sql::{Vacuum, deletes_node};
 
 pub use self::memory::caches_share_a_lock;
 pub(super) use self::memory::initialize;
-pub use self::memory_limit::bound_statement_memory;
-pub(crate) use self::memory_limit::{MemoryAccount, refusal};
+pub(crate) use self::memory_limit::refusal;
 pub(crate) use self::vectors::Block;
 
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
@@ -117,8 +116,16 @@ impl VirtualWal for ReadOnlyWal {
 pub(crate) struct Connection {
     raw: *mut c::sqlite3,
     context: Arc<Context>,
-    /// The database and its WAL.
-    _files: Handles,
+    /// This is `None` if no node owns the connection.
+    charge: Option<Charge>,
+}
+
+/// The budget from which a connection and its statements reserve.
+#[derive(Debug)]
+struct Charge {
+    budget: Arc<Budget>,
+    /// The handles of the database and its WAL.
+    files: Reservation,
 }
 
 // SAFETY: SQLite is compiled thread-safe and the connection opened in multi-thread mode: it may move
@@ -147,7 +154,7 @@ impl Connection {
         let connection = Self {
             raw,
             context: Arc::default(),
-            _files: Handles::of_database(2),
+            charge: None,
         };
         if raw.is_null() {
             return Err(Code(if code == c::SQLITE_OK {
@@ -159,6 +166,14 @@ impl Connection {
         Code::check(code)?;
         connection.set_up(setup)?;
         Ok(connection)
+    }
+
+    /// Counts this connection's files, and from now on the memory of its statements and their answers.
+    pub(crate) fn charged_to(mut self, budget: &Arc<Budget>, holder: Holder) -> Self {
+        let files = budget.file_handles.databases.reserve_anyway(holder, 2);
+        let budget = Arc::clone(budget);
+        self.charge = Some(Charge { budget, files });
+        self
     }
 
     /// Opens a database that no node owns. If it has a WAL, that can only be read.

@@ -38,8 +38,8 @@ mod write_hook;
 
 pub(crate) use c_string::tail;
 pub(crate) use clock::take_clock_was_read;
-pub(crate) use connection::{Block, Connection, MemoryAccount, Setup, Stopped, refusal};
-pub use connection::{bound_statement_memory, caches_share_a_lock};
+pub use connection::caches_share_a_lock;
+pub(crate) use connection::{Block, Connection, Setup, Stopped, refusal};
 pub(crate) use double_quotes::take_double_quoted_strings;
 pub(crate) use function_call::Failure;
 pub(crate) use inner_wal::{InnerWal, WalKey};

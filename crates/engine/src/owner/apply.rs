@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use fail::fail_point;
+use tidemark_host::budget::Pool;
 use tidemark_protocol::{Position, Seq, Transaction};
 
 use super::{Owner, TIP_PAGES_SWEPT};
 use crate::error::{ApplyError, EngineError};
 use crate::files::hash::{Change, TipHashes};
 use crate::sabotage;
-use crate::state::dirty_pages::DirtyBudget;
 
 impl Owner {
     /// Applies all pending transactions up to `up_to` at once. Readers see them from now on.
@@ -155,7 +155,7 @@ impl Owner {
 
     /// Lets applied pages stay in memory within `budget`, so that a page that changes often is written once. A crash loses
     /// them, and so does closing without a checkpoint. So the caller needs a log of all that follows [`Owner::durable`].
-    pub fn keep_dirty_pages(&mut self, budget: Arc<DirtyBudget>) {
+    pub fn keep_dirty_pages(&mut self, budget: Pool) {
         self.dirty_budget = Some(budget);
     }
 

@@ -22,13 +22,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{io, mem};
 
+use tidemark_host::budget::Pool;
 use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
 
 use crate::ffi::{CheckpointCall, Code, InnerWal, PageList, VirtualWal, WalKey};
 use crate::files::spill::Spill;
 use crate::sabotage;
-use crate::state::dirty_pages::{DirtyBudget, DirtyPages};
+use crate::state::dirty_pages::DirtyPages;
 use crate::state::known_hashes::{KnownHashes, Version};
 
 /// A frame number with this bit names a page in the overlay. Without it, it is the number of a page in the files. SQLite thus
@@ -244,7 +245,7 @@ impl Overlay {
     pub(crate) fn keep(
         &mut self,
         transactions: &[Transaction],
-        budget: &Arc<DirtyBudget>,
+        budget: &Pool,
     ) -> Option<DirtyPages> {
         let is_kept = self.dirty.add(transactions, budget);
         is_kept.then(|| self.dirty.clone())

@@ -9,7 +9,7 @@
 //! 3. A read that has not finished then waits for a lasting permit and starts over.
 //!
 //! A database has one permit fewer than readers. The last reader serves the reads that run on the thread that received them.
-//! The whole process has fewer permits than SQL threads, because writes need those too.
+//! The whole node has fewer permits than SQL threads, because writes need those too.
 //!
 //! If the caller drops the future, the read stops, even in the middle of a statement.
 
@@ -18,8 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use tidemark_host::budget::{Holder, Permit, WaitingPool};
 use tidemark_host::{Threads, on_thread};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout_at;
 
 use crate::database::Database;
@@ -33,10 +34,6 @@ const WORK_MIN: Duration = Duration::from_millis(10);
 const TRIES_MAX: u32 = 4;
 /// One in this many readers of a database serves brief permits.
 const READERS_PER_BRIEF: usize = 4;
-
-/// The permits of the whole process. Together they cover half of its SQL threads.
-static LASTING: Semaphore = Semaphore::const_new(96);
-static BRIEFS: Semaphore = Semaphore::const_new(32);
 
 #[derive(Debug)]
 pub(crate) struct ReadQueue {
@@ -60,7 +57,7 @@ pub struct ReadPermit {
 #[derive(Debug)]
 struct Slots {
     _of_database: OwnedSemaphorePermit,
-    _of_process: SemaphorePermit<'static>,
+    _of_node: Permit,
 }
 
 /// Sets `caller_gone` when it is dropped.
@@ -84,11 +81,11 @@ impl ReadQueue {
     }
 }
 
-async fn acquire(of_database: &Arc<Semaphore>, of_process: &'static Semaphore) -> Slots {
+async fn acquire(of_database: &Arc<Semaphore>, of_node: &WaitingPool, holder: Holder) -> Slots {
     let never = "no permit is ever closed";
     Slots {
         _of_database: Arc::clone(of_database).acquire_owned().await.expect(never),
-        _of_process: of_process.acquire().await.expect(never),
+        _of_node: of_node.reserve(holder, 1).await,
     }
 }
 
@@ -132,12 +129,16 @@ impl Database {
             _slots: permit,
         };
         let ReadQueue { lasting, brief } = self.read_queue();
+        let (budget, holder) = (self.budget(), Holder::REQUEST.of(self.id()));
         // The read keeps its place in this queue while it is tried with a brief permit.
-        let mut lasting = pin!(timeout_at(deadline.into(), acquire(lasting, &LASTING)));
+        let mut lasting = pin!(timeout_at(
+            deadline.into(),
+            acquire(lasting, &budget.lasting_reads, holder)
+        ));
         let found = tokio::select! {
             biased;
             found = &mut lasting => found,
-            permit = acquire(brief, &BRIEFS) => {
+            permit = acquire(brief, &budget.brief_reads, holder) => {
                 let permit = grant(deadline, true, permit);
                 let run = on_thread(threads, move || {
                     let outcome = read_briefly(permit, &mut read);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use tidemark_host::file_handles;
 use tidemark_protocol::Position;
 
 use crate::error::EngineError;
@@ -66,9 +65,8 @@ impl Reader {
 /// Returns how many readers a database may have now. When file handles are short, a short read opens only the first. A long
 /// read is limited by its permit (see `read_queue`), and must leave a reader for short ones.
 fn readers_max(options: &Options, control: &Control) -> usize {
-    if control.steps_max.is_some()
-        && file_handles::of_databases() > file_handles::share_of_databases()
-    {
+    let handles = &options.budget.file_handles;
+    if control.steps_max.is_some() && handles.databases.used() > handles.share_of_databases() {
         return 1;
     }
     options.readers_max.max(1)

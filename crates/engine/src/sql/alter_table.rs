@@ -27,7 +27,7 @@ pub(super) use self::definition::expressions;
 use self::definition::{Affinity, Definition};
 use super::errors::{coded, failure};
 use super::{RunError, Sql};
-use crate::ffi::{Code, Connection, MemoryAccount, Prepared, Step};
+use crate::ffi::{Code, Connection, Prepared, Step};
 
 const SAVEPOINT: &str = "SAVEPOINT tidemark_alter";
 const UNDO: &str = "ROLLBACK TO tidemark_alter";
@@ -275,7 +275,7 @@ impl Table<'_> {
         values: &[Value],
         mut visit: impl FnMut(&mut Prepared),
     ) -> Result<(), RunError> {
-        let _account = MemoryAccount::open();
+        let _account = self.connection.open_account();
         let failed = |code| self.failed(code);
         let sql = CString::new(sql).map_err(|_| failed(Code(Code::MISUSE)))?;
         let mut prepared = self.connection.prepare_internal(&sql).map_err(failed)?;

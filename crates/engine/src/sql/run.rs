@@ -11,7 +11,7 @@ use super::errors::{coded, failure, own_error};
 use super::{
     Access, RunError, RunOptions, Sql, Uncommitted, like_guard, search_caches, view_depth,
 };
-use crate::ffi::{Code, MemoryAccount, Prepared, Step, take_double_quoted_strings};
+use crate::ffi::{Code, Prepared, Step, take_double_quoted_strings};
 use crate::sql::authorizer::pragmas::CASE_SENSITIVE_LIKE;
 use crate::sql::authorizer::{StatementFacts, StepCost, speaks_as_d1};
 
@@ -116,6 +116,7 @@ impl Sql {
         if run.describes {
             sink.begin_statement();
             sink.describe(&described(prepared))?;
+            self.connection.reserve_answer(sink)?;
             return Ok(());
         }
         let is_savepoint = run.options.stays_open && prepared.facts().savepoint;
@@ -279,6 +280,7 @@ impl Sql {
         statistics.changed_db |= !is_read_only && pages_after != pages_before;
         statistics.size_after = u64::from(pages_after) * PAGE_SIZE as u64;
         sink.end_statement(&statistics)?;
+        self.connection.reserve_answer(sink)?;
         Ok(())
     }
 
@@ -328,7 +330,7 @@ impl Sql {
         sink: &mut S,
     ) -> Result<(), RunError> {
         // This is declared first, so that it is dropped last.
-        let _account = MemoryAccount::open();
+        let _account = self.connection.open_account();
         // An error needs an offset if the first step recompiles the statement.
         let start = Some(run.start);
         let failed = |code| failure(&self.connection, code, start, statement, "run a statement");
@@ -377,6 +379,7 @@ impl Sql {
                 sink.cell(column, value);
             }
             sink.end_row()?;
+            self.connection.reserve_answer(sink)?;
         }
     }
 }

@@ -17,45 +17,17 @@
 //! the durable position.
 
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rpds::RedBlackTreeMapSync;
+use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Transaction};
 
 /// The most dirty pages of one database: 16 MiB. Its writes wait while they are written.
 const PAGES_MAX: usize = 4096;
 
-/// The memory that the dirty pages of a node's databases share. Old images count for as long as a reader keeps them.
-#[derive(Debug)]
-pub struct DirtyBudget {
-    pages_free: AtomicUsize,
-}
-
-impl DirtyBudget {
-    pub fn new(bytes: usize) -> Arc<Self> {
-        let pages_free = AtomicUsize::new(bytes / PAGE_SIZE);
-        Arc::new(Self { pages_free })
-    }
-
-    /// Takes the memory of `pages` images, if it is free. Each [`Image`] gives its part back.
-    fn take(&self, pages: usize) -> bool {
-        let less = |free: usize| free.checked_sub(pages);
-        self.pages_free
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
-            .is_ok()
-    }
-}
-
 struct Image {
     bytes: Box<[u8; PAGE_SIZE]>,
-    budget: Arc<DirtyBudget>,
-}
-
-impl Drop for Image {
-    fn drop(&mut self) {
-        self.budget.pages_free.fetch_add(1, Ordering::Relaxed);
-    }
+    _memory: Reservation,
 }
 
 /// The dirty pages of one state. A clone shares them.
@@ -66,14 +38,19 @@ pub(crate) struct DirtyPages(RedBlackTreeMapSync<PageNo, Image>);
 
 impl DirtyPages {
     /// Adds the pages of the transactions. Returns false and adds none if there are none, or too many.
-    pub(crate) fn add(&mut self, transactions: &[Transaction], budget: &Arc<DirtyBudget>) -> bool {
+    pub(crate) fn add(&mut self, transactions: &[Transaction], pool: &Pool) -> bool {
         let count: usize = transactions.iter().map(Transaction::page_count).sum();
-        if count == 0 || self.len() + count > PAGES_MAX || !budget.take(count) {
+        if count == 0 || self.len() + count > PAGES_MAX {
+            return false;
+        }
+        let holder = Holder::COMMIT.of(transactions[0].header().database);
+        let mut memory = Reservation::empty(pool, holder);
+        if !memory.try_grow(count * PAGE_SIZE) {
             return false;
         }
         for (page, image) in transactions.iter().flat_map(Transaction::pages) {
-            let (bytes, budget) = (Box::new(*image), Arc::clone(budget));
-            self.0.insert_mut(page, Image { bytes, budget });
+            let (bytes, _memory) = (Box::new(*image), memory.split(PAGE_SIZE));
+            self.0.insert_mut(page, Image { bytes, _memory });
         }
         true
     }

@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use tidemark_host::file_handles::Handles;
+use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::{LocalId, Position, Seq};
 
 use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
@@ -51,7 +51,7 @@ pub(crate) struct Shared {
     pub(crate) listeners: OnceLock<Arc<Listeners>>,
     /// The owner holds this while it applies, from before it looks for listeners.
     pub(crate) applying: Mutex<()>,
-    _journal: Handles,
+    _journal: Reservation,
     /// Keeps the directory marked as open until the last user of the files is gone.
     _directory: OpenDirectory,
 }
@@ -94,6 +94,8 @@ impl Shared {
         options: Options,
         directory: OpenDirectory,
     ) -> Self {
+        let handles = &options.budget.file_handles.databases;
+        let _journal = handles.reserve_anyway(Holder::COMMIT.of(id), 1);
         Self {
             id,
             known: Arc::new(KnownHashes::new(id, path.clone())),
@@ -104,7 +106,7 @@ impl Shared {
             main_file: Mutex::default(),
             listeners: OnceLock::new(),
             applying: Mutex::default(),
-            _journal: Handles::of_database(1),
+            _journal,
             _directory: directory,
         }
     }
@@ -120,7 +122,8 @@ impl Shared {
             limits: &self.options.limits,
             busy_timeout,
         };
-        Connection::open(&files::main_path(&self.path), wal, &setup)
+        let connection = Connection::open(&files::main_path(&self.path), wal, &setup)?;
+        Ok(connection.charged_to(&self.options.budget, Holder::REQUEST.of(self.id)))
     }
 
     pub(crate) fn position(&self) -> Option<Position> {

@@ -1,6 +1,7 @@
 //! Applied pages that stay in memory: readers see them, the files get each once, and a crash loses only what the log has.
 
-use tidemark_engine::{CheckpointMode, DirtyBudget};
+use tidemark_engine::CheckpointMode;
+use tidemark_host::budget::Pool;
 use tidemark_protocol::{PAGE_SIZE, Transaction};
 
 use crate::support::Node;
@@ -12,7 +13,7 @@ fn counter(pages: usize) -> Node {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(n); INSERT INTO t VALUES(2); CREATE TABLE other(a)");
     node.owner.checkpoint(CheckpointMode::Truncate).unwrap();
-    let budget = DirtyBudget::new(pages * PAGE_SIZE);
+    let budget = Pool::new(pages * PAGE_SIZE);
     node.owner.keep_dirty_pages(budget);
     node
 }

@@ -9,7 +9,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use tidemark_engine::{CheckpointMode, Database, DirtyBudget, Options};
+use tidemark_engine::{CheckpointMode, Database, Options};
+use tidemark_host::budget::Pool;
 use tidemark_protocol::{Seq, Statement, Transaction, Value};
 
 use crate::support::{Node, Random, Rows, soon, stamp, statement, with};
@@ -47,7 +48,7 @@ fn mix(seed: u64, dirty_bytes: usize) {
     let mut primary = Node::with(&options);
     let mut follower = Node::with(&options);
     for node in [&mut primary, &mut follower] {
-        node.owner.keep_dirty_pages(DirtyBudget::new(dirty_bytes));
+        node.owner.keep_dirty_pages(Pool::new(dirty_bytes));
     }
     let versions = Versions::default();
     versions.lock().unwrap().insert(Seq(1), 0);

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use tidemark_engine::{
     ApplyError, CheckpointMode, Control, ExecuteError, OpenError, Options, ReadError, Stamp,
-    bound_statement_memory,
 };
+use tidemark_host::budget::{Budget, Sizes};
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 use tidemark_protocol::{PAGE_SIZE, PageNo, RequestId, Seq, ValueRef};
@@ -289,8 +289,14 @@ fn what_is_too_large_fails_cleanly() {
 /// Each value keeps to its bound, and there is room for one of them, but not for all that a statement can name.
 #[test]
 fn a_statement_that_would_take_all_memory_fails_and_the_next_is_done() {
-    bound_statement_memory(300 << 20);
-    let mut node = Node::new();
+    let budget = Budget::new(Sizes {
+        statement_bytes: 300 << 20,
+        ..Sizes::default()
+    });
+    let mut node = Node::with(&Options {
+        budget,
+        ..Options::default()
+    });
     node.commit("CREATE TABLE t(a)");
     let many = vec!["randomblob(60000000)"; 20].join(", ");
     for sql in [

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use tidemark_host::budget::Pool;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio_util::sync::CancellationToken;
 
@@ -15,12 +16,11 @@ use tokio_util::sync::CancellationToken;
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 
 /// The file handles that sockets share with databases.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct FileHandles {
     /// A socket is refused if both together have this many.
     pub max: usize,
-    /// Returns how many the databases have now.
-    pub of_databases: fn() -> usize,
+    pub of_databases: Pool,
 }
 
 /// Counts the sockets and streams of one node.
@@ -58,10 +58,10 @@ impl Sockets {
     pub(crate) fn take(&self) -> Result<SocketPermit, Failure> {
         let before = usize::try_from(self.open.inc()).unwrap_or(0);
         let _counted = Arc::new(Counted(self.open.clone()));
-        let is_short = |handles: FileHandles| before + (handles.of_databases)() >= handles.max;
+        let is_short = |handles: &FileHandles| before + handles.of_databases.used() >= handles.max;
         let reason = if before >= self.max {
             "which is its limit"
-        } else if self.handles.is_some_and(is_short) {
+        } else if self.handles.as_ref().is_some_and(is_short) {
             "and no file handles for more"
         } else {
             return Ok(SocketPermit { _counted });

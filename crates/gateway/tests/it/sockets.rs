@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use tidemark_gateway::{GatewayConfig, ServeConfig};
+use tidemark_host::budget::{Holder, Pool};
 use tidemark_protocol::node::Role;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -75,9 +76,11 @@ async fn socket_keeps_its_place_until_it_ends() {
 
 #[tokio::test]
 async fn sockets_take_only_the_file_handles_that_databases_leave() {
+    let of_databases = Pool::new(10);
+    let _open = of_databases.reserve_anyway(Holder::REQUEST, 9);
     let handles = tidemark_gateway::FileHandles {
         max: 10,
-        of_databases: || 9,
+        of_databases,
     };
     let server = Server::leading_with(|config| config.file_handles = Some(handles)).await;
     let _socket = connect(&server).await.unwrap();

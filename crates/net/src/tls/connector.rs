@@ -6,6 +6,7 @@ use std::{fmt, io};
 
 use rustls::pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
+use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_host::{Address, Connecting, Connector, Io};
 use tokio::net::TcpStream;
 
@@ -22,6 +23,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 pub struct TlsConnector {
     trust: Trust,
     tls: tokio_rustls::TlsConnector,
+    budget: Option<Arc<Budget>>,
 }
 
 impl TlsConnector {
@@ -32,11 +34,32 @@ impl TlsConnector {
             config.client_auth_cert_resolver = certificate.shown_to_servers();
         }
         let tls = Arc::new(config).into();
-        Self { trust, tls }
+        Self {
+            trust,
+            tls,
+            budget: None,
+        }
+    }
+
+    /// Counts connections against a node's file handles.
+    #[must_use]
+    pub fn within(self, budget: &Arc<Budget>) -> Self {
+        let budget = Some(Arc::clone(budget));
+        Self { budget, ..self }
     }
 }
 
 impl Connector for TlsConnector {
+    fn reserve_handle(&self) -> io::Result<Option<Reservation>> {
+        let Some(handles) = self.budget.as_ref().map(|budget| &budget.file_handles) else {
+            return Ok(None);
+        };
+        if handles.left() == 0 {
+            return Err(io::Error::other("this process has no file handle to spare"));
+        }
+        Ok(Some(handles.connections.reserve_anyway(Holder::REQUEST, 1)))
+    }
+
     fn connect<'a>(&'a self, to: &'a Address) -> Connecting<'a> {
         Box::pin(async move {
             let stream = TcpStream::connect((to.host.as_str(), to.port)).await?;

@@ -3,8 +3,8 @@
 //! Each has its own reader ([`Pinned`]), which sees one snapshot. A reader takes memory and files, and keeps the WAL from
 //! starting over. So they are bounded:
 //!
-//! - A database has [`READERS_MAX`] readers. A further transaction waits, within its deadline. A node has [`NODE_READERS_MAX`]
-//!   readers, and refuses more.
+//! - A database has [`READERS_MAX`] readers. A further transaction waits, within its deadline. A node refuses more
+//!   readers than its budget has.
 //! - All readers are in the way if a transaction waits for one. Readers of an old snapshot are in the way if a checkpoint
 //!   could not finish. They then end as a holder of the write lock does: after 5 s without a statement, or after 30 s.
 //! - Other transactions end after 10 minutes without a statement, or when the node learns that their client is gone.
@@ -16,9 +16,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tidemark_engine::{Database, Pinned};
 use tidemark_host::Deadline;
+use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::interactive::{EndReason, Mode};
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Seq};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::open_transactions::Registration;
@@ -27,12 +28,8 @@ use crate::failures::shut_down;
 
 /// The most pinned readers of one database.
 const READERS_MAX: usize = 32;
-/// The most pinned readers of the process.
-const NODE_READERS_MAX: usize = 512;
 /// The most read transactions of one database, with or without a reader.
 const ALL_MAX: usize = 1000;
-
-static NODE_PERMITS: Semaphore = Semaphore::const_new(NODE_READERS_MAX);
 
 #[derive(Debug)]
 pub(crate) struct ReadTransactions {
@@ -73,7 +70,7 @@ pub(crate) struct ReadState {
 #[derive(Debug)]
 pub(crate) struct PinnedReader {
     pub(crate) pinned: Pinned,
-    _permits: (OwnedSemaphorePermit, SemaphorePermit<'static>),
+    _permits: (OwnedSemaphorePermit, Reservation),
 }
 
 /// The result of looking a transaction up for a step.
@@ -225,9 +222,12 @@ impl ReadTransactions {
                 "{READERS_MAX} other transactions read this database, and none ended within {limit:?}"
             ))
         })?;
-        let of_node = NODE_PERMITS.try_acquire().map_err(|_| {
+        let pool = &database.budget().pinned_readers;
+        let of_node = pool.try_reserve(Holder::REQUEST.of(database.id()), 1);
+        let of_node = of_node.ok_or_else(|| {
+            let max = pool.size();
             busy(format!(
-                "{NODE_READERS_MAX} transactions read at this node: it takes no more"
+                "{max} transactions read at this node: it takes no more"
             ))
         })?;
         let pinned = Pinned::begin(database)

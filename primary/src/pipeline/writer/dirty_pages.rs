@@ -1,7 +1,5 @@
 //! Decides when a database keeps applied pages in memory, and writes them once it is quiet.
 
-use std::sync::Arc;
-
 use tidemark_protocol::LocalId;
 
 use super::Writer;
@@ -22,7 +20,8 @@ impl Writer {
         // A start and the offline tools read the catalogue's files before the log.
         let is_catalogue = self.database.id() == LocalId::CATALOGUE;
         if self.applies.count == BUSY_APPLIES && !is_catalogue {
-            self.owner.keep_dirty_pages(Arc::clone(&self.context.dirty));
+            let pool = &self.context.environment.budget.dirty_page_bytes;
+            self.owner.keep_dirty_pages(pool.clone());
         }
     }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_engine::{ApplyError, ImageReceiver};
-use tidemark_host::file_handles;
 use tidemark_protocol::trace::TARGET;
 use tidemark_protocol::{LocalId, Transaction};
 use tidemark_replication::stream::ReplicaMessage;
@@ -68,7 +67,8 @@ impl Applier {
         copy: &Arc<DatabaseCopy>,
         transactions: &[Transaction],
     ) {
-        if self.asleep.is_some() && file_handles::are_short_for_commits() {
+        let handles = &self.resources.options.budget.file_handles;
+        if self.asleep.is_some() && handles.are_short_for_commits() {
             // Transactions can open copies faster than idle ones close.
             copy.send(Command::Sleep);
         } else {

@@ -20,7 +20,7 @@ fn options(directory: &Path) -> LogOptions {
     LogOptions {
         directory: directory.join("log"),
         node: NodeId(1),
-        cache_bytes: 0,
+        cache: Pool::new(0),
         cache_entries: 0,
         segment_bytes: SEGMENT_BYTES_MIN,
         is_used: false,

@@ -1,4 +1,4 @@
-//! Bounds the memory that all running statements take together.
+//! Reserves the memory of running statements and of their answers from the node's budget.
 //!
 //! A value may have 64 MiB, and one statement may hold hundreds of them: `max(randomblob(…), randomblob(…), …)`. Without a
 //! bound that ends the process, and with it every database of the node.
@@ -9,19 +9,27 @@
 
 use std::cell::Cell;
 use std::ffi::c_int;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::marker::PhantomData;
+use std::mem::ManuallyDrop;
+use std::ptr;
 
-/// What a thread takes from the common account at once, at least.
+use tidemark_host::budget::{Pool, Reservation};
+use tidemark_protocol::render::{AnswerLimit, ResultSink};
+
+use super::Connection;
+
+/// What a thread takes from the budget at once, at least.
 const PORTION: i64 = 1 << 20;
-
-/// Bytes that all running statements may take.
-static BOUND: AtomicI64 = AtomicI64::new(i64::MAX);
-/// Bytes that threads have taken for theirs.
-static TAKEN: AtomicI64 = AtomicI64::new(0);
 
 thread_local! {
     static HERE: Here = const {
-        Here { is_kept: Cell::new(false), used: Cell::new(0), taken: Cell::new(0), refused: Cell::new(false) }
+        Here {
+            is_kept: Cell::new(false),
+            used: Cell::new(0),
+            taken: Cell::new(0),
+            reservation: ManuallyDrop::new(Cell::new(None)),
+            refused_by: Cell::new(None),
+        }
     };
 }
 
@@ -30,39 +38,73 @@ struct Here {
     is_kept: Cell<bool>,
     used: Cell<i64>,
     taken: Cell<i64>,
-    /// Whether the last statement was refused memory.
-    refused: Cell<bool>,
+    /// It has what was taken, unless no node owns the connection. Without a destructor, the thread's state is cheaper to reach.
+    reservation: ManuallyDrop<Cell<Option<Reservation<&'static Pool>>>>,
+    /// The size of the pool that refused memory to the last statement.
+    refused_by: Cell<Option<usize>>,
 }
 
-/// Bounds the memory that all running statements of the process take together. Without a call there is no bound.
-pub fn bound_statement_memory(bytes: u64) {
-    BOUND.store(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
-}
-
-/// The account of one statement, on the thread that runs it. Closed when dropped.
+/// The account of one statement, on the thread that runs it. Closed when dropped. It must not be leaked.
 #[derive(Debug)]
-pub(crate) struct MemoryAccount(());
+pub(crate) struct MemoryAccount<'c>(PhantomData<&'c Connection>);
 
-impl MemoryAccount {
-    /// Opens it. `None`: a statement around this one has it already.
-    pub(crate) fn open() -> Option<Self> {
+impl Connection {
+    /// Opens the account of a statement. `None`: a statement around this one has it already.
+    pub(crate) fn open_account(&self) -> Option<MemoryAccount<'_>> {
         HERE.with(|here| {
-            here.refused.set(false);
-            (!here.is_kept.replace(true)).then_some(Self(()))
+            here.refused_by.set(None);
+            if here.is_kept.replace(true) {
+                return None;
+            }
+            here.reservation.set(self.charge.as_ref().map(|charge| {
+                // SAFETY: the account borrows the connection, which keeps the pool, and drops the reservation when it closes.
+                let pool = unsafe { &*ptr::from_ref(&charge.budget.statement_bytes) };
+                Reservation::empty(pool, charge.files.holder())
+            }));
+            Some(MemoryAccount(PhantomData))
+        })
+    }
+
+    /// Lets the sink reserve the memory of its answer so far.
+    pub(crate) fn reserve_answer(&self, sink: &mut impl ResultSink) -> Result<(), AnswerLimit> {
+        sink.reserve(&|bytes| {
+            let Some(charge) = &self.charge else {
+                return Ok(Box::new(()));
+            };
+            let pool = &charge.budget.answer_bytes;
+            match pool.try_reserve(charge.files.holder(), bytes) {
+                Some(reservation) => Ok(Box::new(reservation)),
+                None => Err(AnswerLimit::Together { max: pool.size() }),
+            }
         })
     }
 }
 
-impl Drop for MemoryAccount {
+impl Drop for MemoryAccount<'_> {
     fn drop(&mut self) {
         HERE.with(|here| {
             here.is_kept.set(false);
             here.used.set(0);
-            let taken = here.taken.replace(0);
-            if taken > 0 {
-                TAKEN.fetch_sub(taken, Ordering::Relaxed);
-            }
+            here.taken.set(0);
+            here.reservation.set(None);
         });
+    }
+}
+
+impl Here {
+    /// Takes more from the budget, and returns whether there was so much.
+    fn take_more(&self, more: i64) -> bool {
+        let mut reservation = self.reservation.take();
+        let refused_by = reservation.as_mut().and_then(|reservation| {
+            let has_grown = usize::try_from(more).is_ok_and(|more| reservation.try_grow(more));
+            (!has_grown).then(|| reservation.pool().size())
+        });
+        self.reservation.set(reservation);
+        match refused_by {
+            Some(_) => self.refused_by.set(refused_by),
+            None => self.taken.set(self.taken.get() + more),
+        }
+        refused_by.is_none()
     }
 }
 
@@ -73,9 +115,8 @@ pub(super) fn is_kept() -> bool {
 
 /// Why the last statement on this thread got no more memory, if that was so.
 pub(crate) fn refusal() -> Option<String> {
-    let refused = HERE.with(|here| here.refused.get());
-    refused.then(|| {
-        let mib = BOUND.load(Ordering::Relaxed) >> 20;
+    HERE.with(|here| here.refused_by.get()).map(|size| {
+        let mib = size >> 20;
         format!("the statements that run now would take more than {mib} MiB of this node's memory")
     })
 }
@@ -88,15 +129,8 @@ pub(super) fn take(bytes: c_int) -> bool {
         }
         let used = here.used.get() + i64::from(bytes);
         let lacking = used - here.taken.get();
-        if lacking > 0 {
-            let more = lacking.max(PORTION);
-            let before = TAKEN.fetch_add(more, Ordering::Relaxed);
-            if before + more > BOUND.load(Ordering::Relaxed) {
-                TAKEN.fetch_sub(more, Ordering::Relaxed);
-                here.refused.set(true);
-                return false;
-            }
-            here.taken.set(here.taken.get() + more);
+        if lacking > 0 && !here.take_more(lacking.max(PORTION)) {
+            return false;
         }
         here.used.set(used);
         true

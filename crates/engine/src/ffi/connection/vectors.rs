@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use libsql_ffi as c;
-use tidemark_host::file_handles::Handles;
 
 use super::{Code, Connection, Context};
 use crate::sql::before_node_is_deleted;
@@ -120,7 +119,7 @@ unsafe extern "C" fn x_trace(
     // handle that is made of them is only borrowed and never dropped, so it closes nothing and counts no reference.
     let connection = ManuallyDrop::new(unsafe {
         Connection {
-            _files: Handles::of_database(0),
+            charge: None,
             raw: c::sqlite3_db_handle(statement),
             context: Arc::from_raw(context.cast::<Context>()),
         }

@@ -8,6 +8,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use tidemark_host::budget::{Budget, Holder, Sizes};
 use tidemark_protocol::convert::SQLITE_MAGIC;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::render::{Discard, ResultSink};
@@ -50,7 +51,8 @@ pub struct SqliteFile {
 }
 
 impl SqliteFile {
-    pub fn open(path: &Path) -> Result<Self, FileError> {
+    /// Opens one. A statement may take `statement_bytes` of memory, here and in [`Self::create`].
+    pub fn open(path: &Path, statement_bytes: usize) -> Result<Self, FileError> {
         let io = |source| FileError::Io {
             path: path.to_owned(),
             source,
@@ -64,25 +66,25 @@ impl SqliteFile {
             let path = path.to_owned();
             return Err(FileError::Foreign { path });
         }
-        let mut file = Self::connect(path)?;
+        let mut file = Self::connect(path, statement_bytes)?;
         let set = file.sql.set_read_only();
         set.map_err(|error| file.failed(&error))?;
         Ok(file)
     }
 
     /// Makes one, where there must be none, of this SQL: whole or not at all.
-    pub fn create(path: &Path, sql: &str) -> Result<Self, FileError> {
+    pub fn create(path: &Path, sql: &str, statement_bytes: usize) -> Result<Self, FileError> {
         let made = OpenOptions::new().write(true).create_new(true).open(path);
         made.map_err(|source| FileError::Io {
             path: path.to_owned(),
             source,
         })?;
-        let mut file = Self::connect(path)?;
+        let mut file = Self::connect(path, statement_bytes)?;
         file.fill(sql).map_err(|error| file.failed(&error))?;
         Ok(file)
     }
 
-    fn connect(path: &Path) -> Result<Self, FileError> {
+    fn connect(path: &Path, statement_bytes: usize) -> Result<Self, FileError> {
         let limits = Limits {
             // What a file holds was within bounds where it was made.
             length: u32::MAX,
@@ -99,8 +101,12 @@ impl SqliteFile {
                 path: path.to_owned(),
                 reason: code.name().to_owned(),
             })?;
+        let budget = Budget::new(Sizes {
+            statement_bytes,
+            ..Sizes::default()
+        });
         let mut file = Self {
-            sql: Sql::new(connection, 0),
+            sql: Sql::new(connection.charged_to(&budget, Holder::REQUEST), 0),
             path: path.to_owned(),
         };
         let set = file.sql.set_cache(CACHE_KIB);
@@ -238,8 +244,8 @@ mod tests {
             INSERT INTO \"t_idx\" (\"segid\",\"term\",\"pgno\") VALUES(1,X'',2);\n\
             INSERT INTO \"t_docsize\" (\"id\",\"sz\") VALUES(5,X'01');\n\
             INSERT INTO \"t_config\" (\"k\",\"v\") VALUES('version',4);\n";
-        drop(SqliteFile::create(&path, text).unwrap());
-        let mut file = SqliteFile::open(&path).unwrap();
+        drop(SqliteFile::create(&path, text, usize::MAX).unwrap());
+        let mut file = SqliteFile::open(&path, usize::MAX).unwrap();
         let again = exported(&mut file);
         assert!(again.starts_with(text), "{again}");
         file.read("SELECT rowid FROM t('quay')", &mut Discard)
@@ -251,14 +257,14 @@ mod tests {
         let part = "PRAGMA defer_foreign_keys=TRUE;\n\
             CREATE TABLE child(id INTEGER PRIMARY KEY, of REFERENCES parent(id));\n\
             INSERT INTO \"child\" (\"id\",\"of\") VALUES(1,2);\n";
-        let mut file = SqliteFile::create(&path, part).unwrap();
+        let mut file = SqliteFile::create(&path, part, usize::MAX).unwrap();
         assert_eq!(exported(&mut file), part);
 
-        let there = SqliteFile::create(&path, "").unwrap_err();
+        let there = SqliteFile::create(&path, "", usize::MAX).unwrap_err();
         assert!(matches!(there, FileError::Io { .. }), "{there}");
         let text = directory.path().join("text");
         std::fs::write(&text, "SELECT 1").unwrap();
-        let foreign = SqliteFile::open(&text).unwrap_err();
+        let foreign = SqliteFile::open(&text, usize::MAX).unwrap_err();
         assert!(
             foreign.to_string().ends_with("text is no SQLite database"),
             "{foreign}"

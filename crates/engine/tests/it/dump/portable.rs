@@ -45,7 +45,7 @@ fn views_and_triggers_that_cannot_run_are_exported_and_imported() {
     assert_eq!(copy.read("SELECT a FROM kept").1.text(), "row");
 
     let directory = tempfile::tempdir().unwrap();
-    let file = SqliteFile::create(&directory.path().join("made.db"), &text).unwrap();
+    let file = SqliteFile::create(&directory.path().join("made.db"), &text, usize::MAX).unwrap();
     file.check_modules().unwrap();
     if has_shell() {
         let rows = shell(
@@ -84,7 +84,7 @@ fn a_file_with_an_unsupported_module_is_refused_by_table_and_module() {
             "CREATE TABLE a(x);\n.dbconfig defensive off\nPRAGMA writable_schema=ON; INSERT INTO sqlite_schema VALUES({row});"
         );
         shell(&path, &sql);
-        let refused = SqliteFile::open(&path)
+        let refused = SqliteFile::open(&path, usize::MAX)
             .unwrap()
             .check_modules()
             .unwrap_err();
@@ -106,7 +106,7 @@ fn user_version_and_application_id_travel_with_the_whole_schema() {
 
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("made.db");
-    drop(SqliteFile::create(&path, &text).unwrap());
+    drop(SqliteFile::create(&path, &text, usize::MAX).unwrap());
     if has_shell() {
         let found = shell(&path, "PRAGMA user_version; PRAGMA application_id;");
         assert_eq!(found, "3\n-2147483648\n");
