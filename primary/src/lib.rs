@@ -14,6 +14,9 @@
 //! - `leader_tracker` knows which node leads.
 //! - `pipeline` is the path of a write, and of an interactive transaction.
 
+#[cfg(test)]
+#[path = "../tests/it/calls.rs"]
+mod calls;
 mod catalogue;
 mod cells;
 mod compat;

@@ -15,11 +15,12 @@ use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    Execute, FailureKind, Freshness, Incarnation, Leader as _, LocalId, NodeId, OnMiss, Position,
-    ReadContract, Rights, Rules, Seq, Term,
+    Execute, FailureKind, Freshness, Incarnation, LocalId, NodeId, OnMiss, Position, ReadContract,
+    Rules, Seq, Term,
 };
 use tokio::runtime::Handle;
 
+use crate::calls::{Operations, call};
 use crate::catalogue::statement;
 use crate::config::{COMMITTED_BYTES_MAX, PrimaryConfig};
 use crate::error::PrimaryError;
@@ -154,9 +155,8 @@ pub(crate) async fn database_in(
         primary_location_hint: None,
         jurisdiction: jurisdiction.map(str::to_owned),
         replicated: true,
-        request: None,
     };
-    let created = primary.create(create).await.unwrap();
+    let created = primary.create(create, None).await.unwrap();
     primary
         .databases
         .handle(LocalId::first(created.uuid))
@@ -168,15 +168,15 @@ pub(crate) fn request(database: LocalId, sql: &str) -> Execute {
     Execute {
         database: database.uuid_if_first(),
         statements: vec![statement(sql, [])],
-        request: None,
+
         read: ReadContract::Primary,
         freshness: Freshness::Any,
-        deadline: DEADLINE,
+        call: call(DEADLINE),
         on_miss: OnMiss::Error,
         shape: RowShape::Arrays.into(),
         form: ValueForm::Exact,
         rules: Rules::Request,
-        rights: Rights::ALL,
+
         run_max: None,
         connection: None,
     }

@@ -9,6 +9,7 @@ mod copies;
 mod export;
 mod follower_copy;
 mod node;
+mod operations;
 mod routes;
 mod tasks;
 

@@ -5,23 +5,11 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
-use crate::id::{DatabaseId, LocalId};
+use crate::id::LocalId;
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
 /// What a client asks for to keep its copy up to date.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Pull {
-    /// The database.
-    pub database: DatabaseId,
-    /// What.
-    pub wanted: Wanted,
-    /// By when, from now.
-    pub deadline: Duration,
-}
-
-/// See [`Pull`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wanted {
     /// The number of the newest generation.
@@ -40,7 +28,7 @@ pub enum Wanted {
     },
 }
 
-/// What came of a [`Pull`].
+/// What came of a pull.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pulled {
     /// Nothing was written: this is the newest generation. A client that has it is up to date.

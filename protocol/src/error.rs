@@ -210,6 +210,12 @@ impl Failure {
         Self::new(FailureKind::Forbidden, text)
     }
 
+    /// A replica was asked for the leader's work. Its gateway forwards such requests before they get that far.
+    pub fn needs_leader() -> Self {
+        let text = "a replica cannot do this: only the leader can";
+        Self::new(FailureKind::Unavailable, text)
+    }
+
     /// Adds a time to wait before trying again.
     #[must_use]
     pub fn retry_after(mut self, wait: Duration) -> Self {

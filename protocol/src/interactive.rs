@@ -11,14 +11,16 @@ use crate::connection_state::ConnectionState;
 use crate::contract::{ReadContract, Why};
 use crate::error::Failure;
 use crate::id::{DatabaseId, RequestId};
-use crate::node::Answer;
+use crate::node::{Answer, Call};
 use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, ValueForm};
-use crate::rights::Rights;
+
 use crate::value::Statement;
 
 /// One action in an interactive transaction.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Step {
+    /// The caller and the deadline.
+    pub call: Call,
     /// The database.
     pub database: DatabaseId,
     /// The name of the transaction.
@@ -29,10 +31,6 @@ pub struct Step {
     pub action: Action,
     /// The state that the client has seen. The transaction commits after it.
     pub read: ReadContract,
-    /// The time that the step may take.
-    pub deadline: Duration,
-    /// What the client may do here. See [`Execute::rights`](crate::Execute::rights).
-    pub rights: Rights,
 }
 
 /// What to do in a step.

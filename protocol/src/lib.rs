@@ -49,7 +49,9 @@ pub use id::{
     ClusterId, DatabaseId, Incarnation, IncarnationError, LocalId, NodeId, Region, RequestId, Term,
 };
 pub use moment::{Moment, MomentError, ShortBookmark};
-pub use node::{Execute, Executed, Exported, Leader, Node, Rules};
+pub use node::{
+    Admin, Call, Execute, Executed, Exported, Health, Lists, Names, Node, Operation, Rules, Sql,
+};
 pub use placement::CellId;
 pub use position::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
 pub use regions::Regions;

@@ -1,195 +1,67 @@
-//! The interface between the gateway and a node. Voters and replicas implement [`Node`]; only voters implement
-//! [`Leader`].
+//! The interface between the gateway and a node: the traits that make a [`Node`], and their requests and results.
 
 mod first_answer;
 mod history;
-mod leader;
+mod operation;
+mod results;
 mod status;
+mod traits;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::first_answer::{FirstAnswer, Outcome};
 pub use self::history::{DeletedDatabase, HistoryEntry, HistoryQuery, SchemaEdit, SchemaEditKind};
-pub use self::leader::{
-    Branch, CreateDatabase, Difference, EditDatabase, Import, Leader, Preview, Restore, Restored,
-    SchemaChange, Undelete,
-};
+pub use self::operation::{CreateDatabase, EditDatabase, Gives, Operation, Rule, Target};
+pub use self::results::{Difference, Performed, Preview, Restored, SchemaChange};
 pub use self::status::{
     DatabaseReplica, DatabaseReplicas, DatabaseStatus, NodeStatus, RefusedSource, ReplicaStatus,
     Role, Verification,
 };
+pub use self::traits::{Admin, Health, Lists, Names, Node, Sql};
 use crate::bookmark::Bookmark;
-use crate::cluster::Counted;
+
 use crate::connection_state::ConnectionState;
 use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 use crate::d1::parsed;
-use crate::dump::{DumpOptions, DumpOutput};
+
 use crate::error::{Failure, FailureKind};
-use crate::id::{ClusterId, DatabaseId, NodeId, Region, RequestId};
+use crate::id::{DatabaseId, Region, RequestId};
 pub use crate::moment::Moment;
 use crate::placement::CellId;
-use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, Tally, ValueForm};
+use crate::render::{AnswerBounds, AnswerShape, Renderer, RowShape, ServedBy, Tally, ValueForm};
 use crate::rights::Rights;
 use crate::value::Statement;
 
-/// What every node does for its gateway.
-///
-/// Here and in [`Leader`], a [`DatabaseId`] is the UUID that clients know, and never a local id.
-///
-/// The gateway's handlers call a node only through a wrapper that checks the request's rights. A new method here or in
-/// [`Leader`] needs its check there (`crates/gateway/src/access/`).
-#[async_trait]
-pub trait Node: Send + Sync + 'static {
-    /// Runs statements, or says that the leader must run them.
-    async fn execute(&self, request: Execute) -> Result<Executed, Failure>;
-
-    /// Returns the operations that need the leader. A replica has none. A voter always has them, and refuses each call
-    /// unless it leads: it may win an election while the call waits.
-    fn leader(&self) -> Option<&dyn Leader>;
-
-    /// Finds a database by UUID or name. Returns `None` if this node knows of none.
-    async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure>;
-
-    /// Looks up the identifier of a database by UUID or name, in memory.
-    fn resolve(&self, name_or_id: &str) -> Option<DatabaseId>;
-
-    /// Notes that a read is forwarded because [`Node::resolve`] did not find its database. A replica may then fetch a copy.
-    fn missed(&self, name_or_id: &str) {
-        let _ = name_or_id;
-    }
-
-    /// Looks up the name of a database, in memory. If there is none, a token that names databases has no right to it.
-    fn name(&self, database: DatabaseId) -> Option<String> {
-        let _ = database;
-        None
-    }
-
-    /// Looks up in memory which cell a replica has a database from. `None` means the node's own cell.
-    fn cell_of(&self, database: DatabaseId) -> Option<CellId> {
-        let _ = database;
-        None
-    }
-
-    /// Returns the cell in which a voter's own records place a database: its own, or the other cell of a move. If a move to
-    /// this cell is about to end, it waits for that.
-    async fn locate(
-        &self,
-        name_or_id: &str,
-        deadline: Duration,
-    ) -> Result<Option<CellId>, Failure> {
-        let _ = (name_or_id, deadline);
-        Ok(None)
-    }
-
-    /// Lists databases by name. It reads only the catalogue, so the sizes are those of an empty database.
-    async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure>;
-
-    /// Recomputes the checksum of a database from its pages.
-    async fn verify(&self, database: DatabaseId) -> Result<Verification, Failure>;
-
-    /// Writes one state of a database as SQL text to `output`. Reads and writes continue meanwhile.
-    async fn export(
-        &self,
-        database: DatabaseId,
-        options: DumpOptions,
-        deadline: Duration,
-        output: DumpOutput,
-    ) -> Result<Exported, Failure>;
-
-    /// Looks up in memory whether the signed token with this identifier was revoked.
-    fn is_revoked(&self, token: &str) -> bool {
-        let _ = token;
-        false
-    }
-
-    /// Returns the revoked tokens that this node knows of. Some of them may have expired since.
-    fn revoked(&self) -> Vec<RevokedToken> {
-        Vec::new()
-    }
-
-    /// Returns the status of this node. It visits every database.
-    async fn status(&self) -> NodeStatus;
-
-    /// Returns the status with an empty list of databases. Voters and replicas visit none for it.
-    async fn summary(&self) -> NodeStatus {
-        NodeStatus {
-            databases: Vec::new(),
-            ..self.status().await
-        }
-    }
-
-    /// Returns the number of transactions that these databases have had. Voters and replicas keep a running total.
-    async fn commits(&self, counted: Counted<'_>) -> u64 {
-        let databases = self.status().await.databases.into_iter();
-        let databases = databases.filter(|database| match counted {
-            Counted::All => true,
-            Counted::Listed(listed) => listed.contains(&database.uuid),
-            Counted::Matching(matches) => matches(database.uuid, &database.name),
-        });
-        databases.map(|database| database.position.seq.0).sum()
-    }
-
-    /// Returns the node's cluster, once it is known.
-    fn cluster(&self) -> Option<ClusterId> {
-        None
-    }
-
-    /// Returns the base URL of the leader. It is `None` if this node leads or knows of no leader.
-    fn upstream(&self) -> Option<String>;
-
-    /// Returns the base URL of the parent that feeds this replica now.
-    fn parent(&self) -> Option<String> {
-        None
-    }
-
-    /// Returns the children that a leader's replicas report, each with its parent.
-    fn children(&self) -> Vec<(NodeId, ReplicaStatus)> {
-        Vec::new()
-    }
-
-    /// Returns the nodes that a replica refuses. There are none while it follows a source.
-    fn refused(&self) -> Vec<RefusedSource> {
-        Vec::new()
-    }
-
-    /// Returns how much longer a request should wait for an election. It is zero if no leader is expected soon.
-    fn election_wait(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    /// Whether a voter has caught up with its cell since it started, so that another voter may stop. A replica always has.
-    fn has_caught_up(&self) -> bool {
-        true
-    }
-
-    /// Fails if a replica is so far behind that clients should go elsewhere. It still serves.
-    fn keeps_up(&self) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    /// Succeeds if the node can serve: it has recovered and, if it is a replica, has a catalogue.
-    fn ready(&self) -> Result<(), Failure>;
+/// What accompanies a request from the gateway down to SQLite: who calls, until when, and under which id.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Call {
+    /// The caller's rights on the database that the request is about. Without the right to write, statements are refused
+    /// before they reach the writer's SQLite, whatever their SQL says.
+    pub rights: Rights,
+    /// The deadline. It is on the runtime's clock, so only `tidemark_host::Deadline` compares it with the present.
+    pub expires: Instant,
+    /// The time that was left when the node was called. Errors name it.
+    pub limit: Duration,
+    /// The id of the request, if it has one. A retry with the same id counts once.
+    pub request: Option<RequestId>,
 }
 
 /// A request to run statements as one transaction.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Execute {
+    /// The caller, the deadline and the id.
+    pub call: Call,
     /// The statements run on this database.
     pub database: DatabaseId,
     /// The statements, in order. Each text may hold several.
     pub statements: Vec<Statement>,
-    /// The client's id for this request, if it gave one. A retry with the same id counts once.
-    pub request: Option<RequestId>,
     /// The state must not be older than what the client's session has seen.
     pub read: ReadContract,
     /// Bounds the age of the state, or names a past state.
     pub freshness: Freshness,
-    /// The time that the request has left.
-    pub deadline: Duration,
     /// Decides what happens if this node does not reach such a state in time.
     pub on_miss: OnMiss,
     /// Shape of the answer.
@@ -198,17 +70,30 @@ pub struct Execute {
     pub form: ValueForm,
     /// Says whether the statements are a request or a script.
     pub rules: Rules,
-    /// The client's rights on this database. Without the right to write, a request is refused before it reaches the
-    /// writer's SQLite, whatever its SQL says. The gateway fills this in from the token, and overrides its handlers.
-    pub rights: Rights,
-    /// Limits how long SQLite may work on the statements; waiting does not count. The gateway fills this in, and
-    /// overrides its handlers.
+    /// Limits how long SQLite may work on the statements; waiting does not count.
     pub run_max: Option<Duration>,
     /// The state of the client's connection. `None`: it has none, and the request runs as on a new one.
     pub connection: Option<ConnectionState>,
 }
 
 impl Execute {
+    /// Returns a request that the leader answers, with D1's values in arrays.
+    pub fn new(call: Call, database: DatabaseId, statements: Vec<Statement>) -> Self {
+        Self {
+            call,
+            database,
+            statements,
+            read: ReadContract::Primary,
+            freshness: Freshness::Any,
+            on_miss: OnMiss::Error,
+            shape: RowShape::Arrays.into(),
+            form: ValueForm::D1,
+            rules: Rules::Request,
+            run_max: None,
+            connection: None,
+        }
+    }
+
     /// Returns a renderer for the answer.
     pub fn renderer(&self, bounds: AnswerBounds, served_by: &ServedBy) -> Renderer {
         Renderer::new(self.shape, self.form, bounds, served_by).on(self.connection.clone())
@@ -217,7 +102,7 @@ impl Execute {
     /// Returns the tighter of the two time limits, for error messages.
     pub fn time_max(&self) -> Duration {
         let run_max = self.run_max.unwrap_or(Duration::MAX);
-        self.deadline.min(run_max)
+        self.call.limit.min(run_max)
     }
 }
 

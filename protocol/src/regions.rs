@@ -139,7 +139,6 @@ mod tests {
             primary_location_hint: hint.map(str::to_owned),
             jurisdiction: jurisdiction.map(str::to_owned),
             replicated: true,
-            request: None,
         }
     }
 

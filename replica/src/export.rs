@@ -1,11 +1,10 @@
 //! Exports from this replica's copy, on a connection and a thread of their own.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidemark_engine::ReadError;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::{Bookmark, DatabaseId, Exported, Failure, FailureKind};
+use tidemark_protocol::{Bookmark, Call, DatabaseId, Exported, Failure, FailureKind};
 use tidemark_replication::read::{export_failure, export_permit};
 use tokio::time::{Instant, timeout_at};
 
@@ -19,10 +18,10 @@ pub(crate) async fn export(
     state: &ReplicaState,
     database: DatabaseId,
     options: DumpOptions,
-    limit: Duration,
+    call: Call,
     output: DumpOutput,
 ) -> Result<Exported, Failure> {
-    let until = Instant::now() + limit;
+    let (until, limit) = (Instant::from_std(call.expires), call.limit);
     let is_fed = |serving: &Serving| !serving.copy.freshness().is_refused;
     let Some(Serving {
         copy, catalogue, ..

@@ -8,15 +8,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::cluster::Counted;
-use tidemark_protocol::dump::{DumpOptions, DumpOutput};
+
 use tidemark_protocol::node::{
-    DatabaseInfo, DatabaseList, DatabaseStatus, Leader, ListDatabases, NodeStatus, RefusedSource,
-    RevokedToken, Role, Verification,
+    DatabaseInfo, DatabaseList, DatabaseStatus, ListDatabases, NodeStatus, Performed,
+    RefusedSource, RevokedToken, Role, Verification,
 };
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    ClusterId, DatabaseId, Epoch, Execute, Executed, Exported, Failure, FailureKind, Node,
-    Position, Region, Seq, StateChecksum,
+    Admin, Call, ClusterId, DatabaseId, Epoch, Execute, Executed, Failure, FailureKind, Health,
+    Lists, Names, Operation, Position, Region, Seq, Sql, StateChecksum,
 };
 use tidemark_replication::read::verify;
 use tokio::time::Instant;
@@ -35,15 +35,29 @@ const NO_POSITION: Position = Position {
 };
 
 #[async_trait]
-impl Node for Replica {
+impl Sql for Replica {
     async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
         read::execute(&self.state, request).await
     }
+}
 
-    fn leader(&self) -> Option<&dyn Leader> {
-        None
+#[async_trait]
+impl Admin for Replica {
+    #[allow(clippy::wildcard_enum_match_arm)] // A new operation is the leader's.
+    async fn perform(&self, call: Call, operation: Operation) -> Result<Performed, Failure> {
+        Ok(match operation {
+            Operation::Verify(database) => self.verify_copy(database).await?.into(),
+            Operation::Export(database, options, output) => {
+                let export = export::export(&self.state, database, options, call, output);
+                export.await?.into()
+            }
+            _ => return Err(Failure::needs_leader()),
+        })
     }
+}
 
+#[async_trait]
+impl Lists for Replica {
     async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
         let Some(entry) = find(&self.state, name_or_id, CatalogueEntry::clone) else {
             return Ok(None);
@@ -62,25 +76,6 @@ impl Node for Replica {
         }
         let infos = infos(&self.state, vec![entry]).await?;
         Ok(infos.into_iter().next())
-    }
-
-    fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
-        find(&self.state, name_or_id, |entry| entry.uuid)
-    }
-
-    fn missed(&self, name_or_id: &str) {
-        self.state.demand.missed(name_or_id);
-    }
-
-    fn name(&self, database: DatabaseId) -> Option<String> {
-        let name = |entry: &CatalogueEntry| entry.name.clone();
-        listed(&self.state, database, name).or_else(|| self.state.demand.entry(database, name))
-    }
-
-    fn cell_of(&self, database: DatabaseId) -> Option<CellId> {
-        let state = &*self.state;
-        listed(state, database, |_| state.cell_of(&state.own))
-            .or_else(|| state.demand.owner(database))
     }
 
     async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
@@ -110,42 +105,6 @@ impl Node for Replica {
             databases: infos(&self.state, page).await?,
             total,
         })
-    }
-
-    async fn verify(&self, database: DatabaseId) -> Result<Verification, Failure> {
-        let Some(copy) = self.state.copy_by_uuid(database) else {
-            let message = format!("database {database} is not on this replica");
-            return Err(Failure::new(FailureKind::NoDatabase, message));
-        };
-        let Some(open) = copy.awake(Instant::now() + WAKE_WAIT).await else {
-            let message = format!("the copy of database {database} cannot be read now");
-            return Err(Failure::new(FailureKind::Damaged, message));
-        };
-        let verified = self.state.on_thread(move || {
-            let verified = verify(&open.database);
-            copy.report_damage(&open.database);
-            verified
-        });
-        verified
-            .await
-            .ok_or_else(|| internal("verifying panicked"))?
-    }
-
-    async fn export(
-        &self,
-        database: DatabaseId,
-        options: DumpOptions,
-        deadline: Duration,
-        output: DumpOutput,
-    ) -> Result<Exported, Failure> {
-        export::export(&self.state, database, options, deadline, output).await
-    }
-
-    fn is_revoked(&self, token: &str) -> bool {
-        match self.state.catalogue() {
-            Some(catalogue) => catalogue.is_revoked(token),
-            None => self.state.demand.settings.is_revoked(token),
-        }
     }
 
     fn revoked(&self) -> Vec<RevokedToken> {
@@ -201,21 +160,6 @@ impl Node for Replica {
         }
     }
 
-    async fn summary(&self) -> NodeStatus {
-        let state = &*self.state;
-        NodeStatus {
-            node: state.config.node,
-            role: Role::Replica,
-            region: state.config.region.clone(),
-            leading: false,
-            term: state.own.terms.newest(),
-            primary_url: self.upstream(),
-            databases: Vec::new(),
-            replicas: state.resources.children.all(),
-            cell: None,
-        }
-    }
-
     async fn commits(&self, counted: Counted<'_>) -> u64 {
         let state = &*self.state;
         let total = state.resources.commits.load(Ordering::Relaxed);
@@ -238,6 +182,56 @@ impl Node for Replica {
             }
         };
         on_demand + counted.sum(state.catalogue().as_deref(), total, of_id)
+    }
+}
+
+impl Names for Replica {
+    fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
+        find(&self.state, name_or_id, |entry| entry.uuid)
+    }
+
+    fn missed(&self, name_or_id: &str) {
+        self.state.demand.missed(name_or_id);
+    }
+
+    fn name(&self, database: DatabaseId) -> Option<String> {
+        let name = |entry: &CatalogueEntry| entry.name.clone();
+        listed(&self.state, database, name).or_else(|| self.state.demand.entry(database, name))
+    }
+
+    fn cell_of(&self, database: DatabaseId) -> Option<CellId> {
+        let state = &*self.state;
+        listed(state, database, |_| state.cell_of(&state.own))
+            .or_else(|| state.demand.owner(database))
+    }
+
+    fn is_revoked(&self, token: &str) -> bool {
+        match self.state.catalogue() {
+            Some(catalogue) => catalogue.is_revoked(token),
+            None => self.state.demand.settings.is_revoked(token),
+        }
+    }
+}
+
+#[async_trait]
+impl Health for Replica {
+    fn is_replica(&self) -> bool {
+        true
+    }
+
+    async fn summary(&self) -> NodeStatus {
+        let state = &*self.state;
+        NodeStatus {
+            node: state.config.node,
+            role: Role::Replica,
+            region: state.config.region.clone(),
+            leading: false,
+            term: state.own.terms.newest(),
+            primary_url: self.upstream(),
+            databases: Vec::new(),
+            replicas: state.resources.children.all(),
+            cell: None,
+        }
     }
 
     fn cluster(&self) -> Option<ClusterId> {
@@ -269,6 +263,27 @@ impl Node for Replica {
         let state = &*self.state;
         let is_ready = state.catalogue().is_some() || state.demand.is_loaded();
         is_ready.then_some(()).ok_or_else(|| no_catalogue(state))
+    }
+}
+
+impl Replica {
+    async fn verify_copy(&self, database: DatabaseId) -> Result<Verification, Failure> {
+        let Some(copy) = self.state.copy_by_uuid(database) else {
+            let message = format!("database {database} is not on this replica");
+            return Err(Failure::new(FailureKind::NoDatabase, message));
+        };
+        let Some(open) = copy.awake(Instant::now() + WAKE_WAIT).await else {
+            let message = format!("the copy of database {database} cannot be read now");
+            return Err(Failure::new(FailureKind::Damaged, message));
+        };
+        let verified = self.state.on_thread(move || {
+            let verified = verify(&open.database);
+            copy.report_damage(&open.database);
+            verified
+        });
+        verified
+            .await
+            .ok_or_else(|| internal("verifying panicked"))?
     }
 }
 

@@ -133,7 +133,7 @@ impl LocalCopy for ReplicaCopy<'_> {
             request.on_miss = OnMiss::Error;
         }
         self.wanted = target.wanted.filter(|_| !sabotage::loses_bookmark());
-        let expires = self.begun + request.deadline;
+        let expires = request.call.expires;
         let mut decision = self.decide(request, true);
         let open = loop {
             decision = match decision {
@@ -191,7 +191,7 @@ impl LocalCopy for ReplicaCopy<'_> {
                     return self.damaged(request, &error.message);
                 }
                 // Only the leader knows whether an earlier try took effect. So a possible retry is forwarded whatever `on_miss` says.
-                let may_be_a_retry = request.request.is_some();
+                let may_be_a_retry = request.call.request.is_some();
                 if may_be_a_retry || self.may_be_too_old_for(request, error.code) {
                     return Declined::Forward(Why::Sql);
                 }
@@ -287,7 +287,7 @@ impl ReplicaCopy<'_> {
     /// Waits until the copy meets the contract, or time is up, or forwarding looks faster.
     async fn wait_for_copy(&mut self, request: &Execute) -> Decision {
         let on_miss = request.on_miss;
-        let until = self.begun + on_miss.patience(request.deadline);
+        let until = self.begun + on_miss.patience(request.call.limit);
         let bounded = request.freshness != Freshness::Any;
         let stream = Arc::clone(self.copy.stream());
         let probes = &stream.probes;
@@ -394,7 +394,7 @@ impl ReplicaCopy<'_> {
 
     /// Waits for a catalogue that records the restore which led to `read`. It may arrive later than this copy did.
     async fn catalogue_for(&self, request: &Execute, read: Position) -> Option<Arc<Catalogue>> {
-        let patience = request.on_miss.patience(request.deadline);
+        let patience = request.on_miss.patience(request.call.limit);
         let mut read_at = self.state.catalogue_read_at.subscribe();
         let is_new = |at: &Option<Position>| at.is_some_and(|at| at.epoch >= read.epoch);
         let came = async { read_at.wait_for(is_new).await.is_ok() };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tidemark_engine::Listeners;
 use tidemark_host::file_handles::Handles;
-use tidemark_protocol::{CatalogueEntry, DatabaseId, Execute, Executed, Failure, Node};
+use tidemark_protocol::{CatalogueEntry, DatabaseId, Execute, Executed, Failure, Names, Sql};
 use tidemark_watch::{Copies, CopyInfo, OpenCopy};
 use tokio::time::Instant;
 

@@ -8,8 +8,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX};
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{DatabaseId, Failure, RequestId, headers};
+use tidemark_protocol::{DatabaseId, Failure, headers};
 
+use crate::access::Caller;
 use crate::gateway::Gateway;
 use crate::http::admission::HeldBody;
 use crate::http::options::RequestOptions;
@@ -20,6 +21,7 @@ use crate::route::forwarder::Effect;
 /// A request whose path and headers are valid, and whose body has arrived.
 pub(crate) struct DatabaseCall<'r> {
     pub(crate) gateway: &'r Gateway,
+    pub(crate) caller: &'r Caller<'r>,
     pub(crate) head: &'r Parts,
     /// The name or id in the path.
     pub(crate) database: String,
@@ -31,31 +33,34 @@ impl<'r> DatabaseCall<'r> {
     /// Reads a request that has just arrived.
     pub(crate) async fn read(
         gateway: &'r Gateway,
+        caller: &'r Caller<'r>,
         path: DatabasePath,
         head: &'r Parts,
         body: Body,
     ) -> Result<Self, Failure> {
-        Self::read_within(DEADLINE_DEFAULT, gateway, path, head, body).await
+        Self::read_within(DEADLINE_DEFAULT, gateway, caller, path, head, body).await
     }
 
     /// Reads a request that goes through a whole database. Its default deadline is the longest there is.
     pub(crate) async fn read_long(
         gateway: &'r Gateway,
+        caller: &'r Caller<'r>,
         path: DatabasePath,
         head: &'r Parts,
         body: Body,
     ) -> Result<Self, Failure> {
-        Self::read_within(DEADLINE_MAX, gateway, path, head, body).await
+        Self::read_within(DEADLINE_MAX, gateway, caller, path, head, body).await
     }
 
     /// Like [`Self::read_long`], for work that the leader ends if it stands still. Only the request can limit its whole time.
     pub(crate) async fn read_open_ended(
         gateway: &'r Gateway,
+        caller: &'r Caller<'r>,
         path: DatabasePath,
         head: &'r Parts,
         body: Body,
     ) -> Result<Self, Failure> {
-        let mut call = Self::read_long(gateway, path, head, body).await?;
+        let mut call = Self::read_long(gateway, caller, path, head, body).await?;
         call.options.is_open_ended = !head.headers.contains_key(headers::DEADLINE);
         Ok(call)
     }
@@ -63,6 +68,7 @@ impl<'r> DatabaseCall<'r> {
     async fn read_within(
         time: Duration,
         gateway: &'r Gateway,
+        caller: &'r Caller<'r>,
         path: DatabasePath,
         head: &'r Parts,
         body: Body,
@@ -72,6 +78,7 @@ impl<'r> DatabaseCall<'r> {
         let body = gateway.read_body(head, body, &options).await?;
         Ok(Self {
             gateway,
+            caller,
             head,
             database,
             options,
@@ -84,13 +91,16 @@ impl<'r> DatabaseCall<'r> {
     }
 
     /// Looks up the database in this node's catalogue.
-    pub(crate) fn resolved(&self) -> Result<DatabaseId, Failure> {
-        self.gateway.node.resolved(&self.database)
+    pub(crate) fn resolved(&self, options: &RequestOptions) -> Result<DatabaseId, Failure> {
+        self.caller.resolved(&self.database, options)
     }
 
     /// Describes the database, as this node knows it.
-    pub(crate) async fn info(&self) -> Result<Option<DatabaseInfo>, Failure> {
-        let info = self.gateway.node.database(&self.database);
+    pub(crate) async fn info(
+        &self,
+        options: &RequestOptions,
+    ) -> Result<Option<DatabaseInfo>, Failure> {
+        let info = self.caller.database(&self.database, options);
         self.options.within_deadline(info).await
     }
 
@@ -98,7 +108,7 @@ impl<'r> DatabaseCall<'r> {
     pub(crate) async fn at_leader<F>(
         &self,
         effect: Effect,
-        work: impl Fn(Option<RequestId>) -> F + Send,
+        work: impl Fn(RequestOptions) -> F + Send,
     ) -> Result<Response, Failure>
     where
         F: Future<Output = Result<Response, Failure>> + Send,
@@ -109,6 +119,6 @@ impl<'r> DatabaseCall<'r> {
     }
 
     pub(crate) fn route(&self) -> DatabaseRoute<'_> {
-        self.gateway.route(Some(&self.database))
+        self.gateway.route(self.caller, Some(&self.database))
     }
 }

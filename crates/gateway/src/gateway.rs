@@ -18,14 +18,14 @@ use tidemark_net::ClusterSecret;
 use tidemark_protocol::changes::ChangeSource;
 use tidemark_protocol::live::QuerySource;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Node, Region, Regions, headers, node};
+use tidemark_protocol::{
+    DatabaseId, Failure, FailureKind, Health, Names, Node, Region, Regions, headers, node,
+};
 use tracing::{Instrument, error, warn};
 
 use crate::access::audit::{Audit, Principal};
-use crate::access::context::with_context;
-use crate::access::{
-    Authenticator, AuthorizedNode, Credential, Permissions, TokenPermit, required_right,
-};
+
+use crate::access::{Authenticator, Caller, Guard, Permissions, TokenPermit};
 use crate::admin::map::CellMaps;
 use crate::config::GatewayConfig;
 use crate::http::admission::{Admission, HeldBody};
@@ -65,7 +65,9 @@ impl Answer for Response {
 
 /// The state that all handlers of one node share.
 pub(crate) struct Gateway {
-    pub(crate) node: AuthorizedNode,
+    pub(crate) guard: Guard,
+    pub(crate) names: Arc<dyn Names>,
+    pub(crate) health: Arc<dyn Health>,
     pub(crate) admission: Admission,
     pub(crate) sockets: Sockets,
     pub(crate) subscribed: Tokens,
@@ -124,7 +126,9 @@ impl Gateway {
         let served_by = HeaderValue::try_from(identity.to_string())
             .expect("regions and identifiers are plain ASCII");
         Self {
-            node: AuthorizedNode::new(node, &limits, audit),
+            guard: Guard::new(Arc::clone(&node), &limits, audit),
+            names: node.clone(),
+            health: node.clone(),
             admission: Admission::new(limits, Arc::clone(&environment.threads)),
             subscribed: Tokens::default(),
             backlog: Backlog::new(limits.backlog_bytes_max),
@@ -132,7 +136,13 @@ impl Gateway {
             changes,
             queries,
             compressor: Compressor::new(Arc::clone(&environment.threads)),
-            forwarder: Forwarder::new(identity.node, &directory, &environment, metrics.clone()),
+            forwarder: Forwarder::new(
+                node,
+                identity.node,
+                &directory,
+                &environment,
+                metrics.clone(),
+            ),
             directory,
             maps: CellMaps::default(),
             region: identity.region,
@@ -150,9 +160,13 @@ impl Gateway {
     }
 
     /// Returns the route to a database, by the name or UUID in a request, or else to the leader of this node's cell.
-    pub(crate) fn route<'r>(&'r self, database: Option<&'r str>) -> DatabaseRoute<'r> {
+    pub(crate) fn route<'r>(
+        &'r self,
+        caller: &'r Caller<'r>,
+        database: Option<&'r str>,
+    ) -> DatabaseRoute<'r> {
         DatabaseRoute {
-            node: &self.node,
+            caller,
             forwarder: &self.forwarder,
             database,
             cell: None,
@@ -160,14 +174,18 @@ impl Gateway {
     }
 
     /// Returns the route to the leader of a cell.
-    pub(crate) fn route_to(&self, cell: CellId) -> DatabaseRoute<'_> {
-        self.route(None).in_cell(cell)
+    pub(crate) fn route_to<'r>(
+        &'r self,
+        caller: &'r Caller<'r>,
+        cell: CellId,
+    ) -> DatabaseRoute<'r> {
+        self.route(caller, None).in_cell(cell)
     }
 
     /// Words the failure of an import, an export or a dump whose database has left this node meanwhile.
     pub(crate) fn explain_move(&self, database: DatabaseId, mut failure: Failure) -> Failure {
         let has_left = failure.kind == FailureKind::NoDatabase
-            || (failure.kind == FailureKind::Unavailable && self.node.names(database).is_none());
+            || (failure.kind == FailureKind::Unavailable && self.names.name(database).is_none());
         if has_left && self.directory.has_cells() {
             let text =
                 "the database was moved or deleted meanwhile; nothing was changed, begin again";
@@ -198,76 +216,65 @@ impl Gateway {
             .count(database, query, &answer.tally, bytes, now_ms);
     }
 
+    /// Returns the caller of a request, by the token in its head.
+    pub(crate) fn caller(&self, route: Route, head: &Parts) -> Caller<'_> {
+        let now = self.environment.clock.unix_ms();
+        let is_revoked = |token: &str| self.names.is_revoked(token);
+        let (who, permissions) = self.authenticator.check(head, now, is_revoked);
+        self.guard.caller(route, who, permissions)
+    }
+
+    /// Returns the caller of a request that carries an upload or download link instead of a token.
+    pub(crate) fn link_caller(&self, route: Route) -> Caller<'_> {
+        self.guard
+            .caller(route, Principal::Link, Ok(Permissions::All))
+    }
+
     /// Runs `work` for a request: checks its token, takes a permit, and turns any failure into an envelope.
     ///
     /// Trap: the futures of handlers are large, and an `async fn` that takes one holds it twice. So `work` is boxed
     /// here, before anything is awaited.
     pub(crate) fn answer(
         &self,
-        route: Route,
+        caller: &Caller<'_>,
         head: &Parts,
         work: impl Future<Output = Result<Response, Failure>>,
     ) -> impl Future<Output = Response> {
-        self.answer_as(envelope::failure, route, head, work)
+        self.answer_as(envelope::failure, caller, head, work)
     }
 
     /// Like [`Self::answer`], but `refuse` turns a failure into the answer.
     pub(crate) fn answer_as<A: Answer>(
         &self,
         refuse: fn(&Failure) -> A,
-        route: Route,
+        caller: &Caller<'_>,
         head: &Parts,
         work: impl Future<Output = Result<A, Failure>>,
     ) -> impl Future<Output = A> {
-        let now = self.environment.clock.unix_ms();
-        let is_revoked = |token: &str| self.node.is_revoked(token);
-        let admitted = self.authenticator.check(head, now, is_revoked);
-        self.admit_and_run(refuse, route, head, admitted, Box::pin(work))
-    }
-
-    /// Like [`Self::answer_as`], with `credential` in the place of the token in `head`.
-    pub(crate) fn answer_with<A: Answer>(
-        &self,
-        credential: &Credential,
-        refuse: fn(&Failure) -> A,
-        route: Route,
-        head: &Parts,
-        work: impl Future<Output = Result<A, Failure>>,
-    ) -> impl Future<Output = A> {
-        let admitted = (credential.who(), self.permissions(credential));
-        self.admit_and_run(refuse, route, head, admitted, Box::pin(work))
-    }
-
-    /// Like [`Self::answer`], for requests that carry an upload or download link instead of a token.
-    pub(crate) fn answer_link(
-        &self,
-        route: Route,
-        head: &Parts,
-        work: impl Future<Output = Result<Response, Failure>>,
-    ) -> impl Future<Output = Response> {
-        let admitted = (Principal::Link, Ok(Permissions::All));
-        self.admit_and_run(envelope::failure, route, head, admitted, Box::pin(work))
+        self.admit_and_run(refuse, caller, head, Box::pin(work))
     }
 
     async fn admit_and_run<A: Answer>(
         &self,
         refuse: fn(&Failure) -> A,
-        route: Route,
+        caller: &Caller<'_>,
         head: &Parts,
-        (who, permissions): (Principal, Result<Permissions, Failure>),
+
         // The box also keeps the nested futures within the compiler's recursion limit.
         work: Pin<Box<impl Future<Output = Result<A, Failure>>>>,
     ) -> A {
+        let route = caller.route;
         let counted = self.metrics.begin(route);
-        let span = trace::request(route, head, permissions.is_ok());
+        let span = trace::request(route, head, caller.is_admitted());
         let admitted = async {
-            check_cluster(&self.node, &self.directory, &head.headers)?;
-            let permissions =
-                permissions.inspect_err(|failure| self.node.audit.refuse(&who, None, failure))?;
+            check_cluster(&*self.health, &self.directory, &head.headers)?;
+            caller.check_token()?;
             let _token_permit =
-                TokenPermit::take(&who, self.admission.limits().token_requests_max)?;
+                TokenPermit::take(&caller.who, self.admission.limits().token_requests_max)?;
             let _permit = self.admission.enter()?;
-            with_context(who, permissions, required_right(route), work).await
+            let outcome = work.await;
+            caller.check_not_refused()?;
+            outcome
         };
         // The shared state is atomics and semaphores, so a panic leaves none of it half changed.
         let outcome = AssertUnwindSafe(admitted).catch_unwind();

@@ -6,14 +6,15 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use tidemark_protocol::d1::{BadQuery, QueryBounds};
-use tidemark_protocol::node::{Answer, Execute, Executed, Rules};
+use tidemark_protocol::node::{Answer, Executed};
 use tidemark_protocol::render::{AnswerShape, RowShape, ValueForm};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Failure, FailureKind, Freshness, ReadContract, RequestId, Rights,
-    Statement, headers,
+    Bookmark, DatabaseId, Failure, FailureKind, Freshness, ReadContract, RequestId, Statement,
+    headers,
 };
 use tokio::task::spawn_blocking;
 
+use crate::access::Caller;
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
@@ -32,6 +33,7 @@ const EXAMINED_BYTES_MAX: usize = 16 << 10;
 /// Statements to run, and how to parse them.
 pub(crate) struct SqlRequest<'r> {
     pub(crate) gateway: &'r Gateway,
+    pub(crate) caller: &'r Caller<'r>,
     pub(crate) head: &'r Parts,
     pub(crate) body: &'r Bytes,
     pub(crate) database: &'r str,
@@ -64,7 +66,9 @@ impl SqlRequest<'_> {
         options: &RequestOptions,
     ) -> impl Future<Output = Result<SqlOutcome, Failure>> {
         let (gateway, database) = (self.gateway, self.database);
-        gateway.route(Some(database)).run(self, options)
+        gateway
+            .route(self.caller, Some(database))
+            .run(self, options)
     }
 
     /// Whether the statements are the client's, and not those of a [`probe`].
@@ -88,11 +92,11 @@ impl Routable for SqlRequest<'_> {
     type Output = SqlOutcome;
 
     async fn run_here(&mut self, options: &RequestOptions) -> Result<Attempt<SqlOutcome>, Failure> {
-        let (gateway, is_query) = (self.gateway, self.is_query());
+        let (gateway, caller, is_query) = (self.gateway, self.caller, self.is_query());
         // Parse first, so that a malformed request is not forwarded.
         let bounds = gateway.admission.limits().query;
         let statements = parsed(self.body, self.parse, options.form, bounds).await?;
-        let database = match gateway.node.resolve(self.database) {
+        let database = match caller.resolve(self.database, options) {
             // The catalogue is the internal database that lists all others.
             Some(DatabaseId::CATALOGUE) => return Err(no_database(self.database)),
             Some(database) => database,
@@ -100,24 +104,11 @@ impl Routable for SqlRequest<'_> {
         };
         trace::database(database);
         let query = is_query.then(|| gateway.statistics.identify(&statements));
-        let execute = Execute {
-            database,
-            statements,
-            // The id of a probe's request belongs to the work that follows the probe.
-            request: options.request.filter(|_| is_query),
-            read: options.read,
-            freshness: options.freshness,
-            deadline: options.remaining()?,
-            on_miss: options.on_miss,
-            shape: self.shape,
-            form: options.form,
-            rules: Rules::Request,
-            // `AuthorizedNode` fills these in.
-            rights: Rights::NONE,
-            run_max: None,
-            connection: None,
-        };
-        let answer = match await_outcome(execute.deadline, gateway.node.execute(execute)).await? {
+        // The id of a probe's request belongs to the work that follows the probe.
+        let request = options.request.filter(|_| is_query);
+        let mut execute = caller.statements(database, statements, request, options)?;
+        execute.shape = self.shape;
+        let answer = match await_outcome(execute.call.limit, caller.execute(execute)).await? {
             Executed::Answer(answer) => answer,
             Executed::Forward(why) => return Ok(Attempt::Forward(why)),
         };
@@ -173,6 +164,7 @@ impl Routable for SqlRequest<'_> {
 /// `effect` is what the request itself does.
 pub(crate) async fn probe(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     head: &Parts,
     body: &Bytes,
     database: &str,
@@ -182,6 +174,7 @@ pub(crate) async fn probe(
     debug_assert_ne!(effect, Effect::MayWrite, "a probe would count as a query");
     let mut request = SqlRequest {
         gateway,
+        caller,
         head,
         body,
         database,

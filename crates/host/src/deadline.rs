@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidemark_protocol::{Call, RequestId, Rights};
 use tokio::time::{Instant, Timeout, sleep, timeout_at};
 
 /// The pause between two checks of a condition.
@@ -21,6 +22,24 @@ impl Deadline {
     pub fn after(limit: Duration) -> Self {
         let expires = Instant::now() + limit;
         Self { expires, limit }
+    }
+
+    /// Returns the deadline of a call.
+    pub fn of(call: &Call) -> Self {
+        Self {
+            expires: call.expires.into(),
+            limit: call.limit,
+        }
+    }
+
+    /// Returns a call with this deadline.
+    pub fn call(self, rights: Rights, request: Option<RequestId>) -> Call {
+        Call {
+            rights,
+            expires: self.expires.into_std(),
+            limit: self.limit,
+            request,
+        }
     }
 
     /// The time that is left. It is zero once the deadline has passed.

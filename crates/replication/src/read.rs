@@ -218,7 +218,7 @@ pub fn wait_span(database: LocalId, request: &Execute, wanted: Option<Position>)
         target: TARGET,
         "wait",
         db = %database,
-        request = request.request.map(field::display),
+        request = request.call.request.map(field::display),
         wanted = wanted.map(field::display),
         met = Empty,
     )

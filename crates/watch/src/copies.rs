@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_engine::{Database, Listeners};
-use tidemark_protocol::render::{RowShape, ValueForm};
+use tidemark_host::Deadline;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, Delivered, Execute, Executed, Failure, Freshness, LocalId,
-    OnMiss, Position, ReadContract, Rights, Rules, Statement, Why,
+    OnMiss, Position, ReadContract, Rights, Statement, Why,
 };
 
 /// A node's copies of databases. Its methods take UUIDs.
@@ -27,7 +27,7 @@ pub trait Copies: Send + Sync + 'static {
     /// Opens the copy if it sleeps. Returns `None` if it cannot be read now, which may pass.
     async fn open(&self, database: DatabaseId) -> Option<OpenCopy>;
 
-    /// Runs an ordinary request: see [`tidemark_protocol::Node::execute`].
+    /// Runs an ordinary request: see [`tidemark_protocol::Sql::execute`].
     async fn read(&self, request: Execute) -> Result<Executed, Failure>;
 }
 
@@ -122,20 +122,12 @@ impl dyn Copies {
             sql: "SELECT 1".to_owned(),
             params: Vec::new(),
         };
+        let call = Deadline::after(contract.deadline).call(Rights::ALL, None);
         let request = Execute {
-            database,
-            statements: vec![nothing],
-            request: None,
             read: contract.read,
             freshness: contract.freshness,
-            deadline: contract.deadline,
             on_miss: contract.on_miss,
-            shape: RowShape::Arrays.into(),
-            form: ValueForm::default(),
-            rules: Rules::Request,
-            rights: Rights::ALL,
-            run_max: None,
-            connection: None,
+            ..Execute::new(call, database, vec![nothing])
         };
         Ok(match self.read(request).await? {
             Executed::Answer(answer) => Admitted::At(answer.bookmark.claimed(), answer.delivered),

@@ -18,10 +18,10 @@ use tidemark_engine::{Control, Database, ReadError};
 use tidemark_history::Archive;
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading, Deletion, DeletionReader};
-use tidemark_protocol::render::{RowCollector, RowShape, ValueForm};
+use tidemark_protocol::render::{RowCollector, RowShape};
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Execute, Failure, FailureKind, Freshness, LocalId, OnMiss, Position,
-    ReadContract, RequestId, Rights, Rules, Seq, Statement, Term, Value,
+    Catalogue, DatabaseId, Execute, Failure, FailureKind, LocalId, Position, RequestId, Rights,
+    Seq, Statement, Term, Value,
 };
 use tidemark_replication::Shipper;
 use tokio::sync::{OnceCell, watch};
@@ -123,22 +123,12 @@ impl CatalogueView {
         term: Term,
     ) -> Result<WriteResult, Failure> {
         let handle = self.databases.handle(database).await?;
-        let request = Execute {
-            database: database.uuid_if_first(),
-            statements,
-            request,
-            read: ReadContract::Primary,
-            freshness: Freshness::Any,
-            deadline: CATALOGUE_DEADLINE,
-            on_miss: OnMiss::Error,
-            shape: RowShape::Objects.into(),
-            form: ValueForm::D1,
-            rules: Rules::Request,
-            rights: Rights::ALL,
-            run_max: None,
-            connection: None,
-        };
         let deadline = Deadline::after(CATALOGUE_DEADLINE);
+        let call = deadline.call(Rights::ALL, request);
+        let request = Execute {
+            shape: RowShape::Objects.into(),
+            ..Execute::new(call, database.uuid_if_first(), statements)
+        };
         let written = handle.write(request, Seq::ZERO, term, deadline).await;
         written.map_err(tidemark_cells::answers::reword)
     }

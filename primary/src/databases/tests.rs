@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use tidemark_protocol::{Node, Position};
+use tidemark_protocol::Position;
 
+use crate::calls::Operations;
 use crate::testing::{INSERT, TABLE, start, start_with_database, write};
 
 /// Writers hold the database only while they need it, and another task closes it whenever it can. Every acknowledged write

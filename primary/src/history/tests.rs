@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_history::{Archive, Databases, FOLDER};
-use tidemark_protocol::node::{Moment, Restore};
-use tidemark_protocol::{Bookmark, FailureKind, Leader as _, Position};
+use tidemark_protocol::node::Moment;
+use tidemark_protocol::{Bookmark, FailureKind, Lists, Position};
 
+use crate::calls::{Operations, call};
 use crate::pipeline::DatabaseHandle;
 use crate::testing::{
     INSERT, TABLE, database_in, serving_after, start_in_time, start_with_database, write,
@@ -30,13 +31,13 @@ async fn restored(
 ) -> Result<(), (FailureKind, String)> {
     let catalogue = primary.catalogue.get().unwrap();
     let bookmark = Bookmark::issue(catalogue.bookmark_key(), handle.id().uuid_if_first(), to);
-    let restore = Restore {
-        database: handle.id().uuid_if_first(),
-        to: Moment::Bookmark(bookmark),
-        request: None,
-        deadline: Duration::from_secs(20),
-    };
-    let restored = primary.restore(restore).await;
+    let restored = primary
+        .restore(
+            handle.id().uuid_if_first(),
+            Moment::Bookmark(bookmark),
+            None,
+        )
+        .await;
     restored
         .map(drop)
         .map_err(|failure| (failure.kind, failure.message))
@@ -159,12 +160,12 @@ async fn unreadable_history_fails_the_list_of_deletions_but_not_the_search_for_a
     );
     let folder = home.path().join(FOLDER).join(other);
     std::fs::create_dir(&folder).unwrap();
-    assert_eq!(primary.deleted(limit).await.unwrap().len(), 1);
+    assert_eq!(primary.deleted(call(limit), None).await.unwrap().len(), 1);
     std::fs::create_dir(folder.join("00000001-0000000000000000.log")).unwrap();
-    let failure = primary.deleted(limit).await.unwrap_err();
+    let failure = primary.deleted(call(limit), None).await.unwrap_err();
     assert!(failure.message.contains(other), "{failure}");
     assert_eq!(
-        primary.deleted_named("gone", limit).await.unwrap()[0].uuid,
+        primary.deleted(call(limit), Some("gone")).await.unwrap()[0].uuid,
         id.uuid_if_first()
     );
     primary.stop().await;

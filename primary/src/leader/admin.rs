@@ -70,6 +70,7 @@ impl Leader<'_> {
         &self,
         database: LocalId,
         edit: EditDatabase,
+        request: Option<RequestId>,
     ) -> Result<DatabaseInfo, Failure> {
         let (entry, mut info) = {
             let catalogue = self.catalogue.require()?;
@@ -83,13 +84,8 @@ impl Leader<'_> {
             let update = statement(sql, [Value::Integer(replicated.into()), text(database)]);
             info.replicated = replicated;
             let mut statements = vec![update];
-            statements.extend(self.record_answer(
-                edit.request,
-                &entry,
-                &Outcome::Edited(info.clone()),
-            ));
-            self.write_if_owned(database, statements, edit.request)
-                .await?;
+            statements.extend(self.record_answer(request, &entry, &Outcome::Edited(info.clone())));
+            self.write_if_owned(database, statements, request).await?;
             self.catalogue.refresh_after_write().await?;
             self.cluster.let_home_hear().await;
         }
@@ -161,12 +157,11 @@ mod tests {
         let request = Some(RequestId::from_bytes([1; 16]));
         let edit = EditDatabase {
             replicated: Some(false),
-            request: None,
         };
         let (gave, deleted, edited) = tokio::join!(
             leader.write_catalogue(vec![give], None),
             leader.delete(id, request),
-            leader.edit(id, edit),
+            leader.edit(id, edit, None),
         );
         assert!(gave.unwrap().wrote);
         let retried = leader.delete(id, request).await;

@@ -9,8 +9,8 @@ mod tests;
 use tidemark_host::Deadline;
 use tidemark_moves::past::CellHistory as _;
 use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::node::{Branch, DatabaseInfo};
-use tidemark_protocol::{Failure, LocalId, Seq};
+use tidemark_protocol::node::DatabaseInfo;
+use tidemark_protocol::{Call, Failure, LocalId, Moment, Seq};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
@@ -21,15 +21,17 @@ impl Leader<'_> {
     pub(crate) async fn branch(
         &self,
         source: LocalId,
-        branch: Branch,
-        deadline: Deadline,
+        at: Option<Moment>,
+        name: String,
+        call: Call,
     ) -> Result<DatabaseInfo, Failure> {
-        let plan = within(deadline, self.plan_branch(source, branch, deadline)).await??;
+        let deadline = Deadline::of(&call);
+        let plan = within(deadline, self.plan_branch(source, at, name, call)).await??;
         if sabotage::holds_back_content()
             && let Plan::Create(new) = plan
         {
             return self
-                .list(self.new_database_id(), new.create, new.origin)
+                .list(self.new_database_id(), new.create, new.request, new.origin)
                 .await;
         }
         self.carry_out(plan, deadline).await
@@ -38,14 +40,15 @@ impl Leader<'_> {
     pub(super) async fn plan_branch(
         &self,
         source: LocalId,
-        branch: Branch,
-        deadline: Deadline,
+        at: Option<Moment>,
+        name: String,
+        call: Call,
     ) -> Result<Plan, Failure> {
-        let request = branch.request;
-        if let Some(created) = self.created_before(&branch.name, request).await? {
+        let (deadline, request) = (Deadline::of(&call), call.request);
+        if let Some(created) = self.created_before(&name, request).await? {
             return Ok(Plan::Done(created));
         }
-        let (catalogue, handle, found) = self.find_past(source, branch.at, deadline).await?;
+        let (catalogue, handle, found) = self.find_past(source, at, deadline).await?;
         let entry = catalogue.get(source);
         let entry = entry.ok_or_else(|| no_database(source))?;
         let (database, position) = (found.stay.id, found.position);
@@ -61,7 +64,8 @@ impl Leader<'_> {
             }
         }
         Ok(Plan::Create(NewDatabase {
-            create: with_settings_of(entry, branch.name, request),
+            create: with_settings_of(entry, name),
+            request,
             origin: (position.seq != Seq::ZERO).then_some(Origin { database, position }),
             content,
             former: None,

@@ -45,6 +45,7 @@ pub(crate) enum Plan {
 
 pub(crate) struct NewDatabase {
     pub(super) create: CreateDatabase,
+    pub(super) request: Option<RequestId>,
     /// This is `None` for an empty database.
     pub(super) origin: Option<Origin>,
     /// The pages of the origin, if they came from another cell.
@@ -81,10 +82,16 @@ impl Drop for Creation<'_> {
 
 impl<'a> Leader<'a> {
     /// Creates an empty database.
-    pub(crate) async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
-        let (name, request) = (create.name.clone(), create.request);
+    pub(crate) async fn create(
+        &self,
+        create: CreateDatabase,
+        request: Option<RequestId>,
+    ) -> Result<DatabaseInfo, Failure> {
+        let name = create.name.clone();
         if let Some(_alone) = self.cluster.alone().await {
-            return self.list(self.new_database_id(), create, None).await;
+            return self
+                .list(self.new_database_id(), create, request, None)
+                .await;
         }
         // Requests that fail while the home is away must not fill the table of what it has yet to hear.
         if (self.cluster.home_is_away() || self.was_written(&name, request).await?)
@@ -93,7 +100,7 @@ impl<'a> Leader<'a> {
             return Ok(created);
         }
         let creation = self.list_unfinished(&create).await.map_err(not_created)?;
-        self.give_name(creation, &create, Vec::new()).await
+        self.give_name(creation, &name, request, Vec::new()).await
     }
 
     pub(super) fn new_database_id(&self) -> LocalId {
@@ -108,6 +115,7 @@ impl<'a> Leader<'a> {
         &self,
         id: LocalId,
         create: CreateDatabase,
+        request: Option<RequestId>,
         origin: Option<Origin>,
     ) -> Result<DatabaseInfo, Failure> {
         self.config.regions.check(&create, &self.config.region)?;
@@ -142,9 +150,7 @@ impl<'a> Leader<'a> {
         ];
         let mut statements = vec![statement(sql, row)];
         statements.extend(origin.map(|origin| set_setting(ORIGIN, id, origin)));
-        let listed = self
-            .commit_name(&entry, created, statements, create.request)
-            .await;
+        let listed = self.commit_name(&entry, created, statements, request).await;
         drop(placement);
         listed
     }
@@ -229,20 +235,22 @@ impl<'a> Leader<'a> {
                 .map(|former| set_setting(FORMER, database, former)),
         );
         statements.extend(new.settings);
-        self.give_name(creation, &new.create, statements).await
+        self.give_name(creation, &new.create.name, new.request, statements)
+            .await
     }
 
     /// Step 3, with further statements. Returns another database if the home knows that an earlier try created it.
     async fn give_name(
         &self,
         creation: Creation<'_>,
-        CreateDatabase { name, request, .. }: &CreateDatabase,
+        name: &str,
+        request: Option<RequestId>,
         mut statements: Vec<Statement>,
     ) -> Result<DatabaseInfo, Failure> {
         let (database, now) = (creation.database, timestamp(self.now_ms()));
         let unfinished = self.catalogue.require()?.get(database).cloned();
         let entry = CatalogueEntry {
-            name: name.clone(),
+            name: name.to_owned(),
             created_at: now.clone(),
             ..unfinished.ok_or_else(not_leading)?
         };
@@ -251,7 +259,7 @@ impl<'a> Leader<'a> {
         if alone.is_none() {
             match self
                 .cluster
-                .claim(self.term, database, &now, *request)
+                .claim(self.term, database, &now, request)
                 .await?
             {
                 Claimed::Granted(inherited) => statements.extend(inherited),
@@ -261,7 +269,7 @@ impl<'a> Leader<'a> {
         let sql = "UPDATE databases SET name = ?, created_at = ? WHERE uuid = ?";
         statements.insert(0, statement(sql, [text(name), text(now), text(database)]));
         let created = self
-            .commit_name(&entry, created, statements, *request)
+            .commit_name(&entry, created, statements, request)
             .await?;
         let cells = self.catalogue.directory.cells();
         if cells.is_some_and(|cells| cells.lacks_backup(cells.own)) {
@@ -329,10 +337,9 @@ impl<'a> Leader<'a> {
         let creation = Creation::begin(self.resources, database);
         let unfinished = CreateDatabase {
             name: CatalogueEntry::unfinished_name(database, &create.name),
-            request: None,
             ..create.clone()
         };
-        self.list(database, unfinished, None).await?;
+        self.list(database, unfinished, None, None).await?;
         Ok(creation)
     }
 
@@ -389,17 +396,12 @@ impl<'a> Leader<'a> {
 }
 
 /// The request for a database that has the settings of `entry`.
-pub(crate) fn with_settings_of(
-    entry: &CatalogueEntry,
-    name: String,
-    request: Option<RequestId>,
-) -> CreateDatabase {
+pub(crate) fn with_settings_of(entry: &CatalogueEntry, name: String) -> CreateDatabase {
     CreateDatabase {
         name,
         primary_location_hint: entry.primary_location_hint.clone(),
         jurisdiction: entry.jurisdiction.clone(),
         replicated: entry.replicated,
-        request,
     }
 }
 

@@ -18,7 +18,7 @@ use tidemark_engine::{EngineError, Snapshot};
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::EMBEDDED;
 use tidemark_protocol::dump::DumpOutput;
-use tidemark_protocol::embedded::{Generations, Pull, Pulled, Wanted};
+use tidemark_protocol::embedded::{Generations, Pulled, Wanted};
 use tidemark_protocol::{
     Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Term, Transaction,
 };
@@ -63,11 +63,11 @@ impl Leader<'_> {
     pub(crate) async fn pull(
         &self,
         database: LocalId,
-        pull: Pull,
+        wanted: Wanted,
         output: DumpOutput,
         deadline: Deadline,
     ) -> Result<Pulled, Failure> {
-        let (wanted, term) = (pull.wanted, self.term);
+        let term = self.term;
         let (catalogue, handle) = self.open(database, deadline).await?;
         let name = catalogue.get(database).map(|entry| entry.name.clone());
         let name = name.unwrap_or_default();

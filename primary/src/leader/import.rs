@@ -4,8 +4,8 @@ use std::fs::File;
 
 use tidemark_engine::{SqlFile, SqlFileError};
 use tidemark_host::{Deadline, on_thread};
-use tidemark_protocol::node::{Answer, Import};
-use tidemark_protocol::{Failure, FailureKind, LocalId};
+use tidemark_protocol::node::Answer;
+use tidemark_protocol::{Call, Failure, FailureKind, LocalId};
 
 use super::Leader;
 use crate::failures::{not_leading, within};
@@ -14,14 +14,16 @@ impl Leader<'_> {
     pub(crate) async fn import(
         &self,
         database: LocalId,
-        import: Import,
-        deadline: Deadline,
+        file: File,
+        call: Call,
     ) -> Result<Answer, Failure> {
+        let deadline = Deadline::of(&call);
+        let request = call.request.expect("an import has an id");
         let (catalogue, handle) = within(deadline, self.open(database, deadline)).await??;
-        self.check_not_written_before(&handle, Some(import.request))
+        self.check_not_written_before(&handle, Some(request))
             .await?;
-        let file = within(deadline, self.open_sql(import.file)).await??;
-        let written = handle.import(file, import.rights, import.request, self.term, deadline);
+        let file = within(deadline, self.open_sql(file)).await??;
+        let written = handle.import(file, call.rights, request, self.term, deadline);
         let written = written.await?;
         // Without a commit, nothing proves yet that this node still leads.
         if !written.wrote && !self.confirm_or_time_out(deadline).await? {

@@ -37,7 +37,7 @@ impl Leader<'_> {
                     None => StepOutcome::NotLeading,
                 }
             }
-            Action::Run(run) => runner.run(step.rights, run).await?,
+            Action::Run(run) => runner.run(step.call.rights, run).await?,
             Action::Commit => runner.commit().await?,
             Action::RollBack => runner.roll_back().await?,
         };

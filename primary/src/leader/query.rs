@@ -72,7 +72,7 @@ impl Leader<'_> {
                 return Ok(Some(answer(read, delivered)));
             }
         }
-        self.check_not_written_before(&handle, request.request)
+        self.check_not_written_before(&handle, request.call.request)
             .await?;
         let written = Box::pin(handle.write(request, after, self.term, deadline)).await?;
         if !written.wrote && !self.confirm_or_time_out(deadline).await? {
@@ -222,7 +222,8 @@ impl Leader<'_> {
             Err(error) => read_failure(error, request.time_max()),
         };
         // This may be the retry of a committed write, such as `CREATE TABLE`. The writer knows.
-        let may_be_a_retry = request.request.is_some() && request.rights.has(Right::Write);
+        let may_be_a_retry =
+            request.call.request.is_some() && request.call.rights.has(Right::Write);
         match failure.kind == FailureKind::Sql && may_be_a_retry {
             true => Ok(None),
             false => Err(failure),

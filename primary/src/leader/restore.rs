@@ -8,9 +8,11 @@ use tidemark_host::Deadline;
 use tidemark_moves::past::{FoundState, Search};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
-    Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Preview, Restore, Restored,
+    Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Preview, Restored,
 };
-use tidemark_protocol::{Bookmark, Catalogue, Execute, Exported, Failure, FailureKind, LocalId};
+use tidemark_protocol::{
+    Bookmark, Call, Catalogue, Execute, Exported, Failure, FailureKind, LocalId,
+};
 use tidemark_replication::read::export_failure;
 use tidemark_watch::{CompareError, differences};
 
@@ -156,10 +158,11 @@ impl Leader<'_> {
     pub(crate) async fn restore(
         &self,
         database: LocalId,
-        restore: Restore,
-        deadline: Deadline,
+        to: Moment,
+        call: Call,
     ) -> Result<Restored, Failure> {
-        let (catalogue, handle, found) = self.find_past(database, restore.to, deadline).await?;
+        let deadline = Deadline::of(&call);
+        let (catalogue, handle, found) = self.find_past(database, to, deadline).await?;
         let (key, position) = (*catalogue.bookmark_key(), found.position);
         let name = move |position| Bookmark::issue_local(&key, database, position);
         let restored = |now, previous| Restored {
@@ -168,14 +171,13 @@ impl Leader<'_> {
             previous,
         };
         within(one_step(deadline), handle.caught_up()).await??;
-        self.check_not_written_before(&handle, restore.request)
-            .await?;
+        self.check_not_written_before(&handle, call.request).await?;
         // A restore that changes no page is not in the request table. Its retry must not undo the writes that follow.
         let unchanged = async |present| {
             let entry = catalogue.owned(database);
             let entry = entry.ok_or_else(|| no_database(database))?;
             let outcome = Outcome::AlreadyRestored(name(present));
-            let statements = self.record_answer(restore.request, entry, &outcome);
+            let statements = self.record_answer(call.request, entry, &outcome);
             if !statements.is_empty() {
                 self.write_if_owned(database, statements, None).await?;
             }
@@ -188,7 +190,7 @@ impl Leader<'_> {
         let state = within(deadline, self.history.pages(&handle, &found, deadline)).await??;
         let deadline = for_commit(deadline, state.fetched_count());
         let previous = move |position| name(position).text().to_vec();
-        let written = handle.restore(state, previous, restore.request, self.term, deadline);
+        let written = handle.restore(state, previous, call.request, self.term, deadline);
         let written = written.await?;
         if !written.wrote {
             return unchanged(written.position).await;

@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin};
-use tidemark_protocol::node::{DatabaseInfo, Undelete};
-use tidemark_protocol::{Catalogue, DatabaseId, Failure, FailureKind, LocalId, Statement};
+use tidemark_protocol::node::DatabaseInfo;
+use tidemark_protocol::{
+    Call, Catalogue, DatabaseId, Failure, FailureKind, LocalId, RequestId, Statement,
+};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
@@ -23,24 +25,31 @@ const FORGOTTEN_MAX: usize = 100;
 impl Leader<'_> {
     pub(crate) async fn undelete(
         &self,
-        undelete: Undelete,
-        deadline: Deadline,
+        uuid: DatabaseId,
+        name: Option<String>,
+        call: Call,
     ) -> Result<DatabaseInfo, Failure> {
-        let plan = within(one_step(deadline), self.plan_undelete(undelete)).await??;
+        let deadline = Deadline::of(&call);
+        let plan = self.plan_undelete(uuid, name, call.request);
+        let plan = within(one_step(deadline), plan).await??;
         self.carry_out(plan, deadline).await
     }
 
-    async fn plan_undelete(&self, undelete: Undelete) -> Result<Plan, Failure> {
-        let (uuid, request) = (undelete.database, undelete.request);
+    async fn plan_undelete(
+        &self,
+        uuid: DatabaseId,
+        name: Option<String>,
+        request: Option<RequestId>,
+    ) -> Result<Plan, Failure> {
         let catalogue = self.catalogue_without(uuid)?;
         let deleted = self.history.deleted_as(uuid).await?;
         let (database, entry) = (deleted.entry.id, deleted.entry);
-        let name = undelete.new_name;
+
         let name = name.unwrap_or_else(|| entry.final_name().to_owned());
         if let Some(created) = self.created_before(&name, request).await? {
             return Ok(Plan::Done(created));
         }
-        let create = with_settings_of(&entry, name, request);
+        let create = with_settings_of(&entry, name);
         // A leader outside the jurisdiction may have no history of it.
         self.config.regions.check(&create, &self.config.region)?;
         let content = match self.history.last_stretch(database).await? {
@@ -63,6 +72,7 @@ impl Leader<'_> {
         settings.extend(origin.map(|origin| set_setting(ORIGIN, database, origin)));
         Ok(Plan::Create(NewDatabase {
             create,
+            request,
             origin: content,
             content: None,
             former: Some(former),
@@ -119,10 +129,11 @@ mod tests {
 
     use std::time::Duration;
 
-    use tidemark_protocol::{Leader as _, Term};
+    use tidemark_protocol::Term;
 
     use super::*;
-    use crate::testing::{DEADLINE, TABLE, Ticking, database, serving_after, start_by, write};
+    use crate::calls::Operations;
+    use crate::testing::{TABLE, Ticking, database, serving_after, start_by, write};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn history_that_lacks_the_last_write_is_not_undeleted() {
@@ -144,13 +155,11 @@ mod tests {
             .await
             .unwrap();
         std::fs::write(&segment, early).unwrap();
-        let undelete = Undelete {
-            database: database.uuid_if_first(),
-            new_name: None,
-            request: None,
-            deadline: DEADLINE,
-        };
-        let refused = primary.undelete(undelete).await.unwrap_err().message;
+        let refused = primary
+            .undelete(database.uuid_if_first())
+            .await
+            .unwrap_err()
+            .message;
         assert!(refused.contains("lacks the last writes"), "{refused}");
         primary.stop().await;
     }
@@ -178,13 +187,13 @@ mod tests {
                 .delete(database.uuid_if_first(), None)
                 .await
                 .unwrap();
-            let undelete = Undelete {
-                database: database.uuid_if_first(),
-                new_name: None,
-                request: None,
-                deadline: DEADLINE,
-            };
-            let back = LocalId::first(primary.undelete(undelete).await.unwrap().uuid);
+            let back = LocalId::first(
+                primary
+                    .undelete(database.uuid_if_first())
+                    .await
+                    .unwrap()
+                    .uuid,
+            );
             let catalogue = primary.catalogue.get().unwrap();
             let former: Vec<_> = catalogue.former(back).map(|former| former.id).collect();
             assert!(

@@ -214,7 +214,7 @@ impl DatabaseHandle {
         term: Term,
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
-        let name = request.request;
+        let name = request.call.request;
         let execute =
             move |writer: &mut Writer, write| writer.execute(&request, after, deadline, write);
         self.submit(name, term, deadline, execute).await

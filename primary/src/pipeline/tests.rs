@@ -12,7 +12,7 @@ use tidemark_consensus::{Command, Proposed};
 use tidemark_host::{Deadline, Threads};
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::{
-    Bookmark, Execute, Executed, FailureKind, Node, Position, ReadContract, RequestId, Seq, Term,
+    Bookmark, Execute, Executed, FailureKind, Position, ReadContract, RequestId, Seq, Sql, Term,
     Transaction,
 };
 use tidemark_replication::After;
@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 
 use super::handle::DatabaseHandle;
 use super::interactive::{StepOutcome, StepRunner};
+use crate::calls::{Operations, call, sent};
 use crate::config::COMMITTED_BYTES_MAX;
 use crate::testing::{
     DEADLINE, Fixed, Gate, INSERT, TABLE, database, request, serving_after, start, start_on,
@@ -38,7 +39,7 @@ fn spawn_write(
 ) -> JoinHandle<Result<Position, FailureKind>> {
     let handle = Arc::clone(handle);
     let request = Execute {
-        deadline,
+        call: call(deadline),
         ..request(handle.id(), sql)
     };
     let deadline = Deadline::after(deadline);
@@ -259,7 +260,7 @@ async fn bookmark_of_what_is_committed_and_not_applied_yet_is_not_lost() {
     read.read = ReadContract::Bookmark(bookmark);
     let mut answered = {
         let primary = Arc::clone(&primary);
-        tokio::spawn(async move { primary.execute(read).await })
+        tokio::spawn(async move { primary.execute(sent(read)).await })
     };
     // The first look at the bookmark ends before the writer has the second transaction.
     handle.has_queued(2).await;
@@ -310,7 +311,7 @@ async fn write_that_is_committed_is_answered_though_those_behind_it_are_given_up
 
 /// The staleness that the answer to a read reports.
 async fn staleness(primary: &Primary, read: Execute) -> Option<Duration> {
-    let answer = primary.execute(read).await.unwrap();
+    let answer = primary.execute(sent(read)).await.unwrap();
     let Executed::Answer(answer) = answer else {
         panic!("{answer:?}");
     };

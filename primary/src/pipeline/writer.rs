@@ -314,10 +314,10 @@ impl Writer {
     ) -> Result<Execution, Failure> {
         self.may_run(term)?;
         fail::fail_point!("primary::before_execute");
-        let stamp = self.stamp(request.request, after);
+        let stamp = self.stamp(request.call.request, after);
         let control = Control::until(deadline.expires.into_std()).within(request.run_max);
         let (owner, served_by) = (&mut self.owner, &self.context.served_by);
-        let (rules, rights, statements) = (request.rules, request.rights, &request.statements);
+        let (rules, rights, statements) = (request.rules, request.call.rights, &request.statements);
         let ran = match rules {
             Rules::Request => {
                 let mut sink = request.renderer(self.context.answer, served_by);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use tidemark_engine::Listeners;
-use tidemark_protocol::{DatabaseId, Execute, Executed, Failure, Node, Seq};
+use tidemark_protocol::{DatabaseId, Execute, Executed, Failure, Names, Seq, Sql};
 use tidemark_watch::{Copies, CopyInfo, OpenCopy};
 
 use super::Primary;

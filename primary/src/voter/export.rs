@@ -19,10 +19,9 @@ impl Primary {
         &self,
         database: LocalId,
         options: DumpOptions,
-        limit: Duration,
+        deadline: Deadline,
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
-        let deadline = Deadline::after(limit);
         let catalogue = self.catalogue.require()?;
         let handle = self
             .catalogue
@@ -36,7 +35,7 @@ impl Primary {
             let output = Arc::clone(&handle).while_open(output);
             let expires = deadline.expires.into_std();
             let exported = handle.database().export(&options, expires, output);
-            exported.map_err(|error| export_failure(error, &handle, limit))
+            exported.map_err(|error| export_failure(error, &handle, deadline.limit))
         };
         // After the deadline the thread stops by itself.
         let position = within(deadline, self.context.on_sql_thread(export)).await???;

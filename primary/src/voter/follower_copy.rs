@@ -153,7 +153,7 @@ impl LocalCopy for FollowerCopy<'_> {
         self.handle = handle.ok_or(Declined::Forward(Why::Unreadable))?;
         Ok(Ready {
             open: Arc::clone(self.handle.database()),
-            expires: (begun + request.deadline).into_std(),
+            expires: request.call.expires,
             delivered,
         })
     }
@@ -203,7 +203,7 @@ impl FollowerCopy<'_> {
     /// Waits until readers see `wanted`. Otherwise fails with the position that they see.
     async fn reach(&self, request: &Execute, wanted: Position) -> Result<(), Option<Position>> {
         let primary = self.primary;
-        let until = Instant::now() + request.on_miss.patience(request.deadline);
+        let until = Instant::now() + request.on_miss.patience(request.call.limit);
         loop {
             let handle = primary.databases.wake(self.id()).await.ok_or(None)?;
             let mut advanced = std::pin::pin!(handle.advanced());
@@ -229,7 +229,7 @@ impl FollowerCopy<'_> {
 /// Whether the leader might accept what SQLite refuses here.
 fn leader_may_accept(request: &Execute, wanted: Option<Position>) -> bool {
     // SQLite refuses a repeated CREATE TABLE before it knows that the statement writes.
-    let may_be_a_retry = request.request.is_some();
+    let may_be_a_retry = request.call.request.is_some();
     let may_be_too_old = wanted.is_none() && request.on_miss == OnMiss::Forward;
     may_be_a_retry || may_be_too_old
 }

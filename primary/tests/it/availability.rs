@@ -7,10 +7,11 @@ use serde_json::json;
 use tidemark_primary::Primary;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Executed, Failure, FailureKind, Node, NodeId, OnMiss,
-    ReadContract, Value, Why,
+    Bookmark, DatabaseId, Execute, Executed, Failure, FailureKind, Health, Names, NodeId, OnMiss,
+    ReadContract, Sql, Value, Why,
 };
 
+use crate::calls::{call, sent};
 use crate::cell::{COUNT, INSERT, database};
 use crate::harness::{named, request, rows};
 use crate::voters::{Cell, eventually};
@@ -41,7 +42,7 @@ async fn write(cell: &Cell, db: DatabaseId, n: i64) -> Bookmark {
 
 /// What this node answers by itself.
 async fn here(node: &Primary, execute: Execute) -> Option<Answer> {
-    match node.execute(execute).await {
+    match node.execute(sent(execute)).await {
         Ok(Executed::Answer(answer)) => Some(answer),
         Ok(Executed::Forward(_)) => None,
         Err(failure) => panic!("{failure}"),
@@ -110,7 +111,7 @@ async fn followers_answer_sessions_and_hand_on_what_is_the_leaders() {
             },
         ];
         for execute in leaders {
-            let got = follower.execute(execute.clone()).await;
+            let got = follower.execute(sent(execute.clone())).await;
             assert_eq!(got, Ok(Executed::Forward(Why::NotLeading)), "{execute:?}");
         }
     }
@@ -119,7 +120,7 @@ async fn followers_answer_sessions_and_hand_on_what_is_the_leaders() {
 /// Fails with this kind, without keeping anybody waiting.
 async fn refused_promptly(node: &Primary, execute: Execute) -> Failure {
     let begun = Instant::now();
-    let failure = node.execute(execute.clone()).await.unwrap_err();
+    let failure = node.execute(sent(execute.clone())).await.unwrap_err();
     let took = begun.elapsed();
     assert_eq!(
         failure.kind,
@@ -143,8 +144,8 @@ async fn check_the_last(cell: &Cell, db: DatabaseId, last: NodeId, bookmark: Boo
     eventually("the loss is noticed", async || {
         n += 1;
         let mut insert = named(5000 + n, request(db, INSERT, &row(5000)));
-        insert.deadline = Duration::from_millis(300);
-        let failure = primary.execute(insert).await.err()?;
+        insert.call.limit = Duration::from_millis(300);
+        let failure = primary.execute(sent(insert)).await.err()?;
         let definite = failure.kind == FailureKind::Unavailable;
         let known = matches!(
             failure.kind,
@@ -244,7 +245,7 @@ async fn follower_that_lost_its_majority_answers_sessions_and_refuses_the_rest_p
     let (_, primary) = cell.running().swap_remove(0);
     let wanted = |on_miss, deadline| Execute {
         on_miss,
-        deadline,
+        call: call(deadline),
         ..count(db, ReadContract::Bookmark(ahead))
     };
     let short = Duration::from_millis(300);

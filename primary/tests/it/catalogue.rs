@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use tidemark_engine::{CheckpointMode, Control, Database, Opened, Options, Stamp};
 use tidemark_protocol::node::ListDatabases;
 use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, ValueForm};
-use tidemark_protocol::{Leader, LocalId, Node, Position, Seq, Statement};
+use tidemark_protocol::{Lists, LocalId, Position, Seq, Statement};
 
+use crate::calls::Operations;
 use crate::harness::{create, start, start_again};
 
 /// What a catalogue was made with before it numbered its changes lacks all that makes the numbers.

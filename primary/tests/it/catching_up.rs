@@ -3,8 +3,9 @@
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
-use tidemark_protocol::{DatabaseId, Node, NodeId, PAGE_SIZE};
+use tidemark_protocol::{DatabaseId, NodeId, PAGE_SIZE};
 
+use crate::calls::Operations;
 use crate::harness::{named, request};
 use crate::install::{TAKEN_OVER, filled, kill_a_follower, make_leader, short_log, write_past};
 use crate::voters::{Cell, eventually};

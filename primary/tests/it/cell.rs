@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::{
-    DatabaseId, Executed, FailureKind, Incarnation, Leader, Node, NodeId, ReadContract, RequestId,
-    Value, Why,
+    DatabaseId, Executed, FailureKind, Health, Incarnation, Names, NodeId, ReadContract, RequestId,
+    Sql, Value, Why,
 };
 
+use crate::calls::{Operations, sent};
 use crate::harness::{named, request, rows};
 use crate::voters::{Cell, SECRET, eventually};
 
@@ -26,11 +27,11 @@ pub(crate) async fn database(cell: &Cell) -> DatabaseId {
         primary_location_hint: None,
         jurisdiction: None,
         replicated: true,
-        request: Some(RequestId::from_bytes([1; 16])),
     };
+    let id = Some(RequestId::from_bytes([1; 16]));
     let db = eventually("the database is made", async || {
         let (_, leader) = cell.leader().await;
-        leader.create(create.clone()).await.ok()
+        leader.create(create.clone(), id).await.ok()
     })
     .await
     .uuid;
@@ -115,7 +116,7 @@ async fn write(cell: Arc<Cell>, db: DatabaseId, writer: i64, goes_on: Arc<Progre
         let id =
             1000 + u128::from(writer.unsigned_abs()) * 1_000_000 + u128::from(n.unsigned_abs());
         let mut insert = named(id, request(db, INSERT, &row(writer, n)));
-        insert.deadline = Duration::from_millis(500);
+        insert.call.limit = Duration::from_millis(500);
         cell.run(insert).await;
         goes_on.acknowledged.fetch_add(1, Ordering::Relaxed);
     }
@@ -194,8 +195,8 @@ async fn tail_that_no_majority_has_is_discarded_whole_and_its_retry_counts() {
     let two_rows = "INSERT INTO t VALUES (1, 1), (1, 2)";
     let tail = named(11, request(db, two_rows, &[]));
     let mut hurried = tail.clone();
-    hurried.deadline = Duration::from_millis(300);
-    let failure = leader.execute(hurried).await.unwrap_err();
+    hurried.call.limit = Duration::from_millis(300);
+    let failure = leader.execute(sent(hurried)).await.unwrap_err();
     assert!(
         matches!(
             failure.kind,
@@ -206,9 +207,9 @@ async fn tail_that_no_majority_has_is_discarded_whole_and_its_retry_counts() {
     // Nor does a leader without a quorum tell what may be old news.
     eventually("its lease is over", async || {
         let mut read = request(db, COUNT, &[]);
-        read.deadline = Duration::from_millis(500);
+        read.call.limit = Duration::from_millis(500);
         read.read = ReadContract::Primary;
-        leader.execute(read).await.is_err().then_some(())
+        leader.execute(sent(read)).await.is_err().then_some(())
     })
     .await;
     drop(leader);
@@ -251,8 +252,8 @@ async fn write_that_changes_nothing_is_not_answered_without_a_majority() {
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_millis(1500) {
         let mut hurried = nothing.clone();
-        hurried.deadline = Duration::from_millis(300);
-        let answer = leader.execute(hurried).await;
+        hurried.call.limit = Duration::from_millis(300);
+        let answer = leader.execute(sent(hurried)).await;
         assert!(!matches!(answer, Ok(Executed::Answer(_))), "{answer:?}");
     }
 }

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_protocol::node::{ListDatabases, Undelete};
-use tidemark_protocol::{FailureKind, Leader, Node, Value};
+use tidemark_protocol::node::ListDatabases;
+use tidemark_protocol::{FailureKind, Lists, Value};
 
+use crate::calls::Operations;
 use crate::harness::{create, named, request, rows, run, start};
 use crate::install::{COUNT, ROWS, filled, make_leader, short_log, write_past};
-use crate::voters::{Cell, DEADLINE, eventually};
+use crate::voters::{Cell, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_under_load_does_not_harm_other_databases() {
@@ -100,13 +101,7 @@ async fn follower_removes_a_deleted_database_that_its_log_made_again_and_can_und
 
     make_leader(&cell, follower).await;
     let (_, leader) = cell.leader().await;
-    let undelete = Undelete {
-        database: db,
-        new_name: None,
-        request: None,
-        deadline: DEADLINE,
-    };
-    let back = leader.undelete(undelete).await.unwrap();
+    let back = leader.undelete(db).await.unwrap();
     let count = cell.run(request(back.uuid, COUNT, &[])).await;
     assert_eq!(rows(&count), serde_json::json!([[ROWS]]));
 }
@@ -137,13 +132,7 @@ async fn undeletion_has_the_last_write_though_a_kill_followed_the_deletion() {
         cell.start_voter(node).await;
     }
 
-    let undelete = Undelete {
-        database: db,
-        new_name: None,
-        request: None,
-        deadline: DEADLINE,
-    };
-    let back = cell.leader().await.1.undelete(undelete).await.unwrap();
+    let back = cell.leader().await.1.undelete(db).await.unwrap();
     let count = cell.run(request(back.uuid, COUNT, &[])).await;
     assert_eq!(rows(&count), serde_json::json!([[ROWS - 1]]));
 }

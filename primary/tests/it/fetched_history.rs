@@ -1,16 +1,13 @@
 //! A voter that was sent whole databases fetches the history that it missed.
 
-use std::time::Duration;
-
 use serde_json::json;
-use tidemark_protocol::node::{Moment, Restore, Undelete};
-use tidemark_protocol::{Leader, Value};
+use tidemark_protocol::Value;
+use tidemark_protocol::node::Moment;
 
+use crate::calls::Operations;
 use crate::harness::{named, request, rows};
 use crate::install::{COUNT, ROWS, filled, kill_a_follower, make_leader, short_log, write_past};
 use crate::voters::{Cell, eventually};
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_that_missed_history_has_it_when_it_leads() {
@@ -38,23 +35,14 @@ async fn voter_that_missed_history_has_it_when_it_leads() {
     })
     .await;
 
-    let restore = Restore {
-        database: db,
-        to: Moment::Bookmark(missed),
-        request: None,
-        deadline: LIMIT,
-    };
-    let undelete = Undelete {
-        database: gone,
-        new_name: None,
-        request: None,
-        deadline: LIMIT,
-    };
     let mut running = cell.running().into_iter();
     let (_, voter) = running.find(|(node, _)| *node == absent).unwrap();
     make_leader(&cell, absent).await;
-    voter.restore(restore).await.unwrap();
-    let back = voter.undelete(undelete).await.unwrap().uuid;
+    voter
+        .restore(db, Moment::Bookmark(missed), None)
+        .await
+        .unwrap();
+    let back = voter.undelete(gone).await.unwrap().uuid;
     for (database, count) in [(db, ROWS - 1), (back, ROWS)] {
         let counted = cell.run(request(database, COUNT, &[])).await;
         assert_eq!(rows(&counted), json!([[count]]));

@@ -1,5 +1,6 @@
 //! A primary on a temporary directory, and short ways to speak to it.
 
+use crate::calls::{Operations, call, sent};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,8 +14,8 @@ use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::{Answer, CreateDatabase};
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    DatabaseId, Execute, Executed, Failure, Freshness, Incarnation, Leader, Node, NodeId, OnMiss,
-    ReadContract, RequestId, Rights, Rules, Statement, Value,
+    DatabaseId, Execute, Executed, Failure, Freshness, Incarnation, NodeId, OnMiss, ReadContract,
+    RequestId, Rules, Sql, Statement, Value,
 };
 
 struct TokioThreads(tokio::runtime::Handle);
@@ -110,9 +111,8 @@ pub(crate) async fn create(primary: &Primary, name: &str) -> DatabaseId {
         primary_location_hint: None,
         jurisdiction: None,
         replicated: true,
-        request: None,
     };
-    primary.create(create).await.unwrap().uuid
+    primary.create(create, None).await.unwrap().uuid
 }
 
 /// A request with defaults.
@@ -123,31 +123,29 @@ pub(crate) fn request(database: DatabaseId, sql: &str, params: &[Value]) -> Exec
             sql: sql.to_owned(),
             params: params.to_vec(),
         }],
-        request: None,
+
         read: ReadContract::Primary,
         freshness: Freshness::Any,
-        deadline: Duration::from_secs(10),
+        call: call(Duration::from_secs(10)),
         on_miss: OnMiss::Error,
         shape: RowShape::Arrays.into(),
         form: ValueForm::Exact,
         rules: Rules::Request,
-        rights: Rights::ALL,
+
         run_max: None,
         connection: None,
     }
 }
 
 /// Gives a request an id.
-pub(crate) fn named(number: u128, execute: Execute) -> Execute {
-    Execute {
-        request: Some(RequestId::from_bytes(number.to_be_bytes())),
-        ..execute
-    }
+pub(crate) fn named(number: u128, mut execute: Execute) -> Execute {
+    execute.call.request = Some(RequestId::from_bytes(number.to_be_bytes()));
+    execute
 }
 
 /// Runs it here.
 pub(crate) async fn run(primary: &Primary, execute: Execute) -> Result<Answer, Failure> {
-    match primary.execute(execute).await? {
+    match primary.execute(sent(execute)).await? {
         Executed::Answer(answer) => Ok(answer),
         Executed::Forward(_) => panic!("the only voter forwards to nobody"),
     }

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use tidemark_primary::{Primary, PrimaryConfig};
-use tidemark_protocol::node::{Branch, DatabaseInfo, Moment, Restore, Restored, Undelete};
+use tidemark_protocol::node::{DatabaseInfo, HistoryEntry, Moment, Restored};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Failure, FailureKind, Freshness, Incarnation, Leader, Node,
-    NodeId, RequestId, Value,
+    Bookmark, DatabaseId, Execute, Failure, FailureKind, Freshness, Incarnation, NodeId, Operation,
+    RequestId, Value,
 };
 
+use crate::calls::Operations;
 use crate::harness::{create, request, rows, run, start, start_again, start_with};
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -34,13 +35,7 @@ async fn restore(
     to: Moment,
     request: Option<RequestId>,
 ) -> Result<Restored, Failure> {
-    let restore = Restore {
-        database,
-        to,
-        request,
-        deadline: LIMIT,
-    };
-    primary.restore(restore).await
+    primary.restore(database, to, request).await
 }
 
 async fn go_back(primary: &Primary, database: DatabaseId, to: Bookmark) -> Restored {
@@ -55,14 +50,7 @@ async fn branch(
     at: Option<Moment>,
     request: Option<RequestId>,
 ) -> Result<DatabaseInfo, Failure> {
-    let branch = Branch {
-        source,
-        at,
-        name: name.to_owned(),
-        request,
-        deadline: LIMIT,
-    };
-    primary.branch(branch).await
+    primary.branch(source, at, name, request).await
 }
 
 /// The bookmark of the present.
@@ -206,10 +194,7 @@ async fn times_name_the_state_that_was_the_newest() {
         marks.push((committed + 1, mark));
     }
     for (time, mark) in &marks {
-        let found = primary
-            .bookmark_at(db, Moment::Time(*time), LIMIT)
-            .await
-            .unwrap();
+        let found = primary.bookmark_at(db, Moment::Time(*time)).await.unwrap();
         assert_eq!(found, *mark, "at {time}");
     }
     let (time, mark) = marks[1];
@@ -219,10 +204,7 @@ async fn times_name_the_state_that_was_the_newest() {
     assert_eq!(restored.past, mark);
     let tables = "SELECT name FROM sqlite_schema ORDER BY 1";
     assert_eq!(read(&primary, db, tables).await, json!([["t0"], ["t1"]]));
-    let unborn = primary
-        .bookmark_at(db, Moment::Time(1), LIMIT)
-        .await
-        .unwrap_err();
+    let unborn = primary.bookmark_at(db, Moment::Time(1)).await.unwrap_err();
     assert!(unborn.message.contains("was made at"), "{unborn}");
     primary.stop().await;
 }
@@ -391,7 +373,7 @@ async fn branch_has_the_state_of_its_bookmark_and_goes_its_own_way() {
     let of_shop = restore(&primary, copy, Moment::Bookmark(good), None).await;
     assert_eq!(of_shop.unwrap_err().kind, FailureKind::BadBookmark);
     let unborn = primary
-        .bookmark_at(copy, Moment::Time(1), LIMIT)
+        .bookmark_at(copy, Moment::Time(1))
         .await
         .unwrap_err();
     assert!(unborn.message.contains("was made at"), "{unborn}");
@@ -405,13 +387,7 @@ async fn branch_has_the_state_of_its_bookmark_and_goes_its_own_way() {
         .unwrap()
         .uuid;
     primary.delete(twig, None).await.unwrap();
-    let undelete = Undelete {
-        database: twig,
-        new_name: None,
-        request: None,
-        deadline: LIMIT,
-    };
-    let back = primary.undelete(undelete).await.unwrap();
+    let back = primary.undelete(twig).await.unwrap();
     assert_eq!(back.name, "twig");
     assert_eq!(read(&primary, back.uuid, all).await, json!([[1]]));
     primary.stop().await;
@@ -487,7 +463,10 @@ async fn history_says_what_each_transaction_did_to_the_schema() {
             schema_only,
             limit,
         };
-        primary.history(db, query, LIMIT).await.unwrap()
+        primary
+            .ask::<Vec<HistoryEntry>>(Operation::History(db, query), None)
+            .await
+            .unwrap()
     };
     assert_eq!(list(None, false, 9).await, []);
     let mut expected = Vec::new();
@@ -537,7 +516,7 @@ async fn history_says_what_each_transaction_did_to_the_schema() {
     }
     all.retain(|entry| !entry.schema.is_empty());
     assert_eq!(list(None, true, 7).await, all[..7]);
-    let future = primary.bookmark_at(db, "9.1".parse().unwrap(), LIMIT).await;
+    let future = primary.bookmark_at(db, "9.1".parse().unwrap()).await;
     assert!(future.unwrap_err().message.contains("9.1 does not exist"));
     primary.stop().await;
 }

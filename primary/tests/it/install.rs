@@ -8,8 +8,9 @@ use serde_json::json;
 use tidemark_primary::PrimaryConfig;
 use tidemark_protocol::cell::{TRANSFER_PATH, TransferRequest};
 use tidemark_protocol::node::CreateDatabase;
-use tidemark_protocol::{DatabaseId, Leader, Node, NodeId, Value};
+use tidemark_protocol::{DatabaseId, Names, NodeId, Value};
 
+use crate::calls::Operations;
 use crate::harness::{named, request, rows};
 use crate::voters::{Cell, SECRET, eventually};
 
@@ -42,10 +43,9 @@ async fn create(cell: &Cell, name: &str) -> DatabaseId {
         primary_location_hint: None,
         jurisdiction: None,
         replicated: true,
-        request: None,
     };
     let (_, leader) = cell.leader().await;
-    leader.create(create).await.unwrap().uuid
+    leader.create(create, None).await.unwrap().uuid
 }
 
 pub(crate) async fn filled(cell: &Cell, name: &str, id: u128) -> DatabaseId {

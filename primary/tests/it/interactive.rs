@@ -8,9 +8,10 @@ use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepRes
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    DatabaseId, Failure, FailureKind, Leader, ReadContract, RequestId, Rights, Statement,
+    DatabaseId, Failure, FailureKind, ReadContract, RequestId, Sql, Statement,
 };
 
+use crate::calls::{Operations, call};
 use crate::harness::{create, request, rows, run, start};
 use crate::voters::Cell;
 
@@ -52,8 +53,7 @@ impl<'p> Open<'p> {
             number: self.number,
             action,
             read: ReadContract::Primary,
-            deadline: self.patience,
-            rights: Rights::ALL,
+            call: call(self.patience),
         };
         self.primary.step(step).await
     }
@@ -114,7 +114,7 @@ async fn writes_wait_for_the_end_and_see_it() {
         async move { run(&primary, copy).await }
     });
     let mut hasty = request(database, "INSERT INTO t VALUES (100)", &[]);
-    hasty.deadline = Duration::from_millis(200);
+    hasty.call.limit = Duration::from_millis(200);
     let late = run(&primary, hasty).await.unwrap_err();
     assert_eq!(late.kind, FailureKind::Deadline, "{late}");
     assert!(!write.is_finished());
@@ -249,7 +249,7 @@ async fn read_transaction_blocks_no_write_and_can_write_only_on_the_newest_state
     // It has the writer now, and its savepoint.
     let mut third = deferred(3).await;
     let mut late = request(database, "INSERT INTO t VALUES (4)", &[]);
-    late.deadline = Duration::from_millis(100);
+    late.call.limit = Duration::from_millis(100);
     run(&primary, late).await.unwrap_err();
     assert_eq!(third.run(COUNT).await[0][0], 1);
     second.run("ROLLBACK TO a").await;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde_json::json;
 use tidemark_protocol::node::CreateDatabase;
-use tidemark_protocol::{DatabaseId, Execute, FailureKind, Leader, RequestId, Value};
+use tidemark_protocol::{DatabaseId, Execute, FailureKind, RequestId, Value};
 
+use crate::calls::Operations;
 use crate::harness::{named, request, rows};
 use crate::voters::Cell;
 
@@ -20,10 +21,10 @@ async fn database(cell: &Cell) -> DatabaseId {
         primary_location_hint: None,
         jurisdiction: None,
         replicated: true,
-        request: Some(RequestId::from_bytes([1; 16])),
     };
+    let id = Some(RequestId::from_bytes([1; 16]));
     let (_, leader) = cell.leader().await;
-    let db = leader.create(create).await.unwrap().uuid;
+    let db = leader.create(create, id).await.unwrap().uuid;
     cell.run(named(2, request(db, TABLE, &[]))).await;
     db
 }
@@ -33,7 +34,7 @@ fn insert(db: DatabaseId, id: u128, rows: i64) -> Execute {
     let sql = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < ?) \
                INSERT INTO t(content) SELECT randomblob(1048576) FROM n";
     let mut insert = named(id, request(db, sql, &[Value::Integer(rows)]));
-    insert.deadline = Duration::from_secs(25);
+    insert.call.limit = Duration::from_secs(25);
     insert
 }
 
@@ -73,7 +74,7 @@ async fn transaction_beyond_the_bound_fails_alone() {
     let db = database(&cell).await;
     let mut too_large = insert(db, 10, 260);
     // A busy machine takes long to reach the bound, and the deadline must not come first.
-    too_large.deadline = Duration::from_secs(300);
+    too_large.call.limit = Duration::from_secs(300);
     let failure = cell.try_run(too_large).await.unwrap_err();
     assert_eq!(failure.kind, FailureKind::TooLarge, "{failure}");
     let after = cell.run(insert(db, 11, 6)).await;

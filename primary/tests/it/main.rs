@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod availability;
+mod calls;
 mod catalogue;
 mod catching_up;
 mod cell;

@@ -12,11 +12,12 @@ use tidemark_net::{ClusterSecret, HttpClient, HttpOptions};
 use tidemark_primary::{Join, Primary, PrimaryConfig, PrimaryError};
 use tidemark_protocol::cell::{CellMember, JOIN_PATH};
 use tidemark_protocol::headers::SERVED_BY;
-use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Undelete};
-use tidemark_protocol::{Failure, FailureKind, Incarnation, Leader, Node, NodeId, Regions};
+use tidemark_protocol::node::{CreateDatabase, DatabaseInfo};
+use tidemark_protocol::{Failure, FailureKind, Incarnation, Lists, NodeId, Regions};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+use crate::calls::Operations;
 use crate::harness::{create, request, run, start_registered, start_with};
 use crate::voters::{Cell, DEADLINE, SECRET, eventually, free_address};
 
@@ -63,9 +64,8 @@ async fn create_in(primary: &Primary, jurisdiction: &str) -> Result<DatabaseInfo
         primary_location_hint: None,
         jurisdiction: Some(jurisdiction.to_owned()),
         replicated: true,
-        request: None,
     };
-    primary.create(create).await
+    primary.create(create, None).await
 }
 
 /// What the cell says in the end, whoever leads.
@@ -225,12 +225,6 @@ async fn node_outside_joins_only_while_no_database_forbids_it_and_then_forbids_a
 
     leader.delete(database, None).await.unwrap();
     let second = serve(joiner(3)).await;
-    let undelete = Undelete {
-        database,
-        new_name: None,
-        request: None,
-        deadline: DEADLINE,
-    };
     eventually("the node is a member", async || {
         (members(&leader).await.len() == 2).then_some(())
     })
@@ -242,7 +236,7 @@ async fn node_outside_joins_only_while_no_database_forbids_it_and_then_forbids_a
         } else {
             &second
         };
-        let refused = leads.undelete(undelete.clone()).await.unwrap_err();
+        let refused = leads.undelete(database).await.unwrap_err();
         (!refused.kind.retryable()).then_some(refused)
     });
     assert_outside(&refused.await, "enam");

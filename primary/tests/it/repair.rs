@@ -4,8 +4,8 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 
 use serde_json::json;
-use tidemark_protocol::Node;
 
+use crate::calls::Operations;
 use crate::harness::{request, rows};
 use crate::install::{
     COUNT, ROWS, fetched_and_kept, filled, kill_a_follower, make_leader, short_log, write_past,

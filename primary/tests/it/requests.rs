@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use tidemark_protocol::Value;
+use tidemark_protocol::{FailureKind, Lists, Names, Operation, RequestId, Value};
 
+use crate::calls::Operations;
 use crate::harness::{create, named, request, rows, run, start};
 
 const INSERT: &str = "INSERT INTO t(v) VALUES (?) RETURNING id";
@@ -67,8 +68,6 @@ async fn tries_that_overlap_share_one_outcome() {
 #[tokio::test(flavor = "multi_thread")]
 async fn create_repeated_under_its_request_id_finds_the_database() {
     use tidemark_protocol::node::CreateDatabase;
-    use tidemark_protocol::{FailureKind, Leader, RequestId};
-
     let directory = tempfile::tempdir().unwrap();
     let primary = start(directory.path()).await;
     let create = CreateDatabase {
@@ -76,18 +75,15 @@ async fn create_repeated_under_its_request_id_finds_the_database() {
         primary_location_hint: Some("weur".to_owned()),
         jurisdiction: None,
         replicated: true,
-        request: Some(RequestId::from_bytes([5; 16])),
     };
-    let first = primary.create(create.clone()).await.unwrap();
+    let id = Some(RequestId::from_bytes([5; 16]));
+    let first = primary.create(create.clone(), id).await.unwrap();
     assert_eq!(
-        primary.create(create.clone()).await.unwrap().uuid,
+        primary.create(create.clone(), id).await.unwrap().uuid,
         first.uuid
     );
-    let other = CreateDatabase {
-        request: None,
-        ..create
-    };
-    let failure = primary.create(other).await.unwrap_err();
+
+    let failure = primary.create(create, None).await.unwrap_err();
     assert_eq!(failure.kind, FailureKind::DatabaseExists);
     assert_eq!(failure.message, "Database with name 'shop' already exists");
     primary.stop().await;
@@ -133,8 +129,6 @@ async fn repeated_request_whose_answer_was_too_long_to_keep_has_an_empty_result(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_delete_spares_a_newer_database_of_the_same_name() {
-    use tidemark_protocol::{Leader, Node, RequestId};
-
     let directory = tempfile::tempdir().unwrap();
     let primary = start(directory.path()).await;
     let old = create(&primary, "shop").await;
@@ -148,8 +142,6 @@ async fn repeated_delete_spares_a_newer_database_of_the_same_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_delete_succeeds_and_another_finds_nothing() {
-    use tidemark_protocol::{FailureKind, Leader, RequestId};
-
     let directory = tempfile::tempdir().unwrap();
     let primary = start(directory.path()).await;
     let shop = create(&primary, "shop").await;
@@ -169,7 +161,6 @@ async fn repeated_delete_succeeds_and_another_finds_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_revocation_does_not_shorten_a_later_one() {
     use tidemark_protocol::node::RevokedToken;
-    use tidemark_protocol::{Leader, Node};
 
     let directory = tempfile::tempdir().unwrap();
     let primary = start(directory.path()).await;
@@ -180,7 +171,10 @@ async fn repeated_revocation_does_not_shorten_a_later_one() {
     let first = Some(1 << 40);
     for later in [Some(1 << 41), None] {
         for expires in [first, later, first] {
-            primary.revoke(token(expires)).await.unwrap();
+            primary
+                .ask::<()>(Operation::Revoke(token(expires)), None)
+                .await
+                .unwrap();
         }
         assert_eq!(primary.revoked(), [token(later)]);
     }

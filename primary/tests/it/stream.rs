@@ -10,8 +10,8 @@ use futures_util::{SinkExt, StreamExt};
 use tidemark_net::Unpacker;
 use tidemark_primary::Primary;
 use tidemark_protocol::headers::STREAM;
-use tidemark_protocol::node::{EditDatabase, Leader};
-use tidemark_protocol::{DatabaseId, LocalId, NodeId, PageNo, Term, Value};
+use tidemark_protocol::node::{DatabaseInfo, EditDatabase};
+use tidemark_protocol::{DatabaseId, LocalId, NodeId, Operation, PageNo, Term, Value};
 use tidemark_replication::stream::{
     PACKED, RESUMES, ReplicaMessage, STREAM_PATH, SourceMessage, says,
 };
@@ -21,6 +21,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
+use crate::calls::Operations;
 use crate::harness::{create, request, run, start};
 
 /// Bytes of a database that no socket holds all at once: its image is on its way for as long as nobody reads.
@@ -208,9 +209,11 @@ async fn database_that_is_no_longer_replicated_is_dropped_before_the_next_answer
     let replicate = async |replicated| {
         let edit = EditDatabase {
             replicated: Some(replicated),
-            request: None,
         };
-        primary.edit(database, edit).await.unwrap();
+        primary
+            .ask::<DatabaseInfo>(Operation::Edit(database, edit), None)
+            .await
+            .unwrap();
     };
     let (address, server) = serve(&primary).await;
     let mut follower = Follower::connect(address, 9, "").await;

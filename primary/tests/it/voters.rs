@@ -14,10 +14,11 @@ use tidemark_net::ClusterSecret;
 use tidemark_primary::{Primary, PrimaryConfig, Voter};
 use tidemark_protocol::node::{Answer, DatabaseStatus};
 use tidemark_protocol::{
-    DatabaseId, Execute, Executed, Failure, Incarnation, Node, NodeId, Position,
+    DatabaseId, Execute, Executed, Failure, Incarnation, Lists, NodeId, Position, Sql,
 };
 use tokio::runtime::Runtime;
 
+use crate::calls::{Operations, sent};
 use crate::harness::start_registered;
 use crate::image_link::ImageLink;
 
@@ -187,7 +188,7 @@ impl Cell {
     pub(crate) async fn try_run(&self, execute: Execute) -> Result<Answer, Failure> {
         loop {
             let (_, leader) = self.leader().await;
-            match leader.execute(execute.clone()).await? {
+            match leader.execute(sent(execute.clone())).await? {
                 Executed::Answer(answer) => return Ok(answer),
                 Executed::Forward(_) => tokio::time::sleep(Duration::from_millis(5)).await,
             }

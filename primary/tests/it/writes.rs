@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use serde_json::json;
 use tidemark_protocol::{
-    DatabaseId, Epoch, FailureKind, Leader, Node, Position, ReadContract, Seq, StateChecksum, Value,
+    DatabaseId, Epoch, FailureKind, Lists, Names, Position, ReadContract, Seq, StateChecksum, Value,
 };
 
+use crate::calls::Operations;
 use crate::harness::{create, request, rows, run, start};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -145,7 +146,7 @@ async fn statement_without_end_is_cut_when_its_time_is_over() {
         "INSERT INTO t SELECT count(*) FROM n",
     ] {
         let mut endless = request(db, &format!("{ENDLESS} {work}"), &[]);
-        endless.deadline = Duration::from_secs(3600);
+        endless.call.limit = Duration::from_secs(3600);
         endless.run_max = Some(Duration::from_millis(50));
         let cut = run(&primary, endless).await.unwrap_err();
         assert_eq!(cut.kind, FailureKind::Deadline, "{cut}");

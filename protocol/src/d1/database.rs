@@ -205,7 +205,6 @@ impl EditBody {
         }
         Ok(EditDatabase {
             replicated: read_replication.map(|given| given.mode == ReplicationMode::Auto),
-            request: None,
         })
     }
 }
@@ -313,7 +312,6 @@ impl CreateBody {
             primary_location_hint,
             jurisdiction,
             replicated,
-            request: None,
         })
     }
 }

@@ -7,7 +7,9 @@ use tidemark_protocol::{
 };
 
 use crate::source::KEY;
-use crate::world::{DB, PATIENCE, World, at_least, eventually, first_value, ms, unconstrained};
+use crate::world::{
+    DB, PATIENCE, World, at_least, call, eventually, first_value, ms, unconstrained,
+};
 
 /// Far enough above what a busy machine does to a test.
 const LATENCY: Duration = ms(250);
@@ -16,7 +18,7 @@ const LATENCY: Duration = ms(250);
 fn count(bound: Duration, on_miss: OnMiss) -> Execute {
     Execute {
         freshness: Freshness::MaxStaleness(bound),
-        deadline: ms(400),
+        call: call(ms(400)),
         on_miss,
         ..unconstrained("SELECT count(*) FROM t")
     }
@@ -196,7 +198,7 @@ async fn no_answer_within_a_bound_misses_a_write_from_while_an_image_came() {
     let check = async |expected: u64| {
         let asked = Instant::now();
         let mut request = count(ms(60_000), OnMiss::Stale);
-        request.deadline = ms(200);
+        request.call.limit = ms(200);
         let answer = world.answer(request).await;
         let (seen, staleness) = (first_value(&answer), answer.delivered.staleness);
         assert_eq!(seen, expected, "{staleness:?}");
@@ -218,7 +220,7 @@ async fn read_that_is_content_with_a_stale_copy_opens_it_while_it_waits() {
     world.source.pause();
     let request = Execute {
         on_miss: OnMiss::Stale,
-        deadline: 2 * PATIENCE,
+        call: call(2 * PATIENCE),
         ..wanting(insert(&world))
     };
     let is_closed = async || world.files_are_closed(DB);

@@ -3,7 +3,7 @@
 use std::future::IntoFuture;
 use std::time::Instant;
 
-use tidemark_protocol::node::Node;
+use tidemark_protocol::Health;
 use tokio::net::TcpListener;
 
 use crate::world::{DB, World, eventually, first_value, unconstrained};

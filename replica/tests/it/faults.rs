@@ -2,12 +2,11 @@
 //! nothing of what it said is applied.
 
 use bytes::Bytes;
-use tidemark_protocol::node::Node;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Term};
 use tidemark_replication::stream::{PagesBuilder, SourceMessage};
 
 use crate::source::{Spoil, Tamper};
-use crate::world::{DB, World, eventually};
+use crate::world::{DB, World, eventually, verify};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn source_of_an_older_term_is_refused_even_after_a_restart() {
@@ -131,14 +130,7 @@ async fn remains_of_an_earlier_image_do_not_get_into_the_next() {
     eventually("resynchronised", async || world.sent_hashes()).await;
     world.write("INSERT INTO t VALUES (1, 'one')");
     world.caught_up(DB).await;
-    assert!(
-        world
-            .node()
-            .verify(DB.uuid_if_first())
-            .await
-            .unwrap()
-            .intact
-    );
+    assert!(verify(world.node()).await.unwrap().intact);
     assert_eq!(world.connections(), 1, "the connection lives");
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidemark_protocol::node::Node;
+use tidemark_protocol::Health;
 use tidemark_replica::CONNECT_WAIT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;

@@ -1,10 +1,10 @@
 //! Following the stream: what is committed at the source becomes readable at the replica, whatever
 //! happens to the connection.
 
-use tidemark_protocol::node::{ListDatabases, Node};
-use tidemark_protocol::{Executed, LocalId, OnMiss, Why};
+use tidemark_protocol::node::ListDatabases;
+use tidemark_protocol::{Executed, Health, Lists, LocalId, Names, OnMiss, Why};
 
-use crate::world::{DB, World, at_least, eventually, here_at_least, unconstrained};
+use crate::world::{DB, World, at_least, eventually, here_at_least, unconstrained, verify};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn committed_write_becomes_readable_and_is_confirmed() {
@@ -256,14 +256,7 @@ async fn idle_database_closes_its_files_and_opens_them_for_reads_and_for_the_str
     world.write("INSERT INTO t VALUES (1, 'one')");
     assert_eq!(world.read_newest("SELECT v FROM t").await, "one");
     asleep().await;
-    assert!(
-        world
-            .node()
-            .verify(DB.uuid_if_first())
-            .await
-            .unwrap()
-            .intact
-    );
+    assert!(verify(world.node()).await.unwrap().intact);
     asleep().await;
     // It still follows after a new connection, without being opened for that.
     world.source.hang_up();

@@ -1,7 +1,6 @@
 //! Replicas that feed replicas. At stake: a child goes back in time, or claims to be fresher than it is.
 
-use tidemark_protocol::node::Node;
-use tidemark_protocol::{Executed, NodeId, Term};
+use tidemark_protocol::{Executed, Health, NodeId, Term};
 use tidemark_replication::stream::{Parent, SourceMessage};
 
 use crate::family::{COUNT, Family, ROW, stopped_with_a_row};

@@ -45,7 +45,7 @@ async fn bookmark_missed_follows_the_rule_of_the_request() {
     let wanted = world.write("INSERT INTO t VALUES (1, 'one')");
     let mut request = at_least("SELECT count(*) FROM t", world.source.bookmark(DB));
     // A tenth of it must do for the read itself, on a machine that has more to do.
-    request.deadline = ms(2000);
+    request.call.limit = ms(2000);
 
     request.on_miss = OnMiss::Forward;
     let started = Instant::now();
@@ -188,7 +188,7 @@ async fn statement_that_fails_and_may_be_the_retry_of_a_write_is_forwarded_by_ev
         for sql in ["CREATE TABLE t(x)", "ALTER TABLE t DROP COLUMN gone"] {
             let mut request = at_least(sql, world.source.bookmark(DB));
             request.on_miss = on_miss;
-            request.request = Some(RequestId::from_bytes([3; 16]));
+            request.call.request = Some(RequestId::from_bytes([3; 16]));
             let outcome = world.execute(request).await;
             assert_eq!(outcome, Ok(Executed::Forward(Why::Sql)), "{sql}, {on_miss}");
         }
@@ -251,7 +251,7 @@ async fn bookmark_of_another_history_is_lost_and_of_a_later_epoch_is_ahead() {
         ..here
     };
     let mut request = at_least("SELECT 1", Bookmark::issue_local(&KEY, DB, later));
-    request.deadline = ms(100);
+    request.call.limit = ms(100);
     request.on_miss = OnMiss::Error;
     assert_eq!(
         world.execute(request).await.unwrap_err().kind,
@@ -270,7 +270,7 @@ async fn long_read_leaves_the_thread_it_came_on_and_keeps_its_deadline() {
     };
     assert_eq!(world.value(unconstrained(&count(100_000))).await, 100_000);
     let mut endless = unconstrained(&count(1_000_000_000_000));
-    endless.deadline = ms(200);
+    endless.call.limit = ms(200);
     let started = Instant::now();
     let failure = world.execute(endless).await.unwrap_err();
     assert_eq!(failure.kind, FailureKind::Deadline);

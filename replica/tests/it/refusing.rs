@@ -3,8 +3,7 @@
 //! At stake: the replica may hold the only copy that is left. A source of an earlier version does not introduce itself, and
 //! does not notice what it lacks.
 
-use tidemark_protocol::node::Node;
-use tidemark_protocol::{LocalId, Term};
+use tidemark_protocol::{Health, Lists, LocalId, Term};
 
 use crate::source::Source;
 use crate::world::{DB, World, eventually};

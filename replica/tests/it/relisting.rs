@@ -5,10 +5,9 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use tidemark_protocol::node::Node;
-use tidemark_protocol::{Executed, FailureKind, LocalId, Value};
+use tidemark_protocol::{Executed, FailureKind, LocalId, Sql, Value};
 
-use crate::world::{DB, World, at_least, eventually, ms, unconstrained};
+use crate::world::{DB, World, at_least, eventually, ms, sent, unconstrained};
 
 fn set_replicated(world: &World, replicated: bool) {
     let sql = "UPDATE databases SET replicated = ? WHERE uuid = ?";
@@ -33,10 +32,10 @@ async fn database_listed_again_while_its_old_copy_is_read_begins_anew_when_that_
     let mut endless = unconstrained(
         "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) SELECT max(x) FROM c",
     );
-    endless.deadline = ms(1500);
+    endless.call.limit = ms(1500);
     let node = Arc::clone(world.replica.as_ref().unwrap());
     {
-        let mut read = pin!(node.execute(endless));
+        let mut read = pin!(node.execute(sent(endless)));
         // Polled once, it holds the files.
         tokio::select! {
             biased;

@@ -6,11 +6,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use tidemark_protocol::node::Node;
-use tidemark_protocol::{Executed, FailureKind, OnMiss, Why};
+use tidemark_protocol::{Executed, FailureKind, Health, OnMiss, Sql, Why};
 
 use crate::source::{Tamper, copy_tree};
-use crate::world::{BEHIND_MAX, DB, World, eventually, here_at_least, ms, unconstrained};
+use crate::world::{
+    BEHIND_MAX, DB, World, eventually, here_at_least, ms, sent, unconstrained, verify,
+};
 
 /// A database of some hundred pages at both ends.
 async fn grown_world() -> World {
@@ -111,7 +112,7 @@ async fn byte_flipped_on_disk_is_noticed_before_anything_is_served_and_repaired(
 
     // No source: nothing can repair it, so nothing may be read.
     let mut request = unconstrained("SELECT count(*) FROM t");
-    request.deadline = ms(300);
+    request.call.limit = ms(300);
     for (on_miss, at_any_time) in [
         (OnMiss::Stale, false),
         (OnMiss::Error, false),
@@ -132,7 +133,7 @@ async fn byte_flipped_on_disk_is_noticed_before_anything_is_served_and_repaired(
 
     world.source.serve().await;
     request.on_miss = OnMiss::Error;
-    request.deadline = ms(10_000);
+    request.call.limit = ms(10_000);
     assert_eq!(world.value(request).await, 40);
     assert!(world.source.state().seen.follows.contains(&(DB, None)));
     let sent = world.source.state().seen.pages_sent;
@@ -272,9 +273,9 @@ async fn long_read_of_the_old_copy_holds_the_exchange_back_and_ends_undisturbed(
             let mut request = unconstrained(
                 "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) SELECT max(x) FROM c",
             );
-            request.deadline = ms(1500);
+            request.call.limit = ms(1500);
             let node = std::sync::Arc::clone(world.replica.as_ref().unwrap());
-            tokio::spawn(async move { node.execute(request).await })
+            tokio::spawn(async move { node.execute(sent(request)).await })
         })
         .collect();
     // So many pages make a new file.
@@ -373,7 +374,7 @@ async fn files_taken_at_any_moment_never_show_a_state_that_never_was() {
         world.source.silence();
         world.start().await;
         let mut request = unconstrained("SELECT count(DISTINCT v), count(*) FROM t");
-        request.deadline = ms(200);
+        request.call.limit = ms(200);
         request.on_miss = OnMiss::Stale;
         match world.execute(request.clone()).await {
             Ok(Executed::Answer(answer)) => {
@@ -389,14 +390,7 @@ async fn files_taken_at_any_moment_never_show_a_state_that_never_was() {
         }
         world.source.serve().await;
         world.caught_up(DB).await;
-        assert!(
-            world
-                .node()
-                .verify(DB.uuid_if_first())
-                .await
-                .unwrap()
-                .intact
-        );
+        assert!(verify(world.node()).await.unwrap().intact);
         world.keep(elsewhere);
     }
     world.assert_identical().await;

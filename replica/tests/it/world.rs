@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
-use tidemark_host::{Environment, SystemClock, SystemDisk, TcpConnector, Threads};
+use tidemark_host::{Deadline, Environment, SystemClock, SystemDisk, TcpConnector, Threads};
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::env::Random;
-use tidemark_protocol::node::{Answer, Node};
+use tidemark_protocol::node::{Answer, Performed, Verification};
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    Bookmark, Execute, Executed, Failure, Freshness, LocalId, NodeId, OnMiss, Position,
-    ReadContract, Rights, Rules, Statement,
+    Admin, Bookmark, Call, Execute, Executed, Failure, Freshness, Lists, LocalId, NodeId, OnMiss,
+    Operation, Position, ReadContract, Rights, Rules, Sql, Statement,
 };
 use tidemark_replica::{Replica, ReplicaConfig};
 
@@ -195,7 +195,7 @@ impl World {
 
     /// Verifies the copy of [`DB`], stops the replica, and compares its file with the source's.
     pub async fn assert_identical(&mut self) {
-        let verification = self.node().verify(DB.uuid_if_first()).await.unwrap();
+        let verification = verify(self.node()).await.unwrap();
         assert!(verification.intact, "{verification:?}");
         assert_eq!(verification.position, self.source.position(DB));
         self.stop().await;
@@ -229,7 +229,7 @@ impl World {
     }
 
     pub async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
-        self.node().execute(request).await
+        self.node().execute(sent(request)).await
     }
 
     /// Runs a request that must be answered here.
@@ -271,15 +271,15 @@ pub fn request(sql: &str, read: ReadContract) -> Execute {
             sql: sql.to_owned(),
             params: vec![],
         }],
-        request: None,
+
         read,
         freshness: Freshness::Any,
-        deadline: Duration::from_secs(10),
+        call: call(Duration::from_secs(10)),
         on_miss: OnMiss::Forward,
         shape: RowShape::Arrays.into(),
         form: ValueForm::Exact,
         rules: Rules::Request,
-        rights: Rights::ALL,
+
         run_max: None,
         connection: None,
     }
@@ -303,4 +303,21 @@ pub fn here_at_least(sql: &str, bookmark: Bookmark) -> Execute {
 
 pub const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
+}
+
+pub fn call(limit: Duration) -> Call {
+    Deadline::after(limit).call(Rights::ALL, None)
+}
+
+/// Begins the time of a request now. A test may have made it long before, or have changed its limit.
+pub fn sent(mut execute: Execute) -> Execute {
+    execute.call.expires = call(execute.call.limit).expires;
+    execute
+}
+
+/// Verifies a replica's copy of [`DB`].
+pub async fn verify(replica: &Replica) -> Result<Verification, Failure> {
+    let verify = Operation::Verify(DB.uuid_if_first());
+    let verified = replica.perform(call(Duration::from_secs(10)), verify).await;
+    verified.map(Performed::into_result)
 }

@@ -16,8 +16,9 @@ use super::audit::Principal;
 use super::authenticator::{header_token, unauthenticated};
 use super::keyring::Signed;
 use super::query_claim::QueryClaim;
-use super::{Owner, Permissions};
+use super::{Caller, Owner, Permissions};
 use crate::gateway::Gateway;
+use crate::metrics::Route;
 
 /// A token as a client presented it, or the lack of one.
 #[derive(Clone)]
@@ -123,8 +124,13 @@ impl Gateway {
         }
     }
 
-    /// Returns what a credential allows now.
-    pub(crate) fn permissions(&self, credential: &Credential) -> Result<Permissions, Failure> {
+    /// Returns the caller that a credential stands for now.
+    pub(crate) fn caller_of(&self, route: Route, credential: &Credential) -> Caller<'_> {
+        self.guard
+            .caller(route, credential.who(), self.permissions(credential))
+    }
+
+    fn permissions(&self, credential: &Credential) -> Result<Permissions, Failure> {
         match self.valid(credential)? {
             Some(signed) if credential.has_its_query => Ok(signed.query_permissions()),
             Some(signed) => signed.permissions(),
@@ -152,7 +158,7 @@ impl Gateway {
         let signed = credential.signed.as_ref().map_err(Failure::clone)?;
         if let Some(signed) = signed {
             signed.check(self.environment.clock.unix_ms(), |id| {
-                self.node.is_revoked(id)
+                self.names.is_revoked(id)
             })?;
         }
         Ok(signed.as_ref())

@@ -2,17 +2,17 @@
 //!
 //! 1. [`authenticator`] finds the principal and the permissions of a request, from its token alone. Streams and reads by GET
 //!    do so through a [`credential`], which also accepts a token for one query ([`query_claim`]).
-//! 2. [`mod@required_right`] says what each route needs on the database that it names. [`context`] holds both for the request.
-//! 3. [`authorized_node`] checks each call to the node. Statements carry their rights to SQLite, which refuses one that needs
-//!    more. [`transaction_owners`] ties each interactive transaction to the token that began it.
+//! 2. [`mod@required_right`] says what each route needs on the database that it names.
+//! 3. The [`caller`] holds both for one request, and checks each call to the node. Statements carry their rights to SQLite,
+//!    which refuses one that needs more. [`transaction_owners`] ties each interactive transaction to the token that began it.
 //! 4. [`audit`] records what was done and refused, and [`audit_trail`] keeps the entries for administrators.
 
 pub(crate) mod audit;
 pub(crate) mod audit_trail;
 mod authenticator;
-mod authorized_node;
+mod caller;
 mod claims;
-pub(crate) mod context;
+
 mod credential;
 mod keyring;
 mod keys;
@@ -24,10 +24,10 @@ mod transaction_owners;
 
 pub use self::audit_trail::{AuditEntry, AuditTrail};
 pub(crate) use self::authenticator::Authenticator;
-pub(crate) use self::authorized_node::AuthorizedNode;
+pub(crate) use self::caller::{Caller, Guard, Permissions};
 pub use self::claims::Claims;
 pub(crate) use self::claims::{Grants, PresentedClaims};
-pub(crate) use self::context::Permissions;
+
 pub(crate) use self::credential::Credential;
 pub use self::keyring::Keyring;
 pub use self::keys::{KeyError, SigningKey, TokenKeys};

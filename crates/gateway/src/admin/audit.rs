@@ -33,17 +33,18 @@ pub(crate) async fn list(
     request: Request,
 ) -> Response {
     let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Audit, &head);
     let work = async {
-        gateway.node.check_everywhere(Right::Administer)?;
+        caller.check_everywhere(Right::Administer)?;
         let Query(asked) = asked.map_err(|rejection| malformed(&rejection.body_text()))?;
         let options = RequestOptions::read(&head.headers)?;
         let filter = asked.filter(gateway.environment.clock.unix_ms())?;
         let entries = options
-            .within_deadline(gateway.node.audit.query(filter))
+            .within_deadline(gateway.guard.audit.query(filter))
             .await?;
         Ok(envelope::success(&entries, None))
     };
-    gateway.answer(Route::Audit, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 impl Asked {

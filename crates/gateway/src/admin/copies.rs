@@ -6,9 +6,11 @@ use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use tidemark_host::Deadline;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right};
+use tidemark_protocol::node::{DatabaseReplicas, Verification};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Right};
 use tokio::time::sleep;
 
+use crate::access::Caller;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
@@ -25,48 +27,47 @@ const NEW_COPY_PAUSE: Duration = Duration::from_millis(100);
 /// Verifies this node's copy of a database. Only a node that holds none has the leader verify its own.
 pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Verify, &head);
     let work = async {
         let name = variables(path)?;
         let options = RequestOptions::read(&head.headers)?;
         if name == CATALOGUE {
-            let verification = options.within_deadline(gateway.node.verify(DatabaseId::CATALOGUE));
-            return Ok(envelope::success(&verification.await?, None));
+            return verify_copy(caller, DatabaseId::CATALOGUE, &options).await;
         }
         check_database(&name)?;
         // `tidemark verify` also names folders: a local id, or the registry.
         if gateway.directory.has_cells()
             && let Ok(id) = name.parse()
-            && gateway.node.rights(id).has(Right::Administer)
+            && caller.rights(id).has(Right::Administer)
         {
-            match options.within_deadline(gateway.node.verify(id)).await {
+            match verify_copy(caller, id, &options).await {
                 Err(failure) if failure.kind == FailureKind::NoDatabase => {}
-                Err(_) if gateway.node.is_replica() && gateway.node.names(id).is_some() => {}
-                verification => return Ok(envelope::success(&verification?, None)),
+                Err(_) if gateway.health.is_replica() && gateway.names.name(id).is_some() => {}
+                answer => return answer,
             }
         }
-        let route = gateway.route(Some(&name));
-        let verify = || verify_here(&gateway, &name, &options);
+        let route = gateway.route(caller, Some(&name));
+        let verify = |options| verify_here(&gateway, caller, &name, options);
         route.at_copy(&head, &Bytes::new(), &options, verify).await
     };
-    gateway.answer(Route::Verify, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 async fn verify_here(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     name: &str,
-    options: &RequestOptions,
+    options: RequestOptions,
 ) -> Result<Response, Failure> {
-    let node = &gateway.node;
-    let may_move = node.is_replica() && gateway.directory.has_cells();
+    let may_move = gateway.health.is_replica() && gateway.directory.has_cells();
     let wait = Deadline::after(NEW_COPY_WAIT.min(options.remaining()? / 2));
     loop {
-        match options
-            .within_deadline(node.verify(node.resolved(name)?))
-            .await
-        {
-            Ok(verification) => return Ok(envelope::success(&verification, None)),
+        match verify_copy(caller, caller.resolved(name, &options)?, &options).await {
+            Ok(answer) => return Ok(answer),
             // A replica has dropped the copy meanwhile.
-            Err(_) if node.held(name).is_none() => return Err(node.missing(name)),
+            Err(_) if gateway.names.resolve(name).is_none() => {
+                return Err(caller.missing(name, &options));
+            }
             Err(failure)
                 if may_move && failure.kind == FailureKind::Damaged && !wait.has_passed() =>
             {
@@ -77,24 +78,39 @@ async fn verify_here(
     }
 }
 
+async fn verify_copy(
+    caller: &Caller<'_>,
+    database: DatabaseId,
+    options: &RequestOptions,
+) -> Result<Response, Failure> {
+    let verification = caller.ask::<Verification>(Operation::Verify(database), options);
+    Ok(envelope::success(
+        &options.within_deadline(verification).await?,
+        None,
+    ))
+}
+
 /// Reports how far each replica has applied a database, as the leader sees it.
 pub(crate) async fn replicas(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Status, &head);
     let work = async {
         let name = variables(path)?;
         check_database(&name)?;
         let options = RequestOptions::read(&head.headers)?;
-        let report = |_| async {
-            let replicas = gateway.node.replicas(gateway.node.resolved(&name)?);
+        let name = &name;
+        let report = |options| async move {
+            let replicas = Operation::Replicas(caller.resolved(name, &options)?);
+            let replicas = caller.ask::<DatabaseReplicas>(replicas, &options);
             Ok(envelope::success(
                 &options.within_deadline(replicas).await?,
                 None,
             ))
         };
-        let (route, body) = (gateway.route(Some(&name)), Bytes::new());
+        let (route, body) = (gateway.route(caller, Some(name)), Bytes::new());
         route
             .at_leader(&head, &body, Effect::Reads, &options, report)
             .await
     };
-    gateway.answer(Route::Status, &head, work).await
+    gateway.answer(caller, &head, work).await
 }

@@ -2,8 +2,8 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use tidemark_protocol::Failure;
-use tidemark_protocol::index_advice::IndexQuestion;
+use tidemark_protocol::index_advice::{IndexAdvice, IndexQuestion};
+use tidemark_protocol::{Failure, Operation};
 
 use crate::gateway::Shared;
 use crate::http::envelope;
@@ -18,25 +18,25 @@ const SQL_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) async fn suggest(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Analytics, &head);
     let work = async {
         let name = variables(path)?;
         check_database(&name)?;
         let options = RequestOptions::read(&head.headers)?;
         let body = gateway.read_body(&head, body, &options).await?;
         let sql = parse(&body.bytes)?;
-        let route = gateway.route(Some(&name));
-        let suggest = |_| async {
-            let database = gateway.node.resolved(&name)?;
-            let advice = gateway
-                .node
-                .suggest_indexes(database, sql.clone(), options.remaining()?);
-            Ok(envelope::success(&advice.await?, None))
+        let route = gateway.route(caller, Some(&name));
+        let (name, sql) = (&name, &sql);
+        let suggest = |options| async move {
+            let suggest = Operation::SuggestIndexes(caller.resolved(name, &options)?, sql.clone());
+            let advice: IndexAdvice = caller.ask(suggest, &options).await?;
+            Ok(envelope::success(&advice, None))
         };
         route
             .at_leader(&head, &body.bytes, Effect::Reads, &options, suggest)
             .await
     };
-    gateway.answer(Route::Analytics, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 fn parse(body: &[u8]) -> Result<String, Failure> {

@@ -36,18 +36,18 @@ pub(crate) async fn ready(
 ) -> Response {
     // Only `caught_up` can be malformed, and then the caller has asked for it.
     let must_catch_up = query.map_or(true, |Query(query)| query.caught_up);
-    let ready = gateway.node.ready().and_then(|()| {
-        if must_catch_up && !gateway.node.has_caught_up() {
+    let ready = gateway.health.ready().and_then(|()| {
+        if must_catch_up && !gateway.health.has_caught_up() {
             let why = "this voter has not caught up with its cell yet";
             return Err(Failure::new(FailureKind::Unavailable, why));
         }
-        gateway.node.keeps_up()
+        gateway.health.keeps_up()
     });
     match ready {
         // The answer names the node, so that a client can check that it is the expected one before it sends a token.
         Ok(()) => {
             let mut response = gateway.signed("ready".into_response());
-            if let Some(cluster) = gateway.node.cluster() {
+            if let Some(cluster) = gateway.health.cluster() {
                 let value = HeaderValue::try_from(cluster.to_string()).expect("hex digits");
                 response.headers_mut().insert(CLUSTER, value);
             }

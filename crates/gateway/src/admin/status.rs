@@ -37,18 +37,19 @@ struct MapQuery {
 /// Returns this node's status. The request is never forwarded.
 pub(crate) async fn status(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Status, &head);
     let work = async {
         let options = RequestOptions::read(&head.headers)?;
-        let status = async { Ok(gateway.node.status().await) };
+        let status = async { Ok(caller.status().await) };
         let status = Status {
             status: options.within_deadline(status).await?,
-            refused: gateway.node.refused(),
+            refused: gateway.health.refused(),
             cell_id: gateway.directory.cells().map(|cells| cells.own),
-            parent: gateway.node.parent(),
+            parent: gateway.health.parent(),
         };
         Ok(envelope::success(&status, None))
     };
-    gateway.answer(Route::Status, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 /// Returns the leader's map of the cluster, or this node's if the leader does not answer.
@@ -60,16 +61,20 @@ pub(crate) async fn cluster(gateway: Shared, request: Request) -> Response {
     let uri = format!("{CLUSTER_PATH}?near={near}").parse();
     let mut forwarded = head.clone();
     forwarded.uri = uri.expect("the name of a region needs no escaping");
+    let caller = &gateway.caller(Route::Status, &head);
     let work = async {
         let options = RequestOptions::read(&head.headers)?;
         // Whatever keeps the leader from answering, this node can still describe itself.
         if !options.forwarded
-            && let Ok(Some(response)) = gateway.route(None).forward_read(&forwarded, &options).await
+            && let Ok(Some(response)) = gateway
+                .route(caller, None)
+                .forward_read(&forwarded, &options)
+                .await
             && response.status().is_success()
         {
             return Ok(response);
         }
-        let map = async { Ok(gateway.node.map(gateway.url.as_deref()).await) };
+        let map = async { Ok(caller.map(gateway.url.as_deref()).await) };
         let mut map = options.within_deadline(map).await?;
         if let Some(cells) = gateway.directory.cells() {
             let ask = |cell, deadline| {
@@ -79,12 +84,12 @@ pub(crate) async fn cluster(gateway: Shared, request: Request) -> Response {
             let left = options.deadline.remaining();
             let commits = gateway.maps.join(&mut map, &cells, left, ask).await;
             // Other cells count all their databases.
-            if gateway.node.sees_all() {
+            if caller.sees_all() {
                 map.commits += commits;
             }
         }
         put_neighbours_first(&mut map, &near);
         Ok(envelope::success(&map, None))
     };
-    gateway.answer(Route::Status, &head, work).await
+    gateway.answer(caller, &head, work).await
 }

@@ -63,7 +63,8 @@ async fn answer(
     work: impl Future<Output = Result<Response, Failure>>,
 ) -> Response {
     let (head, _) = request.into_parts();
-    gateway.answer(Route::Account, &head, work).await
+    let caller = &gateway.caller(Route::Account, &head);
+    gateway.answer(caller, &head, work).await
 }
 
 /// Returns a list with one item on its first page. Clients continue until a page is empty.

@@ -25,6 +25,7 @@ use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right};
 
 use self::grouping::Grouping;
 use self::order::Order;
+use crate::access::Caller;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
@@ -64,6 +65,7 @@ struct Wanted {
 
 pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Analytics, &head);
     let work = async {
         let options = RequestOptions::read(&head.headers)?;
         let body = gateway.read_body(&head, body, &options).await?;
@@ -83,12 +85,13 @@ pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
         if let Some(name) =
             only.filter(|it| gateway.directory.is_needed() && check_database(it).is_ok())
         {
-            let work = || async {
-                gateway.node.resolved(name)?;
-                report(&gateway, &fields, &options).await
+            let (gateway, fields) = (&*gateway, &fields);
+            let work = |options| async move {
+                caller.resolved(name, &options)?;
+                report(gateway, caller, fields, &options).await
             };
             match gateway
-                .route(only)
+                .route(caller, only)
                 .at_copy(&head, &body.bytes, &options, work)
                 .await
             {
@@ -96,22 +99,23 @@ pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
                 answer => return answer,
             }
         }
-        report(&gateway, &fields, &options).await
+        report(&gateway, caller, &fields, &options).await
     };
-    gateway.answer(Route::Analytics, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 async fn report(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     fields: &[(String, String, Wanted)],
     options: &RequestOptions,
 ) -> Result<Response, Failure> {
     let mut groups = Map::new();
     for (name, field, wanted) in fields {
         let mut list = match field.as_str() {
-            STORAGE => sizes(gateway, wanted, options).await?,
-            ANALYTICS => by_hour(gateway, wanted),
-            QUERIES => by_query(gateway, wanted),
+            STORAGE => sizes(gateway, caller, wanted, options).await?,
+            ANALYTICS => by_hour(gateway, caller, wanted, options),
+            QUERIES => by_query(gateway, caller, wanted, options),
             // The fields of Cloudflare's other products are empty.
             _ => Vec::new(),
         };
@@ -400,6 +404,7 @@ fn span(text: &str) -> Result<Span, String> {
 /// Returns the size of the database that the filter names. Only the present one is known.
 async fn sizes(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     wanted: &Wanted,
     options: &RequestOptions,
 ) -> Result<Vec<Value>, Failure> {
@@ -408,14 +413,14 @@ async fn sizes(
     };
     check_database(database)?;
     let now = Hour::of(gateway.environment.clock.unix_ms());
-    let found = if gateway.directory.is_needed() && gateway.node.held(database).is_none() {
+    let found = if gateway.directory.is_needed() && gateway.names.resolve(database).is_none() {
         let listing = gateway
-            .route(Some(database))
+            .route(caller, Some(database))
             .listing(options.deadline)
             .await?;
         listing.map(|listing| (listing.entry.uuid, listing.file_size))
     } else {
-        let info = options.within_deadline(gateway.node.database(database));
+        let info = options.within_deadline(caller.database(database, options));
         info.await?.map(|info| (info.uuid, info.file_size))
     };
     let found = found.filter(|_| wanted.hours.contains(&now)).into_iter();
@@ -439,22 +444,32 @@ fn dimensions(hour: Hour, database: DatabaseId) -> Value {
 }
 
 /// Resolves the filter's database. Returns `None` if it is unknown here, and `Some(None)` if the filter names none.
-fn of_whom(gateway: &Gateway, wanted: &Wanted) -> Option<Option<DatabaseId>> {
+fn of_whom(
+    gateway: &Gateway,
+    caller: &Caller<'_>,
+    wanted: &Wanted,
+    options: &RequestOptions,
+) -> Option<Option<DatabaseId>> {
     match &wanted.database {
         None => Some(None),
         // The callers leave out what the token may not read.
-        Some(name) if gateway.directory.is_needed() => gateway.node.held(name).map(Some),
-        Some(name) => gateway.node.resolve(name).map(Some),
+        Some(name) if gateway.directory.is_needed() => gateway.names.resolve(name).map(Some),
+        Some(name) => caller.resolve(name, options).map(Some),
     }
 }
 
-fn by_hour(gateway: &Gateway, wanted: &Wanted) -> Vec<Value> {
-    let Some(database) = of_whom(gateway, wanted) else {
+fn by_hour(
+    gateway: &Gateway,
+    caller: &Caller<'_>,
+    wanted: &Wanted,
+    options: &RequestOptions,
+) -> Vec<Value> {
+    let Some(database) = of_whom(gateway, caller, wanted, options) else {
         return Vec::new();
     };
     let hours = gateway.statistics.hours(wanted.hours.clone(), database);
     let hours = hours.into_iter();
-    let seen = hours.filter(|(_, database, _)| gateway.node.rights(*database).has(Right::Read));
+    let seen = hours.filter(|(_, database, _)| caller.rights(*database).has(Right::Read));
     let sums = wanted.grouping.sum(seen);
     wanted.order.first(wanted.limit, sums, |sum| {
         let mut group = hour_group(sum.hour, sum.database, &sum.figures);
@@ -484,12 +499,17 @@ fn hour_group(hour: Hour, database: DatabaseId, figures: &HourFigures) -> Value 
     })
 }
 
-fn by_query(gateway: &Gateway, wanted: &Wanted) -> Vec<Value> {
-    let Some(database) = of_whom(gateway, wanted) else {
+fn by_query(
+    gateway: &Gateway,
+    caller: &Caller<'_>,
+    wanted: &Wanted,
+    options: &RequestOptions,
+) -> Vec<Value> {
+    let Some(database) = of_whom(gateway, caller, wanted, options) else {
         return Vec::new();
     };
     let mut queries = gateway.statistics.queries(wanted.hours.clone(), database);
-    queries.retain(|query| gateway.node.rights(query.database).has(Right::Read));
+    queries.retain(|query| caller.rights(query.database).has(Right::Read));
     // This breaks ties, so that the order does not depend on the hash maps.
     queries.sort_by(|one, other| (&one.text, one.database).cmp(&(&other.text, other.database)));
     wanted.order.first(wanted.limit, queries, query_group)

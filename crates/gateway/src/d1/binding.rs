@@ -49,6 +49,7 @@ async fn run(gateway: &Gateway, database: Result<String, Failure>, request: Requ
     } else {
         failure
     };
+    let caller = &gateway.caller(Route::Binding, &head);
     let work = async {
         let database = database?;
         check_database(&database)?;
@@ -62,6 +63,7 @@ async fn run(gateway: &Gateway, database: Result<String, Failure>, request: Requ
         };
         let mut request = SqlRequest {
             gateway,
+            caller,
             head: &head,
             body: &body.bytes,
             database: &database,
@@ -95,7 +97,7 @@ async fn run(gateway: &Gateway, database: Result<String, Failure>, request: Requ
             }
         }
     };
-    gateway.answer_as(refuse, Route::Binding, &head, work).await
+    gateway.answer_as(refuse, caller, &head, work).await
 }
 
 /// Returns the read contract of the session, if there is one.

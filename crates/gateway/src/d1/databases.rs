@@ -14,12 +14,13 @@ use serde_json::Value;
 use tidemark_directory::{ClusterSettings, SETTINGS_PATH};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, ResultInfo};
-use tidemark_protocol::node::{CreateDatabase, EditDatabase, ListDatabases};
+use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, ListDatabases};
 use tidemark_protocol::placement::{CellId, Cells, Destination};
-use tidemark_protocol::{DatabaseId, Failure, RequestId, headers};
+use tidemark_protocol::{DatabaseId, Failure, Operation, Right, headers};
 use tracing::warn;
 
-use super::once::{Operation, once};
+use super::once::{Asked, once};
+use crate::access::Caller;
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
@@ -27,7 +28,6 @@ use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath, NamePath, invalid_property, malformed, no_database};
 use crate::metrics::Route;
 use crate::route::forwarder::Effect;
-use crate::route::outcome::await_outcome;
 
 /// The page sizes are D1's.
 const PER_PAGE_DEFAULT: u64 = 1000;
@@ -35,44 +35,52 @@ const PER_PAGE_MAX: u64 = 10_000;
 
 pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Create, &head);
     let work = async {
         paths::account(account)?;
         let options = RequestOptions::read(&head.headers)?;
         let body = gateway.read_body(&head, body, &options).await?;
         let asked = CreateBody::parse(&body.bytes)?;
         let wanted = asked.cell;
-        let (create, node) = (&asked.validate()?, &gateway.node);
-        let route = gateway.route_to(choose_cell(&gateway, &head, create, wanted, &options).await?);
+        let create = &asked.validate()?;
+        let route = gateway.route_to(
+            caller,
+            choose_cell(&gateway, caller, &head, create, wanted, &options).await?,
+        );
         let gateway = &*gateway;
-        let work = |request| async move {
+        let work = |options| async move {
             if let Some(cell) = wanted.filter(|cell| *cell != gateway.directory.own()) {
                 return Err(refusal_of(gateway, create, cell));
             }
-            let create = CreateDatabase {
-                request,
-                ..create.clone()
-            };
-            let made = await_outcome(options.remaining()?, node.create(create)).await?;
-            Ok(envelope::success(&Database::from(made), None))
+            caller
+                .change(Operation::Create(create.clone()), &options)
+                .await
+                .map(described)
         };
-        let work = |request| {
+        let work = |options: RequestOptions| {
             once(
-                node,
-                request,
-                Operation::Create(&create.name),
-                work(request),
+                caller,
+                options.request,
+                Asked::Create(&create.name),
+                work(options),
             )
         };
         route
             .at_leader(&head, &body.bytes, Effect::Writes, &options, work)
             .await
     };
-    gateway.answer(Route::Create, &head, work).await
+    gateway.answer(caller, &head, work).await
+}
+
+/// Returns the answer that describes a database.
+pub(super) fn described(info: DatabaseInfo) -> Response {
+    envelope::success(&Database::from(info), None)
 }
 
 /// Chooses the cell of a new database. `cell` is the one that the request names.
 async fn choose_cell(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     head: &Parts,
     create: &CreateDatabase,
     cell: Option<CellId>,
@@ -85,7 +93,7 @@ async fn choose_cell(
     if options.forwarded && head.headers.contains_key(headers::CELL) {
         return Ok(cells.own);
     }
-    gateway.node.may_create(&create.name)?;
+    caller.check_name(&create.name, Right::Administer)?;
     let hint = create.primary_location_hint.as_ref();
     let region = hint.and_then(|hint| hint.parse().ok());
     let is_listed = match (cell, &region) {
@@ -132,33 +140,33 @@ fn refusal_of(gateway: &Gateway, create: &CreateDatabase, cell: CellId) -> Failu
 
 pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Delete, &head);
     let work = async {
-        let call = DatabaseCall::read(&gateway, path, &head, body).await?;
-        let (gateway, call) = (&gateway, &call);
-        let work = |request: Option<RequestId>| async move {
-            let known = gateway.node.resolve(&call.database);
+        let call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
+        let call = &call;
+        let work = |options: RequestOptions| async move {
+            let known = caller.resolve(&call.database, &options);
             // A leader that ran 0.2.0 may have deleted the database. It kept no answer, but the node knows the request id.
             let gone = || {
                 call.database
                     .parse()
                     .ok()
-                    .filter(|_| request.is_some() && gateway.node.may_name(&[&call.database]))
+                    .filter(|_| options.request.is_some() && caller.may_name(&[&call.database]))
             };
             match known.or_else(gone) {
                 Some(DatabaseId::CATALOGUE) => Err(no_database(&call.database)),
-                None => Err(gateway.node.missing(&call.database)),
+                None => Err(caller.missing(&call.database, &options)),
                 Some(id) => {
-                    await_outcome(call.options.remaining()?, gateway.node.delete(id, request))
-                        .await?;
+                    let () = caller.change(Operation::Delete(id), &options).await?;
                     Ok(envelope::success(&(), None))
                 }
             }
         };
-        let asked = Operation::Delete(&call.database);
-        let work = |request| once(&gateway.node, request, asked, work(request));
+        let asked = Asked::Delete(&call.database);
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         call.at_leader(Effect::Writes, work).await
     };
-    gateway.answer(Route::Delete, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 /// Handles `PUT`, whose body has all properties that can be changed.
@@ -173,64 +181,67 @@ pub(crate) async fn edit(gateway: Shared, path: DatabasePath, request: Request) 
 
 async fn change(gateway: &Gateway, path: DatabasePath, request: Request, whole: bool) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Edit, &head);
     let work = async {
-        let call = DatabaseCall::read(gateway, path, &head, body).await?;
+        let call = DatabaseCall::read(gateway, caller, path, &head, body).await?;
         let edit = EditBody::parse(call.body())?;
         let named = edit.clone();
         let edit = edit.validate(whole)?;
         let (call, named) = (&call, &named);
-        let work = |request| async move {
-            let id = call.resolved()?;
+        let work = |options| async move {
+            let id = call.resolved(&options)?;
             if named.name.is_some()
-                && let Some(info) = call.info().await?
+                && let Some(info) = call.info(&options).await?
             {
                 named.check_name(&info.name)?;
             }
-            let edit = EditDatabase { request, ..edit };
-            let edited =
-                await_outcome(call.options.remaining()?, gateway.node.edit(id, edit)).await?;
-            Ok(envelope::success(&Database::from(edited), None))
+            caller
+                .change(Operation::Edit(id, edit), &options)
+                .await
+                .map(described)
         };
-        let asked = Operation::Edit(&call.database);
-        let work = |request| once(&gateway.node, request, asked, work(request));
+        let asked = Asked::Edit(&call.database);
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         call.at_leader(Effect::Writes, work).await
     };
-    gateway.answer(Route::Edit, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 /// Returns one database. `fields` selects properties, as one list or as repeated parameters.
 pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Get, &head);
     let work = async {
-        let call = DatabaseCall::read(&gateway, path, &head, body).await?;
-        let describe = || async {
-            let info = call.info().await?;
-            let info = info.ok_or_else(|| gateway.node.missing(&call.database))?;
+        let call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
+        let call = &call;
+        let describe = |options| async move {
+            let info = call.info(&options).await?;
+            let info = info.ok_or_else(|| caller.missing(&call.database, &options))?;
             Ok(envelope::success(
-                &shown(&Database::from(info), &head.uri),
+                &shown(&Database::from(info), &call.head.uri),
                 None,
             ))
         };
         let (body, half) = (Bytes::new(), call.options.halved()?);
         let asked = call
             .route()
-            .at_leader(&head, &body, Effect::Reads, &half, |_| describe());
+            .at_leader(&head, &body, Effect::Reads, &half, describe);
         match asked.await {
-            Err(failure) if failure.kind.retryable() && may_describe(&call) => {
+            Err(failure) if failure.kind.retryable() && may_describe(call) => {
                 // The leader's catalogue may have a database that this node's lacks.
-                let answer = describe().await.map_err(|_| failure.clone())?;
+                let answer = describe(call.options).await.map_err(|_| failure.clone())?;
                 warn!(%failure, "looking into this node's own catalogue");
                 Ok(answer)
             }
             answer => answer,
         }
     };
-    gateway.answer(Route::Get, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 /// Whether this node may answer in place of a leader. A node of another cell would take the answer for the leader's.
 fn may_describe(call: &DatabaseCall<'_>) -> bool {
-    let is_held = || call.gateway.node.held(&call.database).is_some();
+    let is_held = || call.gateway.names.resolve(&call.database).is_some();
     !call.gateway.directory.is_needed() || (!call.options.forwarded && is_held())
 }
 
@@ -268,6 +279,7 @@ pub(crate) async fn list(
     request: Request,
 ) -> Response {
     let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::List, &head);
     let work = async {
         paths::account(account)?;
         let Query(asked) = query.map_err(|rejection| malformed(&rejection.body_text()))?;
@@ -276,11 +288,11 @@ pub(crate) async fn list(
         let per_page = number("per_page", per_page, PER_PAGE_DEFAULT, PER_PAGE_MAX)?;
         if flag("deleted", asked.deleted.as_deref())? {
             let part = asked.name.unwrap_or_default();
-            return list_deleted(&gateway, &head, &part, (page, per_page)).await;
+            return list_deleted(&gateway, caller, &head, &part, (page, per_page)).await;
         }
         let options = RequestOptions::read(&head.headers)?;
         match gateway
-            .route_to(CellId::HOME)
+            .route_to(caller, CellId::HOME)
             .forward_read(&head, &options)
             .await
         {
@@ -295,9 +307,7 @@ pub(crate) async fn list(
             offset,
             limit: per_page,
         };
-        let found = options
-            .within_deadline(gateway.node.databases(wanted))
-            .await?;
+        let found = options.within_deadline(caller.databases(wanted)).await?;
         let databases: Vec<_> = found
             .databases
             .into_iter()
@@ -312,25 +322,26 @@ pub(crate) async fn list(
         };
         Ok(envelope::success(&databases, Some(&info)))
     };
-    gateway.answer(Route::List, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 /// Lists the deleted databases whose names contain `part`. Only the leader knows them.
 async fn list_deleted(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     head: &Parts,
     part: &str,
     (page, per_page): (u64, u64),
 ) -> Result<Response, Failure> {
     let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
     if let Some(response) = gateway
-        .route_to(CellId::HOME)
+        .route_to(caller, CellId::HOME)
         .forward_read(head, &options)
         .await?
     {
         return Ok(response);
     }
-    let mut all = gateway.node.deleted(options.remaining()?).await?;
+    let mut all = caller.deleted(&options).await?;
     all.retain(|database| database.name.contains(part));
     let wanted = (0..)
         .zip(&all)

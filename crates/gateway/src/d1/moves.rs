@@ -3,17 +3,17 @@
 use axum::extract::Request;
 use axum::response::Response;
 use serde_json::{Map, Value};
-use tidemark_protocol::Failure;
-use tidemark_protocol::placement::{Destination, MoveAction};
+use tidemark_protocol::placement::{Destination, MoveAction, MoveStatus};
+use tidemark_protocol::{Failure, Operation};
 
-use super::once::{Operation, once};
+use super::once::{Asked, once};
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
+use crate::http::options::RequestOptions;
 use crate::http::paths::{DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
 use crate::route::forwarder::Effect;
-use crate::route::outcome::await_outcome;
 
 /// A destination is short, and a tree of JSON takes many times its bytes.
 const BODY_BYTES_MAX: usize = 4 << 10;
@@ -38,26 +38,33 @@ async fn answer(
     action: fn(&[u8]) -> Result<MoveAction, Failure>,
 ) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Edit, &head);
     let work = async {
-        let call = DatabaseCall::read(gateway, path, &head, body).await?;
+        let call = DatabaseCall::read(gateway, caller, path, &head, body).await?;
         let action = action(call.body())?;
         let (call, action) = (&call, &action);
-        let work = |request| async move {
-            let (id, time) = (call.resolved()?, call.options.remaining()?);
-            let status = gateway
-                .node
-                .move_database(id, action.clone(), request, time);
-            Ok(envelope::success(&await_outcome(time, status).await?, None))
+        let work = |options| async move {
+            let operation = Operation::Move(call.resolved(&options)?, action.clone());
+            let status: MoveStatus = caller.change(operation, &options).await?;
+            Ok(envelope::success(&status, None))
         };
         let asked = match action {
-            MoveAction::Status => return call.at_leader(Effect::Reads, |_| work(None)).await,
-            MoveAction::Start(_) => Operation::StartMove(&call.database),
-            MoveAction::Cancel => Operation::CancelMove(&call.database),
+            MoveAction::Status => {
+                let work = |options| {
+                    work(RequestOptions {
+                        request: None,
+                        ..options
+                    })
+                };
+                return call.at_leader(Effect::Reads, work).await;
+            }
+            MoveAction::Start(_) => Asked::StartMove(&call.database),
+            MoveAction::Cancel => Asked::CancelMove(&call.database),
         };
-        let work = |request| once(&gateway.node, request, asked, work(request));
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         call.at_leader(Effect::Writes, work).await
     };
-    gateway.answer(Route::Edit, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 fn destination(body: &[u8]) -> Result<Destination, Failure> {

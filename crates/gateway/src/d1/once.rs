@@ -1,17 +1,18 @@
 //! Gives the retry of an operation on a whole database its first answer.
 
 use axum::response::Response;
-use tidemark_protocol::d1::Database;
+
 use tidemark_protocol::node::{FirstAnswer, Outcome, Restored};
 use tidemark_protocol::{Failure, FailureKind, RequestId, headers};
 
+use super::databases::described;
 use super::time_travel::restored;
-use crate::access::AuthorizedNode;
+use crate::access::Caller;
 use crate::http::envelope;
 
 /// What a request asks for, with the name or UUID of the database.
 #[derive(Clone, Copy)]
-pub(super) enum Operation<'r> {
+pub(super) enum Asked<'r> {
     /// It creates or branches a database of this name.
     Create(&'r str),
     /// It undeletes a database, under this name if the request tells which.
@@ -25,15 +26,15 @@ pub(super) enum Operation<'r> {
 
 /// Does `work`, unless an earlier try of the request has taken effect.
 pub(super) async fn once<A: From<Response>>(
-    node: &AuthorizedNode,
+    caller: &Caller<'_>,
     request: Option<RequestId>,
-    asked: Operation<'_>,
+    asked: Asked<'_>,
     work: impl Future<Output = Result<A, Failure>>,
 ) -> Result<A, Failure> {
     let Some(request) = request else {
         return work.await;
     };
-    if let Some(first) = node.first_answer(request).await? {
+    if let Some(first) = caller.first_answer(request).await? {
         return answer_again(asked, first).map(A::from);
     }
     let failure = match work.await {
@@ -41,35 +42,33 @@ pub(super) async fn once<A: From<Response>>(
         done => return done,
     };
     // Another try may have come first since the look-up, or a move may have brought its answer here.
-    match node.first_answer(request).await {
+    match caller.first_answer(request).await {
         Ok(Some(first)) => answer_again(asked, first).map(A::from),
         Ok(None) | Err(_) => Err(failure),
     }
 }
 
 /// Fails if the first answer is that of a different request.
-fn answer_again(asked: Operation<'_>, first: FirstAnswer) -> Result<Response, Failure> {
+fn answer_again(asked: Asked<'_>, first: FirstAnswer) -> Result<Response, Failure> {
     let is_meant =
         |database: &str| database == first.name || database.parse().ok() == Some(first.uuid);
-    let described = |info| envelope::success(&Database::from(info), None);
+
     Ok(match (asked, first.outcome) {
-        (Operation::Undelete(None), Outcome::Created(info)) => described(info),
-        (Operation::Create(name) | Operation::Undelete(Some(name)), Outcome::Created(info))
-        | (Operation::Edit(name), Outcome::Edited(info))
+        (Asked::Undelete(None), Outcome::Created(info)) => described(info),
+        (Asked::Create(name) | Asked::Undelete(Some(name)), Outcome::Created(info))
+        | (Asked::Edit(name), Outcome::Edited(info))
             if is_meant(name) =>
         {
             described(info)
         }
-        (Operation::Delete(name), Outcome::Deleted) if is_meant(name) => {
-            envelope::success(&(), None)
-        }
-        (Operation::StartMove(name), Outcome::MoveStarted(status))
-        | (Operation::CancelMove(name), Outcome::MoveCancelled(status))
+        (Asked::Delete(name), Outcome::Deleted) if is_meant(name) => envelope::success(&(), None),
+        (Asked::StartMove(name), Outcome::MoveStarted(status))
+        | (Asked::CancelMove(name), Outcome::MoveCancelled(status))
             if is_meant(name) =>
         {
             envelope::success(&status, None)
         }
-        (Operation::Restore(name), Outcome::AlreadyRestored(state)) if is_meant(name) => {
+        (Asked::Restore(name), Outcome::AlreadyRestored(state)) if is_meant(name) => {
             restored(Restored {
                 past: state,
                 bookmark: state,

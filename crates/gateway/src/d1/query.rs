@@ -62,6 +62,7 @@ pub(crate) async fn run(
         Route::Query
     };
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(route, &head);
     let work = async {
         let database = paths::database(path)?;
         let time = gateway.admission.limits().statements_deadline;
@@ -69,6 +70,7 @@ pub(crate) async fn run(
         let body = gateway.read_body(&head, body, &options).await?;
         let mut request = SqlRequest {
             gateway,
+            caller,
             head: &head,
             body: &body.bytes,
 
@@ -87,5 +89,5 @@ pub(crate) async fn run(
             }
         }
     };
-    gateway.answer(route, &head, work).await
+    gateway.answer(caller, &head, work).await
 }

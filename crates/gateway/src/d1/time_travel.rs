@@ -7,17 +7,16 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::d1::{BranchBody, Database, UndeleteBody};
-use tidemark_protocol::node::{
-    Branch, Difference, HistoryQuery, Moment, Restore, Restored, Undelete,
-};
+use tidemark_protocol::d1::{BranchBody, UndeleteBody};
+use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery, Moment, Preview, Restored};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Failure, FailureKind, ReadContract, RequestId, Right,
+    Bookmark, DatabaseId, Failure, FailureKind, Operation, ReadContract, Right,
 };
 
-use super::databases::{flag, number};
-use super::once::{Operation, once};
+use super::databases::{described, flag, number};
+use super::once::{Asked, once};
+use crate::access::Caller;
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
@@ -26,7 +25,6 @@ use crate::http::paths::{self, DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
 use crate::route::Attempt;
 use crate::route::forwarder::Effect;
-use crate::route::outcome::await_outcome;
 use crate::sql_request::{Probed, probe};
 
 const HISTORY_LIMIT_DEFAULT: u64 = 20;
@@ -34,7 +32,7 @@ const HISTORY_LIMIT_MAX: u64 = 1000;
 
 /// Names a state, in the query string or in a body. It is read as text, so that we word the refusals.
 #[derive(Deserialize)]
-struct Asked {
+struct Parameters {
     timestamp: Option<String>,
     bookmark: Option<String>,
     limit: Option<String>,
@@ -57,25 +55,41 @@ struct Done {
 /// Returns the leader's newest acknowledged state, or the state at a given moment.
 pub(crate) async fn bookmark(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
         let database = paths::database(path)?;
         let asked = asked(&head.uri)?;
         let bookmark = asked.bookmark.filter(|_| asked.timestamp.is_none());
         match past_state(bookmark, asked.timestamp)? {
-            None => present(&gateway, &head, &database).await,
-            Some(moment) => past(&gateway, &head, &database, moment).await,
+            None => present(&gateway, caller, &head, &database).await,
+            Some(moment) => past(&gateway, caller, &head, &database, moment).await,
         }
     };
-    gateway.answer(Route::TimeTravel, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
-async fn present(gateway: &Gateway, head: &Parts, database: &str) -> Result<Response, Failure> {
+async fn present(
+    gateway: &Gateway,
+    caller: &Caller<'_>,
+    head: &Parts,
+    database: &str,
+) -> Result<Response, Failure> {
     let options = RequestOptions {
         read: ReadContract::FirstPrimary,
         ..RequestOptions::read(&head.headers)?
     };
     let body = Bytes::new();
-    match probe(gateway, head, &body, database, Effect::Reads, &options).await? {
+    match probe(
+        gateway,
+        caller,
+        head,
+        &body,
+        database,
+        Effect::Reads,
+        &options,
+    )
+    .await?
+    {
         Probed::Forwarded(response) => Ok(response),
         Probed::Here(_, bookmark) => Ok(named(&bookmark)),
     }
@@ -83,17 +97,21 @@ async fn present(gateway: &Gateway, head: &Parts, database: &str) -> Result<Resp
 
 async fn past(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     head: &Parts,
     database: &str,
     moment: Moment,
 ) -> Result<Response, Failure> {
     let options = RequestOptions::read(&head.headers)?;
-    let find = |_| async {
-        let id = gateway.node.resolved(database)?;
-        let found = gateway.node.bookmark_at(id, moment, options.remaining()?);
-        Ok(named(&found.await?))
+    let find = |options| async move {
+        let id = caller.resolved(database, &options)?;
+        Ok(named(
+            &caller
+                .ask(Operation::BookmarkAt(id, moment), &options)
+                .await?,
+        ))
     };
-    let (route, body) = (gateway.route(Some(database)), Bytes::new());
+    let (route, body) = (gateway.route(caller, Some(database)), Bytes::new());
     route
         .at_leader(head, &body, Effect::Reads, &options, find)
         .await
@@ -107,8 +125,9 @@ fn named(bookmark: &Bookmark) -> Response {
 /// Lists the transactions of a database, newest first.
 pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
-        let call = DatabaseCall::read_long(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_long(&gateway, caller, path, &head, body).await?;
         let asked = asked(&head.uri)?;
         let limit = asked.limit.as_deref();
         let limit = number("limit", limit, HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX)?;
@@ -117,38 +136,34 @@ pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Reques
             schema_only: flag("schema", asked.schema.as_deref())?,
             limit: limit.try_into().unwrap_or(usize::MAX),
         };
-        call.at_leader(Effect::Reads, |_| async {
-            let (id, deadline) = (call.resolved()?, call.options.remaining()?);
-            let entries = gateway.node.history(id, query, deadline).await?;
+        let call = &call;
+        call.at_leader(Effect::Reads, |options| async move {
+            let history = Operation::History(call.resolved(&options)?, query);
+            let entries: Vec<HistoryEntry> = caller.ask(history, &options).await?;
             Ok(envelope::success(&entries, None))
         })
         .await
     };
-    gateway.answer(Route::TimeTravel, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 /// Brings a database back to what it was, as one more write.
 pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
-        let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
-        let (gateway, call) = (&gateway, &call);
-        let work = |request| async move {
-            let restore = Restore {
-                database: call.resolved()?,
-                to,
-                request,
-                deadline: call.options.work_time()?,
-            };
-            let done = await_outcome(call.options.work_time()?, gateway.node.restore(restore));
-            done.await.map(restored)
+        let call = &call;
+        let work = |options| async move {
+            let restore = Operation::Restore(call.resolved(&options)?, to);
+            caller.change(restore, &options).await.map(restored)
         };
-        let asked = Operation::Restore(&call.database);
-        let work = |request| once(&gateway.node, request, asked, work(request));
+        let asked = Asked::Restore(&call.database);
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         call.at_leader(Effect::Writes, work).await
     };
-    gateway.answer(Route::TimeTravel, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 pub(super) fn restored(restored: Restored) -> Response {
@@ -179,15 +194,14 @@ struct Previewed {
 /// Reports what a restore would change, and changes nothing.
 pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
-        let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
         let to = wanted(asked(&head.uri)?)?;
-        call.at_leader(Effect::Reads, |_| async {
-            let id = call.resolved()?;
-            let preview = gateway
-                .node
-                .preview(id, to, call.options.work_time()?)
-                .await?;
+        let call = &call;
+        call.at_leader(Effect::Reads, |options| async move {
+            let preview = Operation::Preview(call.resolved(&options)?, to);
+            let preview: Preview = caller.ask(preview, &options).await?;
             let previewed = Previewed {
                 bookmark: preview.past.to_string(),
                 present_bookmark: preview.present.to_string(),
@@ -197,46 +211,45 @@ pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Reques
         })
         .await
     };
-    gateway.answer(Route::TimeTravel, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 /// Creates a deleted database again, with its last state.
 pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Create, &head);
     let work = async {
-        let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
         let UndeleteBody { new_name } = UndeleteBody::parse(call.body())?;
         // Any leader can find the cell in which the database was deleted.
         let route = match call.options.forwarded {
-            true => gateway.route(None),
-            false => gateway.route_to(CellId::HOME),
+            true => gateway.route(caller, None),
+            false => gateway.route_to(caller, CellId::HOME),
         };
         let former_name = Some(&call.database).filter(|it| it.parse::<DatabaseId>().is_err());
-        let asked = Operation::Undelete(new_name.as_ref().or(former_name).map(String::as_str));
-        let work = |request| {
-            let work = undelete_here(&call, new_name.clone(), request);
-            once(&gateway.node, request, asked, work)
+        let asked = Asked::Undelete(new_name.as_ref().or(former_name).map(String::as_str));
+        let work = |options: RequestOptions| {
+            let work = undelete_here(&call, new_name.clone(), options);
+            once(caller, options.request, asked, work)
         };
         route
             .at_leader(&head, call.body(), Effect::Writes, &call.options, work)
             .await
     };
-    gateway.answer(Route::Create, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 async fn undelete_here(
     call: &DatabaseCall<'_>,
     new_name: Option<String>,
-    request: Option<RequestId>,
+    options: RequestOptions,
 ) -> Result<Attempt<Response>, Failure> {
-    let (node, directory, options) = (&call.gateway.node, &call.gateway.directory, &call.options);
-    let found = node
-        .resolve_deleted(&call.database, options.remaining()?)
-        .await;
+    let (caller, directory) = (call.caller, &call.gateway.directory);
+    let found = caller.resolve_deleted(&call.database, &options).await;
     if directory.has_cells() {
         let mut cell = match &found {
             Ok(database) => {
-                node.check(*database, Right::Administer)?;
+                caller.check(*database, Right::Administer)?;
                 directory
                     .locate_deleted(*database, options.deadline)
                     .await?
@@ -244,7 +257,7 @@ async fn undelete_here(
             Err(failure) if failure.kind == FailureKind::NoDatabase => None,
             Err(failure) => return Err(failure.clone()),
         };
-        node.check_not_refused()?;
+        caller.check_not_refused()?;
         if cell.is_none() {
             // A database that exists gets its refusal from its own cell.
             cell = call
@@ -264,60 +277,42 @@ async fn undelete_here(
             return Ok(Attempt::InCell(cell));
         }
     }
-    let deadline = options.work_time()?;
-    let undelete = Undelete {
-        database: found?,
-        new_name,
-        request,
-        deadline,
-    };
-    let made = await_outcome(deadline, node.undelete(undelete)).await?;
-    Ok(envelope::success(&Database::from(made), None).into())
+    options.remaining()?;
+    let undelete = Operation::Undelete(found?, new_name);
+    Ok(described(caller.change(undelete, &options).await?).into())
 }
 
 /// Creates a database from a present or past state of another one.
 pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
-        let call = DatabaseCall::read_open_ended(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
         let asked = BranchBody::parse(call.body())?;
         let name = &asked.name()?.to_owned();
         let at = past_state(asked.bookmark, asked.timestamp)?;
-        let (gateway, call) = (&gateway, &call);
-        let work = |request| async move {
-            let branch = Branch {
-                source: call.resolved()?,
-                at,
-                name: name.clone(),
-                request,
-                deadline: call.options.work_time()?,
-            };
-            let made =
-                await_outcome(call.options.work_time()?, gateway.node.branch(branch)).await?;
-            Ok(envelope::success(&Database::from(made), None))
+        let call = &call;
+        let work = |options| async move {
+            let branch = Operation::Branch(call.resolved(&options)?, at, name.clone());
+            caller.change(branch, &options).await.map(described)
         };
-        let work = |request| {
-            once(
-                &gateway.node,
-                request,
-                Operation::Create(name),
-                work(request),
-            )
+        let work = |options: RequestOptions| {
+            once(caller, options.request, Asked::Create(name), work(options))
         };
         call.at_leader(Effect::Writes, work).await
     };
-    gateway.answer(Route::TimeTravel, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
-fn asked(uri: &Uri) -> Result<Asked, Failure> {
-    let query = Query::<Asked>::try_from_uri(uri);
+fn asked(uri: &Uri) -> Result<Parameters, Failure> {
+    let query = Query::<Parameters>::try_from_uri(uri);
     query
         .map(|Query(asked)| asked)
         .map_err(|rejection| malformed(&rejection.body_text()))
 }
 
 /// Returns the state to restore. The request must name exactly one.
-fn wanted(asked: Asked) -> Result<Moment, Failure> {
+fn wanted(asked: Parameters) -> Result<Moment, Failure> {
     past_state(asked.bookmark, asked.timestamp)?.ok_or_else(|| {
         let reason = "a restore takes one of them, neither given";
         invalid_property("bookmark, timestamp", reason)

@@ -22,10 +22,12 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
+use tidemark_host::Deadline;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput, TRANSACTION_BEGIN, TRANSACTION_END};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Failure, FailureKind, Freshness, OnMiss, ReadContract, headers,
+    Bookmark, DatabaseId, Exported, Failure, FailureKind, Freshness, OnMiss, Operation,
+    ReadContract, headers,
 };
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
@@ -35,7 +37,8 @@ use tracing::warn;
 
 use super::address::{addressed, database};
 use super::refusal;
-use crate::access::context::inherit_context;
+use crate::access::Caller;
+
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::header::BOOKMARK;
@@ -43,7 +46,7 @@ use crate::http::options::RequestOptions;
 use crate::http::paths::{PathParts, invalid_property, variables};
 use crate::metrics::Route;
 use crate::route::forwarder::{Effect, is_outage};
-use crate::route::outcome::await_outcome;
+
 use crate::sql_request::{Probed, probe};
 use crate::transfer::spool::{SpoolFile, SpoolWriter};
 
@@ -69,22 +72,23 @@ struct Progress {
 
 pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> Response {
     let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Hrana, &head);
     let work = async {
         let name = database(variables(path)?.remove("database"), &head)?;
         let dump_options = dump_options(&head)?;
         let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
         let (reader, seen, may_be_stale) = loop {
             let (database, seen, may_be_stale) =
-                match catch_up(&gateway, &head, &name, options).await? {
+                match catch_up(&gateway, caller, &head, &name, options).await? {
                     DumpSource::Forwarded(response) => return Ok(response),
                     DumpSource::Fresh(database, seen) => (database, seen, false),
                     DumpSource::Stale(database, seen) => (database, seen, true),
                 };
-            let mut reader = begin(&gateway, database, dump_options.clone()).await?;
+            let mut reader = begin(&gateway, caller, database, dump_options.clone()).await?;
             match options.within_deadline(reader.wait_for_beginning()).await {
                 Ok(()) => break (reader, seen, may_be_stale),
                 // The database has left this node since step 1.
-                Err(_) if gateway.node.held(&name).is_none() => {}
+                Err(_) if gateway.names.resolve(&name).is_none() => {}
                 Err(failure) => return Err(failure),
             }
         };
@@ -104,7 +108,7 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
         Ok(response)
     };
     let refuse = refusal::of_request;
-    gateway.answer_as(refuse, Route::Hrana, &head, work).await
+    gateway.answer_as(refuse, caller, &head, work).await
 }
 
 /// Reads sqld's one parameter.
@@ -136,6 +140,7 @@ enum DumpSource {
 /// Waits until this node has what a read of this client would see, or forwards the request.
 async fn catch_up(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     head: &Parts,
     name: &str,
     mut options: RequestOptions,
@@ -147,7 +152,7 @@ async fn catch_up(
     let has_bookmark =
         head.headers.contains_key(&BOOKMARK) || matches!(options.read, ReadContract::Bookmark(_));
     if !has_bookmark {
-        let database = gateway.node.held(name).filter(|_| !options.forwarded);
+        let database = gateway.names.resolve(name).filter(|_| !options.forwarded);
         let cache = &gateway.bookmarks;
         let noted =
             database.and_then(|database| cache.get(cache.key(&head.headers, database.tag())));
@@ -164,15 +169,24 @@ async fn catch_up(
     let mut is_alone = false;
     let head = addressed(head, name);
     loop {
-        let failure =
-            match probe(gateway, &head, &Bytes::new(), name, Effect::Reads, &options).await {
-                Ok(Probed::Here(id, bookmark)) if is_alone => {
-                    return Ok(DumpSource::Stale(id, bookmark));
-                }
-                Ok(Probed::Here(id, bookmark)) => return Ok(DumpSource::Fresh(id, bookmark)),
-                Ok(Probed::Forwarded(response)) => return Ok(DumpSource::Forwarded(response)),
-                Err(failure) => failure,
-            };
+        let failure = match probe(
+            gateway,
+            caller,
+            &head,
+            &Bytes::new(),
+            name,
+            Effect::Reads,
+            &options,
+        )
+        .await
+        {
+            Ok(Probed::Here(id, bookmark)) if is_alone => {
+                return Ok(DumpSource::Stale(id, bookmark));
+            }
+            Ok(Probed::Here(id, bookmark)) => return Ok(DumpSource::Fresh(id, bookmark)),
+            Ok(Probed::Forwarded(response)) => return Ok(DumpSource::Forwarded(response)),
+            Err(failure) => failure,
+        };
         if is_alone {
             return Err(failure);
         }
@@ -198,6 +212,7 @@ async fn catch_up(
 /// Starts the export, which stops when the reader is dropped.
 async fn begin(
     gateway: &Arc<Gateway>,
+    caller: &Caller<'_>,
     database: DatabaseId,
     dump_options: DumpOptions,
 ) -> Result<Reader, Failure> {
@@ -218,17 +233,18 @@ async fn begin(
             writer.lock().write(&piece)
         })
     };
-    let gateway = Arc::clone(gateway);
+    let (gateway, caller) = (Arc::clone(gateway), caller.detach());
     let run = async move {
-        let export = gateway
-            .node
-            .export(database, dump_options, EXPORT_MAX, output);
-        let exported = await_outcome(EXPORT_MAX, export).await;
+        let caller = gateway.guard.attach(caller);
+        let export = Operation::Export(database, dump_options, output);
+        let exported = caller
+            .run::<Exported>(export, Deadline::after(EXPORT_MAX), None)
+            .await;
         let exported = exported.map_err(|failure| gateway.explain_move(database, failure));
         writer.lock().end(exported.map(drop));
     };
     // The reader notices if the task vanishes.
-    drop(tokio::spawn(inherit_context(run)));
+    drop(tokio::spawn(run));
     Ok(reader)
 }
 

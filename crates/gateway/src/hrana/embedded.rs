@@ -27,11 +27,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::DumpOutput;
-use tidemark_protocol::embedded::{Pull, Pulled, Wanted};
-use tidemark_protocol::{Failure, FailureKind, RequestId};
+use tidemark_protocol::embedded::{Pulled, Wanted};
+use tidemark_protocol::{Failure, FailureKind, Operation, RequestId};
 
 use super::address::{addressed, database};
 use super::refusal;
+use crate::access::Caller;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
@@ -75,13 +76,14 @@ pub(crate) async fn sync(gateway: Shared, path: PathParts, request: Request) -> 
 /// Refuses pages that a client has written itself. They would bypass every check of SQL.
 pub(crate) async fn push(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Hrana, &head);
     let work = async {
         let text = "this server takes writes as SQL, not as pages: open the replica without `offline`, in Rust with \
                     `new_remote_replica`, or with `remote_writes(true)`";
         Err(Failure::new(FailureKind::Forbidden, text))
     };
     let refuse = refusal::of_request;
-    gateway.answer_as(refuse, Route::Hrana, &head, work).await
+    gateway.answer_as(refuse, caller, &head, work).await
 }
 
 async fn answer(
@@ -91,6 +93,7 @@ async fn answer(
     wanted: impl FnOnce(&HashMap<String, String>) -> Result<Wanted, Failure>,
 ) -> Response {
     let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Hrana, &head);
     let work = async {
         let mut parts = variables(path)?;
         let name = database(parts.remove("database"), &head)?;
@@ -98,14 +101,18 @@ async fn answer(
         let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
         let mut request = PullRequest {
             gateway,
+            caller,
             head: &head,
             name: &name,
             wanted,
         };
-        gateway.route(Some(&name)).run(&mut request, &options).await
+        gateway
+            .route(caller, Some(&name))
+            .run(&mut request, &options)
+            .await
     };
     let refuse = refusal::of_request;
-    gateway.answer_as(refuse, Route::Hrana, &head, work).await
+    gateway.answer_as(refuse, caller, &head, work).await
 }
 
 /// Reads a positive number from the path.
@@ -120,6 +127,7 @@ fn number(parts: &HashMap<String, String>, name: &str) -> Result<u32, Failure> {
 
 struct PullRequest<'r> {
     gateway: &'r Gateway,
+    caller: &'r Caller<'r>,
     head: &'r Parts,
     name: &'r str,
     wanted: Wanted,
@@ -131,7 +139,7 @@ impl Routable for PullRequest<'_> {
     const NEEDS_LEADER: bool = true;
 
     async fn run_here(&mut self, options: &RequestOptions) -> Result<Attempt<Response>, Failure> {
-        let pulled = pull_here(self.gateway, self.name, self.wanted, options).await;
+        let pulled = pull_here(self.gateway, self.caller, self.name, self.wanted, options).await;
         pulled.map(Attempt::Done)
     }
 
@@ -155,11 +163,12 @@ impl Routable for PullRequest<'_> {
 
 async fn pull_here(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     name: &str,
     wanted: Wanted,
     options: &RequestOptions,
 ) -> Result<Response, Failure> {
-    let database = gateway.node.resolved(name)?;
+    let database = caller.resolved(name, options)?;
     let buffer = Arc::new(Mutex::new(OutputBuffer::default()));
     let output: DumpOutput = {
         let (buffer, transfers) = (Arc::downgrade(&buffer), Arc::clone(&gateway.transfers));
@@ -169,14 +178,8 @@ async fn pull_here(
             buffer.is_some_and(|buffer| buffer.lock().take(&piece, &transfers))
         })
     };
-    let pull = Pull {
-        database,
-        wanted,
-        deadline: options.remaining()?,
-    };
-    let pulled = options
-        .within_deadline(gateway.node.pull(pull, output))
-        .await;
+    let pull = caller.ask(Operation::Pull(database, wanted, output), options);
+    let pulled = options.within_deadline(pull).await;
     let buffer = std::mem::take(&mut *buffer.lock());
     if let Some(failure) = buffer.failure {
         return Err(failure);

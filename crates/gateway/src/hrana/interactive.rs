@@ -15,7 +15,7 @@ use bytes::Bytes;
 use md5::{Digest, Md5};
 use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepResult};
 use tidemark_protocol::render::RowShape;
-use tidemark_protocol::{Failure, FailureKind, RequestId, Rights, Statement};
+use tidemark_protocol::{Failure, FailureKind, RequestId, Statement};
 
 use super::baton::{Open, Unused};
 use super::classify::{Kind, only_statement};
@@ -144,7 +144,7 @@ impl Stream<'_> {
     /// Forgets the stream's transaction, and has the node roll it back if it is still open.
     fn abandon(&mut self) {
         if let Some(Open(transaction, _)) = self.state.open.take() {
-            self.gateway.node.abandon(self.database, transaction);
+            self.caller.abandon(self.database, transaction);
         }
     }
 
@@ -209,24 +209,22 @@ impl Stream<'_> {
             let text = "no transaction is open";
             return Ok(Err(Failure::new(FailureKind::Internal, text)));
         };
-        let deadline = match self.options.remaining() {
+        let deadline = match self.options.left() {
             Ok(deadline) => deadline,
             Err(failure) => return Ok(Err(failure)),
         };
         let step = Step {
+            call: self.caller.call(self.database, deadline, None),
             database: self.database,
             transaction,
             number,
             action,
             read: self.options.read,
-            deadline,
-            // `AuthorizedNode` fills these in.
-            rights: Rights::NONE,
         };
         let has_begun = std::mem::replace(&mut self.is_mid_step, true);
         let begins = matches!(step.action, Action::Begin { .. });
         let rolls_back = matches!(step.action, Action::RollBack);
-        let came = await_outcome(deadline, self.gateway.node.step(step)).await;
+        let came = await_outcome(deadline.limit, self.caller.step(step)).await;
         match came {
             Ok(StepResult::Forward(why)) if !self.wrote => {
                 self.is_mid_step = has_begun;

@@ -19,6 +19,7 @@ use super::run_requests::{cursor_answer, perform, pipeline_answer, write};
 use super::stream::{Stop, Stream};
 use super::v1::{self, V1Request};
 use super::wire::{self, Batch, Refusal, Stmt};
+use crate::access::Caller;
 use crate::gateway::{Answer, Gateway};
 use crate::http::header::BOOKMARK;
 use crate::http::options::RequestOptions;
@@ -59,6 +60,7 @@ impl Answer for Reply {
 
 pub(super) struct Job<'r> {
     pub(super) gateway: &'r Gateway,
+    pub(super) caller: &'r Caller<'r>,
     pub(super) head: &'r Parts,
     /// It is `None` for a request that came over a WebSocket.
     pub(super) body: Option<&'r Bytes>,
@@ -85,14 +87,16 @@ impl Routable for RoutedJob<'_> {
         let has_bookmark = job.head.headers.contains_key(&BOOKMARK)
             || matches!(options.read, ReadContract::Bookmark(_));
         loop {
-            let Some(database) = gateway.node.resolve(job.name) else {
+            let Some(database) = job.caller.resolve(job.name, options) else {
                 return Ok(Attempt::UnknownDatabase);
             };
             trace::database(database);
             let key = cache.key(&job.head.headers, database.tag());
             let seen = job.baton.seen.filter(|_| self.trusts_bookmarks);
             let (headers, state) = (&job.head.headers, job.baton.state.clone());
-            let mut stream = Stream::new(gateway, headers, database, *options, state, seen);
+            let mut stream = Stream::new(
+                gateway, job.caller, headers, database, *options, state, seen,
+            );
             if !has_bookmark {
                 stream.options.read = job.contract(options, key, self.trusts_bookmarks);
             }
@@ -158,7 +162,7 @@ impl Job<'_> {
             trusts_bookmarks: true,
         };
         self.gateway
-            .route(Some(self.name))
+            .route(self.caller, Some(self.name))
             .run(&mut job, options)
             .await
     }
@@ -251,7 +255,7 @@ impl Job<'_> {
             let cache = &self.gateway.bookmarks;
             cache.note(cache.key(&self.head.headers, bookmark.tag()), bookmark);
             // This node may still hold a deleted database of that name. Then the leader must answer the next read.
-            if let Some(held) = self.gateway.node.held(self.name)
+            if let Some(held) = self.gateway.names.resolve(self.name)
                 && held.tag() != bookmark.tag()
             {
                 cache.forget(cache.key(&self.head.headers, held.tag()));

@@ -142,9 +142,10 @@ fn connect(
 pub(crate) async fn nameless(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let text = "the name of the database is missing: the URL must end with a slash, as in http://host/db/NAME/";
+    let caller = &gateway.caller(Route::Hrana, &head);
     let work = async { Err(Failure::new(FailureKind::NoDatabase, text)) };
     let refuse = refusal::of_request;
-    gateway.answer_as(refuse, Route::Hrana, &head, work).await
+    gateway.answer_as(refuse, caller, &head, work).await
 }
 
 /// The kind of an HTTP request's body.
@@ -160,6 +161,7 @@ enum Form {
 
 async fn run(gateway: &Gateway, path: DatabaseInPath, request: Request, form: Form) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Hrana, &head);
     let work = async {
         let path = path.map_err(|rejection| malformed(&rejection.body_text()))?;
         let name = database(path.map(|Path(name)| name), &head)?;
@@ -186,6 +188,7 @@ async fn run(gateway: &Gateway, path: DatabaseInPath, request: Request, form: Fo
         let baton = baton.as_deref().map(baton::read).transpose()?;
         let job = Job {
             gateway,
+            caller,
             head: &head,
             body: Some(&body.bytes),
             name: &name,
@@ -198,7 +201,7 @@ async fn run(gateway: &Gateway, path: DatabaseInPath, request: Request, form: Fo
         }
     };
     let refuse = refusal::of_request;
-    gateway.answer_as(refuse, Route::Hrana, &head, work).await
+    gateway.answer_as(refuse, caller, &head, work).await
 }
 
 fn read<T: DeserializeOwned>(body: &Bytes) -> Result<T, Failure> {

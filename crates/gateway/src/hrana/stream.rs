@@ -12,11 +12,10 @@ use bytes::Bytes;
 use md5::{Digest, Md5};
 use tidemark_protocol::dump::EndCheck;
 use tidemark_protocol::interactive::Mode;
-use tidemark_protocol::node::{Answer, Execute, Executed, Rules};
+use tidemark_protocol::node::{Answer, Executed, Rules};
 use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Rights,
-    Statement, Why,
+    Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Statement, Why,
 };
 
 use super::arguments::bind;
@@ -28,6 +27,7 @@ use super::remainder::statements_done;
 use super::results::{count_again, elements, without_rows};
 use super::savepoints::Step;
 use super::wire::{Refusal, Stmt, Text};
+use crate::access::Caller;
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::route::bookmark_cache::newer;
@@ -101,6 +101,7 @@ pub(super) struct Ready {
 /// A stream, while one of its requests runs.
 pub(super) struct Stream<'r> {
     pub(super) gateway: &'r Gateway,
+    pub(super) caller: &'r Caller<'r>,
     pub(super) headers: &'r HeaderMap,
     pub(super) database: DatabaseId,
     pub(super) options: RequestOptions,
@@ -121,6 +122,7 @@ pub(super) struct Stream<'r> {
 impl<'r> Stream<'r> {
     pub(super) fn new(
         gateway: &'r Gateway,
+        caller: &'r Caller<'r>,
         headers: &'r HeaderMap,
         database: DatabaseId,
         options: RequestOptions,
@@ -129,6 +131,7 @@ impl<'r> Stream<'r> {
     ) -> Self {
         Self {
             gateway,
+            caller,
             headers,
             database,
             options,
@@ -389,28 +392,15 @@ impl<'r> Stream<'r> {
         let count = statements.len();
         let gateway = self.gateway;
         let query = gateway.statistics.identify(&statements);
-        let deadline = match self.options.remaining() {
-            Ok(deadline) => deadline,
+        let (caller, id) = (self.caller, self.statement_id());
+        let mut execute = match caller.statements(self.database, statements, id, &self.options) {
+            Ok(execute) => execute,
             Err(failure) if self.wrote => return Ok(Err(self.failed(&failure))),
             Err(failure) => return Err(Stop::Failed(failure)),
         };
-        let execute = Execute {
-            database: self.database,
-            statements,
-            request: self.statement_id(),
-            read: self.options.read,
-            freshness: self.options.freshness,
-            deadline,
-            on_miss: self.options.on_miss,
-            shape: shape.into(),
-            form: self.options.form,
-            rules,
-            // `AuthorizedNode` fills these in.
-            rights: Rights::NONE,
-            run_max: None,
-            connection: Some(self.state.connection()),
-        };
-        match await_outcome(deadline, gateway.node.execute(execute)).await {
+        (execute.shape, execute.rules) = (shape.into(), rules);
+        execute.connection = Some(self.state.connection());
+        match await_outcome(execute.call.limit, caller.execute(execute)).await {
             Ok(Executed::Answer(answer)) => {
                 gateway.count_query(self.database, &query, &answer);
                 self.note(&answer);
@@ -509,7 +499,7 @@ impl Drop for Stream<'_> {
         if let Some(Open(transaction, _)) = self.state.open
             && self.is_mid_step
         {
-            self.gateway.node.abandon(self.database, transaction);
+            self.caller.abandon(self.database, transaction);
         }
     }
 }

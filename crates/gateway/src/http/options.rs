@@ -31,6 +31,9 @@ pub(crate) struct RequestOptions {
     pub(crate) forwarded: bool,
     /// The deadline only bounds the way to the leader, which then works for as long as it makes progress.
     pub(crate) is_open_ended: bool,
+    /// The router looks for the database's cell, and checks the token itself. So a database that this node lacks is no reason to
+    /// refuse the request.
+    pub(crate) is_searching: bool,
 }
 
 impl RequestOptions {
@@ -65,6 +68,7 @@ impl RequestOptions {
                 form: ValueForm::default(),
                 forwarded: false,
                 is_open_ended: false,
+                is_searching: false,
             });
         }
         let (read, freshness) = contract(session, wish(from)?)?;
@@ -94,6 +98,7 @@ impl RequestOptions {
             form,
             forwarded: from.contains_key(headers::FORWARDED_BY),
             is_open_ended: false,
+            is_searching: false,
         })
     }
 
@@ -107,6 +112,15 @@ impl RequestOptions {
         }
     }
 
+    /// Returns the deadline with the time that is left as its limit, and fails if there is none.
+    pub(crate) fn left(&self) -> Result<Deadline, Failure> {
+        let limit = self.remaining()?;
+        Ok(Deadline {
+            limit,
+            ..self.deadline
+        })
+    }
+
     /// Returns the options with half of the time that is left.
     pub(crate) fn halved(&self) -> Result<Self, Failure> {
         let mut half = *self;
@@ -114,12 +128,12 @@ impl RequestOptions {
         Ok(half)
     }
 
-    /// Returns the time that the leader gets for its work, and fails if the deadline has passed.
-    pub(crate) fn work_time(&self) -> Result<Duration, Failure> {
-        let remaining = self.remaining()?;
+    /// Returns the deadline that the leader gets for its work, and fails if this one has passed.
+    pub(crate) fn for_work(&self) -> Result<Deadline, Failure> {
+        let left = self.left()?;
         Ok(match self.is_open_ended {
-            true => LONG_WORK_MAX,
-            false => remaining,
+            true => Deadline::after(LONG_WORK_MAX),
+            false => left,
         })
     }
 

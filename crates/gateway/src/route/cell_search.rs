@@ -24,13 +24,13 @@ use futures_util::future::BoxFuture;
 use tidemark_directory::HOPS_UNPAUSED;
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Failure, FailureKind, RequestId, Why, headers};
+use tidemark_protocol::{Failure, FailureKind, Node, RequestId, Why, headers};
 use tokio::time::{Instant, sleep};
 
 use super::forwarder::{Forwarded, InDoubt, Sent, ends_doubt, is_outage, unavailable};
 use super::leader_search::LeaderSearch;
 use super::{Attempt, DatabaseRoute, Routable};
-use crate::access::context::Searching;
+
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
@@ -82,7 +82,6 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         request: &'r mut R,
         options: &'r RequestOptions,
     ) -> Result<R::Output, Failure> {
-        let _searching = route.database.map(|_| Searching::begin());
         let mut search = Self {
             route,
             request,
@@ -113,7 +112,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
 
     /// Step 3.
     async fn answer_node(&mut self) -> Result<R::Output, Failure> {
-        let node = self.route.node;
+        let node = self.route.node();
         let tried = match self.route.far() {
             Some(cell) => Some(Tried::Next(cell)),
             None if node.upstream().is_some() => None,
@@ -124,7 +123,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
             Some(Tried::NoLeader(outcome)) => return outcome.map(|it| self.request.forwarded(it)),
             Some(Tried::Next(cell)) => (headers::CELL, Some(cell.to_string())),
             Some(Tried::Absent) => (headers::CELL, Some("unknown".to_owned())),
-            None => (headers::LEADER, Box::pin(node.advertised_leader()).await),
+            None => (headers::LEADER, advertised_leader(node).await),
         };
         let failure = unavailable("this node does not lead the cell that the request needs");
         let Some(value) = value.and_then(|value| HeaderValue::try_from(value).ok()) else {
@@ -241,7 +240,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
 
     /// Step 1, for a database that this node does not hold.
     async fn hint(&mut self, database: &str) -> Result<Option<CellId>, Failure> {
-        let (node, directory) = (self.route.node, self.route.directory());
+        let (node, directory) = (self.route.node(), self.route.directory());
         self.route.authorize(self.options.deadline).await?;
         self.note_why(Why::UnknownDatabase);
         if node.is_replica() && self.request.suits_a_copy(self.options) {
@@ -264,9 +263,9 @@ impl<'r, R: Routable> CellSearch<'r, R> {
     fn missing(&self) -> Failure {
         let database = self.route.database.unwrap_or_default();
         self.route.directory().forget(database);
-        match self.route.node.may_name(&[database]) {
+        match self.route.caller.may_name(&[database]) {
             true => no_database(database),
-            false => self.route.node.refuse_name(database),
+            false => self.route.caller.refuse_name(database),
         }
     }
 
@@ -292,9 +291,10 @@ impl<'r, R: Routable> CellSearch<'r, R> {
 
     /// Returns `None` if the request must go to a leader.
     async fn try_here(&mut self) -> Result<Option<Tried<R::Output>>, Failure> {
-        let node = self.route.node;
+        let node = self.route.node();
         let no_leader = |failure| Ok(Some(Tried::NoLeader(Err(failure))));
         let mut options = *self.options;
+        options.is_searching = self.route.database.is_some();
         if self.doubt.is_some() {
             options.request = self.id;
         }
@@ -304,7 +304,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
             return no_leader(failure);
         }
         for tries in 1..=TRIES_HERE_MAX {
-            node.forget_rights();
+            self.route.caller.forget_rights();
             match self.request.run_here(&options).await {
                 Ok(Attempt::Done(output)) => {
                     self.doubt.take_if(|_| R::ends_doubt(&output, self.options));
@@ -325,7 +325,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
                         && tries < TRIES_HERE_MAX => {}
                 Err(failure) => return Err(failure),
             }
-            node.check_not_refused()?;
+            self.route.caller.check_not_refused()?;
             if node.upstream().is_some() {
                 self.note_why(Why::UnknownDatabase);
                 return Ok(None);
@@ -345,7 +345,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
 
     /// Says what this leader knows of a database that it did not have. Returns `None` if it has it now.
     async fn point_on(&mut self) -> Result<Option<Tried<R::Output>>, Failure> {
-        let (route, node) = (self.route, self.route.node);
+        let (route, node) = (self.route, self.route.node());
         let database = route.database.unwrap_or_default();
         node.ready()?;
         let cell = node.locate(database, self.options.remaining()?).await;
@@ -390,4 +390,10 @@ impl<'r, R: Routable> CellSearch<'r, R> {
             Sent::InDoubt(doubt) => Tried::Done(self.request.forwarded(doubt.outcome?)),
         })
     }
+}
+
+/// Returns the leader's URL as other nodes know it. The node's upstream may be one that only this node can use.
+async fn advertised_leader(node: &dyn Node) -> Option<String> {
+    node.upstream()?;
+    node.summary().await.primary_url
 }

@@ -42,7 +42,9 @@ use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::crc::CrcError;
 use tidemark_protocol::env::Random;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{ClusterId, Failure, FailureKind, NodeId, RequestId, headers};
+use tidemark_protocol::{
+    ClusterId, Failure, FailureKind, Health, Node, NodeId, RequestId, headers,
+};
 use tokio::time::{sleep, timeout};
 use tower_http::timeout::TimeoutBody;
 use tracing::field::display;
@@ -54,7 +56,7 @@ pub(super) use self::to_cell::Sent;
 use self::unreachable::UnreachableNodes;
 use self::withdrawable_body::withdrawable;
 use super::DatabaseRoute;
-use crate::access::AuthorizedNode;
+
 use crate::http::compression::{NODE_ACCEPT_ENCODING, ZSTD};
 use crate::http::cors::SEC_FETCH_SITE;
 use crate::http::envelope::FAULTS;
@@ -163,7 +165,8 @@ impl Forwarded {
 /// The HTTP client that forwards requests.
 pub(crate) struct Forwarder {
     client: HttpClient<Body>,
-    node: NodeId,
+    pub(super) node: Arc<dyn Node>,
+    id: NodeId,
     pub(super) directory: Arc<Directory>,
     random: Arc<dyn Random>,
     metrics: Metrics,
@@ -172,7 +175,8 @@ pub(crate) struct Forwarder {
 
 impl Forwarder {
     pub(crate) fn new(
-        node: NodeId,
+        node: Arc<dyn Node>,
+        id: NodeId,
         directory: &Arc<Directory>,
         environment: &Environment,
         metrics: Metrics,
@@ -185,6 +189,7 @@ impl Forwarder {
         Self {
             client: HttpClient::new(Arc::clone(&environment.connector), options),
             node,
+            id,
             directory: Arc::clone(directory),
             random: Arc::clone(&environment.random),
             metrics,
@@ -224,8 +229,8 @@ impl Forwarder {
         outgoing: &Outgoing<'_>,
         options: &RequestOptions,
     ) -> Result<Forwarded, ForwardError> {
-        let remaining = options.work_time()?;
-        if let Err(refusal) = check_accepted(route.node, upstream) {
+        let remaining = options.for_work()?.limit;
+        if let Err(refusal) = check_accepted(route.node(), upstream) {
             return Ok(Forwarded::NotRun(Err(refusal)));
         }
         let Outgoing {
@@ -372,10 +377,10 @@ impl Forwarder {
         if let Some(request) = request {
             out.insert(REQUEST_ID, plain(request.to_string()));
         }
-        out.insert(FORWARDED_BY, plain(self.node.to_string()));
+        out.insert(FORWARDED_BY, plain(self.id.to_string()));
         out.insert(NODE_ACCEPT_ENCODING, ZSTD);
         out.remove(CLUSTER);
-        if let Some(cluster) = route.node.cluster() {
+        if let Some(cluster) = route.node().cluster() {
             out.insert(CLUSTER, plain(cluster.to_string()));
         }
         out.remove(CELL);
@@ -398,7 +403,7 @@ impl Forwarder {
 }
 
 /// Fails if `node` refuses to follow `upstream`: a write there would not belong to the data here.
-fn check_accepted(node: &AuthorizedNode, upstream: &str) -> Result<(), Failure> {
+fn check_accepted(node: &dyn Health, upstream: &str) -> Result<(), Failure> {
     match node.refused().iter().find(|source| source.url == upstream) {
         Some(source) => Err(unavailable(format!(
             "this replica refuses {upstream}: {}",
@@ -411,7 +416,7 @@ fn check_accepted(node: &AuthorizedNode, upstream: &str) -> Result<(), Failure> 
 /// Fails if a node of another cluster forwarded this request, or meant it for another cell. That node then
 /// looks for its leader again.
 pub(crate) fn check_cluster(
-    node: &AuthorizedNode,
+    node: &dyn Health,
     directory: &Directory,
     head: &HeaderMap,
 ) -> Result<(), Failure> {

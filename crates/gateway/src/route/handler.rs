@@ -16,7 +16,7 @@ use super::{Attempt, DatabaseRoute, ExtraRetry, Routable};
 use crate::http::options::RequestOptions;
 
 type Running<'r> = BoxFuture<'r, Result<Attempt<Response>, Failure>>;
-type Work<'r> = Box<dyn Fn(Option<RequestId>) -> Running<'r> + Send + 'r>;
+type Work<'r> = Box<dyn Fn(RequestOptions) -> Running<'r> + Send + 'r>;
 
 struct Handler<'r, const NEEDS_LEADER: bool> {
     head: &'r Parts,
@@ -26,14 +26,14 @@ struct Handler<'r, const NEEDS_LEADER: bool> {
 }
 
 impl DatabaseRoute<'_> {
-    /// Does `work` if this node leads, and otherwise returns the leader's answer. `work` gets the id of the request.
+    /// Does `work` if this node leads, and otherwise returns the leader's answer. `work` gets the options of its try.
     pub(crate) async fn at_leader<F, A>(
         self,
         head: &Parts,
         body: &Bytes,
         effect: Effect,
         options: &RequestOptions,
-        work: impl Fn(Option<RequestId>) -> F + Send,
+        work: impl Fn(RequestOptions) -> F + Send,
     ) -> Result<Response, Failure>
     where
         F: Future<Output = Result<A, Failure>> + Send,
@@ -54,15 +54,15 @@ impl DatabaseRoute<'_> {
         head: &Parts,
         body: &Bytes,
         options: &RequestOptions,
-        work: impl Fn() -> F + Send,
+        work: impl Fn(RequestOptions) -> F + Send,
     ) -> Result<Response, Failure>
     where
         F: Future<Output = Result<Response, Failure>> + Send,
     {
         if !self.directory().is_needed() {
-            return work().await;
+            return work(*options).await;
         }
-        let (effect, work) = (Effect::Reads, boxed(move |_| work()));
+        let (effect, work) = (Effect::Reads, boxed(work));
         let mut handler = Handler::<false> {
             head,
             body,
@@ -93,12 +93,12 @@ impl DatabaseRoute<'_> {
 }
 
 /// Erases the type of a handler's work, so that the routing is not compiled for each handler.
-fn boxed<'r, F, A>(work: impl Fn(Option<RequestId>) -> F + Send + 'r) -> Work<'r>
+fn boxed<'r, F, A>(work: impl Fn(RequestOptions) -> F + Send + 'r) -> Work<'r>
 where
     F: Future<Output = Result<A, Failure>> + Send + 'r,
     A: Into<Attempt<Response>> + 'r,
 {
-    Box::new(move |id| Box::pin(work(id).ok_into()))
+    Box::new(move |options| Box::pin(work(options).ok_into()))
 }
 
 impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
@@ -112,7 +112,7 @@ impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
         &mut self,
         options: &RequestOptions,
     ) -> Result<Attempt<Self::Output>, Failure> {
-        Ok(match (self.work)(options.request).await {
+        Ok(match (self.work)(*options).await {
             Ok(Attempt::Done(response)) => Attempt::Done(Ok(response)),
             Ok(Attempt::Forward(why)) => Attempt::Forward(why),
             Ok(Attempt::InCell(cell)) => Attempt::InCell(cell),

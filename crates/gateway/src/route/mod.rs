@@ -29,13 +29,13 @@ use std::time::Duration;
 use axum::response::Response;
 use tidemark_directory::Directory;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Failure, FailureKind, RequestId, Why};
+use tidemark_protocol::{Failure, FailureKind, Node, RequestId, Why};
 use tokio::time::Instant;
 
 use self::cell_search::CellSearch;
 use self::forwarder::{Forwarded, Forwarder, Outgoing, is_outage};
 use self::leader_search::LeaderSearch;
-use crate::access::AuthorizedNode;
+use crate::access::Caller;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::trace;
@@ -43,7 +43,7 @@ use crate::trace;
 /// The way from this node to the leader of a database.
 #[derive(Clone, Copy)]
 pub(crate) struct DatabaseRoute<'r> {
-    pub(crate) node: &'r AuthorizedNode,
+    pub(crate) caller: &'r Caller<'r>,
     pub(crate) forwarder: &'r Forwarder,
     /// The name or UUID in the request. It is `None` if the request concerns the whole cluster.
     pub(crate) database: Option<&'r str>,
@@ -128,7 +128,10 @@ impl<'r> DatabaseRoute<'r> {
         request: &mut R,
         options: &RequestOptions,
     ) -> Result<R::Output, Failure> {
-        let mut options = *options;
+        let mut options = RequestOptions {
+            is_searching: false,
+            ..*options
+        };
         let begun = Instant::now();
         let retry = request.extra_retry();
         let mut search = LeaderSearch::new(options.deadline);
@@ -155,10 +158,12 @@ impl<'r> DatabaseRoute<'r> {
                         Why::UnknownDatabase
                     }
                     Ok(Attempt::UnknownDatabase) => {
-                        if self.node.ready().is_err() && search.wait(self).await {
+                        if self.node().ready().is_err() && search.wait(self).await {
                             continue;
                         }
-                        return Err(self.node.missing(self.database.unwrap_or_default()));
+                        return Err(self
+                            .caller
+                            .missing(self.database.unwrap_or_default(), &options));
                     }
                     Err(failure) => {
                         let lost_lead =
@@ -194,7 +199,7 @@ impl<'r> DatabaseRoute<'r> {
                     if retry == Some(ExtraRetry::HereIfElected)
                         && failure.kind == FailureKind::Unknown
                         && self.upstream().is_none()
-                        && self.node.ready().is_ok()
+                        && self.node().ready().is_ok()
                         && options.request != id =>
                 {
                     options.request = id;
@@ -207,6 +212,10 @@ impl<'r> DatabaseRoute<'r> {
     pub(crate) fn in_cell(self, cell: CellId) -> Self {
         let cell = Some(cell);
         Self { cell, ..self }
+    }
+
+    fn node(self) -> &'r dyn Node {
+        &*self.forwarder.node
     }
 
     fn directory(self) -> &'r Directory {
@@ -222,7 +231,7 @@ impl<'r> DatabaseRoute<'r> {
     pub(crate) fn upstream(self) -> Option<String> {
         match self.far() {
             Some(cell) => self.directory().leader(cell),
-            None => self.node.upstream(),
+            None => self.node().upstream(),
         }
     }
 
@@ -230,7 +239,7 @@ impl<'r> DatabaseRoute<'r> {
     fn election_wait(self) -> Duration {
         match self.far() {
             Some(cell) => self.directory().election_wait(cell),
-            None => self.node.election_wait(),
+            None => self.node().election_wait(),
         }
     }
 }

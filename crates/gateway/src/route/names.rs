@@ -16,10 +16,11 @@ impl DatabaseRoute<'_> {
     /// move needs no look-up.
     pub(super) fn held_in(self) -> Option<CellId> {
         let (database, directory) = (self.database?, self.directory());
-        let uuid = self.node.held(database)?;
-        let cell = self.node.cell_of(uuid).unwrap_or_else(|| directory.own());
-        let needs_names = !self.node.may_name(&[database]);
-        let names = needs_names.then(|| self.node.names(uuid)).flatten();
+        let uuid = self.node().resolve(database)?;
+        let cell = self.node().cell_of(uuid).unwrap_or_else(|| directory.own());
+        let needs_names = !self.caller.may_name(&[database]);
+        let names = needs_names.then(|| self.node().name(uuid)).flatten();
+        let names = names.map(|name| Names { uuid, name });
         directory.remember(database, cell, names);
         Some(cell)
     }
@@ -28,7 +29,7 @@ impl DatabaseRoute<'_> {
     pub(super) async fn authorize(self, deadline: Deadline) -> Result<(), Failure> {
         let database = self.database.unwrap_or_default();
         let cached = || self.directory().cached_names(database);
-        if self.node.may_name(&[database]) || cached().is_some_and(|it| self.allows(&it)) {
+        if self.caller.may_name(&[database]) || cached().is_some_and(|it| self.allows(&it)) {
             return Ok(());
         }
         self.listing(deadline).await.map(drop)
@@ -37,17 +38,18 @@ impl DatabaseRoute<'_> {
     /// Returns the database as its cell lists it, if the request has the right that its route needs.
     pub(crate) async fn listing(self, deadline: Deadline) -> Result<Option<Listing>, Failure> {
         let database = self.database.unwrap_or_default();
-        let is_named = self.node.may_name(&[database]);
-        if is_named || self.node.may_name_otherwise(database) {
+        let is_named = self.caller.may_name(&[database]);
+        if is_named || self.caller.may_name_otherwise(database) {
             let found = Box::pin(self.directory().find(database, deadline)).await?;
             if is_named || found.as_ref().is_some_and(|it| self.allows(&it.into())) {
                 return Ok(found);
             }
         }
-        Err(self.node.refuse_name(database))
+        Err(self.caller.refuse_name(database))
     }
 
     fn allows(self, names: &Names) -> bool {
-        self.node.may_name(&[&names.name, &names.uuid.to_string()])
+        self.caller
+            .may_name(&[&names.name, &names.uuid.to_string()])
     }
 }

@@ -32,6 +32,7 @@ const RETURN_WAIT: Duration = Duration::from_millis(500);
 pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let credential = gateway.credential(&head);
+    let caller = &gateway.caller_of(Route::Changes, &credential);
     let work = async {
         let name = variables(path)?;
         check_database(&name)?;
@@ -40,7 +41,7 @@ pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -
         let mut consumer = Consumer::new(&gateway, name, request, credential.clone())?;
         match consumer
             .search
-            .first(&consumer.wanted, &credential, &head)
+            .first(caller, &consumer.wanted, &credential, &head)
             .await?
         {
             Ok(source) => consumer.source = Some(source),
@@ -61,9 +62,7 @@ pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -
         );
         Ok(stay_open(response, permit, uuid))
     };
-    let mut response = gateway
-        .answer_with(&credential, refusal, Route::Changes, &head, work)
-        .await;
+    let mut response = gateway.answer_as(refusal, caller, &head, work).await;
     invite_retry(&head.headers, &mut response);
     response
 }
@@ -95,6 +94,7 @@ struct Wanted {
 
 impl Open for Wanted {
     type Local = Box<dyn ChangeStream>;
+    const ROUTE: Route = Route::Changes;
     const UPGRADES: bool = false;
 
     async fn open(
@@ -139,7 +139,7 @@ impl Consumer {
         request: ChangesRequest,
         credential: Credential,
     ) -> Result<Box<Self>, Failure> {
-        gateway.node.check_changes(&credential)?;
+        gateway.guard.check_changes(&credential)?;
         request.validate()?;
         let (alarm, returns_at) = Default::default();
         Ok(Box::new(Self {

@@ -22,15 +22,14 @@ use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use tidemark_protocol::live::{Body, ETag, Read, ReadAnswer, ReadOutcome};
-use tidemark_protocol::render::RowShape;
+
 use tidemark_protocol::{
-    DatabaseId, Execute, Executed, Failure, FailureKind, Freshness, Moment, ReadContract,
-    RequestId, Rights, Rules, headers,
+    DatabaseId, Executed, Failure, FailureKind, Freshness, Moment, ReadContract, RequestId, headers,
 };
 
 use self::cache_control::{CacheControl, Lifetime};
 use self::parameters::{Parameters, Query};
-use crate::access::Credential;
+use crate::access::{Caller, Credential};
 use crate::gateway::{Gateway, Shared};
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, NamePath};
@@ -73,11 +72,13 @@ pub(crate) async fn run(
         // The request gets no further than to hear of its mistake.
         Err(_) => credential.for_its_database(),
     };
+    let caller = &gateway.caller_of(Route::CachedQuery, &credential);
     let work = async {
         let (database, query) = (database?, query?);
         paths::check_database(&database)?;
         let mut get = Get {
             gateway,
+            caller,
             head: &head,
             database: &database,
             credential: &credential,
@@ -87,20 +88,13 @@ pub(crate) async fn run(
             Some(_) => Box::pin(get.poll()).await,
             None => {
                 gateway
-                    .route(Some(&database))
+                    .route(caller, Some(&database))
                     .run(&mut get, &query.options)
                     .await
             }
         }
     };
-    let answer = gateway.answer_with(
-        &credential,
-        envelope::failure,
-        Route::CachedQuery,
-        &head,
-        work,
-    );
-    let mut response = answer.await;
+    let mut response = gateway.answer(caller, &head, work).await;
     if !matches!(response.status(), StatusCode::OK | StatusCode::NOT_MODIFIED) {
         response
             .headers_mut()
@@ -120,6 +114,7 @@ pub(crate) async fn run(
 /// One read by GET.
 struct Get<'r> {
     gateway: &'r Gateway,
+    caller: &'r Caller<'r>,
     head: &'r Parts,
     database: &'r str,
     credential: &'r Credential,
@@ -130,15 +125,15 @@ impl Routable for Get<'_> {
     type Output = Response;
 
     async fn run_here(&mut self, options: &RequestOptions) -> Result<Attempt<Response>, Failure> {
-        let gateway = self.gateway;
-        let database = match gateway.node.resolve(self.database) {
+        let (gateway, caller) = (self.gateway, self.caller);
+        let database = match caller.resolve(self.database, options) {
             Some(DatabaseId::CATALOGUE) => return Err(paths::no_database(self.database)),
             Some(database) => database,
             None => return Ok(Attempt::UnknownDatabase),
         };
         trace::database(database);
-        gateway.node.check_freshness(options.freshness)?;
-        gateway.node.check_rate(database)?;
+        caller.check_freshness(options.freshness)?;
+        caller.check_rate(database)?;
         let queries = gateway.queries.as_ref();
         let queries =
             queries.ok_or_else(|| unavailable("this node does not answer queries by GET"))?;
@@ -155,7 +150,7 @@ impl Routable for Get<'_> {
         };
         match queries.read(read).await? {
             ReadOutcome::Answer(answer) => {
-                gateway.node.count_rows(database, answer.tally.rows_read);
+                caller.count_rows(database, answer.tally.rows_read);
                 Ok(Attempt::Done(self.respond(database, answer)))
             }
             ReadOutcome::Forward(why) => Ok(Attempt::Forward(why)),
@@ -199,7 +194,7 @@ impl Get<'_> {
         let _permit = gateway.admission.enter_long_poll()?;
         let response = tokio::select! {
             biased;
-            response = gateway.route(Some(self.database)).run(&mut self, &query.options) => response,
+            response = gateway.route(self.caller, Some(self.database)).run(&mut self, &query.options) => response,
             () = gateway.sockets.closing.cancelled() => Err(unavailable("this node is stopping")),
         };
         gateway.recheck(&mut self.credential.clone())?;
@@ -224,23 +219,10 @@ impl Get<'_> {
                 "must be a SELECT to read a past state by GET",
             ));
         }
-        let execute = Execute {
-            database,
-            statements: vec![statement],
-            request: None,
-            read: options.read,
-            freshness: options.freshness,
-            deadline: options.remaining()?,
-            on_miss: options.on_miss,
-            shape: RowShape::Arrays.into(),
-            form: options.form,
-            rules: Rules::Request,
-            // `AuthorizedNode` fills these in.
-            rights: Rights::NONE,
-            run_max: None,
-            connection: None,
-        };
-        let answer = match self.gateway.node.execute(execute).await? {
+        let execute = self
+            .caller
+            .statements(database, vec![statement], None, options)?;
+        let answer = match self.caller.execute(execute).await? {
             Executed::Answer(answer) => answer,
             Executed::Forward(why) => return Ok(Attempt::Forward(why)),
         };

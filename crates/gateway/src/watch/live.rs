@@ -20,8 +20,8 @@ use self::watches::Watches;
 use self::wire::Upgrade;
 use super::message::Message;
 use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
-use super::search::as_reader;
-use crate::access::Credential;
+
+use crate::access::{Caller, Credential};
 use crate::gateway::{Gateway, Shared};
 use crate::http::cors;
 use crate::http::header::FORWARDED_BY;
@@ -43,17 +43,16 @@ pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> R
         && gateway
             .recheck(&mut credential)
             .is_err_and(|it| it.kind == FailureKind::Unauthenticated);
-    let work = begin(&gateway, path, upgrade, &head, &credential);
+    let caller = &gateway.caller_of(Route::Live, &credential.clone().for_its_database());
+    let work = begin(&gateway, caller, path, upgrade, &head, &credential);
     if awaits_token {
         let counted = gateway.metrics.begin(Route::Live);
         let response = Box::pin(work).await.unwrap_or_else(|it| refusal(&it));
         counted.answered(response.status().as_u16());
         return gateway.signed(response);
     }
-    let finder = credential.clone().for_its_database();
-    let mut response = gateway
-        .answer_with(&finder, refusal, Route::Live, &head, work)
-        .await;
+
+    let mut response = gateway.answer_as(refusal, caller, &head, work).await;
     invite_retry(&head.headers, &mut response);
     if credential.query().is_some() {
         cors::allow_any(&mut response);
@@ -63,6 +62,7 @@ pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> R
 
 async fn begin(
     gateway: &Arc<Gateway>,
+    caller: &Caller<'_>,
     path: NamePath,
     upgrade: Option<Upgrade>,
     head: &Parts,
@@ -88,19 +88,15 @@ async fn begin(
         let mut statement = watch
             .parse(watches.form, &gateway.admission.limits().query)?
             .statement;
-        as_reader(
-            gateway,
-            &credential.clone().for_query(&mut statement),
-            async { Ok(()) },
-        )
-        .await?;
+        let for_query = credential.clone().for_query(&mut statement);
+        gateway.caller_of(Route::Live, &for_query).check_token()?;
         watches.watch(watch, credential.clone())?;
     }
     if options.forwarded {
         watches.admit(credential.clone())?;
     }
     if (options.forwarded || upgrade.is_none())
-        && let Some(pointer) = watches.open(credential, head).await?
+        && let Some(pointer) = watches.open(caller, credential, head).await?
     {
         return Ok(pointer);
     }

@@ -18,11 +18,11 @@ use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Right, Why}
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::relay::Relay;
-use crate::access::Credential;
-use crate::access::context::with_context;
+use crate::access::{Caller, Credential};
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{OWN, malformed, no_database};
+use crate::metrics::Route;
 use crate::route::forwarder::{Effect, Outgoing, Upgrades};
 use crate::route::{Attempt, Routable};
 
@@ -39,6 +39,8 @@ const RETURN_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) trait Open: Send + Sync + 'static {
     /// A source at this node.
     type Local: Send;
+    /// The route on which it is asked for.
+    const ROUTE: Route;
     /// Whether another node serves it over a WebSocket.
     const UPGRADES: bool;
 
@@ -114,13 +116,14 @@ impl<O: Open> Search<O> {
     /// Finds the first source, within the subscriber's request. The inner error tells another node where to ask instead.
     pub(super) async fn first(
         &mut self,
+        caller: &Caller<'_>,
         wanted: &O,
         credential: &Credential,
         head: &Parts,
     ) -> Result<Result<Found<O::Local>, Response>, Failure> {
         let options = RequestOptions::read(&head.headers)?;
         self.is_for_node = options.forwarded;
-        let mut opening = Opening::new(&self.gateway, &self.name, wanted, credential)?;
+        let mut opening = Opening::new(&self.gateway, caller, &self.name, wanted, credential)?;
         // Clients would not try again after 408.
         let late = |mut failure: Failure| {
             if failure.kind == FailureKind::Deadline {
@@ -233,8 +236,8 @@ impl<O: Open> Search<O> {
             return None;
         }
         self.tried_at = Instant::now();
-        let (node, database) = (&self.gateway.node, self.database());
-        let held = node.held(&database);
+        let (node, database) = (&self.gateway.names, self.database());
+        let held = node.resolve(&database);
         if held.is_none() {
             node.missed(&database);
         }
@@ -272,27 +275,20 @@ async fn try_once<O: Open>(
         sleep(pause).await;
     }
     let options = RequestOptions::read(&HeaderMap::new())?;
-    let mut opening = Opening::new(&gateway, &database, &wanted, &credential)?;
+    // The subscriber's request is long over.
+    let caller = &gateway.caller_of(O::ROUTE, &credential);
+    let mut opening = Opening::new(&gateway, caller, &database, &wanted, &credential)?;
     opening.skips_copy = skips_copy;
-    let routed = as_reader(&gateway, &credential, opening.route(&options)).await?;
-    routed.accept(&gateway, &options).await
-}
-
-/// Runs `work` with the rights of a subscriber, whose request is long over.
-pub(super) async fn as_reader<T>(
-    gateway: &Gateway,
-    credential: &Credential,
-    work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    let permissions = gateway
-        .permissions(credential)
-        .inspect_err(|it| gateway.node.audit.refuse(&credential.who(), None, it))?;
-    with_context(credential.who(), permissions, Right::Read, work).await
+    caller.check_token()?;
+    let routed = opening.route(&options).await;
+    caller.check_not_refused()?;
+    routed?.accept(&gateway, &options).await
 }
 
 /// One try, as a request that runs here or is forwarded.
 struct Opening<'o, O> {
     gateway: &'o Gateway,
+    caller: &'o Caller<'o>,
     database: &'o str,
     wanted: &'o O,
     head: Parts,
@@ -302,6 +298,7 @@ struct Opening<'o, O> {
 impl<'o, O: Open> Opening<'o, O> {
     fn new(
         gateway: &'o Gateway,
+        caller: &'o Caller<'o>,
         database: &'o str,
         wanted: &'o O,
         credential: &Credential,
@@ -319,6 +316,7 @@ impl<'o, O: Open> Opening<'o, O> {
             .into_parts();
         Ok(Self {
             gateway,
+            caller,
             database,
             wanted,
             head,
@@ -330,7 +328,11 @@ impl<'o, O: Open> Opening<'o, O> {
         &'r mut self,
         options: &'r RequestOptions,
     ) -> BoxFuture<'r, Result<Routed<O::Local>, Failure>> {
-        Box::pin(self.gateway.route(Some(self.database)).run(self, options))
+        Box::pin(
+            self.gateway
+                .route(self.caller, Some(self.database))
+                .run(self, options),
+        )
     }
 }
 
@@ -342,13 +344,13 @@ impl<O: Open> Routable for Opening<'_, O> {
         &mut self,
         options: &RequestOptions,
     ) -> Result<Attempt<Self::Output>, Failure> {
-        let node = &self.gateway.node;
-        let Some(database) = node.resolve(self.database) else {
-            node.check_not_refused()?;
+        let caller = self.caller;
+        let Some(database) = caller.resolve(self.database, options) else {
+            caller.check_not_refused()?;
             return Ok(Attempt::UnknownDatabase);
         };
-        node.check(database, Right::Read)?;
-        if std::mem::take(&mut self.skips_copy) && node.upstream().is_some() {
+        caller.check(database, Right::Read)?;
+        if std::mem::take(&mut self.skips_copy) && self.gateway.health.upstream().is_some() {
             return Ok(Attempt::Forward(Why::Behind));
         }
         let opened = options.within_deadline(self.wanted.open(self.gateway, database));

@@ -54,7 +54,7 @@ impl Registration {
         alarm: &Arc<Notify>,
     ) -> Result<Self, Failure> {
         check(gateway, &mut credential)?;
-        gateway.node.count_sent(&credential.who(), 0)?;
+        gateway.guard.count_sent(&credential.who(), 0)?;
         let text = Arc::<str>::from(credential.token().unwrap_or_default());
         let mut table = gateway.subscribed.0.lock();
         if !std::mem::replace(&mut table.is_checked, true) {
@@ -105,7 +105,7 @@ impl Drop for Registration {
 
 fn check(gateway: &Gateway, credential: &mut Credential) -> Result<(), Failure> {
     let checked = gateway.recheck(credential);
-    checked.inspect_err(|failure| gateway.node.audit.refuse(&credential.who(), None, failure))
+    checked.inspect_err(|failure| gateway.guard.audit.refuse(&credential.who(), None, failure))
 }
 
 async fn check_all(gateway: Arc<Gateway>) {
@@ -153,7 +153,7 @@ impl Throttle {
     pub(super) fn count(&mut self, gateway: &Gateway, of: &Registration, rows: u64) {
         if rows > 0
             && gateway.admission.limits().token_rows_max.is_some()
-            && let Err(failure) = gateway.node.count_sent(&of.credential.who(), rows)
+            && let Err(failure) = gateway.guard.count_sent(&of.credential.who(), rows)
         {
             let until = Instant::now() + failure.retry_after.unwrap_or_default();
             if self.0.as_ref().is_none_or(|pause| pause.0 < until) {

@@ -39,9 +39,11 @@ async fn create_answers_the_whole_object() {
         primary_location_hint: Some("eeur".to_owned()),
         jurisdiction: None,
         replicated: true,
-        request: Some(request.parse().unwrap()),
     };
-    assert_eq!(server.node.created(), [created]);
+    assert_eq!(
+        server.node.created(),
+        [(created, Some(request.parse().unwrap()))]
+    );
 }
 
 #[tokio::test]

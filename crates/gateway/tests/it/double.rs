@@ -7,19 +7,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::embedded::{Pull, Pulled};
-use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::interactive::{self, StepResult};
 use tidemark_protocol::node::{
-    Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DatabaseStatus,
-    DeletedDatabase, EditDatabase, HistoryEntry, HistoryQuery, Import, Leader, ListDatabases,
-    Moment, NodeStatus, Preview, Restore, Restored, RevokedToken, Role, Undelete, Verification,
+    Answer, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseStatus, DeletedDatabase,
+    EditDatabase, ListDatabases, Moment, NodeStatus, Performed, Restored, Role, Verification,
 };
-use tidemark_protocol::render::{AnswerShape, Tally, ValueForm};
+use tidemark_protocol::render::{AnswerShape, Tally};
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, ClusterId, DatabaseId, Delivered, Epoch, Execute, Executed, Exported,
-    Failure, FailureKind, Freshness, Node, NodeId, OnMiss, Position, ReadContract, Region,
-    RequestId, Rules, Seq, StateChecksum, Statement, Term, Why,
+    Admin, Bookmark, BookmarkKey, Call, ClusterId, DatabaseId, Delivered, Epoch, Execute, Executed,
+    Exported, Failure, FailureKind, Health, Lists, Names, NodeId, Operation, Position, Region,
+    RequestId, Rules, Seq, Sql, StateChecksum, Statement, Term, Why,
 };
 use tokio::sync::Semaphore;
 
@@ -68,10 +65,10 @@ struct State {
     step_results: VecDeque<Result<StepResult, Failure>>,
     taken: Vec<interactive::Step>,
     abandoned: Vec<RequestId>,
-    created: Vec<CreateDatabase>,
-    edited: Vec<EditDatabase>,
-    restored: Vec<Restore>,
-    branched: Vec<Branch>,
+    created: Vec<(CreateDatabase, Option<RequestId>)>,
+    edited: Vec<(EditDatabase, Option<RequestId>)>,
+    restored: Vec<(Moment, Call)>,
+    branched: Vec<(DatabaseId, Option<Moment>)>,
     deleted: Vec<RequestId>,
     upstream: Option<String>,
     election_wait: Duration,
@@ -171,19 +168,19 @@ impl Double {
         self.with(|state| state.executed.clone())
     }
 
-    pub(crate) fn created(&self) -> Vec<CreateDatabase> {
+    pub(crate) fn created(&self) -> Vec<(CreateDatabase, Option<RequestId>)> {
         self.with(|state| state.created.clone())
     }
 
-    pub(crate) fn branched(&self) -> Vec<Branch> {
+    pub(crate) fn branched(&self) -> Vec<(DatabaseId, Option<Moment>)> {
         self.with(|state| state.branched.clone())
     }
 
-    pub(crate) fn restored(&self) -> Vec<Restore> {
+    pub(crate) fn restored(&self) -> Vec<(Moment, Call)> {
         self.with(|state| state.restored.clone())
     }
 
-    pub(crate) fn edited(&self) -> Vec<EditDatabase> {
+    pub(crate) fn edited(&self) -> Vec<(EditDatabase, Option<RequestId>)> {
         self.with(|state| state.edited.clone())
     }
 
@@ -250,7 +247,7 @@ fn found<'s>(state: &'s State, name_or_id: &str) -> Option<&'s DatabaseInfo> {
 }
 
 #[async_trait]
-impl Node for Double {
+impl Sql for Double {
     async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
         let reply = self.with(|state| {
             if state.forwards_all {
@@ -289,15 +286,162 @@ impl Node for Double {
         }
     }
 
-    fn leader(&self) -> Option<&dyn Leader> {
-        Some(self)
+    async fn step(&self, step: interactive::Step) -> Result<StepResult, Failure> {
+        let step_results = self.with(|state| {
+            state.taken.push(step);
+            state.step_results.pop_front()
+        });
+        step_results.expect("as many steps as were scripted")
     }
 
+    fn abandon(&self, _: DatabaseId, transaction: RequestId) {
+        self.with(|state| state.abandoned.push(transaction));
+    }
+}
+
+#[async_trait]
+impl Lists for Double {
+    async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
+        Ok(self.with(|state| found(state, name_or_id).cloned()))
+    }
+
+    async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
+        let matching: Vec<_> = self.with(|state| {
+            let wanted = list.name.unwrap_or_default();
+            state
+                .databases
+                .iter()
+                .filter(|info| info.name.contains(&wanted))
+                .cloned()
+                .collect()
+        });
+        let total = matching.len() as u64;
+        let size = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
+        let databases = matching
+            .into_iter()
+            .skip(size(list.offset))
+            .take(size(list.limit))
+            .collect();
+        Ok(DatabaseList { databases, total })
+    }
+
+    async fn status(&self) -> NodeStatus {
+        let databases = vec![DatabaseStatus {
+            uuid: KNOWN.parse().unwrap(),
+            name: KNOWN_NAME.to_owned(),
+            position: bookmark().claimed(),
+            damaged: None,
+        }];
+        NodeStatus {
+            databases,
+            ..self.summary().await
+        }
+    }
+
+    async fn deleted(&self, _: Call, _: Option<&str>) -> Result<Vec<DeletedDatabase>, Failure> {
+        unscripted()
+    }
+}
+
+impl Names for Double {
+    fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
+        self.with(|state| found(state, name_or_id).map(|info| info.uuid))
+    }
+
+    fn name(&self, database: DatabaseId) -> Option<String> {
+        let id = database.to_string();
+        self.with(|state| found(state, &id).map(|info| info.name.clone()))
+    }
+}
+
+#[async_trait]
+impl Health for Double {
+    async fn summary(&self) -> NodeStatus {
+        assert!(!self.with(|state| state.panics_on_status), "scripted");
+        NodeStatus {
+            node: NodeId(0xa1),
+            role: Role::Primary,
+            region: region(),
+            leading: true,
+            term: Term(3),
+            primary_url: None,
+            databases: Vec::new(),
+            replicas: Vec::new(),
+            cell: None,
+        }
+    }
+
+    fn upstream(&self) -> Option<String> {
+        self.with(|state| state.upstream.clone())
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        Some(ClusterId(0xc1))
+    }
+
+    fn election_wait(&self) -> Duration {
+        self.with(|state| state.election_wait)
+    }
+
+    fn ready(&self) -> Result<(), Failure> {
+        if self.with(|state| state.not_ready) {
+            return Err(Failure::new(FailureKind::Unavailable, "still recovering"));
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Admin for Double {
+    #[allow(clippy::wildcard_enum_match_arm)]
+    async fn perform(&self, call: Call, operation: Operation) -> Result<Performed, Failure> {
+        Ok(match operation {
+            Operation::Export(_, options, output) => self.export(options, output).await?.into(),
+            Operation::Import(database, file) => self.import(call, database, file).await?.into(),
+            Operation::Create(create) => self.create(create, call.request)?.into(),
+            Operation::Delete(database) => self
+                .delete(database, call.request)
+                .map(Performed::Nothing)?,
+            Operation::Edit(database, edit) => self.edit(database, edit, call.request)?.into(),
+            Operation::Verify(_) => {
+                let position = bookmark().claimed();
+                Performed::Verification(Verification {
+                    position,
+                    computed: position.checksum,
+                    pages: 2,
+                    intact: true,
+                })
+            }
+            // It fails as too late, and leaves its output to the test.
+            Operation::Pull(_, _, output) => {
+                *self.pulling.0.lock().unwrap() = Some(output);
+                return Err(Failure::new(FailureKind::Deadline, "the copy is late"));
+            }
+            Operation::BookmarkAt(_, moment) => {
+                assert_eq!(moment, Moment::Time(THEN_MS));
+                bookmark().into()
+            }
+            Operation::Restore(_, to) => {
+                self.with(|state| state.restored.push((to, call)));
+                Performed::Restored(Restored {
+                    past: bookmark(),
+                    bookmark: bookmark(),
+                    previous: bookmark(),
+                })
+            }
+            Operation::Branch(source, at, name) => {
+                self.with(|state| state.branched.push((source, at)));
+                info("bbbbbbbb-0000-7000-8000-000000000001", &name).into()
+            }
+            _ => return unscripted(),
+        })
+    }
+}
+
+impl Double {
     async fn export(
         &self,
-        _: DatabaseId,
         options: DumpOptions,
-        _: Duration,
         mut output: DumpOutput,
     ) -> Result<Exported, Failure> {
         let reply = self.with(|state| {
@@ -327,109 +471,20 @@ impl Node for Double {
         }
     }
 
-    async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure> {
-        Ok(self.with(|state| found(state, name_or_id).cloned()))
-    }
-
-    fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
-        self.with(|state| found(state, name_or_id).map(|info| info.uuid))
-    }
-
-    fn name(&self, database: DatabaseId) -> Option<String> {
-        let id = database.to_string();
-        self.with(|state| found(state, &id).map(|info| info.name.clone()))
-    }
-
-    async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
-        let matching: Vec<_> = self.with(|state| {
-            let wanted = list.name.unwrap_or_default();
-            state
-                .databases
-                .iter()
-                .filter(|info| info.name.contains(&wanted))
-                .cloned()
-                .collect()
-        });
-        let total = matching.len() as u64;
-        let size = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
-        let databases = matching
-            .into_iter()
-            .skip(size(list.offset))
-            .take(size(list.limit))
-            .collect();
-        Ok(DatabaseList { databases, total })
-    }
-
-    async fn verify(&self, _: DatabaseId) -> Result<Verification, Failure> {
-        let position = bookmark().claimed();
-        Ok(Verification {
-            position,
-            computed: position.checksum,
-            pages: 2,
-            intact: true,
-        })
-    }
-
-    async fn status(&self) -> NodeStatus {
-        assert!(!self.with(|state| state.panics_on_status), "scripted");
-        NodeStatus {
-            node: NodeId(0xa1),
-            role: Role::Primary,
-            region: region(),
-            leading: true,
-            term: Term(3),
-            primary_url: None,
-            databases: vec![DatabaseStatus {
-                uuid: KNOWN.parse().unwrap(),
-                name: KNOWN_NAME.to_owned(),
-                position: bookmark().claimed(),
-                damaged: None,
-            }],
-            replicas: Vec::new(),
-            cell: None,
-        }
-    }
-
-    fn upstream(&self) -> Option<String> {
-        self.with(|state| state.upstream.clone())
-    }
-
-    fn cluster(&self) -> Option<ClusterId> {
-        Some(ClusterId(0xc1))
-    }
-
-    fn election_wait(&self) -> Duration {
-        self.with(|state| state.election_wait)
-    }
-
-    fn ready(&self) -> Result<(), Failure> {
-        if self.with(|state| state.not_ready) {
-            return Err(Failure::new(FailureKind::Unavailable, "still recovering"));
-        }
-        Ok(())
-    }
-}
-
-#[async_trait]
-impl Leader for Double {
-    async fn import(&self, import: Import) -> Result<Answer, Failure> {
+    async fn import(
+        &self,
+        call: Call,
+        database: DatabaseId,
+        file: impl std::io::Read,
+    ) -> Result<Answer, Failure> {
+        let statement = Statement {
+            sql: std::io::read_to_string(file).unwrap(),
+            params: Vec::new(),
+        };
         let execute = Execute {
-            database: import.database,
-            statements: vec![Statement {
-                sql: std::io::read_to_string(import.file).unwrap(),
-                params: Vec::new(),
-            }],
-            request: Some(import.request),
-            read: ReadContract::Primary,
-            freshness: Freshness::Any,
-            deadline: import.deadline,
-            on_miss: OnMiss::Error,
             shape: AnswerShape::default(),
-            form: ValueForm::D1,
             rules: Rules::Script,
-            rights: import.rights,
-            run_max: None,
-            connection: None,
+            ..Execute::new(call, database, vec![statement])
         };
         match self.execute(execute).await? {
             Executed::Answer(answer) => Ok(answer),
@@ -440,19 +495,11 @@ impl Leader for Double {
         }
     }
 
-    async fn step(&self, step: interactive::Step) -> Result<StepResult, Failure> {
-        let step_results = self.with(|state| {
-            state.taken.push(step);
-            state.step_results.pop_front()
-        });
-        step_results.expect("as many steps as were scripted")
-    }
-
-    fn abandon(&self, _: DatabaseId, transaction: RequestId) {
-        self.with(|state| state.abandoned.push(transaction));
-    }
-
-    async fn create(&self, create: CreateDatabase) -> Result<DatabaseInfo, Failure> {
+    fn create(
+        &self,
+        create: CreateDatabase,
+        request: Option<RequestId>,
+    ) -> Result<DatabaseInfo, Failure> {
         self.with(|state| {
             if found(state, &create.name).is_some() {
                 let text = format!("Database with name '{}' already exists", create.name);
@@ -464,17 +511,13 @@ impl Leader for Double {
                 replicated: create.replicated,
                 ..info("aaaaaaaa-0000-7000-8000-000000000001", &create.name)
             };
-            state.created.push(create);
+            state.created.push((create, request));
             state.databases.push(made.clone());
             Ok(made)
         })
     }
 
-    async fn delete(
-        &self,
-        database: DatabaseId,
-        request: Option<RequestId>,
-    ) -> Result<(), Failure> {
+    fn delete(&self, database: DatabaseId, request: Option<RequestId>) -> Result<(), Failure> {
         self.with(|state| {
             if request.is_some_and(|request| state.deleted.contains(&request)) {
                 return Ok(());
@@ -490,101 +533,18 @@ impl Leader for Double {
         })
     }
 
-    async fn edit(
+    fn edit(
         &self,
         database: DatabaseId,
         edit: EditDatabase,
+        request: Option<RequestId>,
     ) -> Result<DatabaseInfo, Failure> {
         self.with(|state| {
-            state.edited.push(edit);
+            state.edited.push((edit, request));
             let mut infos = state.databases.iter_mut();
             let info = infos.find(|info| info.uuid == database).unwrap();
             info.replicated = edit.replicated.unwrap_or(info.replicated);
             Ok(info.clone())
         })
-    }
-
-    /// Fails as too late, and leaves its output to the test.
-    async fn pull(&self, _: Pull, output: DumpOutput) -> Result<Pulled, Failure> {
-        *self.pulling.0.lock().unwrap() = Some(output);
-        Err(Failure::new(FailureKind::Deadline, "the copy is late"))
-    }
-
-    async fn bookmark_at(
-        &self,
-        _: DatabaseId,
-        moment: Moment,
-        _: Duration,
-    ) -> Result<Bookmark, Failure> {
-        assert_eq!(moment, Moment::Time(THEN_MS));
-        Ok(bookmark())
-    }
-
-    async fn restore(&self, restore: Restore) -> Result<Restored, Failure> {
-        self.with(|state| state.restored.push(restore));
-        Ok(Restored {
-            past: bookmark(),
-            bookmark: bookmark(),
-            previous: bookmark(),
-        })
-    }
-
-    async fn branch(&self, branch: Branch) -> Result<DatabaseInfo, Failure> {
-        let made = info("bbbbbbbb-0000-7000-8000-000000000001", &branch.name);
-        self.with(|state| state.branched.push(branch));
-        Ok(made)
-    }
-
-    async fn suggest_indexes(
-        &self,
-        _: DatabaseId,
-        _: String,
-        _: Duration,
-    ) -> Result<IndexAdvice, Failure> {
-        unscripted()
-    }
-
-    async fn preview(&self, _: DatabaseId, _: Moment, _: Duration) -> Result<Preview, Failure> {
-        unscripted()
-    }
-
-    async fn history(
-        &self,
-        _: DatabaseId,
-        _: HistoryQuery,
-        _: Duration,
-    ) -> Result<Vec<HistoryEntry>, Failure> {
-        unscripted()
-    }
-
-    async fn export_past(
-        &self,
-        _: DatabaseId,
-        _: Moment,
-        _: DumpOptions,
-        _: Duration,
-        _: DumpOutput,
-    ) -> Result<Exported, Failure> {
-        unscripted()
-    }
-
-    async fn deleted(&self, _: Duration) -> Result<Vec<DeletedDatabase>, Failure> {
-        unscripted()
-    }
-
-    async fn undelete(&self, _: Undelete) -> Result<DatabaseInfo, Failure> {
-        unscripted()
-    }
-
-    async fn former_name(&self, _: DatabaseId, _: Duration) -> Result<String, Failure> {
-        unscripted()
-    }
-
-    async fn replicas(&self, _: DatabaseId) -> Result<DatabaseReplicas, Failure> {
-        unscripted()
-    }
-
-    async fn revoke(&self, _: RevokedToken) -> Result<(), Failure> {
-        unscripted()
     }
 }

@@ -84,11 +84,11 @@ async fn request_is_passed_on_as_it_came_and_the_answer_as_it_is() {
     assert_eq!(there.statements, here.statements);
     assert_eq!(there.read, ReadContract::Bookmark(bookmark()));
     assert_eq!(there.on_miss, OnMiss::Error);
-    assert_eq!(there.request, Some(request.parse().unwrap()));
+    assert_eq!(there.call.request, Some(request.parse().unwrap()));
     assert!(
-        there.deadline <= here.deadline + Duration::from_millis(1),
+        there.call.limit <= here.call.limit + Duration::from_millis(1),
         "{:?}",
-        there.deadline
+        there.call.limit
     );
 }
 
@@ -116,8 +116,8 @@ async fn request_without_a_name_gets_one_on_the_way() {
     replica.query(INSERT).await.result();
     replica.query(INSERT).await.result();
     let [first, second] = primary.node.executed().try_into().unwrap();
-    assert!(first.request.is_some());
-    assert_ne!(first.request, second.request, "they are two");
+    assert!(first.call.request.is_some());
+    assert_ne!(first.call.request, second.call.request, "they are two");
 }
 
 /// At stake: other SQL than the client's, or the same under another name, counts.
@@ -405,8 +405,8 @@ async fn databases_are_the_primarys_business() {
         .await
         .result();
     assert_eq!(result["name"], "fresh");
-    let [created] = primary.node.created().try_into().unwrap();
-    assert!(created.request.is_some());
+    let [(_, request)] = primary.node.created().try_into().unwrap();
+    assert!(request.is_some());
     assert!(replica.node.created().is_empty());
 
     // The replica has not heard of it yet and asks the primary.
@@ -523,9 +523,17 @@ async fn what_a_dead_or_deposed_leader_did_not_do_is_done_by_its_successor() {
         assert_eq!(asking.await.unwrap().result(), json!([{"results": []}]));
         let [done] = successor.node.executed().try_into().unwrap();
         if let [refused] = &deposed.node.executed()[..] {
-            assert_eq!(done.request, refused.request, "it is the same request");
+            assert_eq!(
+                done.call.request, refused.call.request,
+                "it is the same request"
+            );
         }
-        let names: Vec<_> = follower.node.executed().iter().map(|e| e.request).collect();
+        let names: Vec<_> = follower
+            .node
+            .executed()
+            .iter()
+            .map(|e| e.call.request)
+            .collect();
         assert_eq!(names, [None, None], "it is handed to the node as it came");
     }
 }
@@ -589,7 +597,10 @@ async fn what_may_have_been_done_is_asked_for_again_under_its_name() {
         let got = ask.await;
         assert_eq!(got.result()[0]["results"], json!([{"id": 1}]));
         let [done] = successor.node.executed().try_into().unwrap();
-        let done = done.request.expect("one is made up where there is none");
+        let done = done
+            .call
+            .request
+            .expect("one is made up where there is none");
         assert_eq!(done == name.parse().unwrap(), named);
     }
 }

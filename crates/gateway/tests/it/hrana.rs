@@ -152,7 +152,7 @@ async fn the_parts_of_a_request_have_names_that_follow_from_its_own() {
         .node
         .executed()
         .into_iter()
-        .map(|ran| ran.request.unwrap());
+        .map(|ran| ran.call.request.unwrap());
     let names: Vec<String> = names.map(|name| name.to_string()).collect();
     assert_eq!(names[0], id);
     assert_ne!(names[1], id);

@@ -35,13 +35,17 @@ async fn plain_query_reaches_the_node_with_the_defaults() {
             params
         }]
     );
-    assert_eq!(execute.request, None);
+    assert_eq!(execute.call.request, None);
     assert_eq!(execute.read, ReadContract::Primary);
     assert_eq!(execute.on_miss, OnMiss::Forward);
     assert_eq!(execute.shape.rows, RowShape::Objects);
     assert_eq!(execute.form, ValueForm::D1);
     let wanted = Duration::from_secs(29)..=Duration::from_secs(30);
-    assert!(wanted.contains(&execute.deadline), "{:?}", execute.deadline);
+    assert!(
+        wanted.contains(&execute.call.limit),
+        "{:?}",
+        execute.call.limit
+    );
 }
 
 #[tokio::test]
@@ -65,13 +69,13 @@ async fn every_header_reaches_the_node() {
     assert_eq!(execute.statements[0].params, [Value::Integer(7)]);
     assert_eq!(execute.read, ReadContract::Bookmark(bookmark()));
     assert_eq!(execute.on_miss, OnMiss::Stale);
-    assert_eq!(execute.request, Some(request.parse().unwrap()));
+    assert_eq!(execute.call.request, Some(request.parse().unwrap()));
     assert_eq!(execute.shape.rows, RowShape::Arrays);
     assert_eq!(execute.form, ValueForm::Exact);
     assert!(
-        execute.deadline <= Duration::from_millis(250),
+        execute.call.limit <= Duration::from_millis(250),
         "{:?}",
-        execute.deadline
+        execute.call.limit
     );
 
     for (text, read) in [

@@ -102,7 +102,10 @@ async fn token_that_cannot_write_does_not_ask_for_a_remembered_answer() {
         ask.await.result();
     }
     let executed = server.node.executed();
-    let named: Vec<_> = executed.iter().map(|ran| ran.request.is_some()).collect();
+    let named: Vec<_> = executed
+        .iter()
+        .map(|ran| ran.call.request.is_some())
+        .collect();
     assert_eq!(named, [false, true]);
 }
 

@@ -30,10 +30,7 @@ async fn replication_is_changed_by_put_and_patch() {
         assert_eq!(database["read_replication"]["mode"], json!(mode), "{body}");
         assert_eq!(database["uuid"], json!(KNOWN));
     }
-    let edit = |replicated| EditDatabase {
-        replicated,
-        request: Some(KNOWN.parse().unwrap()),
-    };
+    let edit = |replicated| (EditDatabase { replicated }, Some(KNOWN.parse().unwrap()));
     let wanted = [edit(Some(false)), edit(Some(true)), edit(None)];
     assert_eq!(server.node.edited(), wanted);
 
@@ -125,8 +122,8 @@ async fn past_has_a_bookmark_and_can_be_restored() {
         assert_eq!(got["bookmark"], json!(mark));
         assert_eq!(got["previous_bookmark"], json!(mark));
         assert!(got["message"].is_string(), "{got}");
-        let restored = server.node.restored().pop().expect("a restore");
-        assert_eq!(restored.to, Moment::Bookmark(bookmark()));
+        let (to, _) = server.node.restored().pop().expect("a restore");
+        assert_eq!(to, Moment::Bookmark(bookmark()));
     }
     assert_eq!(server.node.restored().len(), 2);
     for wrong in ["", "?bookmark=x&timestamp=1", "?timestamp=yesterday"] {
@@ -159,11 +156,8 @@ async fn branch_begins_with_the_state_that_is_named() {
         for (body, at) in &named {
             let got = asked.post(&path, body.to_string()).await.result();
             assert_eq!(got["name"], "copy");
-            let branch = server.node.branched().pop().expect("a branch");
-            assert_eq!(
-                (branch.source.to_string(), &branch.at),
-                (KNOWN.to_owned(), at)
-            );
+            let (source, state) = server.node.branched().pop().expect("a branch");
+            assert_eq!((source.to_string(), &state), (KNOWN.to_owned(), at));
         }
     }
     for (wrong, says) in [
@@ -305,7 +299,7 @@ async fn restore_has_a_deadline_only_if_it_names_one() {
     let server = Server::leading().await;
     let replica = Server::start(Double::following(&server.base)).await;
     let path = format!("{DATABASES}/{KNOWN}/time_travel/restore?timestamp=1793491200");
-    let time = || server.node.restored().pop().expect("a restore").deadline;
+    let time = || server.node.restored().pop().expect("a restore").1.limit;
     for asked in [&server, &replica] {
         asked.post(&path, "").await.result();
         assert_eq!(time(), tidemark_protocol::contract::LONG_WORK_MAX);

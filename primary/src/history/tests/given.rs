@@ -3,11 +3,11 @@
 use tidemark_cells::{Voter, statement, text};
 use tidemark_moves::past::{CellHistory, End, Stay};
 use tidemark_protocol::catalogue::{Deletion, Hidden};
-use tidemark_protocol::node::Undelete;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{LocalId, Statement};
 
 use super::*;
+use crate::calls::{Operations, call};
 use crate::testing::{DEADLINE, Ticking, start_by};
 
 /// At stake: a second owner by an undeletion, and the last state given out for a time whose history has expired.
@@ -60,18 +60,14 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
     let now_ms = archive(&primary).now_ms();
     assert_eq!(history.position_at(&stay, now_ms).await, Ok(last));
     assert_eq!(history.jurisdiction(id).await.unwrap().unwrap(), "us");
-    let undelete = || {
-        primary.undelete(Undelete {
-            database: id.uuid_if_first(),
-            new_name: None,
-            request: None,
-            deadline: DEADLINE,
-        })
-    };
-    assert_eq!(primary.deleted(DEADLINE).await.unwrap(), []);
+    let undelete = || primary.undelete(id.uuid_if_first());
+    assert_eq!(primary.deleted(call(DEADLINE), None).await.unwrap(), []);
     assert_eq!(undelete().await.unwrap_err().kind, FailureKind::NoDatabase);
     commit(Deletion::reveal(id).into()).await;
-    assert_eq!(primary.deleted(DEADLINE).await.unwrap().len(), 1);
+    assert_eq!(
+        primary.deleted(call(DEADLINE), None).await.unwrap().len(),
+        1
+    );
     assert_eq!(undelete().await.unwrap().name, "shop");
 
     archive(&primary).pins.forget_requests();

@@ -4,16 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::node::{Branch, Moment, Restore, Undelete};
-use tidemark_protocol::{
-    Bookmark, Execute, Executed, Failure, Freshness, Leader as _, LocalId, Node,
-};
+use tidemark_protocol::node::Moment;
+use tidemark_protocol::{Bookmark, Execute, Executed, Failure, Freshness, LocalId, Sql};
 
 use super::archive;
+use crate::calls::{Operations, sent};
 use crate::testing::{TABLE, Ticking, database, request, start_by};
 use crate::voter::Primary;
 
-const LIMIT: Duration = Duration::from_secs(20);
 /// Time between two rounds of changes: more than a segment is written to.
 const DAY: Duration = Duration::from_secs(25 * 3600);
 const WINDOW: Duration = Duration::from_secs(3 * 24 * 3600);
@@ -26,20 +24,16 @@ struct State {
 }
 
 async fn run(primary: &Primary, request: Execute) -> Result<Bookmark, Failure> {
-    match primary.execute(request).await? {
+    match primary.execute(sent(request)).await? {
         Executed::Answer(answer) => Ok(answer.bookmark),
         Executed::Forward(_) => panic!("the only voter forwards to nobody"),
     }
 }
 
 async fn restore(primary: &Primary, database: LocalId, to: Bookmark) -> Bookmark {
-    let restore = Restore {
-        database: database.uuid_if_first(),
-        to: Moment::Bookmark(to),
-        request: None,
-        deadline: LIMIT,
-    };
-    let restored = primary.restore(restore).await;
+    let restored = primary
+        .restore(database.uuid_if_first(), Moment::Bookmark(to), None)
+        .await;
     let restored = restored.unwrap_or_else(|failure| panic!("{to}: {failure}"));
     // The schema never changes, so not even its version differs.
     assert_eq!(restored.bookmark.claimed().checksum, to.claimed().checksum);
@@ -79,14 +73,9 @@ async fn every_bookmark_of_the_window_restores_to_its_checksum() {
             let past = states[random.usize(..states.len())].bookmark;
             match random.u8(..6) {
                 0 => {
-                    let branch = Branch {
-                        source: id.uuid_if_first(),
-                        at: Some(Moment::Bookmark(past)),
-                        name: format!("branch-{day}-{step}"),
-                        request: None,
-                        deadline: LIMIT,
-                    };
-                    let branch = LocalId::first(primary.branch(branch).await.unwrap().uuid);
+                    let (at, name) = (Some(Moment::Bookmark(past)), format!("branch-{day}-{step}"));
+                    let branch = primary.branch(id.uuid_if_first(), at, &name, None);
+                    let branch = LocalId::first(branch.await.unwrap().uuid);
                     let first = state(branch, look).await;
                     assert_eq!(first.bookmark.claimed().checksum, past.claimed().checksum);
                     databases.push((branch, vec![first]));
@@ -94,13 +83,7 @@ async fn every_bookmark_of_the_window_restores_to_its_checksum() {
                 }
                 1 if *id != root => {
                     primary.delete(id.uuid_if_first(), None).await.unwrap();
-                    let undelete = Undelete {
-                        database: id.uuid_if_first(),
-                        new_name: None,
-                        request: None,
-                        deadline: LIMIT,
-                    };
-                    *id = LocalId::first(primary.undelete(undelete).await.unwrap().uuid);
+                    *id = LocalId::first(primary.undelete(id.uuid_if_first()).await.unwrap().uuid);
                     undeleted += 1;
                 }
                 2 => _ = restore(&primary, *id, past).await,

@@ -9,13 +9,14 @@ use std::time::Duration;
 use serde_json::{Value as Json, json};
 use tidemark_archive::Link;
 use tidemark_history::FOLDER;
-use tidemark_protocol::node::{HistoryQuery, Moment, Undelete};
+use tidemark_protocol::node::{HistoryQuery, Moment};
 use tidemark_protocol::{
-    Bookmark, Execute, Executed, FailureKind, Freshness, Leader as _, LocalId, Node, Position,
-    ReadContract, RequestId, Term,
+    Bookmark, Call, Execute, Executed, FailureKind, Freshness, LocalId, Names, Position,
+    ReadContract, RequestId, Sql, Term,
 };
 
 use super::*;
+use crate::calls::{Operations, call, sent};
 use crate::leader::create::Creation;
 use crate::testing::{Ticking, database, request, serving_after, start_by, write};
 use crate::voter::Primary;
@@ -35,39 +36,35 @@ async fn large(home: &Path, clock: Arc<Ticking>) -> (Arc<Primary>, LocalId, Posi
     (primary, handle.id(), position)
 }
 
-fn branch(source: LocalId, name: &str, at: Option<Moment>) -> Branch {
-    Branch {
-        source: source.uuid_if_first(),
-        at,
-        name: name.to_owned(),
-        request: None,
-        deadline: LIMIT,
-    }
-}
-
 /// Makes a pending branch whose content does not come before the second part of the result is dropped.
-async fn held_back(primary: &Primary, branch: Branch) -> (LocalId, Creation<'_>) {
-    let name = branch.name.clone();
+async fn held_back<'p>(
+    primary: &'p Primary,
+    source: LocalId,
+    name: &str,
+    at: Option<Moment>,
+    request: Option<RequestId>,
+) -> (LocalId, Creation<'p>) {
     let leader = primary.resources.leader().unwrap();
-    let plan = leader
-        .plan_branch(
-            LocalId::first(branch.source),
-            branch,
-            Deadline::after(LIMIT),
-        )
-        .await;
+    let call = Call {
+        request,
+        ..call(LIMIT)
+    };
+    let plan = leader.plan_branch(source, at, name.to_owned(), call).await;
     let Plan::Create(new) = plan.unwrap() else {
         panic!("branch {name} exists");
     };
     let database = leader.new_database_id();
     let creation = Creation::begin(&primary.resources, database);
-    leader.list(database, new.create, new.origin).await.unwrap();
+    leader
+        .list(database, new.create, new.request, new.origin)
+        .await
+        .unwrap();
     (database, creation)
 }
 
 /// The first row of the last statement, and the bookmark.
 async fn run(primary: &Primary, request: Execute) -> Result<(Json, Bookmark), Failure> {
-    let Executed::Answer(answer) = primary.execute(request).await? else {
+    let Executed::Answer(answer) = primary.execute(sent(request)).await? else {
         panic!("the only voter forwards to nobody");
     };
     let results: Json = serde_json::from_slice(&answer.results).unwrap();
@@ -90,16 +87,13 @@ async fn check(primary: &Primary, database: LocalId, values: &str) {
 async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
     let home = tempfile::tempdir().unwrap();
     let (primary, parent, stood) = large(home.path(), Arc::default()).await;
-    let asked = Branch {
-        request: Some(RequestId::from_bytes([9; 16])),
-        ..branch(parent, "present", None)
-    };
-    let (present, creation) = held_back(&primary, asked.clone()).await;
+    let id = Some(RequestId::from_bytes([9; 16]));
+    let (present, creation) = held_back(&primary, parent, "present", None, id).await;
     let (_, before) = sql(&primary, parent, "SELECT 1").await;
     let change = "UPDATE t SET v = 'later'; CREATE TABLE more AS SELECT randomblob(20000)";
     sql(&primary, parent, change).await;
     let at = Some(Moment::Bookmark(before));
-    let (past, creation_past) = held_back(&primary, branch(parent, "past", at)).await;
+    let (past, creation_past) = held_back(&primary, parent, "past", at, None).await;
     sql(&primary, parent, "DROP TABLE t").await;
     let meanwhile = primary.context.environment.clock.unix_ms();
 
@@ -114,7 +108,7 @@ async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
             "CREATE TABLE early(v)",
         ] {
             let early = Execute {
-                deadline: Duration::from_millis(50),
+                call: call(Duration::from_millis(50)),
                 ..request(branch, sql)
             };
             assert!(run(&primary, early).await.unwrap_err().kind.retryable());
@@ -125,7 +119,11 @@ async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
 
     drop((creation, creation_past));
     assert_eq!(
-        primary.branch(asked).await.unwrap().uuid,
+        primary
+            .branch(parent.uuid_if_first(), None, "present", id)
+            .await
+            .unwrap()
+            .uuid,
         present.uuid_if_first()
     );
     for (branch, mark) in marks {
@@ -136,7 +134,7 @@ async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
         run(&primary, insert).await.unwrap();
         check(&primary, branch, "first,own").await;
         let found = primary
-            .bookmark_at(branch.uuid_if_first(), Moment::Time(meanwhile), LIMIT)
+            .bookmark_at(branch.uuid_if_first(), Moment::Time(meanwhile))
             .await;
         assert_eq!(found.unwrap(), mark);
         assert!(primary.verify(branch.uuid_if_first()).await.unwrap().intact);
@@ -145,13 +143,13 @@ async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
     // Its past is the same after a deletion.
     primary.delete(present.uuid_if_first(), None).await.unwrap();
     assert_eq!(primary.catalogue.get().unwrap().origin(present), None);
-    let undelete = Undelete {
-        database: present.uuid_if_first(),
-        new_name: None,
-        request: None,
-        deadline: LIMIT,
-    };
-    let back = LocalId::first(primary.undelete(undelete).await.unwrap().uuid);
+    let back = LocalId::first(
+        primary
+            .undelete(present.uuid_if_first())
+            .await
+            .unwrap()
+            .uuid,
+    );
     let then = Execute {
         freshness: Freshness::At(Moment::Time(meanwhile)),
         ..request(back, ALL)
@@ -174,8 +172,8 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
         archive.sweep_older(&*primary.history, Duration::ZERO).await;
         folder.exists()
     };
-    let (kept, creation) = held_back(&primary, branch(parent, "kept", None)).await;
-    let (unwanted, creation_unwanted) = held_back(&primary, branch(parent, "unwanted", None)).await;
+    let (kept, creation) = held_back(&primary, parent, "kept", None, None).await;
+    let (unwanted, creation_unwanted) = held_back(&primary, parent, "unwanted", None, None).await;
     primary.delete(parent.uuid_if_first(), None).await.unwrap();
     assert!(sweep(&primary).await);
 
@@ -224,8 +222,13 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
     primary.consensus.snapshot(LIMIT).await.unwrap();
     let logged = primary.consensus.metrics().written_bytes;
 
-    let past = branch(parent, "past", Some(Moment::Bookmark(before)));
-    let past = LocalId::first(primary.branch(past).await.unwrap().uuid);
+    let past = primary.branch(
+        parent.uuid_if_first(),
+        Some(Moment::Bookmark(before)),
+        "past",
+        None,
+    );
+    let past = LocalId::first(past.await.unwrap().uuid);
     // This one's file lacks pages.
     sql(
         &primary,
@@ -234,19 +237,13 @@ async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent()
     )
     .await;
     let twig = primary
-        .branch(branch(past, "twig", None))
+        .branch(past.uuid_if_first(), None, "twig", None)
         .await
         .unwrap()
         .uuid;
     let local = LocalId::first(twig);
     primary.delete(twig, None).await.unwrap();
-    let undelete = Undelete {
-        database: twig,
-        new_name: None,
-        request: None,
-        deadline: LIMIT,
-    };
-    let back = LocalId::first(primary.undelete(undelete).await.unwrap().uuid);
+    let back = LocalId::first(primary.undelete(twig).await.unwrap().uuid);
     check(&primary, back, "first,own").await;
     let (_, first) = sql(&primary, back, "SELECT 1").await;
     sql(&primary, back, "DROP TABLE t").await;

@@ -7,10 +7,10 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use tidemark_protocol::node::{Branch, Node};
-use tidemark_protocol::{Leader as _, Term};
+use tidemark_protocol::{Names, Term};
 
 use super::*;
+use crate::calls::{Operations, call};
 use crate::testing::{TABLE, database, serving_after, start, start_with_database, write};
 use crate::voter::Primary;
 
@@ -36,22 +36,12 @@ async fn nothing_is_left_but(primary: &Primary, known: LocalId) {
     tokio::time::timeout(LIMIT, left).await.unwrap();
 }
 
-fn branch(source: LocalId, name: &str) -> Branch {
-    Branch {
-        source: source.uuid_if_first(),
-        at: None,
-        name: name.to_owned(),
-        request: None,
-        deadline: LIMIT,
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_goes_away_and_a_name_that_is_taken_meanwhile_leave_nothing() {
     let (_home, primary, handle, term) = start_with_database().await;
     write(&handle, TABLE, term).await.unwrap();
     {
-        let mut branching = pin!(primary.branch(branch(handle.id(), "copy")));
+        let mut branching = pin!(primary.branch(handle.id().uuid_if_first(), None, "copy", None));
         // Up to where it is listed and its content is on its way.
         poll_fn(|context| {
             assert!(
@@ -70,7 +60,7 @@ async fn client_that_goes_away_and_a_name_that_is_taken_meanwhile_leave_nothing(
 
     let (leader, deadline) = (primary.resources.leader().unwrap(), Deadline::after(LIMIT));
     let plan = leader
-        .plan_branch(handle.id(), branch(handle.id(), "copy"), deadline)
+        .plan_branch(handle.id(), None, "copy".to_owned(), call(LIMIT))
         .await
         .unwrap();
     let Plan::Create(mut new) = plan else {
@@ -95,7 +85,7 @@ async fn next_leader_removes_what_the_last_one_left_unfinished() {
         write(&handle, TABLE, term).await.unwrap();
         let (leader, deadline) = (primary.resources.leader().unwrap(), Deadline::after(LIMIT));
         let plan = leader
-            .plan_branch(handle.id(), branch(handle.id(), "copy"), deadline)
+            .plan_branch(handle.id(), None, "copy".to_owned(), call(LIMIT))
             .await
             .unwrap();
         let Plan::Create(new) = plan else {

@@ -7,11 +7,12 @@ use std::pin::pin;
 use tidemark_cells::answers;
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::Hidden;
-use tidemark_protocol::node::EditDatabase;
+use tidemark_protocol::node::{DatabaseInfo, EditDatabase};
 use tidemark_protocol::placement::Cells;
-use tidemark_protocol::{CellId, Execute, FailureKind, Leader, RequestId, Seq};
+use tidemark_protocol::{CellId, FailureKind, Operation, RequestId, Seq};
 
 use super::*;
+use crate::calls::Operations;
 use crate::catalogue::{statement, text};
 use crate::testing::{DEADLINE, INSERT, TABLE, request, start_with_database, write};
 use crate::voter::Primary;
@@ -94,7 +95,6 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
     );
     let edit = EditDatabase {
         replicated: Some(false),
-        request: None,
     };
     let cells = Cells {
         own: CellId::HOME,
@@ -106,7 +106,7 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
     queue(&catalogue, &mut given, 1).await;
     let mut behind = pin!(async {
         tokio::join!(
-            primary.edit(database.uuid_if_first(), edit),
+            primary.ask::<DatabaseInfo>(Operation::Edit(database.uuid_if_first(), edit), None),
             primary.delete(database.uuid_if_first(), None)
         )
     });
@@ -131,10 +131,8 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
 async fn deletion_records_a_write_in_flight_while_the_writer_is_busy() {
     let (_directory, primary, handle, term) = start_with_database().await;
     let id = RequestId::from_bytes([7; 16]);
-    let named = Execute {
-        request: Some(id),
-        ..request(handle.id(), TABLE)
-    };
+    let mut named = request(handle.id(), TABLE);
+    named.call.request = Some(id);
     let blocked = handle.hold_writer().await;
     let mut written = pin!(handle.write(named, Seq::ZERO, term, Deadline::after(DEADLINE)));
     queue(&handle, &mut written, 1).await;

@@ -10,22 +10,15 @@ use tidemark_gateway::{GatewayConfig, Identity, Limits, ServeConfig};
 use tidemark_host::budget::Pool;
 use tidemark_host::{Environment, SystemDisk, TcpConnector, ThreadPool};
 use tidemark_protocol::changes::{ChangeSource, ChangesRequest, Opened};
-use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::embedded::{Pull, Pulled};
 use tidemark_protocol::env::{Clock, Random};
-use tidemark_protocol::index_advice::IndexAdvice;
-use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::live::{QuerySource, Read, ReadOutcome, Subscription, Update, Watch};
 use tidemark_protocol::node::{
-    Answer, Branch, CreateDatabase, DatabaseInfo, DatabaseList, DatabaseReplicas, DeletedDatabase,
-    EditDatabase, HistoryEntry, HistoryQuery, Import, ListDatabases, Moment, NodeStatus, Preview,
-    Restore, Restored, RevokedToken, Role, Undelete, Verification,
+    self, DatabaseInfo, DatabaseList, DeletedDatabase, ListDatabases, NodeStatus, Performed, Role,
 };
-use tidemark_protocol::placement::{MoveAction, MoveStatus};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Executed, Exported, Failure, FailureKind, Leader, Node, NodeId,
-    RequestId, Why,
+    Admin, Bookmark, Call, DatabaseId, Execute, Executed, Failure, FailureKind, Health, Lists,
+    Names, NodeId, Sql,
 };
 use tidemark_tests::{Api, Description, Operation};
 use tokio::net::TcpListener;
@@ -52,10 +45,6 @@ impl Failing {
         }
         Err(failure)
     }
-}
-
-fn unavailable<T>() -> Result<T, Failure> {
-    Err(Failure::new(FailureKind::Unavailable, "not offered"))
 }
 
 #[async_trait]
@@ -94,25 +83,27 @@ impl ChangeSource for Failing {
 }
 
 #[async_trait]
-impl Node for Failing {
+impl Sql for Failing {
     async fn execute(&self, _: Execute) -> Result<Executed, Failure> {
         self.fail()
     }
+}
 
-    fn leader(&self) -> Option<&dyn Leader> {
-        Some(self)
+#[async_trait]
+impl Admin for Failing {
+    async fn perform(&self, _: Call, operation: node::Operation) -> Result<Performed, Failure> {
+        if matches!(
+            operation,
+            node::Operation::Export(..) | node::Operation::BookmarkAt(..)
+        ) {
+            return Err(Failure::new(FailureKind::Unavailable, "not offered"));
+        }
+        self.fail()
     }
+}
 
-    async fn export(
-        &self,
-        _: DatabaseId,
-        _: DumpOptions,
-        _: Duration,
-        _: DumpOutput,
-    ) -> Result<Exported, Failure> {
-        unavailable()
-    }
-
+#[async_trait]
+impl Lists for Failing {
     async fn database(&self, _: &str) -> Result<Option<DatabaseInfo>, Failure> {
         if self.0 == FailureKind::NoDatabase {
             return Ok(None);
@@ -120,21 +111,30 @@ impl Node for Failing {
         self.fail()
     }
 
-    fn resolve(&self, _: &str) -> Option<DatabaseId> {
-        let there = self.0 != FailureKind::NoDatabase;
-        there.then(|| DATABASE.parse().expect("a UUID"))
-    }
-
     async fn databases(&self, _: ListDatabases) -> Result<DatabaseList, Failure> {
-        self.fail()
-    }
-
-    async fn verify(&self, _: DatabaseId) -> Result<Verification, Failure> {
         self.fail()
     }
 
     async fn status(&self) -> NodeStatus {
         panic!("as the test wants it")
+    }
+
+    async fn deleted(&self, _: Call, _: Option<&str>) -> Result<Vec<DeletedDatabase>, Failure> {
+        self.fail()
+    }
+}
+
+impl Names for Failing {
+    fn resolve(&self, _: &str) -> Option<DatabaseId> {
+        let there = self.0 != FailureKind::NoDatabase;
+        there.then(|| DATABASE.parse().expect("a UUID"))
+    }
+}
+
+#[async_trait]
+impl Health for Failing {
+    async fn summary(&self) -> NodeStatus {
+        self.status().await
     }
 
     fn upstream(&self) -> Option<String> {
@@ -148,115 +148,6 @@ impl Node for Failing {
         }
         Ok(())
     }
-}
-
-#[async_trait]
-impl Leader for Failing {
-    async fn import(&self, _: Import) -> Result<Answer, Failure> {
-        self.fail()
-    }
-
-    async fn create(&self, _: CreateDatabase) -> Result<DatabaseInfo, Failure> {
-        self.fail()
-    }
-
-    async fn delete(&self, _: DatabaseId, _: Option<RequestId>) -> Result<(), Failure> {
-        self.fail()
-    }
-
-    async fn edit(&self, _: DatabaseId, _: EditDatabase) -> Result<DatabaseInfo, Failure> {
-        self.fail()
-    }
-
-    async fn pull(&self, _: Pull, _: DumpOutput) -> Result<Pulled, Failure> {
-        self.fail()
-    }
-
-    async fn restore(&self, _: Restore) -> Result<Restored, Failure> {
-        self.fail()
-    }
-
-    async fn suggest_indexes(
-        &self,
-        _: DatabaseId,
-        _: String,
-        _: Duration,
-    ) -> Result<IndexAdvice, Failure> {
-        self.fail()
-    }
-
-    async fn preview(&self, _: DatabaseId, _: Moment, _: Duration) -> Result<Preview, Failure> {
-        self.fail()
-    }
-
-    async fn history(
-        &self,
-        _: DatabaseId,
-        _: HistoryQuery,
-        _: Duration,
-    ) -> Result<Vec<HistoryEntry>, Failure> {
-        self.fail()
-    }
-
-    async fn export_past(
-        &self,
-        _: DatabaseId,
-        _: Moment,
-        _: DumpOptions,
-        _: Duration,
-        _: DumpOutput,
-    ) -> Result<Exported, Failure> {
-        self.fail()
-    }
-
-    async fn move_database(
-        &self,
-        _: DatabaseId,
-        _: MoveAction,
-        _: Option<RequestId>,
-        _: Duration,
-    ) -> Result<MoveStatus, Failure> {
-        self.fail()
-    }
-
-    async fn deleted(&self, _: Duration) -> Result<Vec<DeletedDatabase>, Failure> {
-        self.fail()
-    }
-
-    async fn undelete(&self, _: Undelete) -> Result<DatabaseInfo, Failure> {
-        self.fail()
-    }
-
-    async fn branch(&self, _: Branch) -> Result<DatabaseInfo, Failure> {
-        self.fail()
-    }
-
-    async fn replicas(&self, _: DatabaseId) -> Result<DatabaseReplicas, Failure> {
-        self.fail()
-    }
-
-    async fn revoke(&self, _: RevokedToken) -> Result<(), Failure> {
-        self.fail()
-    }
-
-    async fn bookmark_at(
-        &self,
-        _: DatabaseId,
-        _: Moment,
-        _: Duration,
-    ) -> Result<Bookmark, Failure> {
-        unavailable()
-    }
-
-    async fn former_name(&self, _: DatabaseId, _: Duration) -> Result<String, Failure> {
-        unavailable()
-    }
-
-    async fn step(&self, _: Step) -> Result<StepResult, Failure> {
-        Ok(StepResult::Forward(Why::NotLeading))
-    }
-
-    fn abandon(&self, _: DatabaseId, _: RequestId) {}
 }
 
 /// Nothing is random and no time passes.

@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
+use tidemark_host::Deadline;
 use tidemark_protocol::contract::DEADLINE_DEFAULT;
 use tidemark_protocol::convert::{
     Allowed, COLUMNS, ColumnRow, Content, Conversion, Converted, HEAD_BYTES, SourceFile, table_for,
 };
-use tidemark_protocol::render::{RowShape, ValueForm};
+
 use tidemark_protocol::{
-    DatabaseId, Execute, Executed, Failure, FailureKind, Freshness, OnMiss, ReadContract, Right,
-    Rights, Rules, Statement, Value,
+    DatabaseId, Execute, Executed, Failure, FailureKind, Right, Statement, Value,
 };
 use tokio::io::AsyncReadExt;
 
 use super::encoding::unreadable;
+use crate::access::Caller;
 use crate::gateway::Gateway;
 use crate::route::outcome::await_outcome;
 use crate::transfer::spool::SpoolFile;
@@ -27,6 +28,7 @@ const TEXT_BYTES_MAX: u64 = 64 << 20;
 /// Converts the file to SQL for this database.
 pub(super) async fn to_sql(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     database: DatabaseId,
     file: Arc<SpoolFile>,
     source: SourceFile,
@@ -34,7 +36,7 @@ pub(super) async fn to_sql(
 ) -> Result<(Arc<SpoolFile>, Converted), Failure> {
     let bytes = file.bytes();
     // SQLite is C, and the converter can read the node's files: a crafted database might reach all others.
-    let administers = gateway.node.check_everywhere(Right::Administer);
+    let administers = caller.check_everywhere(Right::Administer);
     // Only the converter sees what is inside a compressed file.
     let allowed = Allowed {
         sqlite: administers.is_ok(),
@@ -53,7 +55,7 @@ pub(super) async fn to_sql(
         return Err(Failure::new(FailureKind::TooLarge, text));
     }
     let table = table_for(Path::new(&source.name), source.table.as_deref());
-    let columns = match columns(gateway, database, table).await {
+    let columns = match columns(caller, database, table).await {
         // A view that cannot run has the file's name. That matters only for rows, whose import then fails on the name.
         Err(failure) if failure.kind == FailureKind::Sql => Vec::new(),
         columns => columns?,
@@ -105,28 +107,16 @@ struct Rows {
 }
 
 async fn columns(
-    gateway: &Gateway,
+    caller: &Caller<'_>,
     database: DatabaseId,
     table: String,
 ) -> Result<Vec<ColumnRow>, Failure> {
-    let read = gateway.node.execute(Execute {
-        database,
-        statements: vec![Statement {
-            sql: COLUMNS.to_owned(),
-            params: vec![Value::Text(table)],
-        }],
-        request: None,
-        read: ReadContract::Primary,
-        freshness: Freshness::Any,
-        deadline: DEADLINE_DEFAULT,
-        on_miss: OnMiss::Error,
-        shape: RowShape::Arrays.into(),
-        form: ValueForm::D1,
-        rules: Rules::Request,
-        rights: Rights::NONE,
-        run_max: None,
-        connection: None,
-    });
+    let statement = Statement {
+        sql: COLUMNS.to_owned(),
+        params: vec![Value::Text(table)],
+    };
+    let call = caller.call(database, Deadline::after(DEADLINE_DEFAULT), None);
+    let read = caller.execute(Execute::new(call, database, vec![statement]));
     let Executed::Answer(answer) = await_outcome(DEADLINE_DEFAULT, read).await? else {
         let text = "this node does not lead its cell any more; nothing was imported";
         return Err(Failure::new(FailureKind::Unavailable, text));

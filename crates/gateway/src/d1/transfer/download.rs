@@ -22,8 +22,9 @@ use crate::transfer::spool::SpoolFile;
 
 pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
+    let caller = &gateway.link_caller(Route::Download);
     let work = async {
-        let Some((secret, route)) = parsed(&gateway, secret) else {
+        let Some((secret, route)) = parsed(&gateway, caller, secret) else {
             return Ok(unknown_link());
         };
         let options = RequestOptions::read(&head.headers)?;
@@ -37,7 +38,7 @@ pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request
         {
             return Ok(response);
         }
-        let node = &gateway.node;
+        let node = &*gateway.health;
         if options.forwarded || node.upstream().is_none() {
             return nowhere(node);
         }
@@ -50,7 +51,7 @@ pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request
         let forwarded = gateway.forwarder.forward(route, outgoing, &options).await?;
         forwarded.into_answer(route)
     };
-    gateway.answer_link(Route::Download, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 async fn sent(download: Download<Arc<SpoolFile>>) -> Result<Response, Failure> {

@@ -11,11 +11,14 @@ use axum::extract::Request;
 use axum::response::Response;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tidemark_host::Deadline;
 use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::convert::{Conversion, FileFormat, OutputFile};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Freshness, Moment};
+use tidemark_protocol::{
+    Bookmark, DatabaseId, Failure, FailureKind, Freshness, Moment, Operation, node,
+};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -24,13 +27,14 @@ use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::{Routed, route_export};
 use super::{RUN_MAX, moved, spawn_job};
+use crate::access::Caller;
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::paths::{DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
 use crate::route::forwarder::Effect;
-use crate::route::outcome::await_outcome;
+
 use crate::transfer::jobs::{Busy, JobId, JobStatus};
 use crate::transfer::links::Download;
 use crate::transfer::spool::{SpoolError, SpoolFile, SpoolWriter};
@@ -147,12 +151,13 @@ impl Action {
 
 pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Export, &head);
     let work = async {
-        let mut call = DatabaseCall::read(&gateway, path, &head, body).await?;
+        let mut call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
         let action = Action::parse(call.body())?;
         let mut past = None;
         if let Freshness::At(moment) = call.options.freshness {
-            gateway.node.check_freshness(call.options.freshness)?;
+            caller.check_freshness(call.options.freshness)?;
             // The job rebuilds that state. The request only has to reach the leader.
             (past, call.options.freshness) = (Some(moment), Freshness::Linearizable);
         }
@@ -164,7 +169,7 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
                 ..
             }) = &status
                 && file.is_past
-                && let Err(failure) = gateway.node.check_history("the export of a past state")
+                && let Err(failure) = caller.check_history("the export of a past state")
             {
                 return envelope::failure(&failure);
             }
@@ -183,7 +188,7 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
             Action::Begin(options, output) => {
                 let title = title(call.database.clone(), &output);
                 let content = Content { options, past };
-                match begin(&gateway, database, content, output, title, at)? {
+                match begin(&gateway, caller, database, content, output, title, at)? {
                     Ok(job) => Some(job),
                     Err(Busy) => return Ok(report::refusal(Kind::Export, BUSY)),
                 }
@@ -196,11 +201,12 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
         let status = gateway.transfers.poll(EXPORTS, job, &call.options).await?;
         Ok(show(status))
     };
-    gateway.answer(Route::Export, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 fn begin(
     gateway: &Arc<Gateway>,
+    caller: &Caller<'_>,
     database: DatabaseId,
     content: Content,
     output: OutputFile,
@@ -221,18 +227,30 @@ fn begin(
     // Otherwise a script that exports many databases would block all imports and exports for an hour.
     while spool.is_half_full() && state.links.forget_oldest_fetched() {}
     drop(state);
-    let gateway = Arc::clone(gateway);
-    let work = async move { run(&gateway, database, content, output, title, job, permit).await };
+    let (gateway, caller) = (Arc::clone(gateway), caller.detach());
+    let work = async move {
+        let caller = &gateway.guard.attach(caller);
+        run(
+            &gateway,
+            caller,
+            database,
+            content,
+            (output, title),
+            job,
+            permit,
+        )
+        .await
+    };
     spawn_job(transfers, EXPORTS, job, work);
     Ok(Ok(job))
 }
 
 async fn run(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     database: DatabaseId,
     content: Content,
-    output: OutputFile,
-    title: String,
+    (output, title): (OutputFile, String),
     job: JobId,
     permit: Arc<OwnedSemaphorePermit>,
 ) {
@@ -243,7 +261,7 @@ async fn run(
     let transfers = &gateway.transfers;
     let (format, is_past) = (output.format, content.past.is_some());
     let conversion = Conversion::FromSql(output);
-    let written = write(gateway, database, content, job, Arc::clone(&permit));
+    let written = write(gateway, caller, database, content, job, Arc::clone(&permit));
     let outcome = async {
         let (sql, bookmark) = written.await?;
         if format == FileFormat::Sql {
@@ -332,6 +350,7 @@ impl Sink {
 
 async fn write(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     database: DatabaseId,
     content: Content,
     job: JobId,
@@ -366,16 +385,20 @@ async fn write(
             true
         })
     };
-    let (node, Content { options, past }) = (&gateway.node, content);
-    // The leader ends the export of a past state if it stands still.
-    let limit = past.map_or(RUN_MAX, |_| LONG_WORK_MAX);
-    let export = async {
-        match past {
-            Some(at) => node.export_past(database, at, options, limit, output).await,
-            None => node.export(database, options, limit, output).await,
-        }
+    let (export, limit) = match content.past {
+        // The leader ends the export of a past state if it stands still.
+        Some(at) => (
+            Operation::ExportPast(database, at, content.options, output),
+            LONG_WORK_MAX,
+        ),
+        None => (
+            Operation::Export(database, content.options, output),
+            RUN_MAX,
+        ),
     };
-    let exported = await_outcome(limit, export).await;
+    let exported = caller
+        .run::<node::Exported>(export, Deadline::after(limit), None)
+        .await;
     let Sink { writer, error, .. } = std::mem::take(&mut *sink.lock());
     if let Some(error) = error {
         return Err(error.into());

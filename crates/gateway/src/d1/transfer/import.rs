@@ -17,9 +17,10 @@ use axum::extract::Request;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use tidemark_host::Deadline;
 use tidemark_protocol::convert::{Converted, SourceFile};
-use tidemark_protocol::node::{Answer, Import};
-use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, RequestId, Rights};
+use tidemark_protocol::node::Answer;
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Operation, RequestId};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -29,14 +30,15 @@ use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::{Routed, route_to_leader};
 use super::{RUN_MAX, cut_off, encoding, file_name, moved, spawn_job};
+use crate::access::Caller;
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
-use crate::http::options::RequestOptions;
+
 use crate::http::paths::{DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
 use crate::route::forwarder::Effect;
-use crate::route::outcome::await_outcome;
+
 use crate::transfer::jobs::{JobId, Stage};
 use crate::transfer::links::{Upload, UploadLink};
 use crate::transfer::spool::SpoolFile;
@@ -124,8 +126,9 @@ struct UploadOffer {
 
 pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Import, &head);
     let work = async {
-        let call = DatabaseCall::read(&gateway, path, &head, body).await?;
+        let call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
         let (action, source) = Action::parse(call.body())?;
         if let Action::Poll { at } = &action
             && gateway.directory.has_cells()
@@ -153,7 +156,7 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
                 } else {
                     Phase::Ingest
                 };
-                match begin(&gateway, database, etag, source, phase, &call.options, at)? {
+                match begin(&gateway, &call, database, etag, source, phase, at)? {
                     Begun::Job(job) => Some(job),
                     Begun::Busy => return Ok(report::refusal(Kind::Import, BUSY)),
                     Begun::NoFile if phase == Phase::Init => {
@@ -170,7 +173,7 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
         let status = gateway.transfers.poll(IMPORTS, job, &call.options).await?;
         Ok(report::status(Kind::Import, status))
     };
-    gateway.answer(Route::Import, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 /// The action that asks to run a file.
@@ -216,11 +219,11 @@ fn offer_upload(
 /// Begins to run a file, unless the request concerns a job that is running or has ended.
 fn begin(
     gateway: &Arc<Gateway>,
+    call: &DatabaseCall<'_>,
     database: DatabaseId,
     etag: Etag,
     source: Option<SourceFile>,
     phase: Phase,
-    options: &RequestOptions,
     at: Bookmark,
 ) -> Result<Begun, Failure> {
     let transfers = &gateway.transfers;
@@ -242,7 +245,7 @@ fn begin(
         return Ok(Begun::Busy);
     }
     let permit = transfers.enter()?;
-    let Some(upload) = state.links.begin(database, etag, options.request, now) else {
+    let Some(upload) = state.links.begin(database, etag, call.options.request, now) else {
         return Ok(Begun::NoFile);
     };
     let Ok(job) = state.imports.begin(database, etag, at, now) else {
@@ -251,9 +254,10 @@ fn begin(
     state.imports.add_message(job, "Starting import...");
     drop(state);
     transfers.expire_later(upload.expires);
-    let gateway = Arc::clone(gateway);
+    let (gateway, caller) = (Arc::clone(gateway), call.caller.detach());
     spawn_job(transfers, IMPORTS, job, async move {
-        run(&gateway, database, etag, upload, source, job).await;
+        let caller = &gateway.guard.attach(caller);
+        run(&gateway, caller, database, etag, upload, source, job).await;
         drop(permit);
     });
     Ok(Begun::Job(job))
@@ -261,6 +265,7 @@ fn begin(
 
 async fn run(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     database: DatabaseId,
     etag: Etag,
     upload: Upload<Arc<SpoolFile>>,
@@ -294,10 +299,19 @@ async fn run(
                     .imports
                     .add_message(job, text)
             };
-            execute(gateway, database, file, request, deadline, warn).await
+            execute(gateway, caller, database, file, request, deadline, warn).await
         }
         Some(source) => {
-            convert_and_execute(gateway, database, (file, source), request, deadline, job).await
+            convert_and_execute(
+                gateway,
+                caller,
+                database,
+                (file, source),
+                request,
+                deadline,
+                job,
+            )
+            .await
         }
     };
     match &outcome {
@@ -331,6 +345,7 @@ async fn run(
 /// Imports a file that is not SQL. A failure names the place in that file.
 async fn convert_and_execute(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     database: DatabaseId,
     (file, source): (Arc<SpoolFile>, SourceFile),
     request: RequestId,
@@ -343,7 +358,7 @@ async fn convert_and_execute(
         message: converted.locate(&name, &failure.message),
         ..failure
     };
-    let sql = to_sql(gateway, database, file, source, deadline).await;
+    let sql = to_sql(gateway, caller, database, file, source, deadline).await;
     let (sql, converted) = sql.map_err(|failure| located(&Converted::default(), failure))?;
     for note in &converted.notes {
         let mut state = gateway.transfers.state.lock();
@@ -351,12 +366,13 @@ async fn convert_and_execute(
     }
     let left = deadline.saturating_sub(begun.elapsed());
     // The notes have the warnings already.
-    let imported = execute(gateway, database, sql, request, left, |_| ()).await;
+    let imported = execute(gateway, caller, database, sql, request, left, |_| ()).await;
     imported.map_err(|failure| located(&converted, failure))
 }
 
 async fn execute(
     gateway: &Gateway,
+    caller: &Caller<'_>,
     database: DatabaseId,
     file: Arc<SpoolFile>,
     request: RequestId,
@@ -372,14 +388,10 @@ async fn execute(
     if let Some(warning) = warning {
         warn(warning);
     }
-    let import = Import {
-        database,
-        file,
-        request,
-        deadline,
-        rights: Rights::NONE,
-    };
-    let answer = await_outcome(deadline, gateway.node.import(import)).await?;
+    let import = Operation::Import(database, file);
+    let answer = caller
+        .run(import, Deadline::after(deadline), Some(request))
+        .await?;
     // Until here the file counts against the spool's limits.
     drop(spooled);
     imported(&answer)

@@ -44,7 +44,6 @@ use std::time::Duration;
 use tidemark_protocol::DatabaseId;
 use tokio::time::Instant;
 
-use crate::access::context::inherit_context;
 use crate::transfer::jobs::JobId;
 use crate::transfer::{Etag, JobsOf, Transfers};
 
@@ -60,8 +59,7 @@ const RUN_MAX: Duration = Duration::from_secs(600);
 /// The error of a job whose task ended without a result.
 const BROKEN: &str = "the node failed during the work; whether it took effect is unknown";
 
-/// Runs `work` as a detached task with the rights of the current request. Any failure in it, even a panic of the node, ends
-/// the job.
+/// Runs `work` as a detached task . Any failure in it, even a panic of the node, ends the job.
 fn spawn_job<K: PartialEq + 'static, R: Clone + 'static>(
     transfers: &Arc<Transfers>,
     jobs: JobsOf<K, R>,
@@ -74,10 +72,10 @@ fn spawn_job<K: PartialEq + 'static, R: Clone + 'static>(
         jobs(&mut transfers.state.lock()).end(job, end, Instant::now());
         transfers.notify_end();
     });
-    drop(tokio::spawn(inherit_context(async move {
+    drop(tokio::spawn(async move {
         work.await;
         drop(ended);
-    })));
+    }));
 }
 
 /// Calls the function when it is dropped, even during a panic.

@@ -46,7 +46,7 @@ pub(super) async fn poll<K: PartialEq, R: Clone + Send>(
             let status = poll(database).await?.ok_or_else(unknown)?;
             Ok(show(Some(status)))
         };
-        let own = call.gateway.route(None);
+        let own = call.gateway.route(call.caller, None);
         return own
             .at_leader(call.head, call.body(), Effect::Reads, options, work)
             .await;
@@ -70,11 +70,11 @@ async fn ask_others(call: &DatabaseCall<'_>) -> Option<Response> {
         deadline: Deadline::after(ASK_MAX.min(call.options.deadline.remaining())),
         ..call.options
     };
-    let is_replica = call.gateway.node.is_replica();
+    let is_replica = call.gateway.health.is_replica();
     let mut answers = FuturesUnordered::new();
     for cell in cells.living().filter(|it| is_replica || it.id != cells.own) {
         let here = |_| async { Err::<Response, _>(no_database(&call.database)) };
-        let route = call.gateway.route_to(cell.id);
+        let route = call.gateway.route_to(call.caller, cell.id);
         answers.push(route.at_leader(&head, call.body(), Effect::Reads, &options, here));
     }
     while let Some(answer) = answers.next().await {

@@ -52,7 +52,17 @@ async fn route_by(
         ..call.options
     };
     let (gateway, head, body) = (call.gateway, call.head, call.body());
-    match probe(gateway, head, body, &call.database, effect, &options).await? {
+    match probe(
+        gateway,
+        call.caller,
+        head,
+        body,
+        &call.database,
+        effect,
+        &options,
+    )
+    .await?
+    {
         Probed::Forwarded(response) => Ok(Routed::Forwarded(response)),
         Probed::Here(database, bookmark) => Ok(Routed::Here(database, bookmark)),
     }

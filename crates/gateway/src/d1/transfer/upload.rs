@@ -17,12 +17,12 @@ use futures_util::StreamExt;
 use md5::{Digest, Md5};
 use tidemark_protocol::d1::ErrorItem;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::{Failure, FailureKind, Health};
 use tokio::sync::SemaphorePermit;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::access::AuthorizedNode;
+use crate::access::Caller;
 use crate::gateway::{Gateway, Shared};
 use crate::http::admission::discard;
 use crate::http::options::RequestOptions;
@@ -47,8 +47,9 @@ const BATCH_PIECES_MAX: usize = 1024;
 
 pub(crate) async fn upload(gateway: Shared, secret: NamePath, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    let caller = &gateway.link_caller(Route::Upload);
     let work = async {
-        match destination(&gateway, secret, &head) {
+        match destination(&gateway, caller, secret, &head) {
             Ok(Destination::Here(slot, held)) => take(&gateway, slot, held, &head, body).await,
             Ok(Destination::There(route)) => {
                 gateway.forwarder.forward_stream(route, &head, body).await
@@ -62,7 +63,7 @@ pub(crate) async fn upload(gateway: Shared, secret: NamePath, request: Request) 
             }
         }
     };
-    gateway.answer_link(Route::Upload, &head, work).await
+    gateway.answer(caller, &head, work).await
 }
 
 enum Destination<'g> {
@@ -73,14 +74,15 @@ enum Destination<'g> {
 
 fn destination<'g>(
     gateway: &'g Gateway,
+    caller: &'g Caller<'g>,
     secret: NamePath,
     head: &Parts,
 ) -> Result<Destination<'g>, Failure> {
-    let Some((secret, route)) = parsed(gateway, secret) else {
+    let Some((secret, route)) = parsed(gateway, caller, secret) else {
         return Ok(Destination::Nowhere);
     };
     let options = RequestOptions::read(&head.headers)?;
-    let node = &gateway.node;
+    let node = &*gateway.health;
     let transfers = &gateway.transfers;
     let slot = transfers.state.lock().links.slot(secret, Instant::now());
     match slot {
@@ -94,12 +96,12 @@ fn destination<'g>(
 }
 
 /// Answers for a link that this node does not know, and does not forward.
-pub(super) fn nowhere(node: &AuthorizedNode) -> Result<Response, Failure> {
+pub(super) fn nowhere(node: &dyn Health) -> Result<Response, Failure> {
     leads(node).map(|()| unknown_link())
 }
 
 /// Only the leader can tell that a link is invalid.
-fn leads(node: &AuthorizedNode) -> Result<(), Failure> {
+fn leads(node: &dyn Health) -> Result<(), Failure> {
     node.ready()?;
     if node.upstream().is_some() {
         let text = "this node does not lead; the leader may know the link";
@@ -109,7 +111,11 @@ fn leads(node: &AuthorizedNode) -> Result<(), Failure> {
 }
 
 /// Parses the end of a link: its secret, and the cell that made it unless that is the home.
-pub(super) fn parsed(gateway: &Gateway, link: NamePath) -> Option<(Secret, DatabaseRoute<'_>)> {
+pub(super) fn parsed<'g>(
+    gateway: &'g Gateway,
+    caller: &'g Caller<'g>,
+    link: NamePath,
+) -> Option<(Secret, DatabaseRoute<'g>)> {
     let Path(text) = link.ok()?;
     let (secret, cell) = match text.split_once('-') {
         None => (text.as_str(), CellId::HOME),
@@ -119,7 +125,7 @@ pub(super) fn parsed(gateway: &Gateway, link: NamePath) -> Option<(Secret, Datab
             (secret, known)
         }
     };
-    Some((secret.parse().ok()?, gateway.route_to(cell)))
+    Some((secret.parse().ok()?, gateway.route_to(caller, cell)))
 }
 
 /// Returns the answer for a link that no node knows.

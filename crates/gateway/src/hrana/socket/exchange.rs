@@ -31,8 +31,10 @@ impl Client {
     /// Runs the work and advances the baton. Returns the response as JSON, or a cursor's entries, one per line.
     pub(super) async fn exchange(&self, baton: &mut Baton, work: &Work) -> Result<Bytes, Refusal> {
         let (gateway, head) = (&self.gateway, &self.head);
+        let caller = &gateway.caller(Route::Hrana, head);
         let job = Job {
             gateway,
+            caller,
             head,
             body: None,
             name: &self.name,
@@ -41,7 +43,7 @@ impl Client {
         };
         let run = async { job.run(&RequestOptions::read(&head.headers)?).await };
         let refuse = |failure: &_| Reply::Http(of_request(failure));
-        let reply = gateway.answer_as(refuse, Route::Hrana, head, run).await;
+        let reply = gateway.answer_as(refuse, caller, head, run).await;
         // Only an answer says that the transaction is still unused. Without one, it must not begin again and lack this work.
         baton.state.unused = None;
         match (reply, work) {

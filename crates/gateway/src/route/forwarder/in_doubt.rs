@@ -69,7 +69,7 @@ impl Forwarder {
         let mut search = LeaderSearch::new(options.deadline);
         while outgoing.id.is_some() && search.wait(route).await {
             let Some(upstream) = route.upstream() else {
-                if route.node.ready().is_ok() {
+                if route.node().ready().is_ok() {
                     break;
                 }
                 continue;

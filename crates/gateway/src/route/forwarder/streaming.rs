@@ -47,7 +47,7 @@ impl Forwarder {
         let Some(upstream) = upstream else {
             return Err(unavailable("no primary is known"));
         };
-        super::check_accepted(route.node, &upstream)?;
+        super::check_accepted(route.node(), &upstream)?;
         let moved = Arc::new(AtomicU64::new(0));
         let body = CountedBody {
             body,

@@ -13,16 +13,17 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
-use futures_util::FutureExt;
+
 use tidemark_protocol::live::{ClientMessage, ETag, Subscription, Update, WatchMessage};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Right};
 use tokio::sync::Notify;
 
-use crate::access::Credential;
+use crate::access::{Caller, Credential};
 use crate::gateway::Gateway;
+use crate::metrics::Route;
 use crate::watch::message::{Message, without_confirmations};
-use crate::watch::search::{Found, Open, Search, as_reader, handed_back};
+use crate::watch::search::{Found, Open, Search, handed_back};
 use crate::watch::tokens::{Registration, Throttle};
 
 /// The watches of one connection. The source has this limit too, but there may be none.
@@ -62,6 +63,7 @@ struct Watched {
 
 impl Open for ValueForm {
     type Local = Box<dyn Subscription>;
+    const ROUTE: Route = Route::Live;
     const UPGRADES: bool = true;
 
     async fn open(
@@ -118,10 +120,15 @@ impl Watches {
     /// Finds a source within the client's request. Returns the answer that sends another node elsewhere, if there is one.
     pub(super) async fn open(
         &mut self,
+        caller: &Caller<'_>,
         credential: &Credential,
         head: &Parts,
     ) -> Result<Option<Response>, Failure> {
-        match self.search.first(&self.form, credential, head).await? {
+        match self
+            .search
+            .first(caller, &self.form, credential, head)
+            .await?
+        {
             Ok(source) => self.attach(source).map(|()| None),
             Err(pointer) => Ok(Some(pointer)),
         }
@@ -409,14 +416,14 @@ impl Watches {
             .registration
             .credential()
             .for_query(&mut watch.statement);
-        let check = async { gateway.node.check(database, Right::Read) };
-        match as_reader(gateway, &credential, check)
-            .now_or_never()
-            .expect("it awaits nothing")
+        let caller = gateway.caller_of(Route::Live, &credential);
+        match caller
+            .check_token()
+            .and_then(|()| caller.check(database, Right::Read))
         {
             Ok(()) => subscription.watch(watch),
             // The database has just left, and a right by its name cannot be checked here.
-            Err(_) if gateway.node.names(database).is_none() => {
+            Err(_) if gateway.names.name(database).is_none() => {
                 self.source = None;
                 Ok(())
             }

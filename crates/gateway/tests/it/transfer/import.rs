@@ -33,7 +33,7 @@ async fn uploaded_file_is_imported_once_and_its_result_can_be_fetched_again() {
 
     let [script] = world.scripts().try_into().unwrap();
     assert_eq!(script.statements[0].sql, SQL);
-    assert!(script.request.is_some());
+    assert!(script.call.request.is_some());
     world.has_files(0).await;
     // An answer may be lost on its way.
     for again in [world.poll().await, world.ingest(SQL.as_bytes()).await] {
@@ -78,13 +78,16 @@ async fn import_asked_for_with_a_request_id_counts_once_over_a_change_of_leader(
         assert_eq!(ended["result"]["num_queries"], json!(0));
         assert!(ended["result"]["meta"].is_object());
         let last = leader.scripts().pop().unwrap();
-        assert_eq!(last.request.map(|id| id.to_string()), Some(id.to_owned()));
+        assert_eq!(
+            last.call.request.map(|id| id.to_string()),
+            Some(id.to_owned())
+        );
     }
     // What the gateway reads beside is not done under it.
     let executed = leader.node.executed();
     let reads = executed.iter().filter(|e| e.rules == Rules::Request);
     assert!(reads.clone().count() > 0);
-    assert!(reads.into_iter().all(|read| read.request.is_none()));
+    assert!(reads.into_iter().all(|read| read.call.request.is_none()));
 }
 
 #[tokio::test]
@@ -102,7 +105,7 @@ async fn upload_tried_again_through_another_node_keeps_its_request_id() {
     let ended = follower.ingest(SQL.as_bytes()).await;
     assert_eq!(ended["status"], json!("complete"), "{ended}");
     let [first, second] = leader.scripts().try_into().unwrap();
-    assert_eq!(first.request, second.request);
+    assert_eq!(first.call.request, second.call.request);
 }
 
 #[tokio::test]
@@ -200,7 +203,7 @@ async fn import_of_unknown_outcome_is_tried_again_under_the_same_name() {
     assert_eq!(world.init(SQL.as_bytes()).await["status"], json!("error"));
     let ended = world.init(SQL.as_bytes()).await;
     assert_eq!(ended["status"], json!("complete"));
-    let requests: Vec<Option<RequestId>> = world.scripts().iter().map(|s| s.request).collect();
+    let requests: Vec<Option<RequestId>> = world.scripts().iter().map(|s| s.call.request).collect();
     assert_eq!(requests, [requests[0]; 3]);
     assert!(requests[0].is_some());
 }

@@ -1,0 +1,258 @@
+//! The caller of one request, through which its handler uses the node.
+//!
+//! Handlers have no other way to run statements ([`sql`]), perform operations ([`operations`]) or read the node's lists
+//! ([`lists`]), so a handler cannot forget a check. [`names`] finds the databases that a request names.
+
+mod lists;
+mod names;
+mod operations;
+mod sql;
+
+use std::borrow::Cow;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidemark_host::Deadline;
+use tidemark_protocol::{
+    Call, DatabaseId, Failure, FailureKind, Freshness, Node, RequestId, Right, Rights,
+};
+
+use super::audit::{Audit, Object, Principal};
+use super::transaction_owners::Owners;
+use super::{Credential, Grants, RateLimit};
+use crate::limits::Limits;
+use crate::metrics::Route;
+
+/// What the token of a request allows.
+#[derive(Clone, Debug)]
+pub(crate) enum Permissions {
+    /// The request has a token from the token file, or needs none.
+    All,
+    /// The request has a signed token with these grants.
+    Granted(Arc<Grants>),
+}
+
+/// Holds the node, and what the checks of all callers share.
+pub(crate) struct Guard {
+    node: Arc<dyn Node>,
+    pub(crate) audit: Audit,
+    rate_limit: RateLimit,
+    owners: Owners,
+    /// Time that SQLite may work on the statements of one request.
+    sql_time_max: Option<Duration>,
+}
+
+impl Guard {
+    pub(crate) fn new(node: Arc<dyn Node>, limits: &Limits, audit: Audit) -> Self {
+        Self {
+            node,
+            audit,
+            rate_limit: RateLimit::new(limits),
+            owners: Owners::default(),
+            sql_time_max: limits.sql_time_max,
+        }
+    }
+
+    /// Returns the caller of a request. If its token was refused, it may do nothing.
+    pub(crate) fn caller(
+        &self,
+        route: Route,
+        who: Principal,
+        permissions: Result<Permissions, Failure>,
+    ) -> Caller<'_> {
+        Caller {
+            guard: self,
+            route,
+            who,
+            permissions,
+            cached: Mutex::new(None),
+            refused: OnceLock::new(),
+            is_refusal_audited: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the caller of work that continues in a task of its own.
+    pub(crate) fn attach(&self, detached: Detached) -> Caller<'_> {
+        Caller {
+            cached: Mutex::new(detached.cached),
+            ..self.caller(detached.route, detached.who, detached.permissions)
+        }
+    }
+
+    /// Counts rows that a stream has sent for its token, and fails if that is over its rate.
+    pub(crate) fn count_sent(&self, who: &Principal, rows: u64) -> Result<(), Failure> {
+        self.rate_limit.count_sent(who, rows)
+    }
+
+    /// Fails if a stream of changes is closed to this token. Changes have the rows as they were before.
+    pub(crate) fn check_changes(&self, credential: &Credential) -> Result<(), Failure> {
+        if credential.opens_history() {
+            return Ok(());
+        }
+        let failure = only_present("a stream of changes");
+        self.audit.refuse(&credential.who(), None, &failure);
+        Err(failure)
+    }
+}
+
+/// Who sent a request, and what it may do. No other request shares it.
+pub(crate) struct Caller<'g> {
+    guard: &'g Guard,
+    /// It decides which right the request needs on any database that it names.
+    pub(crate) route: Route,
+    pub(crate) who: Principal,
+    permissions: Result<Permissions, Failure>,
+    /// A signed token's rights on the database that the request named last, since each call needs them.
+    cached: Mutex<Option<(DatabaseId, Rights)>>,
+    /// The request has named a database without the right that it needs. This replaces its handler's answer.
+    refused: OnceLock<Failure>,
+    /// The audit trail has recorded a refusal of this request.
+    is_refusal_audited: AtomicBool,
+}
+
+/// A caller on its way to another task: see [`Guard::attach`].
+pub(crate) struct Detached {
+    route: Route,
+    who: Principal,
+    permissions: Result<Permissions, Failure>,
+    /// If the database moves away, its name can no longer be looked up here.
+    cached: Option<(DatabaseId, Rights)>,
+}
+
+impl Caller<'_> {
+    pub(crate) fn detach(&self) -> Detached {
+        Detached {
+            route: self.route,
+            who: self.who.clone(),
+            permissions: self.permissions.clone(),
+            cached: *self.cached.lock(),
+        }
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.permissions.is_ok()
+    }
+
+    /// Fails if the token was refused, and records that.
+    pub(crate) fn check_token(&self) -> Result<(), Failure> {
+        let Err(failure) = &self.permissions else {
+            return Ok(());
+        };
+        self.guard.audit.refuse(&self.who, None, failure);
+        Err(failure.clone())
+    }
+
+    /// Returns what accompanies this caller's request about a database.
+    pub(crate) fn call(
+        &self,
+        database: DatabaseId,
+        deadline: Deadline,
+        request: Option<RequestId>,
+    ) -> Call {
+        deadline.call(self.rights(database), request)
+    }
+
+    pub(crate) fn rights(&self, database: DatabaseId) -> Rights {
+        let name = || Cow::Owned(self.guard.node.name(database).unwrap_or_default());
+        self.rights_of(database, name)
+    }
+
+    fn rights_of<'a>(&self, database: DatabaseId, name: impl FnOnce() -> Cow<'a, str>) -> Rights {
+        self.rights_by(|grants| {
+            let mut cached = self.cached.lock();
+            cached.take_if(|(known, _)| *known != database);
+            cached
+                .get_or_insert_with(|| (database, grants.of(database, name)))
+                .1
+        })
+    }
+
+    /// Returns the rights on a database of this name.
+    fn rights_on(&self, name: &str) -> Rights {
+        self.rights_by(|grants| grants.on(&[name]))
+    }
+
+    /// `granted` finds the rights of a signed token.
+    fn rights_by(&self, granted: impl FnOnce(&Grants) -> Rights) -> Rights {
+        match &self.permissions {
+            Ok(Permissions::All) => Rights::ALL,
+            Ok(Permissions::Granted(grants)) => granted(grants),
+            Err(_) => Rights::NONE,
+        }
+    }
+
+    pub(crate) fn check(&self, database: DatabaseId, right: Right) -> Result<(), Failure> {
+        if self.rights(database).has(right) {
+            return Ok(());
+        }
+        Err(self.refuse(Failure::lacks(right), || Some(self.object(database))))
+    }
+
+    /// Fails unless the caller has this right on a database of this name.
+    pub(crate) fn check_name(&self, name: &str, right: Right) -> Result<(), Failure> {
+        if self.rights_on(name).has(right) {
+            return Ok(());
+        }
+        Err(self.refuse(Failure::lacks(right), || Some(Object::named(name))))
+    }
+
+    /// Fails unless the caller has this right on all databases, as operations on the whole cluster require.
+    pub(crate) fn check_everywhere(&self, right: Right) -> Result<(), Failure> {
+        if self.rights_by(Grants::everywhere).has(right) {
+            return Ok(());
+        }
+        let text = format!("The token does not have the right '{right}' for all databases");
+        let failure = Failure::new(FailureKind::Forbidden, text);
+        Err(self.refuse(failure, || Some(Object::named("*"))))
+    }
+
+    /// Fails if the token opens only the present. `what` names the thing that shows an earlier state, or deleted values.
+    pub(crate) fn check_history(&self, what: &str) -> Result<(), Failure> {
+        match &self.permissions {
+            Ok(Permissions::All) => Ok(()),
+            Ok(Permissions::Granted(grants)) if grants.opens_history => Ok(()),
+            Ok(Permissions::Granted(_)) | Err(_) => Err(self.refuse(only_present(what), || None)),
+        }
+    }
+
+    /// Fails if a read names a past state, and the token opens only the present.
+    pub(crate) fn check_freshness(&self, freshness: Freshness) -> Result<(), Failure> {
+        match freshness {
+            Freshness::At(_) => self.check_history("reading a past state"),
+            Freshness::Any | Freshness::Linearizable | Freshness::MaxStaleness(_) => Ok(()),
+        }
+    }
+
+    /// Fails if the token or the database is over the rate limit.
+    pub(crate) fn check_rate(&self, database: DatabaseId) -> Result<(), Failure> {
+        self.guard.rate_limit.check(&self.who, database)
+    }
+
+    /// Counts rows for the token and for the database.
+    pub(crate) fn count_rows(&self, database: DatabaseId, rows: u64) {
+        self.guard.rate_limit.count(&self.who, database, rows);
+    }
+
+    /// Records a refusal in the audit trail, once per request, and returns it.
+    fn refuse(&self, failure: Failure, object: impl FnOnce() -> Option<Object>) -> Failure {
+        if !self.is_refusal_audited.swap(true, Ordering::Relaxed) {
+            self.guard
+                .audit
+                .refuse(&self.who, object().as_ref(), &failure);
+        }
+        failure
+    }
+
+    fn object(&self, database: DatabaseId) -> Object {
+        Object::database(self.guard.node.name(database), database)
+    }
+}
+
+fn only_present(what: &str) -> Failure {
+    let text = format!(
+        "The token opens only the present state, so it does not allow {what}: use a token that was made without --no-history"
+    );
+    Failure::new(FailureKind::Forbidden, text)
+}

@@ -1,0 +1,145 @@
+//! Leaves out of the node's lists what the caller may not see.
+
+use std::borrow::Cow;
+
+use tidemark_protocol::cluster::{ClusterMap, Counted};
+use tidemark_protocol::node::{
+    DatabaseList, DeletedDatabase, FirstAnswer, ListDatabases, NodeStatus, Outcome, RevokedToken,
+};
+use tidemark_protocol::{DatabaseId, Failure, RequestId, Right, Rights};
+
+use super::{Caller, Permissions};
+use crate::http::options::RequestOptions;
+
+impl Caller<'_> {
+    /// Lists only the databases on which the request has some right.
+    pub(crate) async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
+        if self.sees_all() {
+            return self.guard.node.databases(list).await;
+        }
+        let all = ListDatabases {
+            name: list.name,
+            offset: 0,
+            limit: u64::MAX,
+        };
+        let mut databases = self.guard.node.databases(all).await?.databases;
+        databases.retain(|it| self.rights_of(it.uuid, || Cow::Borrowed(&it.name)) != Rights::NONE);
+        let total = databases.len() as u64;
+        let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
+        let databases = databases.into_iter();
+        let page = databases.skip(count(list.offset)).take(count(list.limit));
+        Ok(DatabaseList {
+            databases: page.collect(),
+            total,
+        })
+    }
+
+    /// Returns the answer to an earlier try of a request, if the caller has the right that the first one needed.
+    pub(crate) async fn first_answer(
+        &self,
+        request: RequestId,
+    ) -> Result<Option<FirstAnswer>, Failure> {
+        Ok(self
+            .guard
+            .node
+            .first_answer(request)
+            .await?
+            .filter(|first| {
+                let is_restore = matches!(first.outcome, Outcome::AlreadyRestored(_));
+                let right = if is_restore {
+                    Right::Schema
+                } else {
+                    Right::Administer
+                };
+                self.rights_by(|grants| grants.on(&[&first.name, &first.uuid.to_string()]))
+                    .has(right)
+            }))
+    }
+
+    /// A right on its former name does not count. Another owner may have that name now.
+    fn may_undelete(&self, deleted: &DeletedDatabase) -> bool {
+        self.rights(deleted.uuid).has(Right::Administer)
+    }
+
+    /// Finds the database that an undeletion means. Of several with one name, that is the one deleted last.
+    pub(crate) async fn resolve_deleted(
+        &self,
+        name_or_id: &str,
+        options: &RequestOptions,
+    ) -> Result<DatabaseId, Failure> {
+        let call = options.left()?.call(Rights::NONE, None);
+        if let Ok(database) = name_or_id.parse() {
+            return Ok(database);
+        }
+        if self.rights_on(name_or_id).has(Right::Administer) {
+            let mut deleted = self.guard.node.deleted(call, Some(name_or_id)).await?;
+            deleted.retain(|it| self.may_undelete(it));
+            // A retry must still find the database that its first try has undeleted.
+            if let Some(found) = deleted.iter().min_by_key(|it| it.is_undeleted) {
+                return Ok(found.uuid);
+            }
+            if self.guard.node.resolve(name_or_id).is_none() {
+                // Only a token that sees all deleted databases hears that there is none.
+                self.check_everywhere(Right::Administer)?;
+            }
+        }
+        self.resolved(name_or_id, options)
+    }
+
+    /// Leaves out the databases on which the request has no right.
+    pub(crate) async fn status(&self) -> NodeStatus {
+        let mut status = self.guard.node.status().await;
+        let databases = &mut status.databases;
+        databases.retain(|database| self.rights(database.uuid) != Rights::NONE);
+        status
+    }
+
+    /// Draws the map of the cluster. `url` is this node's.
+    pub(crate) async fn map(&self, url: Option<&str>) -> ClusterMap {
+        let (summary, commits) = (self.guard.node.summary().await, self.commits().await);
+        ClusterMap::drawn(&summary, commits, self.guard.node.cluster(), url)
+            .with_children(&self.guard.node.children())
+    }
+
+    /// Whether the request has a right on every database.
+    pub(crate) fn sees_all(&self) -> bool {
+        self.rights_by(|grants| grants.everywhere()) != Rights::NONE
+    }
+
+    /// Counts the transactions of the databases on which the request has a right.
+    async fn commits(&self) -> u64 {
+        if self.sees_all() {
+            return self.guard.node.commits(Counted::All).await;
+        }
+
+        let Ok(Permissions::Granted(grants)) = &self.permissions else {
+            return 0;
+        };
+        let Some(names) = grants.names() else {
+            let matches = |id, name: &str| grants.of(id, || name.into()) != Rights::NONE;
+            return self.guard.node.commits(Counted::Matching(&matches)).await;
+        };
+        let resolve = |name| self.guard.node.resolve(name);
+        let mut listed: Vec<_> = names.into_iter().filter_map(resolve).collect();
+        listed.retain(|database| self.rights(*database) != Rights::NONE);
+        listed.sort_unstable();
+        listed.dedup();
+        self.guard.node.commits(Counted::Listed(&listed)).await
+    }
+
+    /// Lists only the deleted databases that the request may undelete.
+    pub(crate) async fn deleted(
+        &self,
+        options: &RequestOptions,
+    ) -> Result<Vec<DeletedDatabase>, Failure> {
+        let call = options.left()?.call(Rights::NONE, None);
+        let mut deleted = self.guard.node.deleted(call, None).await?;
+        deleted.retain(|it| !it.is_undeleted && self.may_undelete(it));
+        Ok(deleted)
+    }
+
+    pub(crate) fn revoked(&self) -> Result<Vec<RevokedToken>, Failure> {
+        self.check_everywhere(Right::Administer)?;
+        Ok(self.guard.node.revoked())
+    }
+}

@@ -1,0 +1,126 @@
+//! Finds the databases that a request names.
+//!
+//! A client without rights to a database gets the same refusal whether the database exists or not. So [`Caller::resolve`] finds
+//! nothing and records the refusal, which then replaces the handler's answer.
+
+use std::borrow::Cow;
+
+use tidemark_protocol::node::DatabaseInfo;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Rights};
+
+use super::{Caller, Permissions};
+use crate::access::audit::Object;
+use crate::access::required_right;
+use crate::http::options::RequestOptions;
+use crate::http::paths::no_database;
+
+impl Caller<'_> {
+    pub(crate) fn resolve(&self, name_or_id: &str, options: &RequestOptions) -> Option<DatabaseId> {
+        let found = self.guard.node.resolve(name_or_id);
+        let allowed = self.may_have(name_or_id, found, options);
+        found.filter(|_| allowed)
+    }
+
+    /// Resolves a name or UUID, and fails if there is no such database.
+    pub(crate) fn resolved(
+        &self,
+        name_or_id: &str,
+        options: &RequestOptions,
+    ) -> Result<DatabaseId, Failure> {
+        match self.resolve(name_or_id, options) {
+            Some(DatabaseId::CATALOGUE) => Err(no_database(name_or_id)),
+            None => Err(self.missing(name_or_id, options)),
+            Some(id) => Ok(id),
+        }
+    }
+
+    pub(crate) async fn database(
+        &self,
+        name_or_id: &str,
+        options: &RequestOptions,
+    ) -> Result<Option<DatabaseInfo>, Failure> {
+        let node = &self.guard.node;
+        match self.may_have(name_or_id, node.resolve(name_or_id), options) {
+            true => node.database(name_or_id).await,
+            false => Ok(None),
+        }
+    }
+
+    /// Whether the request has the right that it needs on `name_or_id`, which resolved to `found`.
+    fn may_have(
+        &self,
+        name_or_id: &str,
+        found: Option<DatabaseId>,
+        options: &RequestOptions,
+    ) -> bool {
+        let rights = match (&self.permissions, found) {
+            (Ok(Permissions::All), _) => return true,
+            (Err(_), _) => Rights::NONE,
+            // No name looks like a UUID, so this text is the name.
+            (Ok(Permissions::Granted(_)), Some(database))
+                if name_or_id.parse::<DatabaseId>().is_err() =>
+            {
+                self.rights_of(database, || Cow::Borrowed(name_or_id))
+            }
+            (Ok(Permissions::Granted(_)), Some(database)) => self.rights(database),
+            (Ok(Permissions::Granted(grants)), None) => grants.on(&[name_or_id]),
+        };
+        if rights.has(required_right(self.route)) {
+            return true;
+        }
+        let node = &self.guard.node;
+        if options.is_searching && found.is_none_or(|it| node.name(it).is_none()) {
+            return false;
+        }
+        // The leader may know a database that this node does not know yet, and it checks the token too.
+        let is_unknown_id = found.is_none() && name_or_id.parse::<DatabaseId>().is_ok();
+        if !(is_unknown_id && node.upstream().is_some()) {
+            // All refusals of a request are equal, so the first one is kept.
+            let _ = self.refused.set(self.refuse_name(name_or_id));
+        }
+        false
+    }
+
+    /// Returns the failure for a database that this node could not resolve. A node that is not ready does not know all
+    /// databases, and must not claim that one is missing: clients would believe it.
+    pub(crate) fn missing(&self, name_or_id: &str, options: &RequestOptions) -> Failure {
+        match self.guard.node.ready() {
+            // The search for the cell decides whether the database exists.
+            _ if options.is_searching => no_database(name_or_id),
+            Err(not_ready) => not_ready,
+            // The node became ready after the first lookup.
+            Ok(()) if self.resolve(name_or_id, options).is_some() => {
+                Failure::new(FailureKind::Unavailable, "the node is still starting")
+            }
+            Ok(()) => no_database(name_or_id),
+        }
+    }
+
+    /// Whether the request has the right that its route needs on a database with these names.
+    pub(crate) fn may_name(&self, names: &[&str]) -> bool {
+        self.rights_by(|grants| grants.on(names))
+            .has(required_right(self.route))
+    }
+
+    /// Whether the token could grant rights by the UUID of this name, or by the name of this UUID.
+    pub(crate) fn may_name_otherwise(&self, name_or_id: &str) -> bool {
+        matches!(&self.permissions, Ok(Permissions::Granted(grants)) if grants.may_have_ids())
+            || name_or_id.parse::<DatabaseId>().is_ok()
+    }
+
+    /// Returns the refusal of a request without rights on a name, whether a database has it or not.
+    pub(crate) fn refuse_name(&self, name_or_id: &str) -> Failure {
+        let failure = Failure::lacks(required_right(self.route));
+        self.refuse(failure, || Some(Object::named(name_or_id)))
+    }
+
+    /// Fails if a database was hidden from the request.
+    pub(crate) fn check_not_refused(&self) -> Result<(), Failure> {
+        self.refused.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Forgets the cached rights. They lack those by name if the database was away.
+    pub(crate) fn forget_rights(&self) {
+        *self.cached.lock() = None;
+    }
+}

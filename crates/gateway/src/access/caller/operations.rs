@@ -1,0 +1,122 @@
+//! Performs a caller's operations, each by its [`Rule`].
+
+use tidemark_host::Deadline;
+use tidemark_protocol::node::{Gives, Performed, Rule, Target};
+use tidemark_protocol::{
+    Call, DatabaseId, Failure, FailureKind, Operation, RequestId, Right, Rights,
+};
+
+use super::Caller;
+use crate::access::audit::Object;
+use crate::http::options::RequestOptions;
+use crate::route::outcome::await_outcome;
+
+impl Caller<'_> {
+    /// Performs an operation that changes nothing. `T` is the type of its result.
+    pub(crate) async fn ask<T: TryFrom<Performed, Error = ()>>(
+        &self,
+        operation: Operation,
+        options: &RequestOptions,
+    ) -> Result<T, Failure> {
+        let performed = self.perform(operation, options.for_work()?, None).await;
+        performed.map(Performed::into_result)
+    }
+
+    /// Performs an operation that may change something, so that a late answer means an unknown outcome.
+    pub(crate) async fn change<T: TryFrom<Performed, Error = ()>>(
+        &self,
+        operation: Operation,
+        options: &RequestOptions,
+    ) -> Result<T, Failure> {
+        self.run(operation, options.for_work()?, options.request)
+            .await
+    }
+
+    /// Like [`Self::change`], for a job that has a deadline of its own.
+    pub(crate) async fn run<T: TryFrom<Performed, Error = ()>>(
+        &self,
+        operation: Operation,
+        deadline: Deadline,
+        request: Option<RequestId>,
+    ) -> Result<T, Failure> {
+        let performed = await_outcome(deadline.limit, self.perform(operation, deadline, request));
+        performed.await.map(Performed::into_result)
+    }
+
+    async fn perform(
+        &self,
+        operation: Operation,
+        deadline: Deadline,
+        request: Option<RequestId>,
+    ) -> Result<Performed, Failure> {
+        let rule = operation.rule();
+        let rights = rule.target.database().map(|it| self.rights(it));
+        let call = deadline.call(rights.unwrap_or(Rights::NONE), request);
+        self.check_rule(rule, call).await?;
+        let event = rule
+            .event
+            .map(|action| (action, self.object_of(rule.target)));
+        let work = self.guard.node.perform(call, operation);
+        match event {
+            Some((action, object)) => {
+                self.guard
+                    .audit
+                    .audited(action, self.who.clone(), object, work)
+                    .await
+            }
+            None => work.await,
+        }
+    }
+
+    async fn check_rule(&self, rule: Rule<'_>, call: Call) -> Result<(), Failure> {
+        match rule.target {
+            Target::Database(id) | Target::Copy(id, _) | Target::Renamed(id, _) => {
+                self.check(id, rule.right)?
+            }
+            Target::Name(name) => self.check_name(name, rule.right)?,
+            Target::Cluster(_) => self.check_everywhere(rule.right)?,
+        }
+        match rule.gives {
+            Gives::Nothing | Gives::Rows => {}
+            Gives::Past(what) | Gives::PastRows(what) | Gives::Pages(what) => {
+                self.check_history(what)?
+            }
+        }
+        match rule.target {
+            Target::Copy(_, name) => self.check_name(name, Right::Administer),
+            Target::Renamed(id, name) => self.check_new_name(id, name, call).await,
+            Target::Database(_) | Target::Name(_) | Target::Cluster(_) => Ok(()),
+        }
+    }
+
+    /// Checks an undeletion under `name`. A new name gives the content to other tokens, as a branch does.
+    async fn check_new_name(
+        &self,
+        database: DatabaseId,
+        name: &str,
+        call: Call,
+    ) -> Result<(), Failure> {
+        if !self.rights(database).has(Right::Read) {
+            let former = self.guard.node.former_name(call, database).await?;
+            if former == name {
+                return Ok(());
+            }
+            if !self.rights_on(&former).has(Right::Read) {
+                let text = "The token does not have the right 'read' for the deleted database, which a new name \
+                            needs: undelete it under its former name, or use a token that may read it";
+                let failure = Failure::new(FailureKind::Forbidden, text);
+                return Err(self.refuse(failure, || Some(Object::database(Some(former), database))));
+            }
+        }
+        self.check_name(name, Right::Administer)
+    }
+
+    /// Returns the object of an operation's audit event.
+    fn object_of(&self, target: Target<'_>) -> Object {
+        match target {
+            Target::Database(id) | Target::Renamed(id, _) => self.object(id),
+            Target::Name(name) | Target::Cluster(name) => Object::named(name),
+            Target::Copy(source, name) => Object::named(name).out_of(self.guard.node.name(source)),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Runs a caller's statements. They carry its rights with them, and SQLite's authorizer decides what they need.
+
+use std::future::ready;
+
+use futures_util::TryFutureExt;
+use futures_util::future::Either;
+use tidemark_host::Deadline;
+use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
+use tidemark_protocol::node::Answer;
+use tidemark_protocol::{
+    DatabaseId, Execute, Executed, Failure, FailureKind, RequestId, Right, Statement,
+};
+
+use super::Caller;
+use crate::access::audit::Principal;
+use crate::access::transaction_owners::{Holder, Transaction};
+use crate::http::options::RequestOptions;
+
+impl Caller<'_> {
+    /// Returns a request for [`Self::execute`], under the contract and the deadline of `options`.
+    pub(crate) fn statements(
+        &self,
+        database: DatabaseId,
+        statements: Vec<Statement>,
+        request: Option<RequestId>,
+        options: &RequestOptions,
+    ) -> Result<Execute, Failure> {
+        let call = self.call(database, options.left()?, request);
+        Ok(Execute {
+            read: options.read,
+            freshness: options.freshness,
+            on_miss: options.on_miss,
+            form: options.form,
+            ..Execute::new(call, database, statements)
+        })
+    }
+
+    pub(crate) fn execute(
+        &self,
+        mut request: Execute,
+    ) -> impl Future<Output = Result<Executed, Failure>> + Send {
+        let (database, rights) = (request.database, request.call.rights);
+        assert_eq!(
+            rights,
+            self.rights(database),
+            "the call is not this caller's"
+        );
+        let allowed = match rights.has(Right::Read) {
+            true => self.check_rate(database),
+            false => self.check(database, Right::Read),
+        };
+        let allowed = allowed.and_then(|()| self.check_freshness(request.freshness));
+        request.run_max = self.guard.sql_time_max;
+        // Only writes are remembered: a token that cannot write would get the answer to another token's write.
+        request.call.request.take_if(|_| !rights.has(Right::Write));
+        let done = if_allowed(allowed, move || self.guard.node.execute(request));
+        let done = done.inspect_ok(move |executed| {
+            if let Executed::Answer(answer) = executed {
+                self.count(database, answer);
+            }
+        });
+        // Only SQLite knows which rights the statements need.
+        done.map_err(
+            move |failure| match failure.kind == FailureKind::Forbidden {
+                true => self.refuse(failure, || Some(self.object(database))),
+                false => failure,
+            },
+        )
+    }
+
+    /// A write transaction blocks other writers, so beginning one needs the right to write. The node checks the
+    /// statements of all other transactions.
+    pub(crate) fn step(
+        &self,
+        mut step: Step,
+    ) -> impl Future<Output = Result<StepResult, Failure>> + Send {
+        let database = step.database;
+        let rights = self.rights(database);
+        assert_eq!(step.call.rights, rights, "the call is not this caller's");
+        let writes = matches!(
+            step.action,
+            Action::Begin {
+                mode: Mode::Write,
+                ..
+            }
+        );
+        let right = if writes { Right::Write } else { Right::Read };
+        let allowed = self.check(database, right);
+        if let (Action::Run(_), Some(max)) = (&step.action, self.guard.sql_time_max)
+            && max < step.call.limit
+        {
+            step.call = Deadline::after(max).call(rights, None);
+        }
+        // The rate limit does not stop a transaction that has begun, since others wait for its end.
+        let allowed = allowed.and_then(|()| match step.action {
+            Action::Begin { .. } => self.check_rate(database),
+            Action::Run { .. } | Action::Commit | Action::RollBack => Ok(()),
+        });
+        let (transaction, holder) = ((database, step.transaction), self.holder(database));
+        let ends = matches!(step.action, Action::Commit | Action::RollBack);
+        let is_new =
+            allowed.and_then(|()| holder.map_or(Ok(false), |holder| self.may_take(&step, holder)));
+        let (is_new, allowed) = (matches!(is_new, Ok(true)), is_new.map(drop));
+        let done = if_allowed(allowed, move || self.guard.node.step(step));
+        done.inspect_ok(move |result| {
+            if let StepResult::Answer(answer) = result {
+                self.count(database, answer);
+            }
+            let Some(holder) = holder else { return };
+            match result {
+                StepResult::Answer(_) if ends => self.guard.owners.release(transaction),
+                // The holder may have more rights by now. Should another token have the name, it keeps it.
+                StepResult::Answer(_) => drop(self.claim(transaction, holder)),
+                StepResult::Ended(_) => self.guard.owners.release(transaction),
+                // A leader that is out of touch forwards too, and keeps what was open before.
+                StepResult::Forward(_) if is_new => self.guard.owners.release(transaction),
+                StepResult::Forward(_) | StepResult::Refused { .. } | StepResult::OutOfOrder => {}
+            }
+        })
+    }
+
+    /// Undoes a transaction, unless it belongs to another token.
+    pub(crate) fn abandon(&self, database: DatabaseId, transaction: RequestId) {
+        let (name, holder) = ((database, transaction), self.holder(database));
+        if holder.is_none_or(|holder| self.guard.owners.check(name, holder).is_ok()) {
+            self.guard.node.abandon(database, transaction);
+            self.guard.owners.release(name);
+        }
+    }
+
+    /// Returns the caller as a holder of transactions. `None`: the request has no token.
+    fn holder(&self, database: DatabaseId) -> Option<Holder> {
+        let Principal::Token(subject) = &self.who else {
+            return None;
+        };
+        Some(Holder {
+            owner: subject.owner,
+            rights: self.rights(database),
+        })
+    }
+
+    /// Records the holder of a transaction, unless it belongs to another. Returns whether it was recorded before.
+    fn claim(&self, transaction: Transaction, holder: Holder) -> Result<bool, Failure> {
+        let undo = |(database, name)| self.guard.node.abandon(database, name);
+        self.guard.owners.claim(transaction, holder, undo)
+    }
+
+    /// Refuses a step in another token's transaction. Returns whether the step begins one that had no owner.
+    fn may_take(&self, step: &Step, holder: Holder) -> Result<bool, Failure> {
+        let transaction = (step.database, step.transaction);
+        let is_new = if matches!(step.action, Action::Begin { .. }) {
+            self.claim(transaction, holder).map(|was_known| !was_known)
+        } else {
+            self.guard.owners.check(transaction, holder).map(|_| false)
+        };
+        is_new.map_err(|failure| self.refuse(failure, || Some(self.object(step.database))))
+    }
+
+    /// Counts the rows that the request has read.
+    fn count(&self, database: DatabaseId, answer: &Answer) {
+        // A repeated answer was counted the first time.
+        if !answer.repeated {
+            self.count_rows(database, answer.tally.rows_read);
+        }
+    }
+}
+
+/// Runs `work` if it is allowed. An `async fn` would hold the node's large future twice.
+fn if_allowed<T, F: Future<Output = Result<T, Failure>> + Send>(
+    allowed: Result<(), Failure>,
+    work: impl FnOnce() -> F,
+) -> impl Future<Output = Result<T, Failure>> + Send
+where
+    T: Send,
+{
+    match allowed {
+        Ok(()) => Either::Left(work()),
+        Err(failure) => Either::Right(ready(Err(failure))),
+    }
+}

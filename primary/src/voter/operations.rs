@@ -1,0 +1,160 @@
+//! Performs the gateway's operations at a voter.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tidemark_host::Deadline;
+use tidemark_protocol::node::{DatabaseReplicas, Performed, Verification};
+use tidemark_protocol::{Admin, Call, DatabaseId, Failure, Operation};
+
+use super::Primary;
+use crate::failures::{no_database, within};
+use crate::leader::pull_timed_out;
+
+type Work<'w> = Pin<Box<dyn Future<Output = Result<Performed, Failure>> + Send + 'w>>;
+
+#[async_trait]
+impl Admin for Primary {
+    async fn perform(&self, call: Call, operation: Operation) -> Result<Performed, Failure> {
+        let database = operation.rule().target.database();
+        let (_, by_uuid) = self.to_local(database.unwrap_or(DatabaseId::CATALOGUE));
+        self.work(call, operation).await.map_err(by_uuid)
+    }
+}
+
+impl Primary {
+    /// Work that changes nothing ends at the deadline. A change is never given up halfway, so it minds the deadline itself.
+    fn work(&self, call: Call, operation: Operation) -> Work<'_> {
+        let (deadline, request) = (Deadline::of(&call), call.request);
+        let local = |uuid| self.catalogue.local(uuid);
+        let leader = move || self.leader_within(deadline);
+        match operation {
+            Operation::Create(create) => {
+                boxed(async move { self.require_leader().await?.create(create, request).await })
+            }
+            Operation::Delete(id) => boxed(async move {
+                self.require_leader()
+                    .await?
+                    .delete(local(id), request)
+                    .await
+            }),
+            Operation::Edit(id, edit) => boxed(async move {
+                self.require_leader()
+                    .await?
+                    .edit(local(id), edit, request)
+                    .await
+            }),
+            Operation::Move(id, action) => boxed(async move {
+                leader().await?;
+                self.moves.act_once(id, action, request, deadline).await
+            }),
+            Operation::Verify(id) => boxed(self.verify_copy(id)),
+            Operation::Replicas(id) => boxed(self.replicas_of(id)),
+            Operation::SuggestIndexes(id, sql) => boxed(async move {
+                within(
+                    deadline,
+                    leader().await?.suggest_indexes(local(id), sql, deadline),
+                )
+                .await?
+            }),
+            Operation::Import(id, file) => boxed(async move {
+                let answer = leader().await?.import(local(id), file, call).await?;
+                self.acknowledge(answer).await
+            }),
+            Operation::Export(id, options, output) => boxed(async move {
+                self.resources.check_rejoined()?;
+                self.export_database(local(id), options, deadline, output)
+                    .await
+            }),
+            Operation::ExportPast(id, at, options, output) => boxed(async move {
+                let leader = leader().await?;
+                let export = leader.export_past(local(id), at, options, deadline, output);
+                within(deadline, export).await?
+            }),
+            Operation::Pull(id, wanted, output) => boxed(async move {
+                let pulled = deadline.timeout(async {
+                    let leader = self.require_leader().await?;
+                    leader.pull(local(id), wanted, output, deadline).await
+                });
+                pulled.await.map_err(|_| pull_timed_out(deadline.limit))?
+            }),
+            Operation::BookmarkAt(id, at) => boxed(async move {
+                within(
+                    deadline,
+                    leader().await?.bookmark_at(local(id), at, deadline),
+                )
+                .await?
+            }),
+            Operation::History(id, query) => boxed(async move {
+                within(
+                    deadline,
+                    leader().await?.list_history(local(id), query, deadline),
+                )
+                .await?
+            }),
+            Operation::Preview(id, to) => boxed(async move {
+                within(deadline, leader().await?.preview(local(id), to, deadline)).await?
+            }),
+            Operation::Restore(id, to) => boxed(async move {
+                let restored = leader().await?.restore(local(id), to, call).await?;
+                self.acknowledge(restored).await
+            }),
+            Operation::Undelete(id, name) => {
+                boxed(async move { leader().await?.undelete(id, name, call).await })
+            }
+            Operation::Branch(id, at, name) => {
+                boxed(async move { leader().await?.branch(local(id), at, name, call).await })
+            }
+            Operation::Revoke(token) => {
+                boxed(async move { self.require_leader().await?.revoke(token).await })
+            }
+        }
+    }
+
+    async fn verify_copy(&self, database: DatabaseId) -> Result<Verification, Failure> {
+        // Hidden copies count too.
+        let local = self.catalogue.local(database);
+        let is_listed = self
+            .catalogue
+            .get()
+            .is_some_and(|it| it.get(local).is_some());
+        if database != DatabaseId::CATALOGUE && !is_listed {
+            return Err(no_database(database));
+        }
+        let handle = self.databases.handle(local).await?;
+        let source = Arc::clone(handle.database());
+        let verified = self
+            .context
+            .on_sql_thread(move || tidemark_replication::read::verify(&source));
+        verified.await?
+    }
+
+    async fn replicas_of(&self, database: DatabaseId) -> Result<DatabaseReplicas, Failure> {
+        let tracker = &self.tracker;
+        if !(tracker.serves() && tracker.contact.is_certainly_fresh(&self.consensus).await) {
+            return Err(tracker.no_leader());
+        }
+        let handle = self
+            .databases
+            .handle(self.catalogue.local(database))
+            .await?;
+        let position = handle.database().position().unwrap_or(handle.durable());
+        Ok(DatabaseReplicas {
+            uuid: database,
+            position,
+            replicas: self
+                .context
+                .feed
+                .replicas_of(self.catalogue.local(database), position),
+        })
+    }
+}
+
+/// The futures of operations are large. With a box for each, no stack frame holds them all while one runs.
+fn boxed<'w, T: Into<Performed>>(
+    work: impl Future<Output = Result<T, Failure>> + Send + 'w,
+) -> Work<'w> {
+    let work = Box::pin(work);
+    Box::pin(async move { work.await.map(T::into) })
+}

@@ -1,0 +1,115 @@
+//! The results of operations.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryEntry, Verification};
+use crate::bookmark::Bookmark;
+use crate::embedded::Pulled;
+use crate::index_advice::IndexAdvice;
+use crate::placement::MoveStatus;
+
+macro_rules! performed {
+    ($($variant:ident($result:ty),)*) => {
+        /// The result of an [`Operation`](super::Operation). It converts from and to the type that the operation names.
+        #[derive(Debug)]
+        pub enum Performed {
+            $(#[doc = concat!("A `", stringify!($result), "`.")] $variant($result),)*
+        }
+
+        $(
+            impl From<$result> for Performed {
+                fn from(result: $result) -> Self {
+                    Self::$variant(result)
+                }
+            }
+
+            impl TryFrom<Performed> for $result {
+                type Error = ();
+
+                fn try_from(performed: Performed) -> Result<Self, ()> {
+                    let Performed::$variant(result) = performed else {
+                        return Err(());
+                    };
+                    Ok(result)
+                }
+            }
+        )*
+    };
+}
+
+performed! {
+    Nothing(()),
+    Answer(Answer),
+    Bookmark(Bookmark),
+    Database(DatabaseInfo),
+    Exported(Exported),
+    History(Vec<HistoryEntry>),
+    IndexAdvice(IndexAdvice),
+    Move(MoveStatus),
+    Preview(Preview),
+    Pulled(Pulled),
+    Replicas(DatabaseReplicas),
+    Restored(Restored),
+    Verification(Verification),
+}
+
+impl Performed {
+    /// Returns the result. Panics if it has another type.
+    pub fn into_result<T: TryFrom<Self, Error = ()>>(self) -> T {
+        T::try_from(self).expect("an operation has one type of result")
+    }
+}
+
+/// The result of a restore.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Restored {
+    /// The past state that was asked for.
+    pub past: Bookmark,
+    /// The state that holds it now.
+    pub bookmark: Bookmark,
+    /// The state just before the restore. Restoring it undoes the restore.
+    pub previous: Bookmark,
+}
+
+/// What a restore would change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Preview {
+    /// The past state that was asked for.
+    pub past: Bookmark,
+    /// The present state that it was compared with.
+    pub present: Bookmark,
+    /// The objects that differ, ordered by type and name.
+    pub differences: Vec<Difference>,
+}
+
+/// Something in a database that a restore would change.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Difference {
+    /// `table`, `index`, `view` or `trigger`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Its name.
+    pub name: String,
+    /// What is different about its definition.
+    pub schema: SchemaChange,
+    /// Rows that are in the present table alone: a restore deletes them.
+    pub rows_only_now: u64,
+    /// Rows that were in the past table alone: a restore brings them back.
+    pub rows_only_then: u64,
+    /// Rows that are in both, with other values.
+    pub rows_changed: u64,
+}
+
+/// How the definition of a table, an index, a view or a trigger differs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SchemaChange {
+    /// The definition is unchanged.
+    Same,
+    /// The object exists in both states, with different definitions.
+    Changed,
+    /// The object exists only in the present state.
+    OnlyNow,
+    /// The object exists only in the past state.
+    OnlyThen,
+}

@@ -1,0 +1,195 @@
+//! What a node does for its gateway, in five parts. Every [`DatabaseId`] here is the UUID that clients know.
+//!
+//! The gateway's handlers may use [`Names`] and [`Health`] freely. They reach the other parts only through the caller of
+//! their request, which checks its rights (`crates/gateway/src/access/`).
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::{
+    Call, DatabaseInfo, DatabaseList, DeletedDatabase, Execute, Executed, FirstAnswer,
+    ListDatabases, NodeStatus, Operation, Performed, RefusedSource, ReplicaStatus, RevokedToken,
+};
+use crate::cluster::Counted;
+use crate::contract::Why;
+use crate::error::Failure;
+use crate::id::{ClusterId, DatabaseId, NodeId, RequestId};
+use crate::interactive::{Step, StepResult};
+use crate::placement::CellId;
+
+/// A voter or a replica.
+pub trait Node: Sql + Admin + Lists + Names + Health + 'static {}
+
+impl<T: Sql + Admin + Lists + Names + Health + 'static> Node for T {}
+
+/// Runs statements.
+#[async_trait]
+pub trait Sql: Send + Sync {
+    /// Runs statements, or says that the leader must run them.
+    async fn execute(&self, request: Execute) -> Result<Executed, Failure>;
+
+    /// Takes one step of an interactive transaction. Only the leader has them.
+    async fn step(&self, step: Step) -> Result<StepResult, Failure> {
+        let _ = step;
+        Ok(StepResult::Forward(Why::NotLeading))
+    }
+
+    /// Rolls back an interactive transaction that no client can continue.
+    fn abandon(&self, database: DatabaseId, transaction: RequestId) {
+        let _ = (database, transaction);
+    }
+}
+
+/// Does the work that is not a client's statements.
+#[async_trait]
+pub trait Admin: Send + Sync {
+    /// Performs an operation. A voter that does not lead waits for a running election, which it may win.
+    async fn perform(&self, call: Call, operation: Operation) -> Result<Performed, Failure>;
+}
+
+/// Reports what a node knows. The gateway leaves out what the caller may not see.
+#[async_trait]
+pub trait Lists: Send + Sync {
+    /// Finds a database by UUID or name. Returns `None` if this node knows of none.
+    async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure>;
+
+    /// Lists databases by name. It reads only the catalogue, so the sizes are those of an empty database.
+    async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure>;
+
+    /// Returns the revoked tokens that this node knows of. Some of them may have expired since.
+    fn revoked(&self) -> Vec<RevokedToken> {
+        Vec::new()
+    }
+
+    /// Returns the status of this node. It visits every database.
+    async fn status(&self) -> NodeStatus;
+
+    /// Returns the number of transactions that these databases have had. Voters and replicas keep a running total.
+    async fn commits(&self, counted: Counted<'_>) -> u64 {
+        let databases = self.status().await.databases.into_iter();
+        let databases = databases.filter(|database| match counted {
+            Counted::All => true,
+            Counted::Listed(listed) => listed.contains(&database.uuid),
+            Counted::Matching(matches) => matches(database.uuid, &database.name),
+        });
+        databases.map(|database| database.position.seq.0).sum()
+    }
+
+    /// Lists the deleted databases whose last state is kept, the last deletion first. The list for one `name` may end after
+    /// the first database that is not undeleted.
+    async fn deleted(
+        &self,
+        call: Call,
+        name: Option<&str>,
+    ) -> Result<Vec<DeletedDatabase>, Failure> {
+        let _ = (call, name);
+        Err(Failure::needs_leader())
+    }
+
+    /// Returns the name that a deleted database had.
+    async fn former_name(&self, call: Call, database: DatabaseId) -> Result<String, Failure> {
+        let _ = (call, database);
+        Err(Failure::needs_leader())
+    }
+
+    /// Returns the answer to an earlier try of an operation, if this cell has it.
+    async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
+        let _ = request;
+        Ok(None)
+    }
+}
+
+/// Looks up databases and tokens. The results choose a request's way, and must not reach a client unchecked.
+#[async_trait]
+pub trait Names: Send + Sync {
+    /// Looks up the identifier of a database by UUID or name, in memory.
+    fn resolve(&self, name_or_id: &str) -> Option<DatabaseId>;
+
+    /// Notes that a read is forwarded because [`Names::resolve`] did not find its database. A replica may then fetch a copy.
+    fn missed(&self, name_or_id: &str) {
+        let _ = name_or_id;
+    }
+
+    /// Looks up the name of a database, in memory. If there is none, a token that names databases has no right to it.
+    fn name(&self, database: DatabaseId) -> Option<String> {
+        let _ = database;
+        None
+    }
+
+    /// Looks up in memory which cell a replica has a database from. `None` means the node's own cell.
+    fn cell_of(&self, database: DatabaseId) -> Option<CellId> {
+        let _ = database;
+        None
+    }
+
+    /// Returns the cell in which a voter's own records place a database: its own, or the other cell of a move. If a move to
+    /// this cell is about to end, it waits for that.
+    async fn locate(
+        &self,
+        name_or_id: &str,
+        deadline: Duration,
+    ) -> Result<Option<CellId>, Failure> {
+        let _ = (name_or_id, deadline);
+        Ok(None)
+    }
+
+    /// Looks up in memory whether the signed token with this identifier was revoked.
+    fn is_revoked(&self, token: &str) -> bool {
+        let _ = token;
+        false
+    }
+}
+
+/// Says whether a node can serve, and whom it follows.
+#[async_trait]
+pub trait Health: Send + Sync {
+    /// Returns the node's status with an empty list of databases.
+    async fn summary(&self) -> NodeStatus;
+
+    /// Whether this node is a replica.
+    fn is_replica(&self) -> bool {
+        false
+    }
+
+    /// Returns the node's cluster, once it is known.
+    fn cluster(&self) -> Option<ClusterId> {
+        None
+    }
+
+    /// Returns the base URL of the leader. It is `None` if this node leads or knows of no leader.
+    fn upstream(&self) -> Option<String>;
+
+    /// Returns the base URL of the parent that feeds this replica now.
+    fn parent(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns the children that a leader's replicas report, each with its parent.
+    fn children(&self) -> Vec<(NodeId, ReplicaStatus)> {
+        Vec::new()
+    }
+
+    /// Returns the nodes that a replica refuses. There are none while it follows a source.
+    fn refused(&self) -> Vec<RefusedSource> {
+        Vec::new()
+    }
+
+    /// Returns how much longer a request should wait for an election. It is zero if no leader is expected soon.
+    fn election_wait(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Whether a voter has caught up with its cell since it started, so that another voter may stop. A replica always has.
+    fn has_caught_up(&self) -> bool {
+        true
+    }
+
+    /// Fails if a replica is so far behind that clients should go elsewhere. It still serves.
+    fn keeps_up(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Succeeds if the node can serve: it has recovered and, if it is a replica, has a catalogue.
+    fn ready(&self) -> Result<(), Failure>;
+}
