@@ -16,14 +16,12 @@
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::node::{FirstAnswer, Outcome};
-use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, RequestId, Statement, Value,
+    CatalogueEntry, DatabaseId, Failure, LocalId, RequestId, Statement, Value,
 };
 
-use crate::cluster::{Cluster, malformed};
-use crate::registry::json;
-use crate::statements::{integer, statement, text};
+use crate::failures::{malformed, refused};
+use crate::statements::{integer, json, pack_requests, statement, text, unpack_requests};
 use crate::voter::Voter;
 
 /// How long a row stays. A retry needs 15 minutes, and the rest is for clocks that differ.
@@ -111,14 +109,13 @@ impl AnswerRow {
     }
 
     fn insert(&self, verb: &str) -> Statement {
-        let writes: Vec<u8> = self.writes.iter().flat_map(|it| it.to_bytes()).collect();
         let row = [
             text(self.request),
             text(self.uuid),
             text(&self.name),
             integer(self.at_ms),
             text(&self.outcome),
-            Value::Blob(writes),
+            pack_requests(&self.writes),
         ];
         let sql = format!("{verb} INTO answers VALUES (?, ?, ?, ?, ?, nullif(?, x''))");
         statement(&sql, row)
@@ -173,7 +170,7 @@ pub fn reword(failure: Failure) -> Failure {
     }
     let text = "an earlier request with this request id has taken effect, so this one did not run: \
                 give each new request a new id";
-    Failure::new(FailureKind::BadRequest, text)
+    refused(text)
 }
 
 /// Reads the newest rows of a name from the catalogue or the registry.
@@ -187,6 +184,16 @@ pub async fn of_name(
     );
     let rows = select(voter, database, &condition, "at_ms DESC", [text(name)]).await?;
     Ok(rows.into_iter().map(|(_, row)| row).collect())
+}
+
+/// Reads the row of a request from the catalogue or the registry.
+pub(crate) async fn of_request(
+    voter: &dyn Voter,
+    database: LocalId,
+    request: RequestId,
+) -> Result<Option<AnswerRow>, Failure> {
+    let mut rows = select(voter, database, "request = ?", "rowid", [text(request)]).await?;
+    Ok(rows.pop().map(|(_, row)| row))
 }
 
 /// Returns the time of the last deletion of a database of this name.
@@ -255,44 +262,8 @@ async fn select<const N: usize>(
             return Err(malformed("a row of the table 'answers'"));
         };
         let row: AnswerRow = serde_json::from_str(row).map_err(malformed)?;
-        let writes = writes
-            .as_chunks()
-            .0
-            .iter()
-            .copied()
-            .map(RequestId::from_bytes);
-        Ok((*number, row.with_writes(writes.collect())))
+        Ok((*number, row.with_writes(unpack_requests(writes))))
     };
     let rows = voter.read(database, statement(&sql, params)).await?;
     rows.iter().map(parse).collect()
-}
-
-impl Cluster {
-    /// Returns the answer to an earlier try of a request, if this voter has it.
-    pub async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
-        let row = self.answer_row(request).await?;
-        row.map(|row| row.first_answer()).transpose()
-    }
-
-    /// Looks in the catalogue, and at the home also in the registry.
-    pub(crate) async fn answer_row(
-        &self,
-        request: RequestId,
-    ) -> Result<Option<AnswerRow>, Failure> {
-        let has_registry = self.uses_registry() && self.own() == CellId::HOME;
-        let registry = has_registry.then_some(LocalId::REGISTRY);
-        for database in [LocalId::CATALOGUE].into_iter().chain(registry) {
-            let rows = select(
-                &*self.voter,
-                database,
-                "request = ?",
-                "rowid",
-                [text(request)],
-            );
-            if let Some((_, row)) = rows.await?.pop() {
-                return Ok(Some(row));
-            }
-        }
-        Ok(None)
-    }
 }

@@ -24,11 +24,13 @@ use tokio::sync::RwLockReadGuard;
 use tokio::time::sleep;
 
 use crate::answers::{self, AnswerRow};
-use crate::cluster::{Cluster, HOME_WAIT, PAUSE_MAX, PAUSE_MIN, not_serving};
+use crate::cluster::Cluster;
+use crate::failures::{not_serving, refused, unavailable};
 use crate::generations::GenerationRange;
-use crate::home::Question;
+use crate::questions::Question;
 use crate::registry::{Claim, NameState, Row};
 use crate::statements::{statement, text};
+use crate::waits::{HOME_WAIT, PAUSE_MAX, PAUSE_MIN};
 
 /// The outcome of [`Cluster::claim`].
 #[derive(Debug)]
@@ -213,7 +215,7 @@ impl Cluster {
                     "database '{name}' was not created: cell {cell} has one of that name, unless it has deleted it \
                      meanwhile. Try again when that cell answers: {failure}"
                 );
-                Err(Failure::new(FailureKind::Unavailable, text).retry_after(2 * PAUSE_MAX))
+                Err(unavailable(text).retry_after(2 * PAUSE_MAX))
             }
         }
     }
@@ -266,7 +268,7 @@ impl Cluster {
             ),
             Some(CellState::Removed) | None => format!("cell {cell} is not part of the cluster"),
         };
-        Err(Failure::new(FailureKind::BadRequest, text))
+        Err(refused(text))
     }
 }
 
@@ -289,7 +291,7 @@ fn not_granted(name: &str, failure: &Failure) -> Failure {
     let text = format!(
         "database '{name}' was not created, because the home cell did not grant its name: {failure}"
     );
-    Failure::new(FailureKind::Unavailable, text).retry_after(2 * PAUSE_MAX)
+    unavailable(text).retry_after(2 * PAUSE_MAX)
 }
 
 fn undecided(name: &str, holder: Option<&Row>, request: Option<RequestId>) -> Failure {

@@ -1,4 +1,4 @@
-//! A voter's part in its cluster: what it asks the home, and what its leader does in the background.
+//! The state of a voter's part in its cluster. The modules above this one add its work.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -7,28 +7,20 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use tidemark_directory::{Directory, Listing};
-use tidemark_host::{Backoff, Deadline};
+use tidemark_host::Deadline;
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::placement::{CellId, CellVoter, Cells};
-use tidemark_protocol::{
-    Catalogue, Failure, FailureKind, LocalId, Position, Region, Statement, Term,
-};
+use tidemark_protocol::{Catalogue, Failure, LocalId, Position, Region, Statement, Term};
 use tokio::sync::{RwLock, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::home::{HOME_PATH, Message, Question};
-use crate::replaced::{Answers, ReplacementCheck};
-use crate::untold::Progress;
+use crate::check::ReplacementCheck;
+use crate::evidence::Answers;
+use crate::failures::{not_serving, refused};
 use crate::voter::Voter;
-
-/// How long a request waits for the home. An election there usually takes less.
-pub(crate) const HOME_WAIT: Duration = Duration::from_secs(4);
-pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(20);
-pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// What a [`Cluster`] needs of its own cell, beyond the catalogue.
 #[async_trait]
@@ -113,51 +105,6 @@ impl Cluster {
         })
     }
 
-    /// Does this voter's background work, once the cluster has cells. Returns when the cell must never serve again.
-    pub async fn run(&self) {
-        let work = async {
-            let mut changes = self.voter.catalogue_position();
-            while !self.directory.has_cells() && changes.changed().await.is_ok() {}
-            tokio::join!(
-                repeat("read this cell's state", || self.watch_replaced()),
-                self.keep_checking(),
-                self.lead(),
-            );
-        };
-        tokio::select! {
-            biased;
-            () = self.check.failed() => {}
-            () = work => {}
-        }
-    }
-
-    /// Does the leader's work in each term that this node serves.
-    async fn lead(&self) {
-        let mut terms = self.voter.term();
-        loop {
-            let term = *terms.borrow_and_update();
-            let lead = async {
-                if let Some(term) = term
-                    && self.check.ended(Some(term)).await
-                {
-                    tokio::join!(
-                        repeat("copy the home's settings", || self.follow_home(term)),
-                        repeat("report this cell's voters", || self.keep_reported(term)),
-                        repeat("tell the home of names", || self.keep_told(term)),
-                    );
-                }
-                std::future::pending().await
-            };
-            tokio::select! {
-                biased;
-                changed = terms.changed() => if changed.is_err() { return },
-                () = lead => {}
-            }
-            *self.settings_at.lock() = None;
-            self.progress.send_replace(Progress::default());
-        }
-    }
-
     /// Ends the long polls, which would delay this node's stop.
     pub fn retire(&self) {
         self.stopping.send_replace(true);
@@ -167,31 +114,6 @@ impl Cluster {
     pub fn uses_registry(&self) -> bool {
         let has_several = || self.cells().is_ok_and(|cells| cells.all.len() > 1);
         self.directory.has_cells() && has_several()
-    }
-
-    /// Asks the home's leader, which may be this node.
-    pub(crate) async fn ask_home<A: DeserializeOwned>(
-        &self,
-        term: Term,
-        question: Question,
-        deadline: Deadline,
-    ) -> Result<A, Failure> {
-        self.check_in_cluster()?;
-        let message = Message {
-            cluster: self.catalogue()?.cluster(),
-            cell: self.cells()?.own,
-            epoch: self.position()?.epoch,
-            question,
-        };
-        self.confirm(term, deadline).await?;
-        if message.cell == CellId::HOME {
-            let answer = Box::pin(self.answer(term, message)).await?;
-            return serde_json::from_value(answer).map_err(malformed);
-        }
-        let directory = &self.directory;
-        directory
-            .call(CellId::HOME, HOME_PATH, &message, deadline)
-            .await
     }
 
     pub(crate) async fn confirm(&self, term: Term, deadline: Deadline) -> Result<(), Failure> {
@@ -225,7 +147,7 @@ impl Cluster {
 
     pub(crate) fn cells(&self) -> Result<Arc<Cells>, Failure> {
         let cells = self.catalogue()?.cells().cloned();
-        cells.ok_or_else(|| Failure::new(FailureKind::BadRequest, "the cluster has only one cell"))
+        cells.ok_or_else(|| refused("the cluster has only one cell"))
     }
 
     pub(crate) fn own(&self) -> CellId {
@@ -241,35 +163,11 @@ impl Debug for Cluster {
     }
 }
 
-/// Runs `step` for ever. It pauses after a failure, and logs the first of each series.
-pub(crate) async fn repeat<F: Future<Output = Result<(), Failure>>>(
-    work: &str,
-    step: impl Fn() -> F,
-) {
-    let mut failing = None;
-    loop {
-        let Err(error) = step().await else {
-            failing = None;
-            continue;
-        };
-        let backoff = failing.get_or_insert_with(|| {
-            tracing::warn!(%error, "cannot {work}; trying again");
-            Backoff::new(PAUSE_MIN, PAUSE_MAX)
-        });
-        sleep(backoff.pause()).await;
-    }
-}
-
-pub(crate) fn not_serving() -> Failure {
-    Failure::new(
-        FailureKind::Unavailable,
-        "this node does not lead its cell, or not yet",
-    )
-}
-
-pub(crate) fn malformed(reason: impl std::fmt::Display) -> Failure {
-    Failure::new(
-        FailureKind::Internal,
-        format!("a record of names is malformed: {reason}"),
-    )
+/// How far the leader has told the home in this term.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress {
+    /// The home has heard all up to this change of the catalogue.
+    pub(crate) told: Option<u64>,
+    /// Why the last try failed.
+    pub(crate) failure: Option<Failure>,
 }

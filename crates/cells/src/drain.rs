@@ -9,27 +9,19 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellId, CellState, Destination, MoveAction};
-use tidemark_protocol::{CatalogueEntry, Failure, FailureKind, Region, Term};
+use tidemark_protocol::{CatalogueEntry, Failure, FailureKind, Term};
 
-use crate::cluster::HOME_WAIT;
+use crate::failures::refused;
 use crate::moves_table::{self, RowState};
-use crate::operations::{Operations, Step, refused};
+use crate::operations::Operations;
 use crate::statements::{integer, statement};
+use crate::steps::{Drain, Step};
+use crate::waits::HOME_WAIT;
 
 /// The moves that a drain has under way at a time.
 const MOVING_MAX: usize = 32;
 /// The databases that one answer names as unable to leave.
 const NAMED_MAX: usize = 100;
-
-/// One round of a drain.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Drain {
-    pub cell: CellId,
-    /// Without it a database goes where a new one would: to the region of its hint, of this cell, or of the lowest cell.
-    pub to: Option<Region>,
-    /// [`DrainProgress::after`] of the round before. The first round has none, and closes the cell.
-    pub after: Option<u64>,
-}
 
 /// What is left after a round.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -6,11 +6,11 @@ use tidemark_protocol::ClusterId;
 
 use crate::claims::Verdict;
 use crate::drain::DrainProgress;
-use crate::home::Message;
+use crate::evidence::{Evidence, Inquiry};
 use crate::join::{JoinCell, Joined};
-use crate::operations::{CellSummary, Description, Operation, Step};
-use crate::replaced::evidence::{Evidence, Inquiry};
-use crate::settings::Reported;
+use crate::operations::{CellSummary, Operation};
+use crate::questions::{Message, Reported};
+use crate::steps::{Description, Step};
 
 /// The messages of version 1. Each line is `{"KIND": MESSAGE}`.
 pub const MESSAGES: &str = include_str!("../testdata/v1/messages.jsonl");

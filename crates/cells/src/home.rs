@@ -1,54 +1,45 @@
-//! What the leader of a cell asks the home, and how the home answers. Every question is safe to repeat.
+//! How the leader of a cell asks the home, and how the home answers. Every question is safe to repeat.
 
 use fail::fail_point;
-use serde::{Deserialize, Serialize};
+use serde::de::DeserializeOwned;
 use serde_json::json;
+use tidemark_host::Deadline;
+use tidemark_protocol::node::FirstAnswer;
 use tidemark_protocol::placement::{CellId, CellState};
-use tidemark_protocol::{ClusterId, Epoch, Failure, RequestId, Term};
+use tidemark_protocol::{Failure, LocalId, RequestId, Term};
 
-use crate::answers::AnswerRow;
+use crate::answers::{self, AnswerRow};
 use crate::cluster::Cluster;
-use crate::operations::refused;
-use crate::registry::{Claim, Notice, Registry, Sweep};
-use crate::replaced::{removed, replaced};
-use crate::settings::Report;
-
-/// The path to which a [`Message`] is posted.
-pub(crate) const HOME_PATH: &str = "/tidemark/v1/home";
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Message {
-    pub(crate) cluster: ClusterId,
-    /// The cell that asks.
-    pub(crate) cell: CellId,
-    /// The epoch of its catalogue.
-    pub(crate) epoch: Epoch,
-    pub(crate) question: Question,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Question {
-    /// Which row would keep this request from the name?
-    Rival {
-        name: String,
-        request: Option<RequestId>,
-    },
-    Claim(Claim),
-    /// What was the first answer to this request?
-    FirstAnswer(RequestId),
-    Tell {
-        notices: Vec<Notice>,
-        history_ms: u64,
-        /// The first answers that concern these databases.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        answers: Vec<AnswerRow>,
-    },
-    Sweep(Sweep),
-    Report(Report),
-}
+use crate::failures::{malformed, not_rejoined, refused, removed, replaced};
+use crate::questions::{HOME_PATH, Message, Question};
+use crate::registry::Registry;
 
 impl Cluster {
+    /// Asks the home's leader, which may be this node.
+    pub(crate) async fn ask_home<A: DeserializeOwned>(
+        &self,
+        term: Term,
+        question: Question,
+        deadline: Deadline,
+    ) -> Result<A, Failure> {
+        self.check_in_cluster()?;
+        let message = Message {
+            cluster: self.catalogue()?.cluster(),
+            cell: self.cells()?.own,
+            epoch: self.position()?.epoch,
+            question,
+        };
+        self.confirm(term, deadline).await?;
+        if message.cell == CellId::HOME {
+            let answer = Box::pin(self.answer(term, message)).await?;
+            return serde_json::from_value(answer).map_err(malformed);
+        }
+        let directory = &self.directory;
+        directory
+            .call(CellId::HOME, HOME_PATH, &message, deadline)
+            .await
+    }
+
     /// Answers as the home's leader, whose term was just confirmed.
     pub(crate) async fn answer(
         &self,
@@ -63,7 +54,7 @@ impl Cluster {
                 Question::Rival { .. } | Question::Claim(_)
             )
         {
-            return Err(crate::not_rejoined(CellId::HOME));
+            return Err(not_rejoined(CellId::HOME));
         }
         let (registry, now_ms) = (self.registry(), self.clock.unix_ms());
         let sender = (message.cell, message.epoch);
@@ -109,6 +100,27 @@ impl Cluster {
             return Err(replaced(cell));
         }
         Ok(())
+    }
+
+    /// Returns the answer to an earlier try of a request, if this voter has it.
+    pub async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
+        let row = self.answer_row(request).await?;
+        row.map(|row| row.first_answer()).transpose()
+    }
+
+    /// Looks in the catalogue, and at the home also in the registry.
+    pub(crate) async fn answer_row(
+        &self,
+        request: RequestId,
+    ) -> Result<Option<AnswerRow>, Failure> {
+        let has_registry = self.uses_registry() && self.own() == CellId::HOME;
+        let registry = has_registry.then_some(LocalId::REGISTRY);
+        for database in [LocalId::CATALOGUE].into_iter().chain(registry) {
+            if let Some(row) = answers::of_request(&*self.voter, database, request).await? {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
     }
 
     pub(crate) fn registry(&self) -> Registry<'_> {

@@ -21,10 +21,11 @@ use tidemark_protocol::{
     BookmarkKey, Failure, FailureKind, Incarnation, LocalId, Region, Statement, Term,
 };
 
-use crate::cluster::{Cluster, HOME_WAIT};
-use crate::registry::read_json;
-use crate::settings::{set_cell, set_revoked};
-use crate::statements::{SET_SETTING, set_setting, statement, text};
+use crate::cluster::Cluster;
+use crate::failures::refused;
+use crate::statements::{SET_SETTING, set_cell, set_revoked, set_setting, statement, text};
+use crate::voter::read_json;
+use crate::waits::HOME_WAIT;
 use crate::{moves_table, untold};
 
 pub(crate) const JOIN_PATH: &str = "/tidemark/v1/home/join";
@@ -145,7 +146,7 @@ impl Cluster {
     }
 
     fn check_voters(&self, voters: &[CellVoter]) -> Result<(), Failure> {
-        let refuse = |text: &str| Err(Failure::new(FailureKind::BadRequest, text));
+        let refuse = |text: &str| Err(refused(text));
         if self.config.is_rehearsal {
             return refuse(crate::REHEARSAL);
         }

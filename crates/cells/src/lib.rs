@@ -1,9 +1,13 @@
 //! What the cells of a cluster do together. This crate reaches the voter on which it runs through [`Voter`].
 
 pub mod answers;
+mod background;
+mod check;
 mod claims;
 mod cluster;
 mod drain;
+mod evidence;
+mod failures;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod generations;
@@ -14,6 +18,7 @@ mod moved_requests;
 pub mod moves_table;
 mod names;
 mod operations;
+mod questions;
 mod registry;
 mod rehearsal;
 mod rejoin;
@@ -22,23 +27,25 @@ mod replaced;
 mod routes;
 mod settings;
 mod statements;
+mod steps;
 mod untold;
 mod voter;
+mod waits;
 
+pub use check::ReplacementCheck;
 pub use claims::{Claimed, name_exists};
 pub use cluster::{Cluster, ClusterConfig, OwnCell};
-pub use drain::{Drain, DrainProgress};
+pub use drain::DrainProgress;
+pub use failures::{REHEARSAL, not_rejoined};
 pub use generations::GenerationRange;
 pub use moved_requests::MovedRequests;
 pub use names::Names;
 pub use operations::{CellSummary, OPERATIONS_PATH, Operation, Operations, OwnDatabases};
-pub use rehearsal::REHEARSAL;
-pub use rejoin::not_rejoined;
-pub use replaced::{ReplacementCheck, note_seen};
-pub use settings::set_revoked;
+pub use replaced::note_seen;
 pub use statements::{
-    SET_SETTING, integer, is_unmet, remove_setting, require, require_owned, set_setting, statement,
-    text,
+    SET_SETTING, integer, is_unmet, remove_setting, require, require_owned, set_revoked,
+    set_setting, statement, text,
 };
+pub use steps::Drain;
 pub use untold::note_deleted_by;
 pub use voter::{Voter, Written};

@@ -6,8 +6,7 @@
 use tidemark_protocol::{LocalId, Position, RequestId, Statement, Value};
 
 use crate::answers::{KEPT_MS, WRITES_MAX};
-use crate::registry::json;
-use crate::statements::{integer, statement, text};
+use crate::statements::{integer, json, pack_requests, statement, text, unpack_requests};
 
 const SCHEMA: &str = "\
 CREATE TABLE IF NOT EXISTS moved_requests(
@@ -36,7 +35,7 @@ impl MovedRequests {
         let forget = "DELETE FROM moved_requests WHERE at_ms < ?";
         let forget = statement(forget, [integer(self.at_ms.saturating_sub(KEPT_MS))]);
         let inserts = self.requests.chunks(WRITES_MAX).map(|requests| {
-            let requests = Value::Blob(requests.iter().flat_map(|it| it.to_bytes()).collect());
+            let requests = pack_requests(requests);
             let (target, position) = (text(self.target), json(&self.position));
             let row = [target, position, integer(self.at_ms), requests];
             statement("INSERT INTO moved_requests VALUES (?, ?, ?, ?)", row)
@@ -56,12 +55,11 @@ impl MovedRequests {
         else {
             return None;
         };
-        let requests = requests.as_chunks().0.iter().copied();
         Some(Self {
             target: target.parse().ok()?,
             position: serde_json::from_str(position).ok()?,
             at_ms: u64::try_from(*at_ms).ok()?,
-            requests: requests.map(RequestId::from_bytes).collect(),
+            requests: unpack_requests(requests),
         })
     }
 }

@@ -7,9 +7,12 @@ use tidemark_protocol::{
     CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Node, PAGE_SIZE,
 };
 
-use crate::cluster::{Cluster, HOME_WAIT};
-use crate::registry::{Row, read_json};
+use crate::cluster::Cluster;
+use crate::failures::unavailable;
+use crate::registry::Row;
 use crate::statements::{statement, text};
+use crate::voter::read_json;
+use crate::waits::HOME_WAIT;
 
 /// The most names in one answer about a prefix.
 const PAGE: usize = 1000;
@@ -142,7 +145,7 @@ impl Cluster {
                 "database '{}' is in cell {cell}, of which this node has yet to hear",
                 entry.name
             );
-            Failure::new(FailureKind::Unavailable, text)
+            unavailable(text)
         })?;
         Ok(DatabaseInfo {
             uuid: entry.uuid,
@@ -163,7 +166,7 @@ impl Cluster {
         let text = "only the home cell lists databases, and it was not reached";
         match self.own() {
             CellId::HOME => Ok(()),
-            _ => Err(Failure::new(FailureKind::Unavailable, text)),
+            _ => Err(unavailable(text)),
         }
     }
 }

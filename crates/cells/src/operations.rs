@@ -17,21 +17,18 @@ use serde_json::json;
 use tidemark_directory::{ClusterSettings, reply};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState, MoveAction, MoveStatus};
-use tidemark_protocol::{
-    ClusterId, DatabaseId, Epoch, Failure, FailureKind, LocalId, Regions, Statement, Term,
-};
+use tidemark_protocol::{ClusterId, DatabaseId, Failure, LocalId, Regions, Statement, Term};
 
-use crate::cluster::{Cluster, HOME_WAIT, malformed};
-use crate::drain::Drain;
+use crate::cluster::Cluster;
+use crate::failures::{REHEARSAL, malformed, not_rejoined, refused, unavailable};
 use crate::moves_table;
-use crate::registry::read_json;
-use crate::rehearsal::REHEARSAL;
-use crate::rejoin::{Change, Rejoin};
-use crate::settings::{set_cell, set_revoked};
+use crate::statements::{set_cell, set_revoked};
+use crate::steps::{Description, Drain, STEP_PATH, Step};
+use crate::voter::read_json;
+use crate::waits::HOME_WAIT;
 
 /// The path to which an [`Operation`] is posted, with the cluster secret.
 pub const OPERATIONS_PATH: &str = "/tidemark/v1/cells";
-pub(crate) const STEP_PATH: &str = "/tidemark/v1/cells/step";
 /// The time for a step that does work, at a cell that has just answered.
 const STEP_WAIT: Duration = Duration::from_secs(60);
 /// The time for a step whose work grows with the number of databases.
@@ -94,43 +91,6 @@ pub trait OwnDatabases: Send + Sync + 'static {
     fn regions(&self) -> &Regions;
 }
 
-/// What one leader asks of another. The first five go to the home, and most others come from it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Step {
-    Drain(Drain),
-    Reopen(CellId),
-    Remove { cell: CellId, forget_history: bool },
-    RemoveLost(CellId),
-    Rejoin(Rejoin),
-    Describe,
-    Adopt(ClusterSettings),
-    MoveAway(Drain),
-    CancelMoves,
-    Obstacles { cell: CellId, forget_history: bool },
-    Fence { cell: CellId, epoch: Epoch },
-    Stays(Vec<DatabaseId>),
-    Apply(Change),
-    TellAgain,
-    Serve(Epoch),
-}
-
-/// The answer to [`Step::Describe`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Description {
-    pub(crate) entry: CellEntry,
-    pub(crate) settings: ClusterSettings,
-    pub(crate) awaits_rejoin: bool,
-    databases: usize,
-    moves: usize,
-}
-
-impl Description {
-    pub(crate) fn epoch(&self) -> Epoch {
-        self.settings.position.epoch
-    }
-}
-
 /// One voter's part in listing, draining, removing and rejoining cells.
 pub struct Operations {
     pub(crate) cluster: Arc<Cluster>,
@@ -188,9 +148,9 @@ impl Operations {
     async fn list(&self) -> Result<Vec<CellSummary>, Failure> {
         let rehearsal = self.cluster.config.is_rehearsal.then_some(REHEARSAL);
         let summary = |it: Description| CellSummary {
-            problem: rehearsal.map(str::to_owned).or(it
-                .awaits_rejoin
-                .then(|| crate::not_rejoined(it.entry.id).message)),
+            problem: rehearsal
+                .map(str::to_owned)
+                .or(it.awaits_rejoin.then(|| not_rejoined(it.entry.id).message)),
             entry: it.entry,
             databases: Some(it.databases),
             moves: Some(it.moves),
@@ -350,7 +310,7 @@ impl Operations {
 
     pub(crate) fn check_rejoined(&self) -> Result<(), Failure> {
         match self.cluster.awaits_rejoin() {
-            true => Err(crate::not_rejoined(self.cluster.own())),
+            true => Err(not_rejoined(self.cluster.own())),
             false => Ok(()),
         }
     }
@@ -389,12 +349,4 @@ async fn step(State(this): State<Arc<Operations>>, request: Request) -> Response
         this.take(term, step).await
     };
     this.cluster.serve(Cluster::leading, request, take).await
-}
-
-pub(crate) fn refused(text: impl Into<String>) -> Failure {
-    Failure::new(FailureKind::BadRequest, text)
-}
-
-pub(crate) fn unavailable(text: impl Into<String>) -> Failure {
-    Failure::new(FailureKind::Unavailable, text)
 }

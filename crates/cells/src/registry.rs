@@ -18,10 +18,9 @@ use tidemark_protocol::{
 };
 
 use crate::answers::{self, AnswerRow};
-use crate::cluster::malformed;
 use crate::generations::GenerationRange;
-use crate::statements::{integer, statement, text};
-use crate::voter::Voter;
+use crate::statements::{integer, json, statement, text};
+use crate::voter::{Voter, read_json};
 
 const SCHEMA: &str = "\
 CREATE TABLE IF NOT EXISTS names(
@@ -279,26 +278,4 @@ impl Registry<'_> {
     ) -> Result<Option<T>, Failure> {
         Ok(self.all(sql, params).await?.pop())
     }
-}
-
-/// Runs a query whose one column is JSON.
-pub(crate) async fn read_json<T: DeserializeOwned>(
-    voter: &dyn Voter,
-    database: LocalId,
-    query: Statement,
-) -> Result<Vec<T>, Failure> {
-    let parse = |row: &Vec<Value>| match row.as_slice() {
-        [Value::Text(json)] => serde_json::from_str(json).map_err(malformed),
-        other => Err(malformed(format_args!("{other:?}"))),
-    };
-    voter
-        .read(database, query)
-        .await?
-        .iter()
-        .map(parse)
-        .collect()
-}
-
-pub(crate) fn json(value: &impl Serialize) -> Value {
-    Value::Text(serde_json::to_string(value).expect("plain fields"))
 }

@@ -8,14 +8,7 @@ use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{BookmarkKey, Failure, Statement, Value};
 
 use crate::cluster::Cluster;
-use crate::rejoin::LOST;
-use crate::replaced::{FENCED, REPORTED};
-use crate::settings::set_cell;
-use crate::statements::{SET_SETTING, statement, text};
-
-/// What a rehearsal says of itself.
-pub const REHEARSAL: &str = "this cell is the rehearsal of a recovery: it is a cluster of its own, has no backup, reaches no \
-     other node, and can never rejoin. For a real recovery, run `tidemark recover` without --rehearsal";
+use crate::statements::{FENCED, LOST, REPORTED, SET_SETTING, set_cell, statement, text};
 
 const DROP_ARRIVING: &str =
     "DELETE FROM databases WHERE uuid IN (SELECT target FROM moves WHERE state = 'copying')";

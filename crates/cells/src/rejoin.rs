@@ -27,21 +27,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tidemark_protocol::placement::{CellId, CellState};
-use tidemark_protocol::{DatabaseId, Epoch, Failure, FailureKind, LocalId, Statement, Term};
+use tidemark_protocol::{DatabaseId, Epoch, Failure, LocalId, Statement, Term};
 use tokio::time::timeout;
 
-pub(crate) use self::changes::Change;
-use self::decision::{Action, Registered, decide};
-use self::stays::Stay;
-use crate::cluster::{Cluster, HOME_WAIT, PAUSE_MAX, not_serving};
-use crate::operations::{Description, Operations, Step, refused, unavailable};
-use crate::registry::{json, read_json};
-use crate::statements::{remove_setting, statement, text};
+use self::decision::{Registered, decide};
+use crate::cluster::Cluster;
+use crate::failures::{not_rejoined, not_serving, refused, unavailable};
+use crate::operations::Operations;
+use crate::statements::{LOST, json, remove_setting, statement, text};
+use crate::steps::{Action, Change, Description, Rejoin, Stay, Step};
+use crate::voter::read_json;
+use crate::waits::HOME_WAIT;
 
-/// The prefix of the home's settings for cells that were removed as lost, until the others have dealt with that.
-pub(crate) const LOST: &str = "lost/";
 /// Stands for the epoch of such a cell.
 pub(crate) const NEVER: Epoch = Epoch(u32::MAX);
 /// The databases that are decided at a time.
@@ -53,23 +51,6 @@ const REGISTERED: &str = "SELECT json_object('uuid', uuid, 'name', name, 'state'
 
 /// The recovered and the lost cells, with their new epochs.
 type Recovered = BTreeMap<CellId, Epoch>;
-
-/// What a recovered cell asks of the home.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Rejoin {
-    cell: CellId,
-    epoch: Epoch,
-    /// The cell itself is among them.
-    peers: BTreeMap<CellId, String>,
-}
-
-/// The failure of any request to a cell that has yet to rejoin.
-pub fn not_rejoined(cell: CellId) -> Failure {
-    let text = format!(
-        "cell {cell} was recovered, and serves nothing until `tidemark cells rejoin` has succeeded"
-    );
-    Failure::new(FailureKind::Unavailable, text).retry_after(2 * PAUSE_MAX)
-}
 
 impl Cluster {
     /// Takes part in a rejoin as the leader of `term`, and returns when this recovered cell may serve.

@@ -9,12 +9,13 @@ use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{Failure, Term};
 
-use crate::cluster::HOME_WAIT;
+use crate::failures::refused;
 use crate::moves_table;
-use crate::operations::{Operations, Step, refused};
-use crate::rejoin::{LOST, NEVER};
-use crate::settings::set_cell;
-use crate::statements::set_setting;
+use crate::operations::Operations;
+use crate::rejoin::NEVER;
+use crate::statements::{LOST, set_cell, set_setting};
+use crate::steps::Step;
+use crate::waits::HOME_WAIT;
 
 /// The databases that a refusal names.
 const NAMES_MAX: usize = 10;

@@ -1,14 +1,13 @@
 //! Stops a cell that was removed, was recovered on other nodes, or runs on old copies of its disks.
 //!
-//! 1. Every voter asks the other cells what they know of its cell ([`rounds`], [`evidence`]).
-//! 2. The leader compares the answers with its catalogue. It answers clients only after that ([`ReplacementCheck`]).
+//! 1. Every voter asks the other cells what they know of its cell ([`rounds`], [`inquiries`]).
+//! 2. The leader compares the answers with its catalogue. It answers clients only after that ([`crate::ReplacementCheck`]).
 //! 3. If they show that the cell was replaced, the leader commits that. Each voter reads it, and never serves again.
 //!
 //! Followers ask too, so a new leader has the answers already, and an election waits for no other cell. A voter that reaches
 //! no other cell asks the voters of its own what they have heard.
 
-pub(crate) mod check;
-pub(crate) mod evidence;
+mod inquiries;
 mod older_voters;
 mod rounds;
 
@@ -16,18 +15,13 @@ use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{Epoch, Failure, LocalId, Position, Statement, Term};
 
-pub use self::check::ReplacementCheck;
-pub(crate) use self::rounds::Answers;
-use crate::cluster::{Cluster, HOME_WAIT, not_serving, repeat};
-use crate::operations::unavailable;
-use crate::registry::read_json;
-use crate::settings::set_cell;
-use crate::statements::{SET_SETTING, set_setting, statement, text};
+use crate::cluster::Cluster;
+use crate::evidence::Answers;
+use crate::failures::{not_serving, outdated, removed, replaced};
+use crate::statements::{FENCED, REPORTED, SET_SETTING, set_cell, set_setting, statement, text};
+use crate::voter::read_json;
+use crate::waits::{HOME_WAIT, repeat};
 
-/// The prefix of the settings that have the newest epoch in which a cell is known to have reported.
-pub(crate) const REPORTED: &str = "reported/";
-/// The prefix of the settings that have the epoch of a cell's last rejoin.
-pub(crate) const FENCED: &str = "fenced/";
 /// The prefix of the setting that says how this cell found that its disks are old. The rest is the epoch in which it did.
 const OUTDATED: &str = "outdated/";
 /// The prefix of the settings that have a state of another cell's catalogue, from the end of the last move to it.
@@ -198,23 +192,4 @@ impl Cluster {
             .await?
             .pop())
     }
-}
-
-pub(crate) fn removed(cell: CellId) -> Failure {
-    unavailable(format!(
-        "cell {cell} was removed from the cluster: stop its nodes"
-    ))
-}
-
-pub(crate) fn replaced(cell: CellId) -> Failure {
-    unavailable(format!(
-        "cell {cell} was recovered on other nodes: stop its old voters, and send their clients and replicas to the new ones"
-    ))
-}
-
-fn outdated(cell: CellId, reason: &str) -> Failure {
-    unavailable(format!(
-        "cell {cell} runs on an old copy of its data ({reason}): stop its voters and start them on their newest disks. If \
-         those are lost, use `tidemark recover` and then `tidemark cells rejoin`"
-    ))
 }

@@ -17,13 +17,14 @@ use tidemark_host::Deadline;
 use tidemark_net::unauthorized;
 use tidemark_protocol::cluster::{CELL_MAP_PATH, ClusterMap, Counted};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Failure, FailureKind, Node, Term, headers};
+use tidemark_protocol::{Failure, Node, Term, headers};
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;
-use crate::home::HOME_PATH;
+use crate::evidence::{EVIDENCE_PATH, HEARD_PATH};
+use crate::failures::{refused, unavailable};
 use crate::join::JOIN_PATH;
-use crate::replaced::evidence::{EVIDENCE_PATH, HEARD_PATH};
+use crate::questions::HOME_PATH;
 
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The time for a request to arrive whole.
@@ -91,11 +92,11 @@ impl Cluster {
         }
         let Ok(Ok(body)) = timeout(REQUEST_WAIT, to_bytes(body, REQUEST_BYTES_MAX)).await else {
             let text = "the request did not arrive whole";
-            return Err(refusal(Failure::new(FailureKind::Unavailable, text)).into());
+            return Err(refusal(unavailable(text)).into());
         };
         serde_json::from_slice(&body).map_err(|error| {
             let text = format!("malformed request: {error}");
-            refusal(Failure::new(FailureKind::BadRequest, text)).into()
+            refusal(refused(text)).into()
         })
     }
 
@@ -181,7 +182,7 @@ async fn name(
     let found = async {
         if asked.cells && !cluster.directory.has_cells() {
             let text = "the node at the home's address knows no other cell; if it has lost its disk, recover the home";
-            return Err(Failure::new(FailureKind::Unavailable, text));
+            return Err(unavailable(text));
         }
         match (asked.local, asked.deleted) {
             (true, _) => cluster.here(name.parse().ok()).await,

@@ -9,21 +9,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tidemark_directory::{ClusterSettings, SETTINGS_PATH};
 use tidemark_host::Deadline;
-use tidemark_protocol::catalogue::{CELL, REVOKED};
+use tidemark_protocol::catalogue::REVOKED;
 use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
-use tidemark_protocol::{Epoch, Failure, FailureKind, Statement, Term};
+use tidemark_protocol::{Epoch, Failure, Term};
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::cluster::{Cluster, HOME_WAIT};
-use crate::home::Question;
-use crate::registry::{Sweep, json};
-use crate::replaced::{REPORTED, replaced};
-use crate::statements::{SET_SETTING, integer, remove_setting, statement, text};
+use crate::cluster::Cluster;
+use crate::failures::{refused, replaced, unavailable};
+use crate::questions::{Question, Report, Reported};
+use crate::registry::Sweep;
+use crate::statements::{
+    REPORTED, SET_SETTING, remove_setting, set_cell, set_revoked, statement, text,
+};
+use crate::waits::HOME_WAIT;
 
 /// How long a long poll waits for another version.
 const POLL_WAIT: Duration = Duration::from_secs(5);
@@ -31,20 +33,6 @@ const POLL_WAIT: Duration = Duration::from_secs(5);
 const COMPARE_EVERY: Duration = Duration::from_millis(500);
 /// The time between two reports to a home that does not record all of them.
 const REPORT_AGAIN: Duration = Duration::from_secs(60);
-
-/// What a cell says of itself.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Report {
-    entry: CellEntry,
-    revoked: Vec<RevokedToken>,
-}
-
-/// The home's answer to a [`Report`].
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Reported {
-    /// The epoch in which the cell was recovered on other nodes. The report then has no effect.
-    replaced_in: Option<Epoch>,
-}
 
 impl Cluster {
     /// Returns the settings as this voter's catalogue has them.
@@ -108,7 +96,7 @@ impl Cluster {
             self.directory.pass_over(CellId::HOME, &url, None);
             let text =
                 format!("{url} is not the home of this cell's cluster, or no longer: check --home");
-            return Err(Failure::new(FailureKind::Unavailable, text));
+            return Err(unavailable(text));
         };
         let changed = cells
             .all
@@ -235,7 +223,7 @@ impl Cluster {
         state: CellState,
     ) -> Result<(), Failure> {
         let _changing = self.lock_cells(term).await?;
-        let refuse = |why| Failure::new(FailureKind::BadRequest, format!("cell {cell} {why}"));
+        let refuse = |why| refused(format!("cell {cell} {why}"));
         let entry = self.cells()?.all.get(&cell).cloned();
         let entry = entry.ok_or_else(|| refuse("does not exist"))?;
         let removes = state == CellState::Removed;
@@ -265,7 +253,7 @@ impl Cluster {
     ) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
         let busy = "the home is busy with a cell that joins";
         let guard = timeout(HOME_WAIT, self.changing.lock()).await;
-        let guard = guard.map_err(|_| Failure::new(FailureKind::Unavailable, busy))?;
+        let guard = guard.map_err(|_| unavailable(busy))?;
         // An earlier holder may have left while its write was in flight.
         self.await_writes(term).await?;
         Ok(guard)
@@ -276,17 +264,4 @@ impl Cluster {
         self.write_catalogue(term, vec![statement("SELECT 1", [])])
             .await
     }
-}
-
-pub(crate) fn set_cell(entry: &CellEntry) -> Statement {
-    statement(
-        SET_SETTING,
-        [text(format!("{CELL}{}", entry.id)), json(entry)],
-    )
-}
-
-/// Returns the statement that records a revoked token.
-pub fn set_revoked(token: &RevokedToken) -> Statement {
-    let key = text(format!("{REVOKED}{}", token.id));
-    statement(SET_SETTING, [key, integer(token.expires.unwrap_or(0))])
 }

@@ -2,7 +2,18 @@
 
 use std::fmt::Display;
 
-use tidemark_protocol::{Failure, LocalId, Statement, Value};
+use serde::Serialize;
+use tidemark_protocol::catalogue::{CELL, REVOKED};
+use tidemark_protocol::node::RevokedToken;
+use tidemark_protocol::placement::CellEntry;
+use tidemark_protocol::{Failure, LocalId, RequestId, Statement, Value};
+
+/// The prefix of the settings that have the newest epoch in which a cell is known to have reported.
+pub(crate) const REPORTED: &str = "reported/";
+/// The prefix of the settings that have the epoch of a cell's last rejoin.
+pub(crate) const FENCED: &str = "fenced/";
+/// The prefix of the home's settings for cells that were removed as lost, until the others have dealt with that.
+pub(crate) const LOST: &str = "lost/";
 
 pub fn statement<const N: usize>(sql: &str, params: [Value; N]) -> Statement {
     Statement {
@@ -49,4 +60,31 @@ pub fn is_unmet(failure: &Failure) -> bool {
 /// Numbers beyond SQLite's range become its largest.
 pub fn integer(number: u64) -> Value {
     Value::Integer(number.try_into().unwrap_or(i64::MAX))
+}
+
+pub(crate) fn json(value: &impl Serialize) -> Value {
+    Value::Text(serde_json::to_string(value).expect("plain fields"))
+}
+
+pub(crate) fn set_cell(entry: &CellEntry) -> Statement {
+    statement(
+        SET_SETTING,
+        [text(format!("{CELL}{}", entry.id)), json(entry)],
+    )
+}
+
+/// Returns the statement that records a revoked token.
+pub fn set_revoked(token: &RevokedToken) -> Statement {
+    let key = text(format!("{REVOKED}{}", token.id));
+    statement(SET_SETTING, [key, integer(token.expires.unwrap_or(0))])
+}
+
+/// Returns request ids as one blob.
+pub(crate) fn pack_requests(requests: &[RequestId]) -> Value {
+    Value::Blob(requests.iter().flat_map(|it| it.to_bytes()).collect())
+}
+
+pub(crate) fn unpack_requests(blob: &[u8]) -> Vec<RequestId> {
+    let ids = blob.as_chunks().0.iter().copied();
+    ids.map(RequestId::from_bytes).collect()
 }

@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use fail::fail_point;
 use tidemark_host::Deadline;
-use tidemark_protocol::{Failure, FailureKind, LocalId, RequestId, Statement, Term};
+use tidemark_protocol::{Failure, LocalId, RequestId, Statement, Term};
 
 use crate::answers;
-use crate::cluster::{Cluster, HOME_WAIT, not_serving};
+use crate::cluster::Cluster;
+use crate::failures::{not_serving, unavailable};
 use crate::generations::GenerationRange;
-use crate::home::Question;
-use crate::registry::{NameState, Notice, Sweep, read_json};
+use crate::questions::Question;
+use crate::registry::{NameState, Notice, Sweep};
 use crate::statements::{integer, statement, text};
+use crate::voter::read_json;
+use crate::waits::HOME_WAIT;
 
 /// The most notices in one message.
 const BATCH: usize = 500;
@@ -26,15 +29,6 @@ const CHANGE: &str = "(SELECT value FROM settings WHERE key = 'changes')";
 /// The targets of older moves have long told the home.
 const GIVEN: &str = "SELECT json_array(uuid, number) FROM moves WHERE state = 'given' \
                      ORDER BY rowid DESC LIMIT 10000";
-
-/// How far the leader has told the home in this term.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Progress {
-    /// The home has heard all up to this change of the catalogue.
-    told: Option<u64>,
-    /// Why the last try failed.
-    failure: Option<Failure>,
-}
 
 /// Returns the SQL that creates the table and its triggers.
 pub(crate) fn schema() -> String {
@@ -97,7 +91,7 @@ impl Cluster {
         if deadline.timeout(told).await.is_ok() {
             return Ok(());
         }
-        let late = || Failure::new(FailureKind::Unavailable, "cell 0 did not answer in time");
+        let late = || unavailable("cell 0 did not answer in time");
         Err(self.progress.borrow().failure.clone().unwrap_or_else(late))
     }
 

@@ -4,11 +4,14 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use serde::de::DeserializeOwned;
 use tidemark_host::Deadline;
 use tidemark_protocol::{
     Catalogue, Failure, LocalId, NodeId, Position, RequestId, Statement, Term, Value,
 };
 use tokio::sync::watch;
+
+use crate::failures::malformed;
 
 /// One voter of a cell.
 #[async_trait]
@@ -49,4 +52,22 @@ pub struct Written {
     pub wrote: bool,
     /// Whether an earlier try of the request was committed, so that these statements did not run.
     pub repeated: bool,
+}
+
+/// Runs a query whose one column is JSON.
+pub(crate) async fn read_json<T: DeserializeOwned>(
+    voter: &dyn Voter,
+    database: LocalId,
+    query: Statement,
+) -> Result<Vec<T>, Failure> {
+    let parse = |row: &Vec<Value>| match row.as_slice() {
+        [Value::Text(json)] => serde_json::from_str(json).map_err(malformed),
+        other => Err(malformed(format_args!("{other:?}"))),
+    };
+    voter
+        .read(database, query)
+        .await?
+        .iter()
+        .map(parse)
+        .collect()
 }

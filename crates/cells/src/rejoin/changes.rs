@@ -1,26 +1,12 @@
 //! Steps 4 and 5 at each cell: the writes to its catalogue. Each checks the state that it changes.
 
-use serde::{Deserialize, Serialize};
 use tidemark_protocol::catalogue::{Deletion, Hidden, ORIGIN};
-use tidemark_protocol::{DatabaseId, Failure, Statement, Term};
+use tidemark_protocol::{Failure, Statement, Term};
 
-use super::decision::Action;
-use super::stays::{Neighbour, Stay};
 use crate::answers;
 use crate::operations::Operations;
-use crate::registry::json;
-use crate::statements::{integer, remove_setting, statement, text};
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Change {
-    Settle(Box<Stay>, Action),
-    Rename {
-        uuid: DatabaseId,
-        from: String,
-        to: String,
-    },
-}
+use crate::statements::{integer, json, remove_setting, statement, text};
+use crate::steps::{Action, Change, Neighbour, Stay};
 
 impl Operations {
     pub(crate) async fn apply(&self, term: Term, change: Change) -> Result<(), Failure> {

@@ -15,12 +15,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, LocalId};
 
-use super::stays::{Content, Neighbour, Stay};
 use crate::registry::NameState;
+use crate::steps::{Action, Content, Neighbour, Stay};
 
 /// A row of the registry.
 #[derive(Clone, Debug, Deserialize)]
@@ -30,24 +30,6 @@ pub(super) struct Registered {
     state: NameState,
     pub(super) cell: CellId,
     moves: u32,
-}
-
-/// What a cell does about one stay.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Action {
-    /// Counts more moves than any lost stay had, so that no record of those can win later.
-    Raise {
-        moves: u32,
-    },
-    TakeBack {
-        moves: u32,
-        name: String,
-    },
-    /// The stay now ends with a deletion.
-    UndoMove,
-    /// Deletes the copy as one that was given away. Its history stays.
-    GiveUp(Neighbour),
 }
 
 #[derive(PartialEq, Eq, Debug, Default)]

@@ -6,10 +6,11 @@ use futures_util::future::join_all;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{Epoch, Failure, Term};
 
-use crate::operations::{Description, Operations, Step, refused};
-use crate::replaced::check::PAUSE_NOTICED;
-use crate::settings::set_cell;
-use crate::statements::statement;
+use crate::check::PAUSE_NOTICED;
+use crate::failures::refused;
+use crate::operations::Operations;
+use crate::statements::{set_cell, statement};
+use crate::steps::{Description, Step};
 
 impl Operations {
     /// Catches a backup that was recovered beside its living cell. It cannot see a cell that is only cut off.

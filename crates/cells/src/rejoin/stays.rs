@@ -1,13 +1,11 @@
 //! Steps 2 and 3 at each cell: it ends undecided moves, and reports what it knows of databases.
 
-use serde::{Deserialize, Serialize};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Epoch, Failure, LocalId, Position, Term};
+use tidemark_protocol::{DatabaseId, Epoch, Failure, Term};
 
 use crate::operations::Operations;
-use crate::registry::json;
-use crate::replaced::FENCED;
-use crate::statements::{integer, statement, text};
+use crate::statements::{FENCED, integer, json, statement, text};
+use crate::steps::Stay;
 
 /// One query, so that a database that is moving shows in exactly one state.
 const STAYS: &str = "\
@@ -25,40 +23,6 @@ LEFT JOIN databases held ON held.uuid = local AND held.name NOT GLOB '/*'
 LEFT JOIN moves came ON came.target = local AND +came.state IN ('open', 'done')
 LEFT JOIN moves gave ON gave.source = local AND +gave.state = 'given'
 WHERE coalesce(held.uuid, came.uuid, gave.uuid) NOT NULL";
-
-/// The time that a database spent in one cell, under one local id.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Stay {
-    pub(super) cell: CellId,
-    pub(super) uuid: DatabaseId,
-    pub(super) local: LocalId,
-    pub(super) name: String,
-    /// It orders the stays of a database.
-    pub(super) moves: u32,
-    pub(super) content: Content,
-    pub(super) from: Option<Neighbour>,
-    /// Without it, the cell owns the database or has deleted it.
-    pub(super) to: Option<Neighbour>,
-    /// The state that the recovery brought back, while the cell waits to rejoin.
-    pub(super) recovered_at: Option<Position>,
-}
-
-/// What the cell still has.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Content {
-    Held,
-    History,
-    Gone,
-}
-
-/// The stay at the other end of a move, and the state in which the database moved.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Neighbour {
-    pub(super) cell: CellId,
-    pub(super) local: LocalId,
-    pub(super) at: Option<Position>,
-}
 
 impl Operations {
     /// Ends the undecided moves with `cell`, once for each of its epochs. Returns the UUIDs that this cell connects with it.

@@ -6,11 +6,12 @@ use tidemark_directory::{ClusterSettings, SETTINGS_PATH, VoterError};
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
 use tidemark_protocol::{Epoch, LocalId, Position};
 
-use super::evidence::{ARRIVALS_MAX, Arrival, Evidence, Inquiry};
-use super::rounds::ROUND_WAIT;
 use crate::cluster::Cluster;
-use crate::home::{HOME_PATH, Message, Question};
-use crate::operations::{STEP_PATH, Step, unavailable};
+use crate::evidence::{ARRIVALS_MAX, Arrival, Evidence, Inquiry};
+use crate::failures::unavailable;
+use crate::questions::{HOME_PATH, Message, Question};
+use crate::steps::{STEP_PATH, Step};
+use crate::waits::ROUND_WAIT;
 
 /// The words with which such a home refuses every question from an epoch before a cell's last rejoin.
 const REPLACED: &str = "was recovered on other nodes";

@@ -14,48 +14,14 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Epoch, Failure};
 use tokio::time::{sleep, timeout};
 
-use super::evidence::{EVIDENCE_PATH, Evidence, HEARD_PATH, Inquiry};
-use crate::cluster::{Cluster, PAUSE_MAX};
+use crate::cluster::Cluster;
+use crate::evidence::{EVIDENCE_PATH, Evidence, HEARD_PATH, Inquiry};
+use crate::waits::{PAUSE_MAX, ROUND_WAIT};
 
-/// How long a round waits for a cell that is silent or elects a leader. It does not wait for one that refuses connections.
-pub(super) const ROUND_WAIT: Duration = Duration::from_secs(3);
 /// How long the voter that led last has to answer, before the others are asked.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
 /// The time between two questions to a voter that does not lead.
 const ELECTION_PAUSE: Duration = Duration::from_millis(100);
-
-/// What the other cells have said since this voter started, or since its last pause.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Answers {
-    /// The facts from all voters of a cell in one epoch.
-    by_cell: BTreeMap<(CellId, Epoch), Evidence>,
-    pub(super) is_first_round_over: bool,
-}
-
-impl Answers {
-    pub(super) fn all(&self) -> impl Iterator<Item = &Evidence> {
-        self.by_cell.values()
-    }
-
-    /// Returns whether the answer has anything new.
-    fn add(&mut self, new: Evidence) -> bool {
-        let key = (new.from, new.catalogue.epoch);
-        let Some(known) = self.by_cell.get_mut(&key) else {
-            self.by_cell.insert(key, new);
-            return true;
-        };
-        let before = (known.epoch, known.is_removed, known.seen);
-        known.epoch = known.epoch.max(new.epoch);
-        known.is_removed |= new.is_removed;
-        let seen = known.seen.into_iter().chain(new.seen);
-        known.seen = seen.max_by_key(|it| (it.epoch, it.seq));
-        let has_arrivals = !new.arrivals.is_empty() && (new.leads || known.arrivals.is_empty());
-        if has_arrivals {
-            known.arrivals = new.arrivals;
-        }
-        has_arrivals || before != (known.epoch, known.is_removed, known.seen)
-    }
-}
 
 impl Cluster {
     /// Runs one round after another.
@@ -159,7 +125,7 @@ impl Cluster {
         };
         if evidence.from != cell || rejoined > Some(evidence.catalogue.epoch) {
             let text = format!("{url} is no longer a voter of cell {cell}");
-            return Err(crate::operations::unavailable(text).into());
+            return Err(crate::failures::unavailable(text).into());
         }
         let (leads, position) = (evidence.leads, evidence.catalogue);
         self.heard.send_if_modified(|answers| answers.add(evidence));

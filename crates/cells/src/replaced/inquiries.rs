@@ -1,81 +1,11 @@
-//! What one cell knows about another. Any voter answers: it sees only what is committed, and that stays true.
+//! Tells another cell what this one knows about it. Any voter answers: it sees only what is committed, and that stays true.
 
-use serde::{Deserialize, Serialize};
-use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Catalogue, ClusterId, Epoch, Failure, LocalId, Position};
+use tidemark_protocol::{Epoch, Failure};
 
 use crate::cluster::Cluster;
+use crate::evidence::{ARRIVALS_MAX, Arrival, Evidence, Inquiry};
+use crate::failures::refused;
 use crate::moves_table;
-use crate::operations::refused;
-
-/// The path to which an [`Inquiry`] is posted.
-pub(crate) const EVIDENCE_PATH: &str = "/tidemark/v1/cells/evidence";
-/// The path to which it is posted at a voter of the asker's own cell.
-pub(crate) const HEARD_PATH: &str = "/tidemark/v1/cells/evidence/heard";
-/// The most moves in one answer.
-pub(super) const ARRIVALS_MAX: usize = 10_000;
-
-/// A voter asks what another cell knows about its own.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Inquiry {
-    pub(super) cluster: ClusterId,
-    /// The cell that asks.
-    pub(super) cell: CellId,
-    /// The newest epoch of the asked cell that the asker knows.
-    pub(super) asked_epoch: Epoch,
-    /// Whether it wants [`Evidence::arrivals`]. It does until a leader has answered once.
-    pub(super) wants_arrivals: bool,
-}
-
-/// The answer to an [`Inquiry`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Evidence {
-    /// The cell that answers.
-    pub(super) from: CellId,
-    /// The state of the answering voter's catalogue.
-    pub(super) catalogue: Position,
-    /// Whether that voter leads. A follower may lack the newest facts.
-    pub(super) leads: bool,
-    /// The epoch of the asking cell, if that was recovered.
-    pub(super) epoch: Option<Epoch>,
-    pub(super) is_removed: bool,
-    /// The newest state of the asking cell's catalogue that is known there.
-    pub(super) seen: Option<Position>,
-    /// The newest moves from the asking cell.
-    pub(super) arrivals: Vec<Arrival>,
-}
-
-/// A move that the target has completed. So the source has committed that it gave the database away.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Arrival {
-    /// The local id at the source.
-    pub(super) source: LocalId,
-    /// How often the database had moved after it.
-    pub(super) number: u32,
-    /// The epoch of the database at the time.
-    pub(super) epoch: Epoch,
-}
-
-impl Evidence {
-    /// Says what the asking cell has committed, and its catalogue at `position` lacks.
-    pub(super) fn missing_from(&self, catalogue: &Catalogue, position: Position) -> Option<String> {
-        let from = self.from;
-        let still_owned = self.arrivals.iter().find_map(|arrival| {
-            let entry = catalogue.owned(arrival.source)?;
-            // A rejoin may undo a move. The database then has more moves, or was recovered since.
-            let ends = catalogue.epoch_ends(entry.id);
-            let was_recovered = ends.iter().any(|end| end.next > arrival.epoch);
-            (entry.moves < arrival.number && !was_recovered).then_some(&entry.name)
-        });
-        if let Some(name) = still_owned {
-            return Some(format!("database '{name}' has moved to cell {from} since"));
-        }
-        let seen = self.seen?;
-        (seen.epoch == position.epoch && seen.seq > position.seq).then(|| {
-            format!("its catalogue is at {position}, and cell {from} has seen it at {seen}")
-        })
-    }
-}
 
 impl Cluster {
     /// Answers an inquiry. A cell that does not count, or not yet, refuses.

@@ -8,7 +8,7 @@ use tidemark_protocol::{Failure, Term};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::rounds::ROUND_WAIT;
+use crate::waits::ROUND_WAIT;
 
 /// A process that did not run for this long may have been replaced meanwhile. A rejoin waits as long for the old voters.
 pub(crate) const PAUSE_NOTICED: Duration = Duration::from_secs(1);
@@ -102,17 +102,17 @@ impl ReplacementCheck {
         while self.failure.get().is_none() && changes.changed().await.is_ok() {}
     }
 
-    pub(super) fn begin(&self) {
+    pub(crate) fn begin(&self) {
         self.state.send_replace(State::unchecked());
     }
 
-    pub(super) fn pass(&self, term: Option<Term>) {
+    pub(crate) fn pass(&self, term: Option<Term>) {
         self.state.send_modify(|state| {
             (state.has_asked, state.compared) = (true, term.max(state.compared));
         });
     }
 
-    pub(super) fn fail(&self, failure: Failure) {
+    pub(crate) fn fail(&self, failure: Failure) {
         let message = failure.to_string();
         if self.failure.set(failure).is_ok() {
             tracing::error!("{message}");
@@ -121,7 +121,7 @@ impl ReplacementCheck {
     }
 
     /// Resolves when the process runs again after a pause. Requests notice the pause by themselves, as they may run first.
-    pub(super) async fn paused(&self) {
+    pub(crate) async fn paused(&self) {
         let mut has_run = true;
         while has_run {
             sleep(TICK).await;
@@ -140,7 +140,7 @@ impl ReplacementCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replaced::replaced;
+    use crate::failures::replaced;
 
     #[tokio::test(start_paused = true)]
     async fn each_term_and_each_pause_need_a_new_check_once_there_are_cells() {

@@ -1,0 +1,129 @@
+//! What one leader asks of another to carry out an operation. [`crate::operations`] takes the steps.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tidemark_directory::ClusterSettings;
+use tidemark_protocol::placement::{CellEntry, CellId};
+use tidemark_protocol::{DatabaseId, Epoch, LocalId, Position, Region};
+
+pub(crate) const STEP_PATH: &str = "/tidemark/v1/cells/step";
+
+/// What one leader asks of another. The first five go to the home, and most others come from it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Step {
+    Drain(Drain),
+    Reopen(CellId),
+    Remove { cell: CellId, forget_history: bool },
+    RemoveLost(CellId),
+    Rejoin(Rejoin),
+    Describe,
+    Adopt(ClusterSettings),
+    MoveAway(Drain),
+    CancelMoves,
+    Obstacles { cell: CellId, forget_history: bool },
+    Fence { cell: CellId, epoch: Epoch },
+    Stays(Vec<DatabaseId>),
+    Apply(Change),
+    TellAgain,
+    Serve(Epoch),
+}
+
+/// The answer to [`Step::Describe`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Description {
+    pub(crate) entry: CellEntry,
+    pub(crate) settings: ClusterSettings,
+    pub(crate) awaits_rejoin: bool,
+    pub(crate) databases: usize,
+    pub(crate) moves: usize,
+}
+
+impl Description {
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.settings.position.epoch
+    }
+}
+
+/// One round of a drain.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Drain {
+    pub cell: CellId,
+    /// Without it a database goes where a new one would: to the region of its hint, of this cell, or of the lowest cell.
+    pub to: Option<Region>,
+    /// [`DrainProgress::after`](crate::DrainProgress::after) of the round before. The first round has none, and closes the cell.
+    pub after: Option<u64>,
+}
+
+/// What a recovered cell asks of the home.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Rejoin {
+    pub(crate) cell: CellId,
+    pub(crate) epoch: Epoch,
+    /// The cell itself is among them.
+    pub(crate) peers: BTreeMap<CellId, String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Change {
+    Settle(Box<Stay>, Action),
+    Rename {
+        uuid: DatabaseId,
+        from: String,
+        to: String,
+    },
+}
+
+/// What a cell does about one stay.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Action {
+    /// Counts more moves than any lost stay had, so that no record of those can win later.
+    Raise {
+        moves: u32,
+    },
+    TakeBack {
+        moves: u32,
+        name: String,
+    },
+    /// The stay now ends with a deletion.
+    UndoMove,
+    /// Deletes the copy as one that was given away. Its history stays.
+    GiveUp(Neighbour),
+}
+
+/// The time that a database spent in one cell, under one local id.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Stay {
+    pub(crate) cell: CellId,
+    pub(crate) uuid: DatabaseId,
+    pub(crate) local: LocalId,
+    pub(crate) name: String,
+    /// It orders the stays of a database.
+    pub(crate) moves: u32,
+    pub(crate) content: Content,
+    pub(crate) from: Option<Neighbour>,
+    /// Without it, the cell owns the database or has deleted it.
+    pub(crate) to: Option<Neighbour>,
+    /// The state that the recovery brought back, while the cell waits to rejoin.
+    pub(crate) recovered_at: Option<Position>,
+}
+
+/// What the cell still has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Content {
+    Held,
+    History,
+    Gone,
+}
+
+/// The stay at the other end of a move, and the state in which the database moved.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Neighbour {
+    pub(crate) cell: CellId,
+    pub(crate) local: LocalId,
+    pub(crate) at: Option<Position>,
+}
