@@ -1,29 +1,24 @@
 //! A voter's metrics. Their names start with `tidemark_primary_`.
 //!
-//! The number of labels is bounded. Only the first [`METERED_DATABASES_MAX`] open databases get their own counter, and
+//! The number of labels is bounded. Only the first few open databases get their own counter, and
 //! the others share one.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
 use tidemark_protocol::LocalId;
+use tidemark_replication::database_metrics::{DatabaseMetrics, MetricClaim};
 
-/// Databases with a counter of commits of their own.
-const METERED_DATABASES_MAX: usize = 64;
 /// How a wait for a bookmark ended.
 const MET: &str = "met";
 const MISSED: &str = "missed";
 /// The label of all other databases.
 const OTHER_DATABASES: &str = "other";
-
-type DatabaseLabel = [(&'static str, String); 1];
 
 /// The stages of a write, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,7 +53,7 @@ pub(crate) struct Metrics {
     /// One for each of [`Stage::ALL`], in that order, so a write needs no lookup.
     stages: Vec<Histogram>,
     flush_batch: Histogram,
-    metered: Arc<Metered>,
+    metered: Arc<DatabaseMetrics<Counter>>,
     queued: Gauge,
     waits: Family<[(&'static str, &'static str); 1], Counter>,
     wait_seconds: Histogram,
@@ -71,14 +66,6 @@ pub(crate) struct Metrics {
     installed: Counter,
     fetched_pages: Counter,
     kept_pages: Counter,
-}
-
-/// Databases with a counter of their own.
-#[derive(Debug, Default)]
-struct Metered {
-    commits: Family<DatabaseLabel, Counter>,
-    /// The number of meters of each database. One that is reopened can have two for a moment.
-    meters: Mutex<HashMap<LocalId, u32>>,
 }
 
 impl Metrics {
@@ -133,7 +120,7 @@ impl Metrics {
         );
         let help =
             "Transactions answered as committed, of the first databases; 'other': of all others";
-        add(registry, "database_commits", help, &this.metered.commits);
+        add(registry, "database_commits", help, &this.metered.family);
         let help = "Writes that were let in and have not begun";
         add(registry, "queued_writes", help, &this.queued);
         let help = "Reads that waited for a bookmark on a voter that does not lead, by outcome";
@@ -177,10 +164,17 @@ impl Metrics {
     }
 
     pub(crate) fn meter(&self, database: LocalId) -> DatabaseMeter {
-        let (slot, commits) = Metered::take(&self.metered, database);
+        let claim = self.metered.claim(database);
+        let commits = match &claim {
+            Some(claim) => claim.metric.clone(),
+            None => self
+                .metered
+                .family
+                .get_or_create_owned(&[("database", OTHER_DATABASES.to_owned())]),
+        };
         DatabaseMeter {
             commits,
-            _slot: slot,
+            _claim: claim,
             overlay: self.overlay_bytes.clone(),
             overlay_bytes: 0,
         }
@@ -213,49 +207,6 @@ fn add(registry: &mut Registry, name: &str, help: &str, metric: &(impl Metric + 
     registry.register(name, help, metric.clone());
 }
 
-impl Metered {
-    /// Returns a counter for a database. It is the database's own if fewer than the maximum have one.
-    fn take(metered: &Arc<Self>, database: LocalId) -> (Option<Slot>, Counter) {
-        let mut meters = metered.meters.lock();
-        let own = meters.contains_key(&database) || meters.len() < METERED_DATABASES_MAX;
-        let slot = own.then(|| {
-            *meters.entry(database).or_default() += 1;
-            Slot {
-                metered: Arc::clone(metered),
-                database,
-            }
-        });
-        let label = match own {
-            true => database.to_string(),
-            false => OTHER_DATABASES.to_owned(),
-        };
-        let commits = metered.commits.get_or_create_owned(&[("database", label)]);
-        (slot, commits)
-    }
-}
-
-/// A database's claim to its own counter.
-#[derive(Debug)]
-struct Slot {
-    metered: Arc<Metered>,
-    database: LocalId,
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        let mut meters = self.metered.meters.lock();
-        let Some(count) = meters.get_mut(&self.database) else {
-            return;
-        };
-        *count -= 1;
-        if *count == 0 {
-            meters.remove(&self.database);
-            let label = [("database", self.database.to_string())];
-            self.metered.commits.remove(&label);
-        }
-    }
-}
-
 /// A write that was admitted and has not begun.
 #[derive(Debug)]
 pub(crate) struct Queued(Gauge);
@@ -270,7 +221,7 @@ impl Drop for Queued {
 #[derive(Debug)]
 pub(crate) struct DatabaseMeter {
     commits: Counter,
-    _slot: Option<Slot>,
+    _claim: Option<MetricClaim<Counter>>,
     overlay: Gauge,
     overlay_bytes: i64,
 }
@@ -296,6 +247,8 @@ impl Drop for DatabaseMeter {
 
 #[cfg(test)]
 mod tests {
+
+    use tidemark_replication::database_metrics::METERED_DATABASES_MAX;
 
     use super::*;
 

@@ -222,19 +222,7 @@ impl FromStr for Incarnation {
     }
 }
 
-impl TryFrom<String> for Incarnation {
-    type Error = IncarnationError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-impl From<Incarnation> for String {
-    fn from(incarnation: Incarnation) -> Self {
-        incarnation.to_string()
-    }
-}
+crate::string_conversions!(Incarnation, both);
 
 /// Identifies a cluster. It is not a secret.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -268,19 +256,7 @@ impl FromStr for ClusterId {
     }
 }
 
-impl TryFrom<String> for ClusterId {
-    type Error = ClusterIdError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-impl From<ClusterId> for String {
-    fn from(id: ClusterId) -> Self {
-        id.to_string()
-    }
-}
+crate::string_conversions!(ClusterId, both);
 
 /// One leadership of the cell. Everything that leaves a primary carries it, and a receiver that has
 /// seen a newer one refuses an older: the fencing token.
@@ -339,13 +315,7 @@ impl FromStr for Region {
     }
 }
 
-impl TryFrom<String> for Region {
-    type Error = RegionError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
+crate::string_conversions!(Region);
 
 impl From<Region> for String {
     fn from(region: Region) -> Self {

@@ -35,6 +35,7 @@ pub mod regions;
 pub mod render;
 mod rights;
 pub mod sql;
+mod string_conversions;
 pub mod terminal;
 pub mod trace;
 pub mod transaction;

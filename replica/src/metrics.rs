@@ -1,15 +1,13 @@
 //! What a replica counts. Names start with `tidemark_replica_`.
 //!
 //! Labels are of bounded cardinality: reasons and outcomes are fixed words, and only the first
-//! [`METERED_DATABASES_MAX`] databases that are here get a gauge of their own.
+//! few databases that are here get a gauge of their own.
 
 mod age;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::Counter;
@@ -18,16 +16,13 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use tidemark_protocol::{LocalId, Position};
+use tidemark_replication::database_metrics::{DatabaseMetrics, MetricClaim};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::age::Age;
 use crate::demand::metrics::DemandCounters;
 
-/// Databases with an `applied_seq` gauge of their own.
-pub(crate) const METERED_DATABASES_MAX: usize = 64;
-
 type Label = [(&'static str, &'static str); 1];
-type DatabaseLabel = [(&'static str, String); 1];
 
 /// How long requests waited for a bookmark: 100 us to 52 s.
 #[derive(Clone, Debug)]
@@ -60,15 +55,7 @@ pub(crate) struct Metrics {
     waits: Family<Label, Counter>,
     wait_seconds: WaitSeconds,
     forwards: Family<Label, Counter>,
-    metered: Arc<Metered>,
-}
-
-/// Databases with a gauge of their own.
-#[derive(Debug, Default)]
-struct Metered {
-    applied_seq: Family<DatabaseLabel, Gauge>,
-    /// The number of meters of each database. A copy may still be closing when the next one begins.
-    meters: Mutex<HashMap<LocalId, u32>>,
+    metered: Arc<DatabaseMetrics<Gauge>>,
 }
 
 impl Metrics {
@@ -124,7 +111,7 @@ impl Metrics {
         registry.register(
             "applied_seq",
             "Sequence number that readers see, of the first databases",
-            self.metered.applied_seq.clone(),
+            self.metered.family.clone(),
         );
     }
 
@@ -147,47 +134,19 @@ impl Metrics {
 
     /// The gauge of one more database, while there is room.
     pub(crate) fn meter(&self, database: LocalId) -> Option<DatabaseMeter> {
-        let mut meters = self.metered.meters.lock();
-        if !meters.contains_key(&database) && meters.len() >= METERED_DATABASES_MAX {
-            return None;
-        }
-        *meters.entry(database).or_default() += 1;
-        let label = [("database", database.to_string())];
-        Some(DatabaseMeter {
-            gauge: self.metered.applied_seq.get_or_create_owned(&label),
-            metered: Arc::clone(&self.metered),
-            database,
-        })
+        self.metered.claim(database).map(DatabaseMeter)
     }
 }
 
 /// The gauge of one database, which goes with its last copy.
 #[derive(Debug)]
-pub(crate) struct DatabaseMeter {
-    gauge: Gauge,
-    metered: Arc<Metered>,
-    database: LocalId,
-}
+pub(crate) struct DatabaseMeter(MetricClaim<Gauge>);
 
 impl DatabaseMeter {
     pub(crate) fn set(&self, position: Position) {
-        self.gauge
+        self.0
+            .metric
             .set(i64::try_from(position.seq.0).unwrap_or(i64::MAX));
-    }
-}
-
-impl Drop for DatabaseMeter {
-    fn drop(&mut self) {
-        let mut meters = self.metered.meters.lock();
-        let Some(count) = meters.get_mut(&self.database) else {
-            return;
-        };
-        *count -= 1;
-        if *count == 0 {
-            meters.remove(&self.database);
-            let label = [("database", self.database.to_string())];
-            self.metered.applied_seq.remove(&label);
-        }
     }
 }
 
@@ -227,6 +186,8 @@ impl Collector for ScrapeCollector {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_replication::database_metrics::METERED_DATABASES_MAX;
+
     use super::*;
 
     fn database(number: usize) -> LocalId {

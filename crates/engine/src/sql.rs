@@ -11,6 +11,7 @@
 //! match the values. A text without a statement is an error, even among other texts: its values would be lost, and the results
 //! would no longer line up with the texts.
 
+pub(crate) mod affinity;
 mod alter_table;
 pub(crate) mod authorizer;
 mod cache;

@@ -238,19 +238,20 @@ impl<'h> Search<'h> {
         let (mut stay, mut until) = (until.stay, Some(until.position));
         let mut all = Vec::new();
         while query.limit > 0 {
-            let mut listed = if stay.only_state().is_some() || self.is_removed(stay.cell) {
-                Vec::new()
-            } else if stay.cell == self.own {
-                self.history.transactions(&stay, until, query).await?
-            } else {
-                let question = Question::Transactions {
-                    stay: stay.clone(),
-                    until,
-                    schema_only: query.schema_only,
-                    limit: query.limit,
+            let mut listed =
+                if stay.only_state().is_some() || self.history.directory().is_removed(stay.cell) {
+                    Vec::new()
+                } else if stay.cell == self.own {
+                    self.history.transactions(&stay, until, query).await?
+                } else {
+                    let question = Question::Transactions {
+                        stay: stay.clone(),
+                        until,
+                        schema_only: query.schema_only,
+                        limit: query.limit,
+                    };
+                    self.ask(&stay, question).await?
                 };
-                self.ask(&stay, question).await?
-            };
             for transaction in &mut listed {
                 transaction.before_undelete = stay.uuid != entry.uuid;
             }

@@ -13,6 +13,7 @@
 //!
 //! This crate knows neither consensus nor history. It reaches both through [`Source`].
 
+pub mod database_metrics;
 pub mod embedded;
 mod feed;
 pub mod read;

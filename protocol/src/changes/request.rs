@@ -128,19 +128,7 @@ impl FromStr for Since {
     }
 }
 
-impl TryFrom<String> for Since {
-    type Error = Failure;
-
-    fn try_from(text: String) -> Result<Self, Failure> {
-        text.parse()
-    }
-}
-
-impl From<Since> for String {
-    fn from(since: Since) -> Self {
-        since.to_string()
-    }
-}
+crate::string_conversions!(Since, both);
 
 /// The form of the elements of `changes`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]

@@ -14,6 +14,7 @@ use tidemark_protocol::sql::tokens;
 
 use crate::ffi::{Code, Connection, Prepared, Setup, Step, with_writable_schema};
 use crate::options::Limits;
+use crate::sql::affinity::affinity;
 
 /// Values of `hidden` in `PRAGMA table_xinfo`.
 const ORDINARY: i64 = 0;
@@ -76,7 +77,7 @@ impl Scratch {
         };
 
         for Declared { column, .. } in &mut declared {
-            column.is_real = affinity(column, is_strict) == "REAL";
+            column.is_real = affinity(&column.declared_type, is_strict) == "REAL";
         }
         self.read_defaults(&mut declared, is_strict)?;
         Ok(Layout {
@@ -95,7 +96,11 @@ impl Scratch {
         let (mut columns, mut sql) = (Vec::new(), "CREATE TABLE t(x".to_owned());
         for it in later {
             let Some(default) = &it.default else { continue };
-            sql += &format!(", c{} {} DEFAULT ", it.id, affinity(&it.column, is_strict));
+            sql += &format!(
+                ", c{} {} DEFAULT ",
+                it.id,
+                affinity(&it.column.declared_type, is_strict)
+            );
             // The pragma strips the parentheses of an expression. A bare word is a string, and must not get any.
             sql += &match tokens(default).count() {
                 1 => format!("{default}\n"),
@@ -191,22 +196,5 @@ impl Scratch {
 
     fn message(&self, code: Code) -> String {
         format!("{} ({})", self.0.message(), code.name())
-    }
-}
-
-/// Applies SQLite's rules for the affinity of a declared type. No pragma reports it.
-fn affinity(column: &Column, is_strict: bool) -> &'static str {
-    let declared = column.declared_type.to_ascii_uppercase();
-    let has = |parts: &[&str]| parts.iter().any(|part| declared.contains(part));
-    if has(&["INT"]) {
-        "INTEGER"
-    } else if has(&["CHAR", "CLOB", "TEXT"]) {
-        "TEXT"
-    } else if has(&["BLOB"]) || declared.is_empty() || (is_strict && declared == "ANY") {
-        "BLOB"
-    } else if has(&["REAL", "FLOA", "DOUB"]) {
-        "REAL"
-    } else {
-        "NUMERIC"
     }
 }

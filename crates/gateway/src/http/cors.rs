@@ -59,13 +59,7 @@ impl FromStr for Origin {
     }
 }
 
-impl TryFrom<String> for Origin {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
-    }
-}
+tidemark_protocol::string_conversions!(Origin);
 
 /// Whether a request comes from a page of one of these origins.
 pub(crate) fn allow(origins: &[Origin], headers: &HeaderMap) -> bool {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tidemark_cells::moves_table::{self, RowState};
 use tidemark_cells::{Voter, text};
-use tidemark_protocol::placement::{CellId, CellState};
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Moment, Position,
 };
@@ -218,13 +218,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    pub(super) fn is_removed(&self, cell: CellId) -> bool {
-        let state = || Some(self.history.directory().cells()?.all.get(&cell)?.state);
-        state() == Some(CellState::Removed)
-    }
-
     pub(super) fn check_not_removed(&self, stay: &Stay) -> Result<(), Failure> {
-        match self.is_removed(stay.cell) {
+        match self.history.directory().is_removed(stay.cell) {
             true => Err(not_kept(stay, "which was removed from the cluster")),
             false => Ok(()),
         }

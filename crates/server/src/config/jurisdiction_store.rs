@@ -46,10 +46,4 @@ impl FromStr for JurisdictionStore {
     }
 }
 
-impl TryFrom<String> for JurisdictionStore {
-    type Error = JurisdictionStoreError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
+tidemark_protocol::string_conversions!(JurisdictionStore);

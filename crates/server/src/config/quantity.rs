@@ -97,21 +97,8 @@ impl From<Size> for Option<u64> {
     }
 }
 
-impl TryFrom<String> for Period {
-    type Error = PeriodError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-impl TryFrom<String> for Size {
-    type Error = SizeError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
+tidemark_protocol::string_conversions!(Period);
+tidemark_protocol::string_conversions!(Size);
 
 #[cfg(test)]
 mod tests {

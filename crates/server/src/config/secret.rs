@@ -95,13 +95,7 @@ impl FromStr for Secret {
     }
 }
 
-impl TryFrom<String> for Secret {
-    type Error = SecretError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
+tidemark_protocol::string_conversions!(Secret);
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -67,21 +67,8 @@ impl FromStr for Voter {
     }
 }
 
-impl TryFrom<String> for HexNodeId {
-    type Error = IdError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-impl TryFrom<String> for Voter {
-    type Error = VoterError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
+tidemark_protocol::string_conversions!(HexNodeId);
+tidemark_protocol::string_conversions!(Voter);
 
 impl From<HexNodeId> for Option<NodeId> {
     fn from(HexNodeId(node): HexNodeId) -> Self {

@@ -6,6 +6,7 @@ use tidemark_protocol::{Value, ValueRef};
 
 use super::{Table, text};
 use crate::sql::RunError;
+use crate::sql::affinity::affinity;
 use crate::sql::vectors::{VECTOR_INDEX, calls_marker};
 
 /// Names of the rowid, unless a column has them.
@@ -162,18 +163,11 @@ impl Definition {
 
     /// By SQLite's rules for a declared type.
     pub(super) fn affinity(&self, at: usize) -> Affinity {
-        let declared = &self.columns[at].declared;
-        let has = |parts: &[&str]| parts.iter().any(|part| declared.contains(part));
-        if has(&["INT"]) {
-            Affinity::Numeric
-        } else if has(&["CHAR", "CLOB", "TEXT"]) {
-            Affinity::Text
-        } else if has(&["BLOB"]) || declared.is_empty() || (declared == "ANY" && self.is_strict()) {
-            Affinity::Blob
-        } else if has(&["REAL", "FLOA", "DOUB"]) {
-            Affinity::Real
-        } else {
-            Affinity::Numeric
+        match affinity(&self.columns[at].declared, self.is_strict()) {
+            "TEXT" => Affinity::Text,
+            "BLOB" => Affinity::Blob,
+            "REAL" => Affinity::Real,
+            _ => Affinity::Numeric,
         }
     }
 
