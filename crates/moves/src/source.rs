@@ -294,6 +294,15 @@ impl Leader {
         let sender = ImageSender::new(self.term, theirs, !is_last);
         sender.send(&*self.environment.threads, copy, sink).await?;
         let next = *position.get().expect("a whole image has a beginning");
+        if cfg!(debug_assertions)
+            && is_last
+            && !sabotage::releases_in_doubt()
+            && !sabotage::answers_early()
+            && let Ok(Some(now)) = self.row(row.target).await
+            && let Some(given) = now.position.filter(|given| given.epoch == next.epoch)
+        {
+            assert_eq!(next, given, "a database was written after it was given");
+        }
         // The table is read after the image, so it has every request of the image.
         let table = self.copies.requests(row.source).await?;
         let from = if sabotage::leaves_requests() {

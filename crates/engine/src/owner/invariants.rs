@@ -4,6 +4,7 @@
 //!
 //! - Each pending transaction has one entry in `changes`.
 //! - The first pending transaction begins at the applied position, and each other one where the one before it ends.
+//! - Readers see the applied position, and so no pending transaction.
 //! - The page hashes give the checksum of the applied position, and with all changes that of the tip.
 //!
 //! The first and last positions are always checked. The other checks take time that grows with the database, so only builds
@@ -15,6 +16,12 @@ use crate::error::EngineError;
 impl Owner {
     /// Closes the database to writes if the owner's fields contradict each other. The files are not in doubt.
     pub(super) fn check(&mut self) -> Result<(), EngineError> {
+        debug_assert!(
+            (self.shared.position()).is_none_or(|seen| Some(seen) == self.acknowledged),
+            "readers see {:?}, and {:?} is applied",
+            self.shared.position(),
+            self.acknowledged
+        );
         let contradiction = self.contradiction()?;
         match contradiction {
             None => Ok(()),

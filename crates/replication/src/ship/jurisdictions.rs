@@ -78,6 +78,14 @@ impl Jurisdictions {
             || jurisdiction
                 .is_some_and(|jurisdiction| regions.allow(jurisdiction.as_deref(), region))
     }
+
+    /// Whether the database is listed with a jurisdiction that `region` lies outside of. That never changes.
+    pub(crate) fn forbid(&self, database: LocalId, region: &Region, regions: &Regions) -> bool {
+        let known = self.shipped.read();
+        known
+            .get(&database)
+            .is_some_and(|it| !regions.allow(it.as_deref(), region))
+    }
 }
 
 fn is_shipped(entry: &&CatalogueEntry) -> bool {

@@ -428,10 +428,21 @@ impl<'a> ReplicaStream<'a> {
     }
 
     async fn ask_for_hashes(&mut self, database: LocalId) -> Result<(), ShipError> {
+        self.assert_within_jurisdiction(database);
         self.sent.insert(database, Sent::Image);
         self.images.expect(database);
         let message = SourceMessage::NeedHashes { database };
         self.sender.send(message).await
+    }
+
+    fn assert_within_jurisdiction(&self, database: LocalId) {
+        let (shipper, region) = (self.shipper, self.subscriber.region());
+        debug_assert!(
+            !shipper
+                .jurisdictions
+                .forbid(database, region, &shipper.config.regions),
+            "pages of database {database} are about to leave for {region}"
+        );
     }
 
     /// Ends the stream if the replica holds a state that this cell lacks. An image would overwrite the only copy of it.
@@ -491,6 +502,7 @@ impl<'a> ReplicaStream<'a> {
                 Ok(false)
             }
             After::Transactions(transactions) => {
+                self.assert_within_jurisdiction(database);
                 for transaction in transactions {
                     let next = transaction.header().next;
                     let bytes = transaction.encoded().len() as u64;

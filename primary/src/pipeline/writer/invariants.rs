@@ -5,10 +5,11 @@
 //! ```
 //!
 //! - Every request whose state is applied has been answered.
+//! - An answer waits for the commit of the state that it names.
 //! - Answers leave in the order of their states, so no later answer takes back an earlier one.
 //! - The tip's sequence number was given to a proposal. A number is used once, regardless of who leads next.
 //!
-//! The ends are compared after each write and each apply. The order between them is checked only in debug builds.
+//! The ends are compared after each write and each apply. What lies between them is checked only in debug builds.
 
 use super::Writer;
 
@@ -21,6 +22,10 @@ impl Writer {
             self.context.fail(format!("database {database}: {reason}"));
         }
         if cfg!(debug_assertions) {
+            for entry in &self.in_flight {
+                let named = entry.answer.as_ref().map_or(entry.up_to, |it| it.position);
+                assert_eq!(named, entry.up_to, "an answer waits for another state");
+            }
             let later = self.in_flight.iter().skip(1);
             for (one, next) in self.in_flight.iter().zip(later) {
                 assert!(one.up_to.seq <= next.up_to.seq, "{one:?} before {next:?}");
