@@ -14,9 +14,9 @@ use std::borrow::Cow;
 use std::fmt;
 
 use serde::Serialize;
-use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::query::{BadQuery, BatchSeed, Context, QueryBounds, StatementSeed};
+use super::query::{BadQuery, BatchVisitor, Context, QueryBounds, StatementSeed};
 use crate::error::{Failure, FailureKind};
 use crate::render::ValueForm;
 use crate::value::Statement;
@@ -28,7 +28,7 @@ pub fn parse_binding(
     bounds: &QueryBounds,
 ) -> Result<Vec<Statement>, BadQuery> {
     let statements = Context::parse(form, bounds, body, |context, from| {
-        BodySeed(context).deserialize(from)
+        from.deserialize_any(BodyVisitor(context))
     })?;
     if statements.is_empty() {
         return Err(BadQuery::NoStatements);
@@ -107,17 +107,9 @@ fn words(failure: &Failure) -> Cow<'_, str> {
     Cow::Owned(format!("{known} {message}"))
 }
 
-struct BodySeed<'c>(&'c mut Context);
+struct BodyVisitor<'c>(&'c mut Context);
 
-impl<'de> DeserializeSeed<'de> for BodySeed<'_> {
-    type Value = Vec<Statement>;
-
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
-        from.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for BodySeed<'_> {
+impl<'de> Visitor<'de> for BodyVisitor<'_> {
     type Value = Vec<Statement>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -136,6 +128,6 @@ impl<'de> Visitor<'de> for BodySeed<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<Self::Value, A::Error> {
-        Ok(BatchSeed(self.0).visit_seq(seq)?.unwrap_or_default())
+        Ok(BatchVisitor(self.0).visit_seq(seq)?.unwrap_or_default())
     }
 }

@@ -159,7 +159,7 @@ pub fn parse_query(
     bounds: &QueryBounds,
 ) -> Result<Vec<Statement>, BadQuery> {
     let Body { single, batch } = Context::parse(form, bounds, body, |context, from| {
-        BodySeed(context).deserialize(from)
+        from.deserialize_map(BodyVisitor(context))
     })?;
     match (single.sql, batch) {
         (Some(sql), None) => Ok(vec![Statement {
@@ -180,7 +180,7 @@ pub fn parse_params(
     bounds: &QueryBounds,
 ) -> Result<Vec<Value>, BadQuery> {
     Context::parse(form, bounds, array, |context, from| {
-        ParamsSeed(context).deserialize(from)
+        from.deserialize_any(ParamsVisitor(context))
     })
 }
 
@@ -254,17 +254,20 @@ enum Key {
     Other,
 }
 
-struct BodySeed<'c>(&'c mut Context);
+/// Gives the next value to a visitor, whatever its type is.
+struct AnyValue<V>(V);
 
-impl<'de> DeserializeSeed<'de> for BodySeed<'_> {
-    type Value = Body;
+impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for AnyValue<V> {
+    type Value = V::Value;
 
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Body, D::Error> {
-        from.deserialize_map(self)
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<V::Value, D::Error> {
+        from.deserialize_any(self.0)
     }
 }
 
-impl<'de> Visitor<'de> for BodySeed<'_> {
+struct BodyVisitor<'c>(&'c mut Context);
+
+impl<'de> Visitor<'de> for BodyVisitor<'_> {
     type Value = Body;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -275,9 +278,11 @@ impl<'de> Visitor<'de> for BodySeed<'_> {
         let mut body = Body::default();
         while let Some(key) = map.next_key()? {
             match key {
-                Key::Sql => body.single.sql = map.next_value_seed(SqlSeed)?,
-                Key::Params => body.single.params = map.next_value_seed(ParamsSeed(self.0))?,
-                Key::Batch => body.batch = map.next_value_seed(BatchSeed(self.0))?,
+                Key::Sql => body.single.sql = map.next_value_seed(AnyValue(SqlVisitor))?,
+                Key::Params => {
+                    body.single.params = map.next_value_seed(AnyValue(ParamsVisitor(self.0)))?
+                }
+                Key::Batch => body.batch = map.next_value_seed(AnyValue(BatchVisitor(self.0)))?,
                 Key::Other => {
                     map.next_value::<IgnoredAny>()?;
                 }
@@ -287,17 +292,9 @@ impl<'de> Visitor<'de> for BodySeed<'_> {
     }
 }
 
-pub(super) struct BatchSeed<'c>(pub(super) &'c mut Context);
+pub(super) struct BatchVisitor<'c>(pub(super) &'c mut Context);
 
-impl<'de> DeserializeSeed<'de> for BatchSeed<'_> {
-    type Value = Option<Vec<Statement>>;
-
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
-        from.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for BatchSeed<'_> {
+impl<'de> Visitor<'de> for BatchVisitor<'_> {
     type Value = Option<Vec<Statement>>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -357,8 +354,10 @@ impl<'de> Visitor<'de> for StatementSeed<'_> {
         let mut statement = Unchecked::default();
         while let Some(key) = map.next_key()? {
             match key {
-                Key::Sql => statement.sql = map.next_value_seed(SqlSeed)?,
-                Key::Params => statement.params = map.next_value_seed(ParamsSeed(self.0))?,
+                Key::Sql => statement.sql = map.next_value_seed(AnyValue(SqlVisitor))?,
+                Key::Params => {
+                    statement.params = map.next_value_seed(AnyValue(ParamsVisitor(self.0)))?
+                }
                 Key::Batch | Key::Other => {
                     map.next_value::<IgnoredAny>()?;
                 }
@@ -368,17 +367,9 @@ impl<'de> Visitor<'de> for StatementSeed<'_> {
     }
 }
 
-struct SqlSeed;
+struct SqlVisitor;
 
-impl<'de> DeserializeSeed<'de> for SqlSeed {
-    type Value = Option<String>;
-
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
-        from.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for SqlSeed {
+impl<'de> Visitor<'de> for SqlVisitor {
     type Value = Option<String>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -394,17 +385,9 @@ impl<'de> Visitor<'de> for SqlSeed {
     }
 }
 
-struct ParamsSeed<'c>(&'c mut Context);
+struct ParamsVisitor<'c>(&'c mut Context);
 
-impl<'de> DeserializeSeed<'de> for ParamsSeed<'_> {
-    type Value = Vec<Value>;
-
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
-        from.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for ParamsSeed<'_> {
+impl<'de> Visitor<'de> for ParamsVisitor<'_> {
     type Value = Vec<Value>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -423,7 +406,8 @@ impl<'de> Visitor<'de> for ParamsSeed<'_> {
                 statement: context.statement,
                 parameter: values.len(),
             };
-            let Some(value) = seq.next_element_seed(ParamSeed { context, place })? else {
+            let Some(value) = seq.next_element_seed(AnyValue(ParamVisitor { context, place }))?
+            else {
                 if values.len() > SHRUNK_FROM {
                     values.shrink_to_fit();
                 }
@@ -443,12 +427,12 @@ impl<'de> Visitor<'de> for ParamsSeed<'_> {
     }
 }
 
-struct ParamSeed<'c> {
+struct ParamVisitor<'c> {
     context: &'c mut Context,
     place: Place,
 }
 
-impl ParamSeed<'_> {
+impl ParamVisitor<'_> {
     fn refuse<E: Error>(self, reason: impl Into<String>) -> E {
         let Self { context, place } = self;
         context.refuse(BadQuery::Parameter {
@@ -462,15 +446,7 @@ impl ParamSeed<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for ParamSeed<'_> {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
-        from.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for ParamSeed<'_> {
+impl<'de> Visitor<'de> for ParamVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -515,7 +491,7 @@ impl<'de> Visitor<'de> for ParamSeed<'_> {
         let exact = self.exact();
         let mut blob = Vec::new();
         loop {
-            match seq.next_element_seed(ByteSeed { exact }) {
+            match seq.next_element_seed(AnyValue(ByteVisitor { exact })) {
                 Ok(Some(Some(byte))) => blob.push(byte),
                 Ok(Some(None)) => {
                     let want = if exact {
@@ -562,19 +538,11 @@ enum Tag {
 }
 
 /// One element of an array that stands for a blob; `None` if it cannot be a byte.
-struct ByteSeed {
+struct ByteVisitor {
     exact: bool,
 }
 
-impl<'de> DeserializeSeed<'de> for ByteSeed {
-    type Value = Option<u8>;
-
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
-        from.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for ByteSeed {
+impl<'de> Visitor<'de> for ByteVisitor {
     type Value = Option<u8>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
