@@ -1,11 +1,10 @@
-//! Failures that several parts of a voter report in the same words.
+//! Failures that several parts of a voter report in the same words. They name a database by its UUID, as clients do.
 
-use std::fmt::Display;
 use std::time::Duration;
 
 use tidemark_engine::{EngineError, ReadError};
 use tidemark_host::Deadline;
-use tidemark_protocol::{Failure, FailureKind, RequestId};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId};
 
 /// A request ran out of time and had no effect.
 pub(crate) fn timed_out(limit: Duration) -> Failure {
@@ -15,10 +14,10 @@ pub(crate) fn timed_out(limit: Duration) -> Failure {
     )
 }
 
-pub(crate) fn no_database(name: impl Display) -> Failure {
+pub(crate) fn no_database(database: DatabaseId) -> Failure {
     Failure::new(
         FailureKind::NoDatabase,
-        format!("The database {name} could not be found"),
+        format!("The database {database} could not be found"),
     )
 }
 
@@ -52,18 +51,41 @@ pub(crate) async fn within<F: Future>(deadline: Deadline, future: F) -> Result<F
 }
 
 /// Turns an error of a read into the client's failure.
-pub(crate) fn read_failure(error: ReadError, limit: Duration) -> Failure {
+pub(crate) fn read_failure(error: ReadError, database: DatabaseId, limit: Duration) -> Failure {
     match error {
         ReadError::Sql(error) => error.into(),
         ReadError::Answer(limit) => limit.into(),
         ReadError::Deadline => timed_out(limit),
         error @ ReadError::Busy { .. } => Failure::new(FailureKind::Overloaded, error.to_string())
             .retry_after(Duration::from_secs(1)),
-        error @ (ReadError::Damaged { .. } | ReadError::Storage(EngineError::Damaged { .. })) => {
-            Failure::new(FailureKind::Damaged, error.to_string())
+        ReadError::Damaged { .. } => {
+            let text =
+                format!("the copy of database {database} on this node is damaged or incomplete");
+            Failure::new(FailureKind::Damaged, text)
         }
-        error @ (ReadError::Storage(_) | _) => {
+        ReadError::Storage(error) => storage_failure(&error, database),
+        error @ (ReadError::NotReadOnly { .. } | _) => {
             Failure::new(FailureKind::Internal, error.to_string())
         }
     }
+}
+
+/// Turns an error of a database's files into the client's failure. The engine knows only the local id.
+pub(crate) fn storage_failure(error: &EngineError, database: DatabaseId) -> Failure {
+    let text = match error {
+        EngineError::Damaged { cause, .. } => return damaged(database, cause),
+        EngineError::Poisoned { reason, .. } => {
+            format!("database {database} is closed to writes since an earlier failure: {reason}")
+        }
+        EngineError::Unidentified { .. } => {
+            format!("the content of database {database} is not at a known position")
+        }
+        EngineError::Io { .. } | EngineError::Sqlite { .. } | _ => error.to_string(),
+    };
+    Failure::new(FailureKind::Internal, text)
+}
+
+pub(crate) fn damaged(database: DatabaseId, cause: &str) -> Failure {
+    let text = format!("the copy of database {database} on this node is damaged: {cause}");
+    Failure::new(FailureKind::Damaged, text)
 }

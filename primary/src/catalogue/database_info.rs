@@ -41,7 +41,9 @@ impl CatalogueView {
     pub(crate) async fn listing(&self, database: LocalId) -> Result<Listing, Failure> {
         let visible = |catalogue: &Catalogue| {
             let entry = catalogue.get(database).filter(|entry| entry.is_visible());
-            entry.cloned().ok_or_else(|| no_database(database))
+            entry
+                .cloned()
+                .ok_or_else(|| no_database(database.uuid_if_first()))
         };
         visible(&*self.require()?)?;
         let handle = self.databases.handle(database).await?;
@@ -64,14 +66,15 @@ impl CatalogueView {
         catalogue: &Catalogue,
         mut info: DatabaseInfo,
     ) -> Result<DatabaseInfo, Failure> {
-        let handle = self.databases.handle(catalogue.local(info.uuid)).await?;
+        let local = catalogue.local(info.uuid);
+        let handle = self.databases.handle_as(local, Some(info.uuid)).await?;
         if is_pending(catalogue, &handle) {
             self.wait_filled(&handle, Deadline::after(SIZE_WAIT))
                 .await?;
         }
         info.file_size = handle.database().file_size();
         let tables = handle.database().table_count();
-        info.num_tables = tables.map_err(|error| read_failure(error, Duration::ZERO))?;
+        info.num_tables = tables.map_err(|error| read_failure(error, info.uuid, Duration::ZERO))?;
         Ok(info)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_host::Deadline;
-use tidemark_protocol::{Catalogue, Failure, LocalId};
+use tidemark_protocol::{Catalogue, DatabaseId, Failure};
 use tokio::time::{Instant, timeout_at};
 
 use super::CatalogueView;
@@ -24,13 +24,12 @@ impl CatalogueView {
     pub(crate) async fn open_listed(
         &self,
         catalogue: &Catalogue,
-        database: LocalId,
+        uuid: DatabaseId,
         deadline: Deadline,
     ) -> Result<Arc<DatabaseHandle>, Failure> {
-        if catalogue.owned(database).is_none() {
-            return Err(no_database(database));
-        }
-        let handle = self.databases.handle(database).await?;
+        let entry = catalogue.owned(catalogue.local(uuid));
+        let database = entry.ok_or_else(|| no_database(uuid))?.id;
+        let handle = self.databases.handle_as(database, Some(uuid)).await?;
         if is_pending(catalogue, &handle) {
             Box::pin(self.wait_filled(&handle, deadline)).await?;
         }
@@ -56,7 +55,7 @@ impl CatalogueView {
             }
             let now = Instant::now();
             if now >= deadline.expires || !self.tracker.serves() {
-                return Err(Failure::unfilled(handle.id().uuid_if_first()));
+                return Err(Failure::unfilled(handle.uuid()));
             }
             // The next check decides, whether or not this timed out.
             let _ = timeout_at(deadline.expires.min(now + CHECK_EVERY), advanced).await;

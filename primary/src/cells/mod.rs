@@ -72,7 +72,7 @@ impl Voter for CatalogueView {
         let handle = self.databases.handle(database).await?;
         let read = move || read_rows(handle.database(), query);
         let rows = self.databases.context.on_sql_thread(read).await?;
-        rows.map_err(|error| read_failure(error, CATALOGUE_DEADLINE))
+        rows.map_err(|error| read_failure(error, database.uuid_if_first(), CATALOGUE_DEADLINE))
     }
 
     async fn write(

@@ -27,7 +27,7 @@ impl VoterCopies {
         let catalogue = || self.history.catalogue.require();
         catalogue()?
             .get(database)
-            .ok_or_else(|| no_database(database))?;
+            .ok_or_else(|| no_database(database.uuid_if_first()))?;
         let handle = self.history.databases.handle(database).await?;
         handle.caught_up().await?;
         match is_pending(&*catalogue()?, &handle) {

@@ -158,7 +158,7 @@ impl Fill<'_> {
     /// may be down now, such as the last leader.
     fn note_members(&self, catalogue: &Catalogue) -> Result<(), Failure> {
         let entry = catalogue.get(self.branch);
-        let entry = entry.ok_or_else(|| no_database(self.branch))?;
+        let entry = entry.ok_or_else(|| no_database(self.branch.uuid_if_first()))?;
         let consensus = &self.leader.consensus;
         for member in consensus.members().members {
             let known = catalogue.member(member.node);

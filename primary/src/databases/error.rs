@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tidemark_engine::{EngineError, OpenError, RebuildError};
-use tidemark_protocol::{Failure, FailureKind, LocalId, with_causes};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, with_causes};
 
 use crate::failures::no_database;
 
@@ -82,21 +82,27 @@ pub(crate) fn io_error(
     }
 }
 
-impl From<DatabasesError> for Failure {
-    fn from(error: DatabasesError) -> Self {
-        if let DatabasesError::Gone { database } = error {
+impl DatabasesError {
+    /// Words this for a client that asked for `database`.
+    pub(crate) fn into_failure(self, database: DatabaseId) -> Failure {
+        if let Self::Gone { .. } = self {
             return no_database(database);
         }
-        if let DatabasesError::Replacing { .. } = error {
-            return Self::new(FailureKind::Unavailable, error.to_string())
+        if let Self::Replacing { .. } = self {
+            let text = format!("database {database} is being replaced by a peer's copy");
+            return Failure::new(FailureKind::Unavailable, text)
                 .retry_after(Duration::from_millis(200));
         }
-        let kind = match error.is_damage() {
+        let kind = match self.is_damage() {
             true => FailureKind::Damaged,
             false => FailureKind::Internal,
         };
-        let error = with_causes(&error);
+        let error = with_causes(&self);
         tracing::error!(error, "cannot open a database");
-        Self::new(kind, error)
+        if let Self::Open { source, .. } = &self {
+            let text = format!("cannot open database {database}: {}", with_causes(source));
+            return Failure::new(kind, text);
+        }
+        Failure::new(kind, error)
     }
 }

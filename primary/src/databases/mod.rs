@@ -29,7 +29,7 @@ use tidemark_engine::{
 use tidemark_history::Archive;
 use tidemark_host::budget::Holder;
 use tidemark_host::{on_thread, poll_until};
-use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Seq, with_causes};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Position, Seq, with_causes};
 use tidemark_replication::read::{EXPORTS_MAX, export_permit};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
@@ -267,9 +267,18 @@ impl Databases {
     }
 
     /// Opens a database for a request. Fails if its copy is damaged.
-    pub(crate) async fn handle(
+    pub(crate) fn handle(
         self: &Arc<Self>,
         database: LocalId,
+    ) -> impl Future<Output = Result<Arc<DatabaseHandle>, Failure>> {
+        self.handle_as(database, None)
+    }
+
+    /// Like [`Self::handle`]. Failures name the database by `uuid`, and so do all later ones of the handle.
+    pub(crate) async fn handle_as(
+        self: &Arc<Self>,
+        database: LocalId,
+        uuid: Option<DatabaseId>,
     ) -> Result<Arc<DatabaseHandle>, Failure> {
         let handle = match self.get(database) {
             Some(handle) => handle,
@@ -282,9 +291,15 @@ impl Databases {
                     let text = "this node has no file handles to open the database: try again, or raise its limit of open files";
                     return Err(Failure::new(FailureKind::Overloaded, text));
                 }
-                self.open(database).await?
+                let named = uuid.unwrap_or(database.uuid_if_first());
+                self.open(database)
+                    .await
+                    .map_err(|error| error.into_failure(named))?
             }
         };
+        if let Some(uuid) = uuid {
+            handle.uuid.get_or_init(|| uuid);
+        }
         handle.check_intact()?;
         Ok(handle)
     }

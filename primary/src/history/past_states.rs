@@ -344,7 +344,7 @@ fn entry_of<'c>(
 ) -> Result<&'c CatalogueEntry, Failure> {
     catalogue
         .get(handle.id())
-        .ok_or_else(|| no_database(handle.id()))
+        .ok_or_else(|| no_database(handle.uuid()))
 }
 
 /// The newest state that readers see.
@@ -352,7 +352,7 @@ pub(crate) fn present_position(handle: &DatabaseHandle) -> Result<Position, Fail
     handle.database().position().ok_or_else(|| {
         let text = format!(
             "the copy of database {} on this node is damaged",
-            handle.id()
+            handle.uuid()
         );
         Failure::new(FailureKind::Damaged, text)
     })

@@ -4,7 +4,7 @@ use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_cells::{is_unmet, note_deleted_by, require_owned};
 use tidemark_protocol::catalogue::{ORIGIN, REVOKED};
 use tidemark_protocol::node::{DatabaseInfo, EditDatabase, Outcome, RevokedToken};
-use tidemark_protocol::{Failure, FailureKind, LocalId, RequestId, Statement, Value};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, RequestId, Statement, Value};
 
 use super::Leader;
 use crate::catalogue::{describe, integer, remove_setting, statement, text};
@@ -21,9 +21,10 @@ const REVOKE: &str = "INSERT INTO settings(key, value) VALUES (?, ?) ON CONFLICT
 impl Leader<'_> {
     pub(crate) async fn delete(
         &self,
-        database: LocalId,
+        uuid: DatabaseId,
         request: Option<RequestId>,
     ) -> Result<(), Failure> {
+        let database = self.catalogue.local(uuid);
         let entry = (self.catalogue.get()).and_then(|it| it.owned(database).cloned());
         let listed = entry.is_some();
         if !listed && !self.tracker.contact.is_fresh() {
@@ -32,7 +33,7 @@ impl Leader<'_> {
         }
         // With a request id, the catalogue's writer knows whether an earlier try deleted it.
         if !listed && request.is_none() {
-            return Err(no_database(database));
+            return Err(no_database(uuid));
         }
         let last_deletion_ms = match &entry {
             Some(entry) => answers::last_deletion_ms(&*self.catalogue, entry.final_name()).await?,
@@ -57,9 +58,11 @@ impl Leader<'_> {
             let row = AnswerRow::new(key, &entry, &Outcome::Deleted, deleted_ms);
             statements.extend(row.with_writes(writes).record_at(now_ms));
         }
-        let deleted = self.write_if_owned(database, statements, request).await?;
+        let deleted = self
+            .write_if_owned((database, uuid), statements, request)
+            .await?;
         if !listed && !deleted.wrote {
-            return Err(no_database(database));
+            return Err(no_database(uuid));
         }
         self.catalogue.refresh_after_write().await?;
         self.cluster.let_home_hear().await;
@@ -68,14 +71,15 @@ impl Leader<'_> {
 
     pub(crate) async fn edit(
         &self,
-        database: LocalId,
+        uuid: DatabaseId,
         edit: EditDatabase,
         request: Option<RequestId>,
     ) -> Result<DatabaseInfo, Failure> {
+        let database = self.catalogue.local(uuid);
         let (entry, mut info) = {
             let catalogue = self.catalogue.require()?;
             let entry = catalogue.owned(database);
-            let entry = entry.ok_or_else(|| no_database(database))?;
+            let entry = entry.ok_or_else(|| no_database(uuid))?;
             let info = describe(&catalogue, entry, self.membership.region_of_leader());
             (entry.clone(), info)
         };
@@ -85,7 +89,8 @@ impl Leader<'_> {
             info.replicated = replicated;
             let mut statements = vec![update];
             statements.extend(self.record_answer(request, &entry, &Outcome::Edited(info.clone())));
-            self.write_if_owned(database, statements, request).await?;
+            self.write_if_owned((database, uuid), statements, request)
+                .await?;
             self.catalogue.refresh_after_write().await?;
             self.cluster.let_home_hear().await;
         }
@@ -95,7 +100,7 @@ impl Leader<'_> {
     /// Writes to the catalogue, unless a move has given the database away by the time that the statements run.
     pub(super) async fn write_if_owned(
         &self,
-        database: LocalId,
+        (database, uuid): (LocalId, DatabaseId),
         mut statements: Vec<Statement>,
         request: Option<RequestId>,
     ) -> Result<WriteResult, Failure> {
@@ -106,7 +111,7 @@ impl Leader<'_> {
             Err(failure) if is_unmet(&failure) => {
                 // The gateway now looks for the database, and must not find it here.
                 self.catalogue.refresh_after_write().await?;
-                Err(no_database(self.catalogue.require()?.uuid_of(database)))
+                Err(no_database(uuid))
             }
             written => written,
         }
@@ -154,19 +159,20 @@ mod tests {
 
         let given = text(Hidden::Given(CellId(1)).name(id, "orders"));
         let give = statement("UPDATE databases SET name = ?", [given]);
+        let uuid = id.uuid_if_first();
         let request = Some(RequestId::from_bytes([1; 16]));
         let edit = EditDatabase {
             replicated: Some(false),
         };
         let (gave, deleted, edited) = tokio::join!(
             leader.write_catalogue(vec![give], None),
-            leader.delete(id, request),
-            leader.edit(id, edit, None),
+            leader.delete(uuid, request),
+            leader.edit(uuid, edit, None),
         );
         assert!(gave.unwrap().wrote);
-        let retried = leader.delete(id, request).await;
+        let retried = leader.delete(uuid, request).await;
         for result in [deleted, edited.map(drop), retried] {
-            assert_eq!(result, Err(no_database(id)));
+            assert_eq!(result, Err(no_database(uuid)));
         }
         assert!(primary.catalogue.get().unwrap().get(id).unwrap().replicated);
     }

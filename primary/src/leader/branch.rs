@@ -10,7 +10,7 @@ use tidemark_host::Deadline;
 use tidemark_moves::past::CellHistory as _;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{Call, Failure, LocalId, Moment, Seq};
+use tidemark_protocol::{Call, DatabaseId, Failure, Moment, Seq};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
@@ -20,7 +20,7 @@ use crate::sabotage;
 impl Leader<'_> {
     pub(crate) async fn branch(
         &self,
-        source: LocalId,
+        source: DatabaseId,
         at: Option<Moment>,
         name: String,
         call: Call,
@@ -39,7 +39,7 @@ impl Leader<'_> {
 
     pub(super) async fn plan_branch(
         &self,
-        source: LocalId,
+        source: DatabaseId,
         at: Option<Moment>,
         name: String,
         call: Call,
@@ -49,11 +49,11 @@ impl Leader<'_> {
             return Ok(Plan::Done(created));
         }
         let (catalogue, handle, found) = self.find_past(source, at, deadline).await?;
-        let entry = catalogue.get(source);
+        let entry = catalogue.get(handle.id());
         let entry = entry.ok_or_else(|| no_database(source))?;
         let (database, position) = (found.stay.id, found.position);
         let mut content = None;
-        if database != source && position.seq != Seq::ZERO {
+        if database != handle.id() && position.seq != Seq::ZERO {
             match catalogue
                 .cells()
                 .is_some_and(|cells| cells.own != found.stay.cell)

@@ -312,7 +312,7 @@ impl<'a> Leader<'a> {
                 return Ok((creation, Some(origin)));
             }
         }
-        check_size(origin.database, bytes)?;
+        check_size(catalogue.uuid_of(origin.database), bytes)?;
         let content = self
             .history
             .build(&catalogue, origin.database, origin.position);
@@ -406,7 +406,7 @@ pub(crate) fn with_settings_of(entry: &CatalogueEntry, name: String) -> CreateDa
 }
 
 /// Refuses a state that is too large for one transaction.
-fn check_size(database: LocalId, bytes: usize) -> Result<(), Failure> {
+fn check_size(database: DatabaseId, bytes: usize) -> Result<(), Failure> {
     if bytes <= RECORD_BYTES_MAX {
         return Ok(());
     }

@@ -20,14 +20,14 @@ use tidemark_protocol::catalogue::EMBEDDED;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Generations, Pulled, Wanted};
 use tidemark_protocol::{
-    Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Term, Transaction,
+    DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Term, Transaction,
 };
 use tidemark_replication::After;
 use tidemark_replication::embedded::{PageLog, Reply, first_generation};
 
 use super::Leader;
 use crate::catalogue::set_setting;
-use crate::failures::not_leading;
+use crate::failures::{not_leading, storage_failure};
 use crate::pipeline::DatabaseHandle;
 
 /// The size of a frame's header: the page number, the database's page count if the frame ends a transaction, and sixteen
@@ -62,13 +62,14 @@ impl NamedDatabase {
 impl Leader<'_> {
     pub(crate) async fn pull(
         &self,
-        database: LocalId,
+        uuid: DatabaseId,
         wanted: Wanted,
         output: DumpOutput,
         deadline: Deadline,
     ) -> Result<Pulled, Failure> {
         let term = self.term;
-        let (catalogue, handle) = self.open(database, deadline).await?;
+        let (catalogue, handle) = self.open(uuid, deadline).await?;
+        let database = handle.id();
         let name = catalogue.get(database).map(|entry| entry.name.clone());
         let name = name.unwrap_or_default();
         let listed = |database| catalogue.get(database).is_some();
@@ -96,13 +97,13 @@ impl Leader<'_> {
             .context
             .on_sql_thread(move || source.snapshot())
             .await?;
-        let snapshot = snapshot.map_err(|error| unreadable(&error))?;
+        let snapshot = snapshot.map_err(|error| storage_failure(&error, uuid))?;
         let state = (snapshot.position(), snapshot.page_count());
         self.advance_log(&named, &mut log, state).await?;
         let reply = log.as_ref().ok_or_else(not_leading)?.reply(wanted, state.1);
         drop(log);
         let reply = reply.map_err(|error| {
-            let text = format!("database {database}: {error}");
+            let text = format!("database {uuid}: {error}");
             Failure::new(FailureKind::BadRequest, text)
         })?;
         if let Reply::Newest(newest) = reply {
@@ -115,7 +116,7 @@ impl Leader<'_> {
             write(snapshot, &reply, Arc::clone(&handle).while_open(output))
         };
         let written = self.context.on_sql_thread(write).await?;
-        if written.map_err(|error| unreadable(&error))? {
+        if written.map_err(|error| storage_failure(&error, uuid))? {
             Ok(Pulled::Written)
         } else {
             let text = "the copy was broken off; begin again";
@@ -176,7 +177,8 @@ impl Leader<'_> {
         };
         let begun = PageLog::begin(range, database, named.term, (at, pages), since);
         let begun = begun.ok_or_else(|| {
-            let text = format!("no generation is left for the replicas of database {database}");
+            let uuid = named.handle.uuid();
+            let text = format!("no generation is left for the replicas of database {uuid}");
             Failure::new(FailureKind::Internal, text)
         })?;
         self.record_generations(named, begun.generations, beginning)
@@ -222,7 +224,7 @@ impl Leader<'_> {
         let mut settings = vec![setting("", generations)];
         settings.extend(beginning.map(|beginning| setting(GenerationRange::BEGINNING, beginning)));
         // A move or a deletion passes the newest generation on. None may follow it here.
-        self.write_if_owned(named.handle.id(), settings, None)
+        self.write_if_owned((named.handle.id(), named.handle.uuid()), settings, None)
             .await?;
         let refreshed = self.catalogue.refresh().await;
         refreshed.map_err(|error| Failure::new(FailureKind::Unavailable, error.to_string()))?;
@@ -289,16 +291,6 @@ impl Output {
         let piece = std::mem::take(&mut self.piece);
         piece.is_empty() || (self.output)(Bytes::from(piece))
     }
-}
-
-fn unreadable(error: &EngineError) -> Failure {
-    let is_damage = matches!(error, EngineError::Damaged { .. });
-    let kind = if is_damage {
-        FailureKind::Damaged
-    } else {
-        FailureKind::Internal
-    };
-    Failure::new(kind, error.to_string())
 }
 
 pub(crate) fn pull_timed_out(limit: Duration) -> Failure {

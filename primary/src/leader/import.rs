@@ -5,7 +5,7 @@ use std::fs::File;
 use tidemark_engine::{SqlFile, SqlFileError};
 use tidemark_host::{Deadline, on_thread};
 use tidemark_protocol::node::Answer;
-use tidemark_protocol::{Call, Failure, FailureKind, LocalId};
+use tidemark_protocol::{Call, DatabaseId, Failure, FailureKind};
 
 use super::Leader;
 use crate::failures::{not_leading, within};
@@ -13,7 +13,7 @@ use crate::failures::{not_leading, within};
 impl Leader<'_> {
     pub(crate) async fn import(
         &self,
-        database: LocalId,
+        database: DatabaseId,
         file: File,
         call: Call,
     ) -> Result<Answer, Failure> {
@@ -29,7 +29,7 @@ impl Leader<'_> {
         if !written.wrote && !self.confirm_or_time_out(deadline).await? {
             return Err(not_leading());
         }
-        Ok(written.into_answer(catalogue.bookmark_key(), database))
+        Ok(written.into_answer(catalogue.bookmark_key(), handle.id()))
     }
 
     /// Reads the whole file once, to check its encoding.

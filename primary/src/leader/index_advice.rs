@@ -2,7 +2,7 @@
 
 use tidemark_host::Deadline;
 use tidemark_protocol::index_advice::IndexAdvice;
-use tidemark_protocol::{Failure, LocalId};
+use tidemark_protocol::{DatabaseId, Failure};
 
 use super::Leader;
 use crate::failures::read_failure;
@@ -10,7 +10,7 @@ use crate::failures::read_failure;
 impl Leader<'_> {
     pub(crate) async fn suggest_indexes(
         &self,
-        database: LocalId,
+        database: DatabaseId,
         sql: String,
         deadline: Deadline,
     ) -> Result<IndexAdvice, Failure> {
@@ -22,6 +22,6 @@ impl Leader<'_> {
             handle.database().suggest_indexes(&sql, expires)
         });
         let advice = advice.await?;
-        advice.map_err(|error| read_failure(error, deadline.limit))
+        advice.map_err(|error| read_failure(error, database, deadline.limit))
     }
 }

@@ -1,21 +1,16 @@
 //! Passes a step of an interactive transaction to the pipeline, whose module `interactive` describes them.
 
 use tidemark_host::Deadline;
+use tidemark_protocol::Failure;
 use tidemark_protocol::interactive::{Action, Step, StepResult};
-use tidemark_protocol::{Failure, LocalId};
 
 use super::Leader;
 use crate::pipeline::{StepOutcome, StepRunner, WriteResult};
 
 impl Leader<'_> {
-    pub(crate) async fn step(
-        &self,
-        database: LocalId,
-        step: Step,
-        deadline: Deadline,
-    ) -> Result<StepResult, Failure> {
+    pub(crate) async fn step(&self, step: Step, deadline: Deadline) -> Result<StepResult, Failure> {
         // This waits until a new branch has its pages. A reader may stay for minutes, and would block the checkpoints of the origin.
-        let (catalogue, handle) = self.open(database, deadline).await?;
+        let (catalogue, handle) = self.open(step.database, deadline).await?;
         if step.action != Action::RollBack {
             // A retry of a COMMIT must not hear that its transaction was undone, if an undeletion has brought it back.
             self.check_not_written_before(&handle, Some(step.transaction))
@@ -45,7 +40,7 @@ impl Leader<'_> {
             StepOutcome::Done(rendered, position) => {
                 // A COMMIT ends here too. An answer does not say whether its request wrote.
                 let result = WriteResult::of_read(rendered, position);
-                StepResult::Answer(result.into_answer(catalogue.bookmark_key(), database))
+                StepResult::Answer(result.into_answer(catalogue.bookmark_key(), handle.id()))
             }
             StepOutcome::Refused { failure, is_open } => StepResult::Refused { failure, is_open },
             StepOutcome::Ended(reason) => StepResult::Ended(reason),

@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use tidemark_cells::Cluster;
 use tidemark_consensus::{ConfirmError, Consensus};
 use tidemark_host::Deadline;
-use tidemark_protocol::{Catalogue, Failure, LocalId, RequestId, Statement, Term};
+use tidemark_protocol::{Catalogue, DatabaseId, Failure, LocalId, RequestId, Statement, Term};
 use tidemark_replication::Shipper;
 use tidemark_replication::embedded::EmbeddedReplicas;
 use tokio::sync::{Notify, Semaphore};
@@ -180,7 +180,7 @@ impl Leader<'_> {
     /// Returns the catalogue and a database that it lists. Waits for the content of a pending branch.
     async fn open(
         &self,
-        database: LocalId,
+        database: DatabaseId,
         deadline: Deadline,
     ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>), Failure> {
         let catalogue = self.catalogue.require()?;

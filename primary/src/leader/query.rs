@@ -16,8 +16,8 @@ use tidemark_moves::past::Search;
 use tidemark_protocol::catalogue::{AncestryQuery, lost_bookmark};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
-    Catalogue, Delivered, Execute, Failure, FailureKind, Freshness, LocalId, Position,
-    ReadContract, Right, Rules, Seq,
+    Catalogue, Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Right,
+    Rules, Seq,
 };
 use tidemark_replication::read::{Comparison, compare};
 use tidemark_replication::stream::Lineage;
@@ -35,15 +35,14 @@ impl Leader<'_> {
     /// Returns `None` if this node may no longer lead. The request has then had no effect.
     pub(crate) async fn execute(
         &self,
-        database: LocalId,
         mut request: Execute,
         deadline: Deadline,
     ) -> Result<Option<Answer>, Failure> {
         let catalogue = self.catalogue.require()?;
-        if catalogue.owned(database).is_none() {
-            return Err(no_database(database));
-        }
-        let handle = self.databases.handle(database).await?;
+        let uuid = request.database;
+        let entry = catalogue.owned(catalogue.local(uuid));
+        let database = entry.ok_or_else(|| no_database(uuid))?.id;
+        let handle = self.databases.handle_as(database, Some(uuid)).await?;
         if is_pending(&catalogue, &handle) {
             match Box::pin(self.catalogue.wait_filled(&handle, deadline)).await {
                 Err(_) if !self.tracker.serves() => return Ok(None),
@@ -219,7 +218,7 @@ impl Leader<'_> {
                 handle.note_write(&request.statements);
                 return Ok(None);
             }
-            Err(error) => read_failure(error, request.time_max()),
+            Err(error) => read_failure(error, request.database, request.time_max()),
         };
         // This may be the retry of a committed write, such as `CREATE TABLE`. The writer knows.
         let may_be_a_retry =

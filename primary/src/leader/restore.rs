@@ -11,7 +11,7 @@ use tidemark_protocol::node::{
     Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Preview, Restored,
 };
 use tidemark_protocol::{
-    Bookmark, Call, Catalogue, Execute, Exported, Failure, FailureKind, LocalId,
+    Bookmark, Call, Catalogue, DatabaseId, Execute, Exported, Failure, FailureKind,
 };
 use tidemark_replication::read::export_failure;
 use tidemark_watch::{CompareError, differences};
@@ -26,11 +26,11 @@ impl Leader<'_> {
     /// The bookmark of the state at a moment.
     pub(crate) async fn bookmark_at(
         &self,
-        database: LocalId,
+        uuid: DatabaseId,
         moment: Moment,
         deadline: Deadline,
     ) -> Result<Bookmark, Failure> {
-        let (catalogue, handle) = self.open(database, deadline).await?;
+        let (catalogue, handle) = self.open(uuid, deadline).await?;
         let search = &mut Search::new(&*self.history, deadline);
         let found = self.history.find(&catalogue, &handle, moment, search);
         Ok(found.await?.bookmark(catalogue.bookmark_key()))
@@ -38,11 +38,11 @@ impl Leader<'_> {
 
     pub(crate) async fn list_history(
         &self,
-        database: LocalId,
+        uuid: DatabaseId,
         query: HistoryQuery,
         deadline: Deadline,
     ) -> Result<Vec<HistoryEntry>, Failure> {
-        let (catalogue, handle) = self.open(database, deadline).await?;
+        let (catalogue, handle) = self.open(uuid, deadline).await?;
         self.history
             .list(&catalogue, &handle, query, deadline)
             .await
@@ -50,13 +50,13 @@ impl Leader<'_> {
 
     pub(crate) async fn export_past(
         &self,
-        database: LocalId,
+        uuid: DatabaseId,
         at: Moment,
         options: DumpOptions,
         deadline: Deadline,
         mut output: DumpOutput,
     ) -> Result<Exported, Failure> {
-        let (catalogue, handle, found) = self.find_past(database, at, deadline).await?;
+        let (catalogue, handle, found) = self.find_past(uuid, at, deadline).await?;
         let permit = self.databases.begin_export()?;
         let state = self.history.open(&handle, &found, deadline).await?;
         // The thread stops when this future is dropped.
@@ -68,7 +68,8 @@ impl Leader<'_> {
             let (expires, output) = (deadline.expires.into_std(), handle.while_open(output));
             state.database().export(&options, expires, output)
         });
-        let failure = |error| export_failure(error, |error| read_failure(error, deadline.limit));
+        let failure =
+            |error| export_failure(error, |error| read_failure(error, uuid, deadline.limit));
         let exported = while_moving(deadline, || progress.load(Ordering::Relaxed), exported);
         exported.await??.map_err(failure)?;
         let bookmark = found.bookmark(catalogue.bookmark_key());
@@ -78,14 +79,13 @@ impl Leader<'_> {
     /// Runs statements on a past state. The answer has the bookmark of that state.
     pub(crate) async fn read_past(
         &self,
-        database: LocalId,
         request: Execute,
         past: Moment,
         deadline: Deadline,
     ) -> Result<Answer, Failure> {
-        let limit = request.time_max();
-        let (catalogue, handle, found) = self.find_past(database, past, deadline).await?;
-        let uuid = catalogue.uuid_of(database);
+        let (uuid, limit) = (request.database, request.time_max());
+        let (catalogue, handle, found) = self.find_past(uuid, past, deadline).await?;
+        let database = handle.id();
         let state = self.history.open(&handle, &found, deadline).await?;
         let (answer, served_by) = (self.context.answer, self.context.served_by.clone());
         let read = self.context.on_sql_thread(move || {
@@ -101,9 +101,9 @@ impl Leader<'_> {
             }
             if matches!(error, ReadError::Storage(_)) && handle.database().damage().is_some() {
                 // A near state shares the damaged page. The next try rebuilds it from the history.
-                return read_failure(ReadError::Damaged { database }, limit);
+                return read_failure(ReadError::Damaged { database }, uuid, limit);
             }
-            read_failure(error, limit)
+            read_failure(error, uuid, limit)
         })?;
         if found.stay.uuid != uuid {
             // A session may continue with this bookmark. A state from before an undeletion is older than any that it can ask for.
@@ -118,12 +118,12 @@ impl Leader<'_> {
     /// Compares the present state with a past one, to show what a restore would change.
     pub(crate) async fn preview(
         &self,
-        database: LocalId,
+        uuid: DatabaseId,
         to: Moment,
         deadline: Deadline,
     ) -> Result<Preview, Failure> {
-        let (catalogue, handle, found) = self.find_past(database, to, deadline).await?;
-        let position = found.position;
+        let (catalogue, handle, found) = self.find_past(uuid, to, deadline).await?;
+        let (database, position) = (handle.id(), found.position);
         let key = catalogue.bookmark_key();
         let preview = |(present, differences)| Preview {
             past: found.bookmark(key),
@@ -146,7 +146,7 @@ impl Leader<'_> {
             let past = (state.database(), state.pages().hashes());
             differences(present, past, expires, &is_wanted).map_err(|error| match error {
                 _ if handle.is_closing() => handle.closing_failure(),
-                CompareError::Read(error) => read_failure(error, deadline.limit),
+                CompareError::Read(error) => read_failure(error, uuid, deadline.limit),
                 CompareError::Decode(_) => Failure::new(FailureKind::Internal, error.to_string()),
             })
         });
@@ -157,12 +157,13 @@ impl Leader<'_> {
     /// Brings a database back to a past state, by a new transaction.
     pub(crate) async fn restore(
         &self,
-        database: LocalId,
+        uuid: DatabaseId,
         to: Moment,
         call: Call,
     ) -> Result<Restored, Failure> {
         let deadline = Deadline::of(&call);
-        let (catalogue, handle, found) = self.find_past(database, to, deadline).await?;
+        let (catalogue, handle, found) = self.find_past(uuid, to, deadline).await?;
+        let database = handle.id();
         let (key, position) = (*catalogue.bookmark_key(), found.position);
         let name = move |position| Bookmark::issue_local(&key, database, position);
         let restored = |now, previous| Restored {
@@ -175,11 +176,12 @@ impl Leader<'_> {
         // A restore that changes no page is not in the request table. Its retry must not undo the writes that follow.
         let unchanged = async |present| {
             let entry = catalogue.owned(database);
-            let entry = entry.ok_or_else(|| no_database(database))?;
+            let entry = entry.ok_or_else(|| no_database(uuid))?;
             let outcome = Outcome::AlreadyRestored(name(present));
             let statements = self.record_answer(call.request, entry, &outcome);
             if !statements.is_empty() {
-                self.write_if_owned(database, statements, None).await?;
+                self.write_if_owned((database, uuid), statements, None)
+                    .await?;
             }
             Ok(restored(present, name(present)))
         };
@@ -208,13 +210,13 @@ impl Leader<'_> {
     /// Opens a database and finds a past state of it, or without a moment the present one.
     pub(super) async fn find_past(
         &self,
-        database: LocalId,
+        uuid: DatabaseId,
         moment: impl Into<Option<Moment>>,
         deadline: Deadline,
     ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>, FoundState), Failure> {
         let deadline = one_step(deadline);
         let found = async {
-            let (catalogue, handle) = self.open(database, deadline).await?;
+            let (catalogue, handle) = self.open(uuid, deadline).await?;
             let search = &mut Search::new(&*self.history, deadline);
             let found = match moment.into() {
                 Some(moment) => {

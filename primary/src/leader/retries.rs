@@ -39,7 +39,7 @@ impl Leader<'_> {
         let earlier = match handle.earlier_writes.get() {
             Some(earlier) => earlier,
             None => {
-                let read = || self.read_earlier_writes(handle.id());
+                let read = || self.read_earlier_writes(handle);
                 Box::pin(handle.earlier_writes.get_or_try_init(read)).await?
             }
         };
@@ -52,9 +52,12 @@ impl Leader<'_> {
         Err(Failure::new(FailureKind::BadRequest, text))
     }
 
-    async fn read_earlier_writes(&self, database: LocalId) -> Result<Vec<RequestId>, Failure> {
-        let name = (self.catalogue.require()?.owned(database)).map(|it| it.name.clone());
-        let name = name.ok_or_else(|| no_database(database))?;
+    async fn read_earlier_writes(
+        &self,
+        handle: &DatabaseHandle,
+    ) -> Result<Vec<RequestId>, Failure> {
+        let name = (self.catalogue.require()?.owned(handle.id())).map(|it| it.name.clone());
+        let name = name.ok_or_else(|| no_database(handle.uuid()))?;
         answers::earlier_writes(&*self.catalogue, &name).await
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tidemark_moves::{Held, Hold};
-use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Term};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Position, Term};
 use tokio::sync::oneshot;
 
 use super::handle::DatabaseHandle;
@@ -74,16 +74,24 @@ impl Departures {
     }
 
     /// Fails if a write that was admitted in `term` must not run.
-    pub(super) fn check(&self, database: LocalId, term: Term) -> Result<(), Failure> {
+    pub(super) fn check(
+        &self,
+        database: LocalId,
+        term: Term,
+        uuid: impl Fn() -> DatabaseId,
+    ) -> Result<(), Failure> {
         if !self.any.load(Ordering::Acquire) {
             return Ok(());
         }
         let marks = self.marks.lock();
         if marks.given.contains(&database) && !sabotage::writes_after_a_move() {
-            return Err(no_database(database));
+            return Err(no_database(uuid()));
         }
         if marks.deleting.contains(&database) {
-            let text = format!("database {database} is being deleted; the write did not happen");
+            let text = format!(
+                "database {} is being deleted; the write did not happen",
+                uuid()
+            );
             return Err(Failure::new(FailureKind::Unavailable, text));
         }
         match marks.in_doubt.get(&database) == Some(&term) {

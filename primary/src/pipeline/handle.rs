@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,8 +19,8 @@ use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, Delivered, Execute, Failure, FailureKind, LocalId, PAGE_SIZE, PageNo,
-    Position, RequestId, Rights, Seq, Statement, Term, Transaction,
+    Bookmark, BookmarkKey, DatabaseId, Delivered, Execute, Failure, FailureKind, LocalId,
+    PAGE_SIZE, PageNo, Position, RequestId, Rights, Seq, Statement, Term, Transaction,
 };
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -34,7 +34,7 @@ use super::memory_budget::Reservation;
 use super::spans::Spans;
 use super::undecided::Undecided;
 use super::writer::{PendingWrite, Waiter, Writer};
-use crate::failures::{no_database, shut_down, unknown};
+use crate::failures::{damaged, no_database, shut_down, unknown};
 use crate::metrics::Stage;
 
 /// How long a write that has begun waits beyond its deadline. SQL stops at the deadline and reports that a moment later.
@@ -91,6 +91,8 @@ pub(crate) type CommittedPosition = Arc<Mutex<Option<Position>>>;
 #[derive(Debug)]
 pub(crate) struct DatabaseHandle {
     id: LocalId,
+    /// The UUID, once a request has named it.
+    pub(crate) uuid: OnceLock<DatabaseId>,
     database: Arc<Database>,
     /// The position that was durable in the files when they were opened.
     durable: Position,
@@ -148,6 +150,7 @@ impl DatabaseHandle {
             );
             Self {
                 id,
+                uuid: OnceLock::new(),
                 database,
                 durable,
                 undecided: writer.undecided.clone(),
@@ -315,7 +318,7 @@ impl DatabaseHandle {
                     || self.is_deleted() || !self.context.departures.is_deleting(self.id);
                 Box::pin(poll_until(deadline.remaining(), is_decided)).await;
                 Err(if self.is_deleted() {
-                    no_database(self.id)
+                    no_database(self.uuid())
                 } else {
                     failure
                 })
@@ -378,14 +381,17 @@ impl DatabaseHandle {
         self.check_intact()
     }
 
+    /// Returns the id by which failures name the database.
+    pub(crate) fn uuid(&self) -> DatabaseId {
+        self.uuid.get().copied().unwrap_or(self.id.uuid_if_first())
+    }
+
     /// Fails if no request may be answered from the files.
     pub(crate) fn check_intact(&self) -> Result<(), Failure> {
         if self.is_damaged()
             && let Some(cause) = self.damage()
         {
-            let database = self.id;
-            let text = format!("the copy of database {database} on this node is damaged: {cause}");
-            return Err(Failure::new(FailureKind::Damaged, text));
+            return Err(damaged(self.uuid(), &cause));
         }
         Ok(())
     }
@@ -660,7 +666,7 @@ impl DatabaseHandle {
     /// The failure of a request that ends because of [`Self::is_closing`].
     pub(crate) fn closing_failure(&self) -> Failure {
         if self.is_deleted() {
-            return no_database(self.id);
+            return no_database(self.uuid());
         }
         let text = "this copy is being replaced; start again";
         Failure::new(FailureKind::Unavailable, text).retry_after(Duration::from_secs(1))

@@ -18,7 +18,8 @@ use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, 
 use tidemark_host::{Deadline, eager};
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
 use tidemark_protocol::{
-    Execute, Failure, FailureKind, LocalId, Position, RequestId, Rules, Seq, Term, Transaction,
+    DatabaseId, Execute, Failure, FailureKind, LocalId, Position, RequestId, Rules, Seq, Term,
+    Transaction,
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -31,7 +32,7 @@ use super::interactive::{LockState, WriteLock};
 use super::proposal_batch::ProposalBatch;
 use super::spans::Spans;
 use super::undecided::{Begun, Undecided};
-use crate::failures::{no_database, not_leading, timed_out, unknown};
+use crate::failures::{no_database, not_leading, storage_failure, timed_out, unknown};
 use crate::metrics::{DatabaseMeter, Stage};
 use crate::sabotage;
 
@@ -280,13 +281,15 @@ impl Writer {
     /// Checks that a write that was admitted in `term` may begin now.
     pub(super) fn may_run(&self, term: Term) -> Result<(), Failure> {
         if self.deleted {
-            return Err(no_database(self.database.id()));
+            return Err(no_database(self.uuid()));
         }
         if self.replaced || self.context.term() != Some(term) {
             // That term is over, and what the leader checked in it may no longer hold.
             return Err(not_leading());
         }
-        self.context.departures.check(self.database.id(), term)?;
+        self.context
+            .departures
+            .check(self.database.id(), term, || self.uuid())?;
         if self.stalled {
             return Err(Failure::new(
                 FailureKind::Unavailable,
@@ -338,7 +341,13 @@ impl Writer {
     /// Turns an error of the engine into the client's failure, and ends the node if the files have failed.
     pub(super) fn failure(&self, error: ExecuteError, limit: Duration) -> Failure {
         self.end_if_failed();
-        execute_failure(error, limit)
+        execute_failure(error, self.uuid(), limit)
+    }
+
+    /// Returns the id by which failures name the database. Without a handle no request waits for one.
+    fn uuid(&self) -> DatabaseId {
+        let handle = self.handle.upgrade();
+        handle.map_or(self.database.id().uuid_if_first(), |handle| handle.uuid())
     }
 
     /// Holds the answer back, and adds the transaction to the batch.
@@ -569,7 +578,7 @@ impl Writer {
     pub(crate) fn mark_deleted(&mut self) {
         self.deleted = true;
         self.write_lock().revoke();
-        let database = self.database.id();
+        let database = self.uuid();
         // A proposed write may be in the log before the deletion, and then an undeletion brings it back.
         self.fail_all(|entry| match entry.proposed {
             true => unknown(entry.request, "the database was deleted"),
@@ -645,15 +654,16 @@ impl Writer {
     }
 }
 
-fn execute_failure(error: ExecuteError, limit: Duration) -> Failure {
+fn execute_failure(error: ExecuteError, database: DatabaseId, limit: Duration) -> Failure {
     match error {
         ExecuteError::Sql(error) => error.into(),
         ExecuteError::Answer(limit) => limit.into(),
         ExecuteError::Forbidden { right } => Failure::lacks(right),
         ExecuteError::Deadline => timed_out(limit),
         // The process is about to end. Another voter, or this one after a restart, can run the request.
-        error @ ExecuteError::Storage(EngineError::Poisoned { .. }) => {
-            Failure::new(FailureKind::Unavailable, error.to_string()).retry_after(SOON)
+        ExecuteError::Storage(error @ EngineError::Poisoned { .. }) => {
+            let text = storage_failure(&error, database).message;
+            Failure::new(FailureKind::Unavailable, text).retry_after(SOON)
         }
         error @ ExecuteError::TooLarge { .. } => {
             Failure::new(FailureKind::TooLarge, error.to_string())
@@ -667,7 +677,12 @@ fn execute_failure(error: ExecuteError, limit: Duration) -> Failure {
                 "this node's copy of the database is damaged and waits for repair; nothing happened, try again",
             )
         }
-        error @ (ExecuteError::Storage(_) | _) => {
+        ExecuteError::Storage(error) => storage_failure(&error, database),
+        ExecuteError::NotOpen { .. } => {
+            let text = format!("no transaction is open in database {database}");
+            Failure::new(FailureKind::Internal, text)
+        }
+        error @ (ExecuteError::Budget { .. } | _) => {
             Failure::new(FailureKind::Internal, error.to_string())
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidemark_engine::ExportError;
 use tidemark_host::Deadline;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::{Bookmark, Exported, Failure, LocalId};
+use tidemark_protocol::{Bookmark, DatabaseId, Exported, Failure};
 use tidemark_replication::read;
 
 use super::Primary;
@@ -17,7 +17,7 @@ use crate::pipeline::DatabaseHandle;
 impl Primary {
     pub(super) async fn export_database(
         &self,
-        database: LocalId,
+        uuid: DatabaseId,
         options: DumpOptions,
         deadline: Deadline,
         output: DumpOutput,
@@ -25,8 +25,9 @@ impl Primary {
         let catalogue = self.catalogue.require()?;
         let handle = self
             .catalogue
-            .open_listed(&catalogue, database, deadline)
+            .open_listed(&catalogue, uuid, deadline)
             .await?;
+        let database = handle.id();
         let permit = self.databases.begin_export()?;
         // A replica may have shown a state that is not applied here yet.
         within(deadline, handle.caught_up()).await??;
@@ -49,5 +50,5 @@ fn export_failure(error: ExportError, handle: &DatabaseHandle, limit: Duration) 
     if handle.is_closing() {
         return handle.closing_failure();
     }
-    read::export_failure(error, |error| read_failure(error, limit))
+    read::export_failure(error, |error| read_failure(error, handle.uuid(), limit))
 }

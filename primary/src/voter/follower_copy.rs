@@ -42,14 +42,11 @@ struct FollowerCopy<'a> {
 
 impl Primary {
     /// Answers a session's read from this node's copy. Returns `None` if the leader should answer it.
-    pub(super) async fn read_copy(
-        &self,
-        database: LocalId,
-        request: &mut Execute,
-    ) -> Result<Option<Answer>, Failure> {
+    pub(super) async fn read_copy(&self, request: &mut Execute) -> Result<Option<Answer>, Failure> {
         let Some(catalogue) = self.catalogue.get() else {
             return Ok(None);
         };
+        let database = catalogue.local(request.database);
         if read::needs_leader(request).is_some() || catalogue.owned(database).is_none() {
             return Ok(None);
         }
@@ -168,7 +165,7 @@ impl LocalCopy for FollowerCopy<'_> {
             Some(ReadError::Sql(error)) if error.blames_the_file() => {
                 return Declined::Forward(Why::Unreadable);
             }
-            Some(error) => read_failure(error, request.time_max()),
+            Some(error) => read_failure(error, request.database, request.time_max()),
         };
         if matches!(failure.kind, FailureKind::Damaged | FailureKind::Internal) {
             let database = self.id();

@@ -33,7 +33,6 @@ impl Sql for Primary {
     async fn execute(&self, mut request: Execute) -> Result<Executed, Failure> {
         self.resources.check_rejoined()?;
         let deadline = Deadline::of(&request.call);
-        let (database, by_uuid) = self.to_local(request.database);
         // A follower cannot prove how old its copy is, so it leaves reads with a freshness bound to the leader.
         let in_session = request.freshness == Freshness::Any
             && matches!(
@@ -42,9 +41,7 @@ impl Sql for Primary {
             );
         if in_session
             && !self.tracker.serves_with_quorum()
-            && let Some(answer) = Box::pin(self.read_copy(database, &mut request))
-                .await
-                .map_err(by_uuid)?
+            && let Some(answer) = Box::pin(self.read_copy(&mut request)).await?
         {
             return Ok(Executed::Answer(answer));
         }
@@ -53,13 +50,10 @@ impl Sql for Primary {
             return forward();
         };
         if let Freshness::At(past) = request.freshness {
-            let read = Box::pin(within(
-                deadline,
-                leader.read_past(database, request, past, deadline),
-            ));
-            return read.await?.map(Executed::Answer).map_err(by_uuid);
+            let read = Box::pin(within(deadline, leader.read_past(request, past, deadline)));
+            return read.await?.map(Executed::Answer);
         }
-        match leader.execute(database, request, deadline).await {
+        match leader.execute(request, deadline).await {
             Ok(Some(answer)) => self.acknowledge(Executed::Answer(answer)).await,
             Ok(None) => forward(),
             // The log refused it for lack of a majority, and would refuse a quick retry too.
@@ -68,20 +62,16 @@ impl Sql for Primary {
             {
                 Err(failure.retry_after(OUTAGE_WAIT))
             }
-            Err(failure) => Err(by_uuid(failure)),
+            Err(failure) => Err(failure),
         }
     }
 
     async fn step(&self, step: Step) -> Result<StepResult, Failure> {
         self.resources.check_rejoined()?;
-        let (database, by_uuid) = self.to_local(step.database);
         let deadline = Deadline::of(&step.call);
         match self.leader_soon(Some(deadline)).await {
             Some(leader) => {
-                let result = leader
-                    .step(database, step, deadline)
-                    .await
-                    .map_err(by_uuid)?;
+                let result = leader.step(step, deadline).await?;
                 self.acknowledge(result).await
             }
             None => self.tracker.forward().map(StepResult::Forward),
@@ -278,23 +268,6 @@ impl Health for Primary {
 }
 
 impl Primary {
-    /// Returns the local id of a database, and what puts the UUID in its place in the text of a failure.
-    pub(super) fn to_local(
-        &self,
-        uuid: DatabaseId,
-    ) -> (LocalId, impl Fn(Failure) -> Failure + Copy + use<>) {
-        let local = self.catalogue.local(uuid);
-        let by_uuid = move |mut failure: Failure| {
-            if local != LocalId::first(uuid) {
-                failure.message = failure
-                    .message
-                    .replace(&local.to_string(), &uuid.to_string());
-            }
-            failure
-        };
-        (local, by_uuid)
-    }
-
     /// Returns the leader if this node serves, now or after a running election. The wait leaves a quarter of the deadline.
     async fn leader_soon(&self, deadline: Option<Deadline>) -> Option<Leader<'_>> {
         let mut leader = self.resources.leader();

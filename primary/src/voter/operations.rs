@@ -17,9 +17,7 @@ type Work<'w> = Pin<Box<dyn Future<Output = Result<Performed, Failure>> + Send +
 #[async_trait]
 impl Admin for Primary {
     async fn perform(&self, call: Call, operation: Operation) -> Result<Performed, Failure> {
-        let database = operation.rule().target.database();
-        let (_, by_uuid) = self.to_local(database.unwrap_or(DatabaseId::CATALOGUE));
-        self.work(call, operation).await.map_err(by_uuid)
+        self.work(call, operation).await
     }
 }
 
@@ -27,24 +25,18 @@ impl Primary {
     /// Work that changes nothing ends at the deadline. A change is never given up halfway, so it minds the deadline itself.
     fn work(&self, call: Call, operation: Operation) -> Work<'_> {
         let (deadline, request) = (Deadline::of(&call), call.request);
-        let local = |uuid| self.catalogue.local(uuid);
+
         let leader = move || self.leader_within(deadline);
         match operation {
             Operation::Create(create) => {
                 boxed(async move { self.require_leader().await?.create(create, request).await })
             }
-            Operation::Delete(id) => boxed(async move {
-                self.require_leader()
-                    .await?
-                    .delete(local(id), request)
-                    .await
-            }),
-            Operation::Edit(id, edit) => boxed(async move {
-                self.require_leader()
-                    .await?
-                    .edit(local(id), edit, request)
-                    .await
-            }),
+            Operation::Delete(id) => {
+                boxed(async move { self.require_leader().await?.delete(id, request).await })
+            }
+            Operation::Edit(id, edit) => {
+                boxed(async move { self.require_leader().await?.edit(id, edit, request).await })
+            }
             Operation::Move(id, action) => boxed(async move {
                 leader().await?;
                 self.moves.act_once(id, action, request, deadline).await
@@ -52,59 +44,48 @@ impl Primary {
             Operation::Verify(id) => boxed(self.verify_copy(id)),
             Operation::Replicas(id) => boxed(self.replicas_of(id)),
             Operation::SuggestIndexes(id, sql) => boxed(async move {
-                within(
-                    deadline,
-                    leader().await?.suggest_indexes(local(id), sql, deadline),
-                )
-                .await?
+                within(deadline, leader().await?.suggest_indexes(id, sql, deadline)).await?
             }),
             Operation::Import(id, file) => boxed(async move {
-                let answer = leader().await?.import(local(id), file, call).await?;
+                let answer = leader().await?.import(id, file, call).await?;
                 self.acknowledge(answer).await
             }),
             Operation::Export(id, options, output) => boxed(async move {
                 self.resources.check_rejoined()?;
-                self.export_database(local(id), options, deadline, output)
-                    .await
+                self.export_database(id, options, deadline, output).await
             }),
             Operation::ExportPast(id, at, options, output) => boxed(async move {
                 let leader = leader().await?;
-                let export = leader.export_past(local(id), at, options, deadline, output);
+                let export = leader.export_past(id, at, options, deadline, output);
                 within(deadline, export).await?
             }),
             Operation::Pull(id, wanted, output) => boxed(async move {
                 let pulled = deadline.timeout(async {
                     let leader = self.require_leader().await?;
-                    leader.pull(local(id), wanted, output, deadline).await
+                    leader.pull(id, wanted, output, deadline).await
                 });
                 pulled.await.map_err(|_| pull_timed_out(deadline.limit))?
             }),
             Operation::BookmarkAt(id, at) => boxed(async move {
-                within(
-                    deadline,
-                    leader().await?.bookmark_at(local(id), at, deadline),
-                )
-                .await?
+                within(deadline, leader().await?.bookmark_at(id, at, deadline)).await?
             }),
             Operation::History(id, query) => boxed(async move {
-                within(
-                    deadline,
-                    leader().await?.list_history(local(id), query, deadline),
+                within(deadline, leader().await?.list_history(id, query, deadline)).await?
+            }),
+            Operation::Preview(id, to) => {
+                boxed(
+                    async move { within(deadline, leader().await?.preview(id, to, deadline)).await? },
                 )
-                .await?
-            }),
-            Operation::Preview(id, to) => boxed(async move {
-                within(deadline, leader().await?.preview(local(id), to, deadline)).await?
-            }),
+            }
             Operation::Restore(id, to) => boxed(async move {
-                let restored = leader().await?.restore(local(id), to, call).await?;
+                let restored = leader().await?.restore(id, to, call).await?;
                 self.acknowledge(restored).await
             }),
             Operation::Undelete(id, name) => {
                 boxed(async move { leader().await?.undelete(id, name, call).await })
             }
             Operation::Branch(id, at, name) => {
-                boxed(async move { leader().await?.branch(local(id), at, name, call).await })
+                boxed(async move { leader().await?.branch(id, at, name, call).await })
             }
             Operation::Revoke(token) => {
                 boxed(async move { self.require_leader().await?.revoke(token).await })

@@ -82,9 +82,7 @@ impl VoterPast {
     ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>), Failure> {
         let (view, deadline) = (&self.0.catalogue, Deadline::after(DEADLINE_MAX));
         let catalogue = view.require()?;
-        let handle = view
-            .open_listed(&catalogue, catalogue.local(uuid), deadline)
-            .await?;
+        let handle = view.open_listed(&catalogue, uuid, deadline).await?;
         Ok((catalogue, handle))
     }
 

@@ -27,6 +27,7 @@ use tidemark_protocol::{Catalogue, Failure, FailureKind, with_causes};
 use tokio::time::{sleep, timeout};
 
 use super::PastStates;
+use crate::databases::DatabasesError;
 use crate::standstill::while_moving;
 
 const COPIES_PATH: &str = "/tidemark/v1/cell/copies";
@@ -89,11 +90,10 @@ impl PastStates {
 
     async fn copy(&self, link: Link, clock_ms: u64, steps: &Arc<AtomicU64>) -> Result<(), Failure> {
         let (branch, origin, archive) = (link.database, link.origin, self.archive()?);
+        let parent = self.catalogue.get().map(|it| it.uuid_of(origin.database));
+        let parent = parent.unwrap_or(origin.database.uuid_if_first());
         let failed = |reason: String| {
-            let text = format!(
-                "database {} cannot be copied on this node: {reason}",
-                origin.database
-            );
+            let text = format!("database {parent} cannot be copied on this node: {reason}");
             Failure::new(FailureKind::Unavailable, text)
         };
         let applied = timeout(MEMBER_WAIT, async {
@@ -111,7 +111,8 @@ impl PastStates {
         if !empty.is_empty() || catalogue.unfinished().all(|entry| entry.id != branch) {
             return Err(failed(format!("database {branch} is in use already")));
         }
-        let reservation = self.databases.reserve(branch)?;
+        let of_branch = |error: DatabasesError| error.into_failure(branch.uuid_if_first());
+        let reservation = self.databases.reserve(branch).map_err(of_branch)?;
         let parent = self
             .databases
             .wake(origin.database)
@@ -137,7 +138,10 @@ impl PastStates {
         let requests = self.databases.context.on_sql_thread(requests).await?;
         requests.map_err(|error| failed(error.to_string()))?;
         drop(empty);
-        self.databases.replace(reservation, copy).await?;
+        self.databases
+            .replace(reservation, copy)
+            .await
+            .map_err(of_branch)?;
 
         if let Err(error) = archive.link(link, clock_ms).await {
             tracing::warn!(%branch, %error, "the history of a branch cannot refer to its parent's");

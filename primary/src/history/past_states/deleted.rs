@@ -325,7 +325,9 @@ impl PastStates {
     async fn look_up(&self, database: LocalId) -> Result<(Deletion, bool), Failure> {
         let archive = self.archive()?;
         let last = self.last_stretch(database).await?;
-        let written_ms = last.ok_or_else(|| no_database(database))?.last_ms;
+        let written_ms = last
+            .ok_or_else(|| no_database(database.uuid_if_first()))?
+            .last_ms;
         let states = archive.read(LocalId::CATALOGUE, move |history| {
             let then = match history.at_time(written_ms)? {
                 Found::At(then) | Found::Last(then) | Found::Gap { before: then, .. } => Some(then),
@@ -342,7 +344,7 @@ impl PastStates {
             let copy = match copy.await {
                 Err(HistoryError::Archive(
                     ArchiveError::Gap { .. } | ArchiveError::Unknown { .. },
-                )) => return Err(no_database(database)),
+                )) => return Err(no_database(database.uuid_if_first())),
                 copy => copy.map_err(unreadable)?,
             };
             let context = &self.databases.context;
@@ -362,7 +364,10 @@ impl PastStates {
                 break;
             }
         }
-        Ok((found.ok_or_else(|| no_database(database))?, was_named))
+        Ok((
+            found.ok_or_else(|| no_database(database.uuid_if_first()))?,
+            was_named,
+        ))
     }
 }
 

@@ -49,7 +49,9 @@ async fn held_back<'p>(
         request,
         ..call(LIMIT)
     };
-    let plan = leader.plan_branch(source, at, name.to_owned(), call).await;
+    let plan = leader
+        .plan_branch(source.uuid_if_first(), at, name.to_owned(), call)
+        .await;
     let Plan::Create(new) = plan.unwrap() else {
         panic!("branch {name} exists");
     };

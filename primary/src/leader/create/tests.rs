@@ -60,7 +60,7 @@ async fn client_that_goes_away_and_a_name_that_is_taken_meanwhile_leave_nothing(
 
     let (leader, deadline) = (primary.resources.leader().unwrap(), Deadline::after(LIMIT));
     let plan = leader
-        .plan_branch(handle.id(), None, "copy".to_owned(), call(LIMIT))
+        .plan_branch(handle.uuid(), None, "copy".to_owned(), call(LIMIT))
         .await
         .unwrap();
     let Plan::Create(mut new) = plan else {
@@ -85,7 +85,7 @@ async fn next_leader_removes_what_the_last_one_left_unfinished() {
         write(&handle, TABLE, term).await.unwrap();
         let (leader, deadline) = (primary.resources.leader().unwrap(), Deadline::after(LIMIT));
         let plan = leader
-            .plan_branch(handle.id(), None, "copy".to_owned(), call(LIMIT))
+            .plan_branch(handle.uuid(), None, "copy".to_owned(), call(LIMIT))
             .await
             .unwrap();
         let Plan::Create(new) = plan else {

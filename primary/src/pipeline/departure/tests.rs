@@ -70,7 +70,7 @@ async fn rule_2_a_hold_that_ends_in_doubt_lets_no_write_run_in_its_term() {
         handle
             .context
             .departures
-            .check(handle.id(), Term(term.0 + 1)),
+            .check(handle.id(), Term(term.0 + 1), || handle.uuid()),
         Ok(())
     );
 }
@@ -148,4 +148,16 @@ async fn deletion_records_a_write_in_flight_while_the_writer_is_busy() {
         .unwrap();
     let recorded = answers::earlier_writes(&*primary.catalogue, "orders").await;
     assert_eq!(recorded.unwrap(), [id]);
+}
+
+/// After a move the local id differs from the UUID, which the writer knows only from its handle.
+#[tokio::test(flavor = "multi_thread")]
+async fn write_that_a_deletion_stops_names_the_uuid() {
+    let (_directory, primary, handle, term) = start_with_database().await;
+    let (id, uuid) = (handle.id(), DatabaseId::from_bytes([7; 16]));
+    primary.databases.handle_as(id, Some(uuid)).await.unwrap();
+    primary.delete(id.uuid_if_first(), None).await.unwrap();
+    let deadline = Deadline::after(DEADLINE);
+    let written = handle.write(request(id, TABLE), Seq::ZERO, term, deadline);
+    assert_eq!(written.await.map(drop), Err(no_database(uuid)));
 }

@@ -18,13 +18,14 @@ use tidemark_engine::{Database, Pinned};
 use tidemark_host::Deadline;
 use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::interactive::{EndReason, Mode};
-use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Seq};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, RequestId, Seq};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::open_transactions::Registration;
 use super::write_lock::overdue;
 use crate::failures::shut_down;
+use crate::failures::storage_failure;
 
 /// The most pinned readers of one database.
 const READERS_MAX: usize = 32;
@@ -207,6 +208,7 @@ impl ReadTransactions {
     pub(crate) async fn pin_reader(
         &self,
         database: &Arc<Database>,
+        uuid: DatabaseId,
         deadline: Deadline,
     ) -> Result<PinnedReader, Failure> {
         let busy = |text: String| Failure::new(FailureKind::Overloaded, text);
@@ -230,8 +232,9 @@ impl ReadTransactions {
                 "{max} transactions read at this node: it takes no more"
             ))
         })?;
-        let pinned = Pinned::begin(database)
-            .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
+        let pinned = Pinned::begin(database).map_err(|error| {
+            Failure::new(FailureKind::Internal, storage_failure(&error, uuid).message)
+        })?;
         Ok(PinnedReader {
             pinned,
             _permits: (permit.map_err(|_| shut_down())?, of_node),

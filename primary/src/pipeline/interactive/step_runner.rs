@@ -140,7 +140,10 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
                     let applied = within(deadline, handle.caught_up()).await?;
                     applied.map_err(|_| not_leading())?;
                     let transactions = &handle.read_transactions;
-                    match transactions.pin_reader(handle.database(), deadline).await {
+                    match transactions
+                        .pin_reader(handle.database(), handle.uuid(), deadline)
+                        .await
+                    {
                         Ok(reader) => Arc::new(Mutex::new(reader)),
                         Err(failure) => return refused(step, failure),
                     }
@@ -167,7 +170,12 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
                     return Ok(StepOutcome::Done(rendered, position));
                 }
                 Err(ReadError::NotReadOnly { .. }) => {}
-                Err(error) => return refused(step, read_failure(error, deadline.limit)),
+                Err(error) => {
+                    return refused(
+                        step,
+                        read_failure(error, self.handle.uuid(), deadline.limit),
+                    );
+                }
             }
         }
         if mode == Mode::Read {

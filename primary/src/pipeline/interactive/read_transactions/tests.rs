@@ -78,7 +78,10 @@ impl World {
     /// Begins a transaction that has read the newest state.
     async fn read(&self, number: usize, limit: Duration) -> Result<(), Failure> {
         let until = Deadline::after(limit);
-        let placed = self.reading.pin_reader(&self.database, until).await?;
+        let placed = self
+            .reading
+            .pin_reader(&self.database, self.database.id().uuid_if_first(), until)
+            .await?;
         let reader = Arc::new(Mutex::new(placed));
         let count = statement("SELECT count(*) FROM t");
         let read = reader.lock().pinned.read(&count, &soon(), &mut sink());
