@@ -9,14 +9,14 @@ use bytes::Bytes;
 use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX};
 use tidemark_protocol::node::DatabaseInfo;
 use tidemark_protocol::{DatabaseId, Failure, headers};
+use tidemark_router::DatabaseRoute;
+use tidemark_router::forwarder::Effect;
 
 use crate::access::Caller;
 use crate::gateway::Gateway;
 use crate::http::admission::HeldBody;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath};
-use crate::route::DatabaseRoute;
-use crate::route::forwarder::Effect;
 
 /// A request whose path and headers are valid, and whose body has arrived.
 pub(crate) struct DatabaseCall<'r> {

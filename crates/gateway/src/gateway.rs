@@ -21,12 +21,16 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     DatabaseId, Failure, FailureKind, Health, Names, Node, Region, Regions, headers, node,
 };
+use tidemark_router::forwarder::{Forwarder, check_cluster};
+use tidemark_router::trace;
+use tidemark_router::{Access, DatabaseRoute};
 use tracing::{Instrument, error, warn};
 
 use crate::access::audit::{Audit, Principal};
 
 use crate::access::{Authenticator, Caller, Guard, Permissions, TokenPermit};
 use crate::admin::map::CellMaps;
+use crate::bookmark_cache::BookmarkCache;
 use crate::config::GatewayConfig;
 use crate::http::admission::{Admission, HeldBody};
 use crate::http::compression::Compressor;
@@ -35,11 +39,7 @@ use crate::http::header;
 use crate::http::options::RequestOptions;
 use crate::http::sockets::Sockets;
 use crate::metrics::{Metrics, Route};
-use crate::route::DatabaseRoute;
-use crate::route::bookmark_cache::BookmarkCache;
-use crate::route::forwarder::{Forwarder, check_cluster};
 use crate::statistics::Statistics;
-use crate::trace;
 use crate::transfer::Transfers;
 use crate::watch::backlog::Backlog;
 use crate::watch::tokens::Tokens;
@@ -141,7 +141,7 @@ impl Gateway {
                 identity.node,
                 &directory,
                 &environment,
-                metrics.clone(),
+                metrics.forwarded.clone(),
             ),
             directory,
             maps: CellMaps::default(),
@@ -265,7 +265,7 @@ impl Gateway {
     ) -> A {
         let route = caller.route;
         let counted = self.metrics.begin(route);
-        let span = trace::request(route, head, caller.is_admitted());
+        let span = trace::request(route.name(), head, caller.is_admitted());
         let admitted = async {
             check_cluster(&*self.health, &self.directory, &head.headers)?;
             caller.check_token()?;

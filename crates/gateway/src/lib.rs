@@ -7,10 +7,10 @@
 //! 2. `gateway` counts the request, checks its token (`access`) and admits it. It turns any failure, even a panic, into an
 //!    envelope.
 //! 3. `http` reads the headers and the body, and `sql_request` parses the statements.
-//! 4. `route` runs them at this node, or forwards the request unchanged to the leader of the database's cell.
+//! 4. [`tidemark_router`] runs them at this node, or forwards the request unchanged to the leader of the database's cell.
 //! 5. `http::envelope` wraps the node's bytes in D1's envelope. A Worker's binding gets them bare.
 //!
-//! The handlers are in `d1`, `hrana` and `admin`. They use `gateway`, which holds `route`, `transfer` and `access`, and those
+//! The handlers are in `d1`, `hrana` and `admin`. They use `gateway`, which holds the forwarder, `transfer` and `access`, and those
 //! use `http`. No import points the other way.
 //!
 //! Invariants:
@@ -27,6 +27,7 @@
 
 mod access;
 mod admin;
+mod bookmark_cache;
 mod config;
 mod d1;
 mod database_call;
@@ -38,12 +39,12 @@ mod hrana;
 mod http;
 mod limits;
 mod metrics;
-mod route;
+mod read_only_check;
 mod router;
 mod serve;
 mod sql_request;
 mod statistics;
-mod trace;
+
 mod transfer;
 mod watch;
 

@@ -125,7 +125,7 @@ pub(crate) struct Metrics {
     succeeded: Arc<[[OnceLock<Counter>; 2]; Route::ALL.len()]>,
     durations: [Durations; Route::ALL.len()],
     in_flight: Gauge,
-    forwarded: Counter,
+    pub(crate) forwarded: Counter,
     pub(crate) relays: Gauge,
     pub(crate) sources_lost: Counter,
 }
@@ -192,10 +192,6 @@ impl Metrics {
             started: Instant::now(),
             status: CLIENT_GONE,
         }
-    }
-
-    pub(crate) fn forwarded(&self) {
-        self.forwarded.inc();
     }
 }
 

@@ -50,10 +50,11 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use crate::dispatch::Dispatch;
-use crate::http::compression::{self, NODE_ACCEPT_ENCODING, ZSTD};
+use crate::http::compression;
 use crate::http::crc::{self, Arrival};
 use crate::http::envelope;
 use crate::http::header::FORWARDED_PROTO;
+use crate::http::header::{NODE_ACCEPT_ENCODING, ZSTD};
 use crate::http::paths::{OWN, READY};
 use crate::http::sockets::SocketPermit;
 use crate::serve::header_timer::HeaderTimer;

@@ -12,17 +12,17 @@ use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Freshness, ReadContract, RequestId, Statement,
     headers,
 };
+use tidemark_router::forwarder::{Effect, Outgoing};
+use tidemark_router::outcome::await_outcome;
+use tidemark_router::trace;
+use tidemark_router::{Attempt, Routable};
 use tokio::task::spawn_blocking;
 
 use crate::access::Caller;
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
-use crate::route::forwarder::{Effect, Outgoing};
-use crate::route::outcome::await_outcome;
-use crate::route::read_only_check::only_reads;
-use crate::route::{Attempt, Routable};
-use crate::trace;
+use crate::read_only_check::only_reads;
 
 /// A body up to this size is parsed in well under a millisecond.
 const PARSED_INLINE_BYTES_MAX: usize = 256 << 10;

@@ -121,10 +121,7 @@ async fn a_node_that_is_gone_costs_one_line_and_not_one_for_each_try() {
     let told = |what: &str| log.lines().filter(|line| line.contains(what)).count();
     assert_eq!(told("requests cannot be passed on to a node"), 1, "{log}");
     assert_eq!(told("requests are passed on to a node again"), 1, "{log}");
-    assert!(
-        told("WARN tidemark_gateway::route::forwarder") <= 2,
-        "{log}"
-    );
+    assert!(told("WARN tidemark_router::forwarder") <= 2, "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,8 +21,7 @@ use tidemark_protocol::{Failure, FailureKind};
 use crate::access::audit::Principal;
 use crate::access::keyring::Signed;
 use crate::access::{Keyring, Permissions};
-use crate::http::cors::SEC_FETCH_SITE;
-use crate::http::header;
+use crate::http::header::{self, SEC_FETCH_SITE};
 
 /// Cloudflare's older header for a token. Its companion `x-auth-email` is ignored.
 const AUTH_KEY: HeaderName = HeaderName::from_static("x-auth-key");

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::{DatabaseReplicas, Verification};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Right};
+use tidemark_router::Access;
+use tidemark_router::forwarder::Effect;
 use tokio::time::sleep;
 
 use crate::access::Caller;
@@ -16,7 +18,6 @@ use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{NamePath, check_database, variables};
 use crate::metrics::Route;
-use crate::route::forwarder::Effect;
 
 /// The name under which the catalogue can be verified.
 const CATALOGUE: &str = "catalogue";

@@ -4,13 +4,13 @@ use axum::extract::Request;
 use axum::response::Response;
 use tidemark_protocol::index_advice::{IndexAdvice, IndexQuestion};
 use tidemark_protocol::{Failure, Operation};
+use tidemark_router::forwarder::Effect;
 
 use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{NamePath, check_database, invalid_property, variables};
 use crate::metrics::Route;
-use crate::route::forwarder::Effect;
 use crate::statistics::is_cut;
 
 /// The statement is planned hundreds of times, so it must be short.

@@ -5,12 +5,12 @@ use axum::response::Response;
 use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Operation, Right};
+use tidemark_router::forwarder::Effect;
 
 use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::metrics::Route;
-use crate::route::forwarder::Effect;
 
 /// Lists the revoked tokens that this node knows of. It learns of them a moment after the leader.
 pub(crate) async fn list(gateway: Shared, request: Request) -> Response {

@@ -18,13 +18,13 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use tidemark_protocol::render::{AnswerShape, Elements, RowShape};
 use tidemark_protocol::{Failure, FailureKind, ReadContract, d1, headers};
+use tidemark_router::forwarder::Effect;
 
 use crate::gateway::{Gateway, Shared};
 use crate::http::options::RequestOptions;
 use crate::http::paths::{NamePath, check_database, variables};
 use crate::http::{envelope, header};
 use crate::metrics::Route;
-use crate::route::forwarder::Effect;
 use crate::sql_request::{SqlOutcome, SqlRequest};
 
 const SESSION: HeaderName = HeaderName::from_static(headers::SESSION);

@@ -17,6 +17,8 @@ use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, Res
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, ListDatabases};
 use tidemark_protocol::placement::{CellId, Cells, Destination};
 use tidemark_protocol::{DatabaseId, Failure, Operation, Right, headers};
+use tidemark_router::Access;
+use tidemark_router::forwarder::Effect;
 use tracing::warn;
 
 use super::once::{Asked, once};
@@ -27,7 +29,6 @@ use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath, NamePath, invalid_property, malformed, no_database};
 use crate::metrics::Route;
-use crate::route::forwarder::Effect;
 
 /// The page sizes are D1's.
 const PER_PAGE_DEFAULT: u64 = 1000;

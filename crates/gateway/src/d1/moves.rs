@@ -5,6 +5,7 @@ use axum::response::Response;
 use serde_json::{Map, Value};
 use tidemark_protocol::placement::{Destination, MoveAction, MoveStatus};
 use tidemark_protocol::{Failure, Operation};
+use tidemark_router::forwarder::Effect;
 
 use super::once::{Asked, once};
 use crate::database_call::DatabaseCall;
@@ -13,7 +14,6 @@ use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
-use crate::route::forwarder::Effect;
 
 /// A destination is short, and a tree of JSON takes many times its bytes.
 const BODY_BYTES_MAX: usize = 4 << 10;

@@ -5,13 +5,13 @@ use axum::http::Method;
 use axum::response::Response;
 use tidemark_protocol::d1;
 use tidemark_protocol::render::RowShape;
+use tidemark_router::forwarder::Effect;
 
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath};
 use crate::metrics::Route;
-use crate::route::forwarder::Effect;
 use crate::sql_request::{SqlOutcome, SqlRequest};
 
 pub(crate) async fn query(gateway: Shared, path: DatabasePath, request: Request) -> Response {

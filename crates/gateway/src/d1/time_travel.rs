@@ -13,6 +13,8 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Operation, ReadContract, Right,
 };
+use tidemark_router::forwarder::Effect;
+use tidemark_router::{Access, Attempt};
 
 use super::databases::{described, flag, number};
 use super::once::{Asked, once};
@@ -23,8 +25,6 @@ use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
-use crate::route::Attempt;
-use crate::route::forwarder::Effect;
 use crate::sql_request::{Probed, probe};
 
 const HISTORY_LIMIT_DEFAULT: u64 = 20;

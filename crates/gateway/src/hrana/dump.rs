@@ -29,6 +29,7 @@ use tidemark_protocol::{
     Bookmark, DatabaseId, Exported, Failure, FailureKind, Freshness, OnMiss, Operation,
     ReadContract, headers,
 };
+use tidemark_router::forwarder::{Effect, is_outage};
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
@@ -45,7 +46,6 @@ use crate::http::header::BOOKMARK;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{PathParts, invalid_property, variables};
 use crate::metrics::Route;
-use crate::route::forwarder::{Effect, is_outage};
 
 use crate::sql_request::{Probed, probe};
 use crate::transfer::spool::{SpoolFile, SpoolWriter};

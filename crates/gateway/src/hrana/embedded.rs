@@ -29,6 +29,8 @@ use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Pulled, Wanted};
 use tidemark_protocol::{Failure, FailureKind, Operation, RequestId};
+use tidemark_router::forwarder::{Effect, Outgoing};
+use tidemark_router::{Attempt, ExtraRetry, Routable};
 
 use super::address::{addressed, database};
 use super::refusal;
@@ -38,8 +40,6 @@ use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{PathParts, invalid_property, variables};
 use crate::metrics::Route;
-use crate::route::forwarder::{Effect, Outgoing};
-use crate::route::{Attempt, ExtraRetry, Routable};
 use crate::transfer::Transfers;
 use crate::transfer::spool::SpoolWriter;
 

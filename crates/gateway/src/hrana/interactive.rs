@@ -16,6 +16,7 @@ use md5::{Digest, Md5};
 use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepResult};
 use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{Failure, FailureKind, RequestId, Statement};
+use tidemark_router::outcome::await_outcome;
 
 use super::baton::{Open, Unused};
 use super::classify::{Kind, only_statement};
@@ -23,7 +24,6 @@ use super::refusal::{of_statement, refusal};
 use super::results::elements;
 use super::stream::{Failed, NOTHING, Ran, Stop, Stream, no_transaction};
 use super::wire::Refusal;
-use crate::route::outcome::await_outcome;
 
 /// The result of a statement that returns nothing.
 const DONE: Bytes = Bytes::from_static(NOTHING.as_bytes());

@@ -9,6 +9,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, Freshness, ReadContract, RequestId};
+use tidemark_router::forwarder::{Effect, Outgoing};
+use tidemark_router::trace;
+use tidemark_router::{Attempt, ExtraRetry, Routable};
 
 use super::address::addressed;
 use super::baton::{self, Baton};
@@ -20,14 +23,11 @@ use super::stream::{Stop, Stream};
 use super::v1::{self, V1Request};
 use super::wire::{self, Batch, Refusal, Stmt};
 use crate::access::Caller;
+use crate::bookmark_cache::{CacheKey, newer};
 use crate::gateway::{Answer, Gateway};
 use crate::http::header::BOOKMARK;
 use crate::http::options::RequestOptions;
 use crate::http::{envelope, header};
-use crate::route::bookmark_cache::{CacheKey, newer};
-use crate::route::forwarder::{Effect, Outgoing};
-use crate::route::{Attempt, ExtraRetry, Routable};
-use crate::trace;
 
 /// Longest answer, which holds results of at most 64 MiB and one more.
 const ANSWER_BYTES_MAX: usize = 256 << 20;

@@ -9,7 +9,7 @@
 //! Version 1 has no streams ([`v1`]). A WebSocket ([`socket`]) takes the same steps for each message. Embedded replicas
 //! write in this way too, and pull what is new through [`embedded`].
 //!
-//! A read sees its client's earlier writes without the client's help: see [`crate::route::bookmark_cache`]. A client
+//! A read sees its client's earlier writes without the client's help: see [`crate::bookmark_cache`]. A client
 //! that moves between nodes must bring its baton, or the bookmark that each answer has in `x-d1-bookmark`.
 //!
 //! A node keeps nothing for a stream between two requests, so streams never expire, and any node can continue one. The

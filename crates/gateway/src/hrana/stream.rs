@@ -17,6 +17,7 @@ use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Statement, Why,
 };
+use tidemark_router::outcome::await_outcome;
 
 use super::arguments::bind;
 use super::batch::{DONE, Outcome};
@@ -28,10 +29,9 @@ use super::results::{count_again, elements, without_rows};
 use super::savepoints::Step;
 use super::wire::{Refusal, Stmt, Text};
 use crate::access::Caller;
+use crate::bookmark_cache::newer;
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
-use crate::route::bookmark_cache::newer;
-use crate::route::outcome::await_outcome;
 use crate::sql_request::{has_shape, other_request};
 
 /// The counters that follow the rows of a statement that costs nothing. Some clients need all of them.

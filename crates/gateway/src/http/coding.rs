@@ -7,12 +7,11 @@ use bytes::{Buf, Bytes};
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
+use tidemark_router::http::decompression::ZSTD_WINDOW_LOG_MAX;
 
 /// Both levels are fast ones, since a client waits for the answer.
 const GZIP_LEVEL: Compression = Compression::new(3);
 const ZSTD_LEVEL: i32 = 1;
-/// HTTP allows zstd a window of 8 MiB (RFC 9659).
-pub(super) const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Coding {

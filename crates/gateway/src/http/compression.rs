@@ -4,7 +4,7 @@
 //! little, the answer goes as it is.
 //!
 //! Between nodes, compression lies outside the CRC, and has headers of its own. The forwarding node undoes it
-//! ([`super::decompression`]), so its handlers see plain answers.
+//! ([`tidemark_router::http::decompression`]), so its handlers see plain answers.
 //!
 //! Trap: `Accept-Encoding` in a forwarded request is the client's. A node of 0.1.0 passes it on even for a WebSocket, whose
 //! answers it must read itself.
@@ -13,27 +13,20 @@ use std::io;
 use std::sync::Arc;
 
 use axum::body::{Body, BodyDataStream};
+use axum::http::HeaderValue;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, ETAG, VARY};
-use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::poll_immediate;
 use futures_util::{StreamExt, stream};
 use http_body::Body as _;
 use tidemark_host::{Threads, on_thread};
+use tidemark_router::http::header::{NODE_ENCODING, NODE_LENGTH, ZSTD};
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 
 use crate::http::coding::{Coding, Encoder};
 use crate::http::header;
-
-/// A node asks for zstd in this header.
-pub(crate) const NODE_ACCEPT_ENCODING: HeaderName =
-    HeaderName::from_static("tidemark-accept-encoding");
-/// The answer to it has this header if it is compressed, and the next if its plain length is known.
-pub(super) const NODE_ENCODING: HeaderName = HeaderName::from_static("tidemark-content-encoding");
-pub(super) const NODE_LENGTH: HeaderName = HeaderName::from_static("tidemark-content-length");
-pub(crate) const ZSTD: HeaderValue = HeaderValue::from_static("zstd");
 
 /// A shorter answer fits into about one packet anyway.
 const ANSWER_BYTES_MIN: u64 = 1400;

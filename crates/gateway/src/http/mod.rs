@@ -4,10 +4,8 @@ pub(crate) mod admission;
 pub(crate) mod coding;
 pub(crate) mod compression;
 pub(crate) mod cors;
-pub(crate) mod crc;
-pub(crate) mod decompression;
-pub(crate) mod envelope;
-pub(crate) mod header;
-pub(crate) mod options;
+
 pub(crate) mod paths;
 pub(crate) mod sockets;
+
+pub(crate) use tidemark_router::http::{crc, envelope, header, options};

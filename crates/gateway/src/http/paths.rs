@@ -8,10 +8,7 @@ use axum::extract::rejection::PathRejection;
 use serde::{Deserialize, Deserializer};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, d1};
 
-/// Load balancers ask here whether to send requests to this node.
-pub(crate) const READY: &str = "/ready";
-/// A node answers here as long as it lives.
-pub(crate) const HEALTH: &str = "/health";
+pub(crate) use tidemark_router::http::{HEALTH, READY, no_database};
 
 /// The prefix of Tidemark's additions to D1's API.
 pub(crate) const OWN: &str = "/tidemark/v1/";
@@ -86,12 +83,4 @@ pub(crate) fn check_database(name_or_id: &str) -> Result<(), Failure> {
         Ok(_) => Ok(()),
         Err(_) => d1::check_name(name_or_id).map_err(|_| no_database(name_or_id)),
     }
-}
-
-pub(crate) fn no_database(name_or_id: &str) -> Failure {
-    let shown: String = name_or_id.chars().take(d1::NAME_BYTES_MAX).collect();
-    Failure::new(
-        FailureKind::NoDatabase,
-        format!("The database {shown} could not be found"),
-    )
 }

@@ -26,6 +26,9 @@ use tidemark_protocol::live::{Body, ETag, Read, ReadAnswer, ReadOutcome};
 use tidemark_protocol::{
     DatabaseId, Executed, Failure, FailureKind, Freshness, Moment, ReadContract, RequestId, headers,
 };
+use tidemark_router::forwarder::{Effect, Outgoing};
+use tidemark_router::trace;
+use tidemark_router::{Attempt, Routable};
 
 use self::cache_control::{CacheControl, Lifetime};
 use self::parameters::{Parameters, Query};
@@ -35,10 +38,7 @@ use crate::http::options::RequestOptions;
 use crate::http::paths::{self, NamePath};
 use crate::http::{cors, envelope, header};
 use crate::metrics::Route;
-use crate::route::forwarder::{Effect, Outgoing};
-use crate::route::read_only_check::only_reads;
-use crate::route::{Attempt, Routable};
-use crate::trace;
+use crate::read_only_check::only_reads;
 
 /// Carries `Cache-Control` between nodes. Any client can ask as a node does, and no cache must keep what it then gets: the
 /// answer may be compressed in a way that only nodes undo.

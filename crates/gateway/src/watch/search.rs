@@ -15,6 +15,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidemark_host::{Backoff, jitter};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Right, Why};
+use tidemark_router::forwarder::{Effect, Outgoing, Upgrades};
+use tidemark_router::{Access, Attempt, Routable};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::relay::Relay;
@@ -23,8 +25,6 @@ use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{OWN, malformed, no_database};
 use crate::metrics::Route;
-use crate::route::forwarder::{Effect, Outgoing, Upgrades};
-use crate::route::{Attempt, Routable};
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use tidemark_protocol::node::DatabaseInfo;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Rights};
+use tidemark_router::Access;
 
 use super::{Caller, Permissions};
 use crate::access::audit::Object;
@@ -80,10 +81,33 @@ impl Caller<'_> {
         }
         false
     }
+}
 
-    /// Returns the failure for a database that this node could not resolve. A node that is not ready does not know all
-    /// databases, and must not claim that one is missing: clients would believe it.
-    pub(crate) fn missing(&self, name_or_id: &str, options: &RequestOptions) -> Failure {
+impl Access for Caller<'_> {
+    fn may_name(&self, names: &[&str]) -> bool {
+        self.rights_by(|grants| grants.on(names))
+            .has(required_right(self.route))
+    }
+
+    fn may_name_otherwise(&self, name_or_id: &str) -> bool {
+        matches!(&self.permissions, Ok(Permissions::Granted(grants)) if grants.may_have_ids())
+            || name_or_id.parse::<DatabaseId>().is_ok()
+    }
+
+    fn refuse_name(&self, name_or_id: &str) -> Failure {
+        let failure = Failure::lacks(required_right(self.route));
+        self.refuse(failure, || Some(Object::named(name_or_id)))
+    }
+
+    fn check_not_refused(&self) -> Result<(), Failure> {
+        self.refused.get().cloned().map_or(Ok(()), Err)
+    }
+
+    fn forget_rights(&self) {
+        *self.cached.lock() = None;
+    }
+
+    fn missing(&self, name_or_id: &str, options: &RequestOptions) -> Failure {
         match self.guard.node.ready() {
             // The search for the cell decides whether the database exists.
             _ if options.is_searching => no_database(name_or_id),
@@ -94,33 +118,5 @@ impl Caller<'_> {
             }
             Ok(()) => no_database(name_or_id),
         }
-    }
-
-    /// Whether the request has the right that its route needs on a database with these names.
-    pub(crate) fn may_name(&self, names: &[&str]) -> bool {
-        self.rights_by(|grants| grants.on(names))
-            .has(required_right(self.route))
-    }
-
-    /// Whether the token could grant rights by the UUID of this name, or by the name of this UUID.
-    pub(crate) fn may_name_otherwise(&self, name_or_id: &str) -> bool {
-        matches!(&self.permissions, Ok(Permissions::Granted(grants)) if grants.may_have_ids())
-            || name_or_id.parse::<DatabaseId>().is_ok()
-    }
-
-    /// Returns the refusal of a request without rights on a name, whether a database has it or not.
-    pub(crate) fn refuse_name(&self, name_or_id: &str) -> Failure {
-        let failure = Failure::lacks(required_right(self.route));
-        self.refuse(failure, || Some(Object::named(name_or_id)))
-    }
-
-    /// Fails if a database was hidden from the request.
-    pub(crate) fn check_not_refused(&self) -> Result<(), Failure> {
-        self.refused.get().cloned().map_or(Ok(()), Err)
-    }
-
-    /// Forgets the cached rights. They lack those by name if the database was away.
-    pub(crate) fn forget_rights(&self) {
-        *self.cached.lock() = None;
     }
 }

@@ -5,11 +5,11 @@ use tidemark_protocol::node::{Gives, Performed, Rule, Target};
 use tidemark_protocol::{
     Call, DatabaseId, Failure, FailureKind, Operation, RequestId, Right, Rights,
 };
+use tidemark_router::outcome::await_outcome;
 
 use super::Caller;
 use crate::access::audit::Object;
 use crate::http::options::RequestOptions;
-use crate::route::outcome::await_outcome;
 
 impl Caller<'_> {
     /// Performs an operation that changes nothing. `T` is the type of its result.

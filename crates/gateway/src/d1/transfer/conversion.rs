@@ -14,12 +14,12 @@ use tidemark_protocol::convert::{
 use tidemark_protocol::{
     DatabaseId, Execute, Executed, Failure, FailureKind, Right, Statement, Value,
 };
+use tidemark_router::outcome::await_outcome;
 use tokio::io::AsyncReadExt;
 
 use super::encoding::unreadable;
 use crate::access::Caller;
 use crate::gateway::Gateway;
-use crate::route::outcome::await_outcome;
 use crate::transfer::spool::SpoolFile;
 
 /// Largest text that is converted. The converter holds it in memory, beside the node.

@@ -9,6 +9,7 @@ use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::Response;
 use bytes::Bytes;
 use tidemark_protocol::Failure;
+use tidemark_router::forwarder::{Effect, Outgoing};
 use tokio::time::Instant;
 
 use super::upload::{nowhere, parsed, unknown_link};
@@ -16,7 +17,6 @@ use crate::gateway::Shared;
 use crate::http::options::RequestOptions;
 use crate::http::paths::NamePath;
 use crate::metrics::Route;
-use crate::route::forwarder::{Effect, Outgoing};
 use crate::transfer::links::Download;
 use crate::transfer::spool::SpoolFile;
 

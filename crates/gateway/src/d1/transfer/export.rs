@@ -19,6 +19,7 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Freshness, Moment, Operation, node,
 };
+use tidemark_router::forwarder::Effect;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -33,7 +34,6 @@ use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::paths::{DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
-use crate::route::forwarder::Effect;
 
 use crate::transfer::jobs::{Busy, JobId, JobStatus};
 use crate::transfer::links::Download;

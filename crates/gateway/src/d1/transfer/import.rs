@@ -21,6 +21,7 @@ use tidemark_host::Deadline;
 use tidemark_protocol::convert::{Converted, SourceFile};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Operation, RequestId};
+use tidemark_router::forwarder::Effect;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -37,7 +38,6 @@ use crate::http::envelope;
 
 use crate::http::paths::{DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
-use crate::route::forwarder::Effect;
 
 use crate::transfer::jobs::{JobId, Stage};
 use crate::transfer::links::{Upload, UploadLink};

@@ -11,13 +11,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tidemark_host::Deadline;
 use tidemark_protocol::Failure;
+use tidemark_router::forwarder::Effect;
 use tokio::time::Instant;
 
 use super::routing::{Routed, route_export};
 use crate::database_call::DatabaseCall;
 use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
-use crate::route::forwarder::Effect;
 use crate::transfer::JobsOf;
 use crate::transfer::jobs::JobStatus;
 

@@ -5,10 +5,10 @@
 
 use axum::response::Response;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, Freshness, OnMiss, ReadContract};
+use tidemark_router::forwarder::Effect;
 
 use crate::database_call::DatabaseCall;
 use crate::http::options::RequestOptions;
-use crate::route::forwarder::Effect;
 use crate::sql_request::{Probed, probe};
 
 /// This says whether this node or another one answers a request.

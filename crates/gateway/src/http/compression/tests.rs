@@ -9,7 +9,7 @@ use tidemark_host::budget::Pool;
 use tokio::time::timeout;
 
 use super::*;
-use crate::http::decompression::from_node;
+use tidemark_router::http::decompression::from_node;
 
 fn compressor() -> Compressor {
     Compressor::new(Arc::new(ThreadPool::new(Pool::new(1))))

@@ -27,7 +27,7 @@ struct Handler<'r, const NEEDS_LEADER: bool> {
 
 impl DatabaseRoute<'_> {
     /// Does `work` if this node leads, and otherwise returns the leader's answer. `work` gets the options of its try.
-    pub(crate) async fn at_leader<F, A>(
+    pub async fn at_leader<F, A>(
         self,
         head: &Parts,
         body: &Bytes,
@@ -49,7 +49,7 @@ impl DatabaseRoute<'_> {
     }
 
     /// Does `work`, which changes nothing, unless this node is not meant to hold the database. Then the leader answers.
-    pub(crate) async fn at_copy<F>(
+    pub async fn at_copy<F>(
         self,
         head: &Parts,
         body: &Bytes,
@@ -74,7 +74,7 @@ impl DatabaseRoute<'_> {
 
     /// Returns the leader's answer to a read without a body, or `None` if this node must answer. It uses half of the time
     /// that is left, so that the caller can still answer from this node's own knowledge if it fails.
-    pub(crate) async fn forward_read(
+    pub async fn forward_read(
         self,
         head: &Parts,
         options: &RequestOptions,

@@ -11,8 +11,8 @@
 //! 5. If the other node no longer leads, or no leader is expected, the wait ends as soon as that node is silent. A node
 //!    that stops in order takes no new connections, but answers the requests that it has.
 //!
-//! What a broken connection means depends on whether the request had begun to leave ([`mod@withdrawable`]). A request
-//! that may have run is sent once more, under the same id ([`in_doubt`]).
+//! What a broken connection means depends on whether the request had begun to leave (`withdrawable_body`). A request
+//! that may have run is sent once more, under the same id (`in_doubt`).
 
 mod in_doubt;
 mod streaming;
@@ -35,6 +35,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
+use prometheus_client::metrics::counter::Counter;
 use tidemark_directory::{Directory, PROBE_INTERVAL};
 use tidemark_host::Environment;
 use tidemark_net::{Answer, HttpClient, HttpError, HttpOptions};
@@ -51,22 +52,21 @@ use tracing::field::display;
 use tracing::{Instrument, Span, warn};
 
 use self::in_doubt::ForwardError;
-pub(super) use self::in_doubt::{InDoubt, ends_doubt};
-pub(super) use self::to_cell::Sent;
+pub(crate) use self::in_doubt::{InDoubt, ends_doubt};
+pub(crate) use self::to_cell::Sent;
 use self::unreachable::UnreachableNodes;
 use self::withdrawable_body::withdrawable;
-use super::DatabaseRoute;
 
-use crate::http::compression::{NODE_ACCEPT_ENCODING, ZSTD};
-use crate::http::cors::SEC_FETCH_SITE;
 use crate::http::envelope::FAULTS;
-use crate::http::header::{CLUSTER, FORWARDED_BY, forwarded_host};
+use crate::http::header::{
+    CLUSTER, FORWARDED_BY, NODE_ACCEPT_ENCODING, SEC_FETCH_SITE, ZSTD, forwarded_host,
+};
 use crate::http::options::{RequestOptions, deadline_passed};
-use crate::http::paths::HEALTH;
-use crate::http::{crc, decompression, header};
-use crate::metrics::Metrics;
-use crate::route::outcome::unknown;
-use crate::trace;
+
+use crate::http::{HEALTH, crc, decompression, header};
+
+use crate::outcome::unknown;
+use crate::{DatabaseRoute, trace};
 
 const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
 const DEADLINE: HeaderName = HeaderName::from_static(headers::DEADLINE);
@@ -109,25 +109,26 @@ const HOP_BY_HOP: [HeaderName; 9] = [
 
 /// What a request does at the leader, as far as this node knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Effect {
+pub enum Effect {
     Reads,
     Writes,
     /// It has SQL that this node has not examined.
     MayWrite,
 }
 
-pub(crate) struct Outgoing<'r> {
-    pub(crate) head: Cow<'r, Parts>,
-    pub(crate) body: Bytes,
-    pub(crate) effect: Effect,
+#[allow(missing_debug_implementations)] // The head may have a token.
+pub struct Outgoing<'r> {
+    pub head: Cow<'r, Parts>,
+    pub body: Bytes,
+    pub effect: Effect,
     /// The client's request id, or one that this node generated and uses for all tries. It is `None` where an id would
     /// identify an earlier request: a generated one would claim that this is a new one.
-    pub(crate) id: Option<RequestId>,
+    pub id: Option<RequestId>,
 }
 
 /// This extension of an outgoing head asks the other node for a WebSocket.
-#[derive(Clone, Copy)]
-pub(crate) struct Upgrades;
+#[derive(Clone, Copy, Debug)]
+pub struct Upgrades;
 
 impl Upgrades {
     /// The key only guards against caches. The CRC of the answer shows that a node has made it.
@@ -139,7 +140,8 @@ impl Upgrades {
     ];
 }
 
-pub(crate) enum Forwarded {
+#[derive(Debug)]
+pub enum Forwarded {
     Answered(Response),
     /// The request certainly did not run, and another node might run it. This is the answer if none does.
     NotRun(Result<Response, Failure>),
@@ -148,7 +150,7 @@ pub(crate) enum Forwarded {
 impl Forwarded {
     /// Returns the answer for the client, once the search for the leader has ended. If no leader is expected, it asks
     /// the client to wait for longer than a search takes.
-    pub(crate) fn into_answer(self, route: DatabaseRoute<'_>) -> Result<Response, Failure> {
+    pub fn into_answer(self, route: DatabaseRoute<'_>) -> Result<Response, Failure> {
         match self {
             Self::Answered(response) => Ok(response),
             Self::NotRun(outcome) if !route.election_wait().is_zero() => outcome,
@@ -163,23 +165,25 @@ impl Forwarded {
 }
 
 /// The HTTP client that forwards requests.
-pub(crate) struct Forwarder {
+#[allow(missing_debug_implementations)] // A node has no `Debug`.
+pub struct Forwarder {
     client: HttpClient<Body>,
-    pub(super) node: Arc<dyn Node>,
+    pub(crate) node: Arc<dyn Node>,
     id: NodeId,
-    pub(super) directory: Arc<Directory>,
+    pub(crate) directory: Arc<Directory>,
     random: Arc<dyn Random>,
-    metrics: Metrics,
+    /// Counts the requests that were sent.
+    forwarded: Counter,
     unreachable: UnreachableNodes,
 }
 
 impl Forwarder {
-    pub(crate) fn new(
+    pub fn new(
         node: Arc<dyn Node>,
         id: NodeId,
         directory: &Arc<Directory>,
         environment: &Environment,
-        metrics: Metrics,
+        forwarded: Counter,
     ) -> Self {
         let options = HttpOptions {
             connect_wait: CONNECT_WAIT_MAX,
@@ -192,13 +196,13 @@ impl Forwarder {
             id,
             directory: Arc::clone(directory),
             random: Arc::clone(&environment.random),
-            metrics,
+            forwarded,
             unreachable: UnreachableNodes::default(),
         }
     }
 
     /// Sends `outgoing` to the leader of `route`, and returns its answer, whatever the status.
-    pub(crate) async fn forward(
+    pub async fn forward(
         &self,
         route: DatabaseRoute<'_>,
         outgoing: Outgoing<'_>,
@@ -255,7 +259,7 @@ impl Forwarder {
         crc::add_to_request(head, &mut headers, Some(body));
         let (body, handle) = withdrawable(body.clone());
         let request = addressed(upstream, head, headers, Body::new(body))?;
-        self.metrics.forwarded();
+        self.forwarded.inc();
         let sent = timeout(
             remaining.saturating_add(LATENESS_MAX),
             self.client.send(request),
@@ -396,7 +400,7 @@ impl Forwarder {
         out
     }
 
-    pub(crate) fn new_request_id(&self) -> RequestId {
+    pub fn new_request_id(&self) -> RequestId {
         let random = self.random.bytes16();
         RequestId::new(uuid::Builder::from_random_bytes(random).into_uuid())
     }
@@ -415,7 +419,7 @@ fn check_accepted(node: &dyn Health, upstream: &str) -> Result<(), Failure> {
 
 /// Fails if a node of another cluster forwarded this request, or meant it for another cell. That node then
 /// looks for its leader again.
-pub(crate) fn check_cluster(
+pub fn check_cluster(
     node: &dyn Health,
     directory: &Directory,
     head: &HeaderMap,
@@ -465,7 +469,7 @@ fn fault(answer: &Response) -> Option<&str> {
 }
 
 /// Whether a failure asks the client to wait for longer than an election takes.
-pub(crate) fn is_outage(failure: &Failure) -> bool {
+pub fn is_outage(failure: &Failure) -> bool {
     failure.retry_after.is_some_and(|wait| wait >= OUTAGE_WAIT)
 }
 
@@ -512,6 +516,6 @@ fn end_to_end(headers: &HeaderMap) -> HeaderMap {
     kept
 }
 
-pub(super) fn unavailable(reason: impl Into<String>) -> Failure {
+pub(crate) fn unavailable(reason: impl Into<String>) -> Failure {
     Failure::new(FailureKind::Unavailable, reason).retry_after(UNAVAILABLE_WAIT)
 }

@@ -37,7 +37,7 @@ fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &[u8])> {
 }
 
 /// Returns the part of a URL that the CRC covers.
-pub(crate) fn target(uri: &Uri) -> &str {
+pub fn target(uri: &Uri) -> &str {
     uri.path_and_query().map_or("/", |path| path.as_str())
 }
 
@@ -52,7 +52,7 @@ fn declared(headers: &HeaderMap) -> Result<MessageCrc, CrcError> {
 }
 
 /// Adds the CRC to the headers of an outgoing request. A body that is streamed is `None`.
-pub(crate) fn add_to_request(head: &Parts, headers: &mut HeaderMap, body: Option<&Bytes>) {
+pub fn add_to_request(head: &Parts, headers: &mut HeaderMap, body: Option<&Bytes>) {
     let body = body.map(|body| body_crc([&body[..]]));
     let words = [head.method.as_str(), target(&head.uri)];
     let message_crc = MessageCrc::of(&words, pairs(headers), body);
@@ -60,7 +60,8 @@ pub(crate) fn add_to_request(head: &Parts, headers: &mut HeaderMap, body: Option
 }
 
 /// An incoming request, by its sender.
-pub(crate) enum Arrival<B> {
+#[allow(missing_debug_implementations)] // A request may have a token.
+pub enum Arrival<B> {
     Client(Request<B>),
     /// A node sent it, and its head is intact.
     Node(Request),
@@ -69,7 +70,7 @@ pub(crate) enum Arrival<B> {
 }
 
 /// Checks a request that has just arrived.
-pub(crate) fn check_request<B>(request: Request<B>) -> Arrival<B>
+pub fn check_request<B>(request: Request<B>) -> Arrival<B>
 where
     B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
 {
@@ -100,7 +101,7 @@ fn refused(damaged: CrcError) -> Failure {
 }
 
 /// Returns that failure if a body could not be read because its CRC did not match.
-pub(crate) fn as_failure(error: &axum::Error) -> Option<Failure> {
+pub fn as_failure(error: &axum::Error) -> Option<Failure> {
     let mut cause = error.source();
     while let Some(error) = cause {
         if let Some(damaged) = error.downcast_ref::<CrcError>() {
@@ -112,7 +113,7 @@ pub(crate) fn as_failure(error: &axum::Error) -> Option<Failure> {
 }
 
 /// Adds the CRC to an answer.
-pub(crate) async fn add_to_response(response: Response) -> Response {
+pub async fn add_to_response(response: Response) -> Response {
     use http_body::Body as _;
 
     let (mut head, body) = response.into_parts();
@@ -139,7 +140,7 @@ pub(crate) async fn add_to_response(response: Response) -> Response {
 }
 
 /// Checks the head of another node's answer and removes the CRC header. The returned body is checked as it is read.
-pub(crate) fn check_response<B>(
+pub fn check_response<B>(
     status: StatusCode,
     headers: &mut HeaderMap,
     body: B,

@@ -1,4 +1,4 @@
-//! Decompresses the answer of another node as it arrives. [`super::compression`] is the other side.
+//! Decompresses the answer of another node as it arrives. The gateway's `compression` is the other side.
 
 use std::io;
 
@@ -10,15 +10,15 @@ use futures_util::{TryStreamExt, stream};
 use tokio::task::yield_now;
 use zstd::stream::raw::{DParameter, Decoder, InBuffer, Operation, OutBuffer};
 
-use crate::http::coding::ZSTD_WINDOW_LOG_MAX;
-use crate::http::compression::{NODE_ENCODING, NODE_LENGTH};
-use crate::http::header;
+use crate::http::header::{self, NODE_ENCODING, NODE_LENGTH};
 
+/// HTTP allows zstd a window of 8 MiB (RFC 9659).
+pub const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 /// The task yields after each piece of this size, so it needs no other thread.
 const PIECE_BYTES_MAX: usize = 128 << 10;
 
 /// Restores the headers and the body that the other node's CRC covers.
-pub(crate) fn from_node(headers: &mut HeaderMap, body: Body) -> Body {
+pub fn from_node(headers: &mut HeaderMap, body: Body) -> Body {
     if headers.remove(NODE_ENCODING).is_none() {
         return body;
     }

@@ -20,30 +20,30 @@ const OWN: &str = "tidemark-";
 
 /// What the headers of one request ask for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RequestOptions {
-    pub(crate) deadline: Deadline,
-    pub(crate) read: ReadContract,
-    pub(crate) freshness: Freshness,
-    pub(crate) on_miss: OnMiss,
-    pub(crate) request: Option<RequestId>,
-    pub(crate) form: ValueForm,
+pub struct RequestOptions {
+    pub deadline: Deadline,
+    pub read: ReadContract,
+    pub freshness: Freshness,
+    pub on_miss: OnMiss,
+    pub request: Option<RequestId>,
+    pub form: ValueForm,
     /// Another node forwarded the request to this one.
-    pub(crate) forwarded: bool,
+    pub forwarded: bool,
     /// The deadline only bounds the way to the leader, which then works for as long as it makes progress.
-    pub(crate) is_open_ended: bool,
+    pub is_open_ended: bool,
     /// The router looks for the database's cell, and checks the token itself. So a database that this node lacks is no reason to
     /// refuse the request.
-    pub(crate) is_searching: bool,
+    pub is_searching: bool,
 }
 
 impl RequestOptions {
     /// Reads the headers of a request that has just arrived.
-    pub(crate) fn read(from: &HeaderMap) -> Result<Self, Failure> {
+    pub fn read(from: &HeaderMap) -> Result<Self, Failure> {
         Self::read_within(DEADLINE_DEFAULT, from)
     }
 
     /// Like [`Self::read`], with `time` as the deadline of a request that names none.
-    pub(crate) fn read_within(time: Duration, from: &HeaderMap) -> Result<Self, Failure> {
+    pub fn read_within(time: Duration, from: &HeaderMap) -> Result<Self, Failure> {
         let bad = |text: String| Failure::new(FailureKind::BadBookmark, text);
         let session = plain(from.get(BOOKMARK), headers::BOOKMARK);
         let session = session.map_err(|failure| bad(failure.message))?;
@@ -52,7 +52,7 @@ impl RequestOptions {
     }
 
     /// Like [`Self::read_within`], for a request whose session is in another header.
-    pub(crate) fn read_in(
+    pub fn read_in(
         session: Option<ReadContract>,
         time: Duration,
         from: &HeaderMap,
@@ -103,7 +103,7 @@ impl RequestOptions {
     }
 
     /// Returns the time that is left, and fails if there is none.
-    pub(crate) fn remaining(&self) -> Result<Duration, Failure> {
+    pub fn remaining(&self) -> Result<Duration, Failure> {
         let remaining = self.deadline.remaining();
         if remaining.is_zero() {
             Err(deadline_passed())
@@ -113,7 +113,7 @@ impl RequestOptions {
     }
 
     /// Returns the deadline with the time that is left as its limit, and fails if there is none.
-    pub(crate) fn left(&self) -> Result<Deadline, Failure> {
+    pub fn left(&self) -> Result<Deadline, Failure> {
         let limit = self.remaining()?;
         Ok(Deadline {
             limit,
@@ -122,14 +122,14 @@ impl RequestOptions {
     }
 
     /// Returns the options with half of the time that is left.
-    pub(crate) fn halved(&self) -> Result<Self, Failure> {
+    pub fn halved(&self) -> Result<Self, Failure> {
         let mut half = *self;
         half.deadline.expires -= self.remaining()? / 2;
         Ok(half)
     }
 
     /// Returns the deadline that the leader gets for its work, and fails if this one has passed.
-    pub(crate) fn for_work(&self) -> Result<Deadline, Failure> {
+    pub fn for_work(&self) -> Result<Deadline, Failure> {
         let left = self.left()?;
         Ok(match self.is_open_ended {
             true => Deadline::after(LONG_WORK_MAX),
@@ -138,7 +138,7 @@ impl RequestOptions {
     }
 
     /// Waits for `work` until the deadline. It must change nothing, since a timeout claims that nothing ran.
-    pub(crate) async fn within_deadline<T>(
+    pub async fn within_deadline<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
@@ -189,7 +189,7 @@ fn contract(
 }
 
 /// Returns the failure for a request whose time ended before anything ran.
-pub(crate) fn deadline_passed() -> Failure {
+pub fn deadline_passed() -> Failure {
     Failure::new(
         FailureKind::Deadline,
         "the deadline passed before the request was run",

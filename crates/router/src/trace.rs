@@ -13,14 +13,13 @@ use tracing::{Level, Span, debug_span};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use crate::http::header;
-use crate::metrics::Route;
 
 /// Creates the span of a request. Only an `admitted` client may choose the trace, and have it sampled.
-pub(crate) fn request(route: Route, head: &Parts, admitted: bool) -> Span {
+pub fn request(route: &str, head: &Parts, admitted: bool) -> Span {
     let span = debug_span!(
         target: TARGET,
         "request",
-        otel.name = route.name(),
+        otel.name = route,
         otel.kind = "server",
         otel.status_code = Empty,
         http.request.method = %head.method,
@@ -43,33 +42,33 @@ pub(crate) fn request(route: Route, head: &Parts, admitted: bool) -> Span {
 }
 
 /// Records the status of the answer.
-pub(crate) fn answered(span: &Span, status: u16) {
+pub fn answered(span: &Span, status: u16) {
     span.record("http.response.status_code", status);
     if status >= 500 {
         span.record("otel.status_code", "ERROR");
     }
 }
 
-pub(crate) fn failed(span: &Span, failure: &Failure) {
+pub fn failed(span: &Span, failure: &Failure) {
     span.record("failure", failure.kind.name());
 }
 
 /// Records the database in the current span.
-pub(crate) fn database(database: DatabaseId) {
+pub fn database(database: DatabaseId) {
     if is_enabled() {
         Span::current().record("db", display(database));
     }
 }
 
 /// Records in the current span why the request is forwarded.
-pub(crate) fn forwarded(why: Why) {
+pub fn forwarded(why: Why) {
     if is_enabled() {
         Span::current().record("forwarded", why.name());
     }
 }
 
 /// Creates the span for forwarding a request to `peer`.
-pub(crate) fn forward(peer: &str, request: Option<RequestId>) -> Span {
+pub fn forward(peer: &str, request: Option<RequestId>) -> Span {
     debug_span!(
         target: TARGET,
         "forward",
@@ -82,7 +81,7 @@ pub(crate) fn forward(peer: &str, request: Option<RequestId>) -> Span {
 }
 
 /// Adds the headers by which the next node continues the trace of `span`.
-pub(crate) fn propagate(span: &Span, out: &mut HeaderMap) {
+pub fn propagate(span: &Span, out: &mut HeaderMap) {
     if !span.is_disabled() {
         let context = span.context();
         let mut out = HeaderInjector(out);

@@ -1,7 +1,7 @@
 //! Forwards a body that is too large to hold in memory, piece by piece.
 //!
 //! Such a body cannot be sent twice, so there is no search for another node. Sending continues while pieces leave, but
-//! for at most [`TOTAL_MAX`], because only the other node knows when the upload link expires.
+//! for at most an hour, because only the other node knows when the upload link expires.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use tokio::time::sleep;
 use tracing::{Instrument, warn};
 
 use super::{Forwarder, addressed, returned, unavailable};
+use crate::DatabaseRoute;
 use crate::http::crc;
-use crate::route::DatabaseRoute;
 use crate::trace;
 
 /// A stall is noticed after one to two such periods.
@@ -34,7 +34,7 @@ const TOTAL_MAX: Duration = Duration::from_secs(3600);
 impl Forwarder {
     /// Sends a request to the leader of `route`, and returns its answer, whatever the status. The request must be
     /// harmless if it runs twice.
-    pub(crate) async fn forward_stream(
+    pub async fn forward_stream(
         &self,
         route: DatabaseRoute<'_>,
         head: &Parts,
@@ -59,7 +59,7 @@ impl Forwarder {
             self.outgoing_headers(route, &span, &head.headers, Some(id), DEADLINE_MAX);
         crc::add_to_request(head, &mut headers, None);
         let request = addressed(&upstream, head, headers, Body::new(body))?;
-        self.metrics.forwarded();
+        self.forwarded.inc();
         tokio::select! {
             sent = self.client.send(request).instrument(span.clone()) => match sent {
                 Ok(answer) => {

@@ -13,14 +13,14 @@ const PAUSE_MAX: Duration = Duration::from_millis(160);
 const SEARCH_MAX: Duration = Duration::from_secs(4);
 
 /// One request's search for the leader. It never outlasts the request's deadline.
-pub(super) struct LeaderSearch {
+pub(crate) struct LeaderSearch {
     deadline: Deadline,
     /// The end of the search, and its pauses. Most requests never wait, so the first wait sets them up.
     begun: Option<(Instant, Backoff)>,
 }
 
 impl LeaderSearch {
-    pub(super) fn new(deadline: Deadline) -> Self {
+    pub(crate) fn new(deadline: Deadline) -> Self {
         Self {
             deadline,
             begun: None,
@@ -28,7 +28,7 @@ impl LeaderSearch {
     }
 
     /// Pauses and returns true if the request should try again. Otherwise returns false at once.
-    pub(super) async fn wait(&mut self, route: DatabaseRoute<'_>) -> bool {
+    pub(crate) async fn wait(&mut self, route: DatabaseRoute<'_>) -> bool {
         let now = Instant::now();
         let begin = || (now + SEARCH_MAX, Backoff::new(PAUSE_MIN, PAUSE_MAX));
         let (until, backoff) = self.begun.get_or_insert_with(begin);

@@ -15,7 +15,7 @@ const LATENESS_MAX: Duration = Duration::from_secs(1);
 /// Waits for `work`, which may change something. If it panics or overruns `deadline`, the outcome is unknown.
 ///
 /// Boxes it before anything is awaited: a node's future is large, and each frame around it would hold it once more.
-pub(crate) fn await_outcome<T>(
+pub fn await_outcome<T>(
     deadline: Duration,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> impl Future<Output = Result<T, Failure>> {
@@ -33,7 +33,7 @@ pub(crate) fn await_outcome<T>(
 }
 
 /// Returns a failure that says why the outcome is unknown.
-pub(crate) fn unknown(reason: impl std::fmt::Display) -> Failure {
+pub fn unknown(reason: impl std::fmt::Display) -> Failure {
     Failure::new(
         FailureKind::Unknown,
         format!("{reason}; whether it took effect is unknown"),

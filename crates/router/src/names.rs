@@ -14,7 +14,7 @@ use super::DatabaseRoute;
 impl DatabaseRoute<'_> {
     /// Returns the cell of the database, if this node holds it. It also fills the cache, so that the first request after a
     /// move needs no look-up.
-    pub(super) fn held_in(self) -> Option<CellId> {
+    pub(crate) fn held_in(self) -> Option<CellId> {
         let (database, directory) = (self.database?, self.directory());
         let uuid = self.node().resolve(database)?;
         let cell = self.node().cell_of(uuid).unwrap_or_else(|| directory.own());
@@ -26,7 +26,7 @@ impl DatabaseRoute<'_> {
     }
 
     /// Fails unless the request has the right that its route needs.
-    pub(super) async fn authorize(self, deadline: Deadline) -> Result<(), Failure> {
+    pub(crate) async fn authorize(self, deadline: Deadline) -> Result<(), Failure> {
         let database = self.database.unwrap_or_default();
         let cached = || self.directory().cached_names(database);
         if self.caller.may_name(&[database]) || cached().is_some_and(|it| self.allows(&it)) {
@@ -36,7 +36,7 @@ impl DatabaseRoute<'_> {
     }
 
     /// Returns the database as its cell lists it, if the request has the right that its route needs.
-    pub(crate) async fn listing(self, deadline: Deadline) -> Result<Option<Listing>, Failure> {
+    pub async fn listing(self, deadline: Deadline) -> Result<Option<Listing>, Failure> {
         let database = self.database.unwrap_or_default();
         let is_named = self.caller.may_name(&[database]);
         if is_named || self.caller.may_name_otherwise(database) {

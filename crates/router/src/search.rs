@@ -1,6 +1,8 @@
-//! Runs a request where this node's catalogue does not list every database.
+//! The loop of a request that its first try has not ended. All waits for one cell's leader belong to one [`LeaderSearch`].
 //!
-//! The node that the client asked does all the searching, under one request id and one deadline:
+//! A cluster of one cell is a directory that always answers "here": the loop never leaves that cell, and tries it by
+//! [`one_cell`]. With several cells, or on a replica without a catalogue, the node that the client asked does all the
+//! searching, under one request id and one deadline:
 //!
 //! 1. It takes the cell from its catalogue or its copy, else from the cache, else from a look-up. All three are hints.
 //! 2. It tries its own copy, and then that cell's leader.
@@ -14,6 +16,8 @@
 //!
 //! A request that may have run takes the same steps once more. The table of requests moves with its database, so the owner
 //! repeats the first answer. Only a success ends the doubt.
+
+mod one_cell;
 
 use std::time::Duration;
 
@@ -32,8 +36,8 @@ use super::leader_search::LeaderSearch;
 use super::{Attempt, DatabaseRoute, Routable};
 
 use crate::http::envelope;
+use crate::http::no_database;
 use crate::http::options::RequestOptions;
-use crate::http::paths::no_database;
 use crate::trace;
 
 /// The pause before each pointer beyond the first few.
@@ -53,59 +57,81 @@ enum Tried<T> {
     Absent,
     /// This is the answer if no leader is found.
     NoLeader(Result<Response, Failure>),
+    /// This is the answer, as it is, if no election ends in time.
+    Failed(Failure),
+    /// The next try may follow at once.
+    Again,
 }
 
-/// One request's search for its cell.
-pub(super) struct CellSearch<'r, R> {
+/// Whether this node's catalogue lists every database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cells {
+    One,
+    /// `held` is the cell of the database, if this node holds it.
+    Several {
+        held: Option<CellId>,
+    },
+}
+
+type Attempted<R> = Result<Attempt<<R as Routable>::Output>, Failure>;
+
+/// One request's search for a node that runs it.
+pub(crate) struct Search<'r, R: Routable> {
     route: DatabaseRoute<'r>,
     request: &'r mut R,
-    options: &'r RequestOptions,
+    options: RequestOptions,
+    cells: Cells,
     begun: Instant,
+    /// What came of the first try here. The request may have run, so the loop must take this before it tries anything.
+    first: Option<Attempted<R>>,
     id: Option<RequestId>,
     why: Option<Why>,
     doubt: Option<InDoubt>,
 }
 
-impl<'r, R: Routable> CellSearch<'r, R> {
-    /// Begins the search out of line, so that a cluster of one cell carries neither its future nor its stack frame.
+impl<'r, R: Routable> Search<'r, R> {
+    /// Begins the search out of line, so that a first try carries neither its future nor its stack frame.
     #[inline(never)]
-    pub(super) fn boxed(
+    pub(crate) fn boxed(
         route: DatabaseRoute<'r>,
         request: &'r mut R,
-        options: &'r RequestOptions,
+        options: RequestOptions,
+        cells: Cells,
+        begun: Instant,
+        first: Option<Attempted<R>>,
     ) -> BoxFuture<'r, Result<R::Output, Failure>> {
-        Box::pin(Self::run(route, request, options))
-    }
-
-    async fn run(
-        route: DatabaseRoute<'r>,
-        request: &'r mut R,
-        options: &'r RequestOptions,
-    ) -> Result<R::Output, Failure> {
-        let mut search = Self {
+        let search = Self {
             route,
             request,
             options,
-            begun: Instant::now(),
+            cells,
+            begun,
+            first,
             id: options.request,
             why: None,
             doubt: None,
         };
-        let held = route.held_in();
-        if options.forwarded {
-            return search.answer_node().await;
+        Box::pin(search.run())
+    }
+
+    async fn run(mut self) -> Result<R::Output, Failure> {
+        let Cells::Several { held } = self.cells else {
+            return self.repeat(None).await;
+        };
+        if self.options.forwarded {
+            return self.answer_node().await;
         }
-        let mut outcome = search.answer_client(held).await;
-        let may_be_a_retry = options.request.is_some() || search.doubt.is_some();
+        let mut outcome = self.repeat(held).await;
+        let may_be_a_retry = self.options.request.is_some() || self.doubt.is_some();
         if matches!(&outcome, Err(failure) if failure.kind == FailureKind::NoDatabase)
             && may_be_a_retry
-            && route.database.is_some()
-            && search.request.outlasts_database()
+            && self.route.database.is_some()
+            && self.request.outlasts_database()
         {
-            outcome = Box::pin(search.answer_at_home()).await;
+            outcome = Box::pin(self.answer_at_home()).await;
         }
-        match search.doubt {
-            Some(doubt) => doubt.outcome.map(|it| search.request.forwarded(it)),
+        match self.doubt {
+            Some(doubt) => doubt.outcome.map(|it| self.request.forwarded(it)),
             None => outcome,
         }
     }
@@ -121,9 +147,10 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         let (header, value) = match tried {
             Some(Tried::Done(output)) => return Ok(output),
             Some(Tried::NoLeader(outcome)) => return outcome.map(|it| self.request.forwarded(it)),
+            Some(Tried::Failed(failure)) => return Err(failure),
             Some(Tried::Next(cell)) => (headers::CELL, Some(cell.to_string())),
             Some(Tried::Absent) => (headers::CELL, Some("unknown".to_owned())),
-            None => (headers::LEADER, advertised_leader(node).await),
+            Some(Tried::Again) | None => (headers::LEADER, advertised_leader(node).await),
         };
         let failure = unavailable("this node does not lead the cell that the request needs");
         let Some(value) = value.and_then(|value| HeaderValue::try_from(value).ok()) else {
@@ -134,7 +161,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         Ok(self.request.forwarded(response))
     }
 
-    async fn answer_client(&mut self, held: Option<CellId>) -> Result<R::Output, Failure> {
+    async fn repeat(&mut self, held: Option<CellId>) -> Result<R::Output, Failure> {
         let (directory, deadline) = (self.route.directory(), self.options.deadline);
         let hint = match (held, self.route.database) {
             (Some(cell), _) => {
@@ -144,8 +171,10 @@ impl<'r, R: Routable> CellSearch<'r, R> {
                 }
                 Some(cell)
             }
-            (None, Some(database)) => Box::pin(self.hint(database)).await?,
-            (None, None) => Some(self.route.cell.unwrap_or_else(|| directory.own())),
+            (None, Some(database)) if self.cells != Cells::One => {
+                Box::pin(self.hint(database)).await?
+            }
+            (None, _) => Some(self.route.cell.unwrap_or_else(|| directory.own())),
         };
         let mut cell = match hint {
             Some(cell) => cell,
@@ -154,7 +183,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         let mut named_by_home = hint.is_none().then_some(cell);
         let mut recheck_at = self.begun;
         let mut tries_copy = held.is_some() && !R::NEEDS_LEADER;
-        let may_recheck = self.route.database.is_some() && directory.has_cells();
+        let may_recheck = self.options.is_searching && directory.has_cells();
         let mut election = LeaderSearch::new(deadline);
         let mut hops = 0;
         loop {
@@ -163,7 +192,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
             let is_stuck = match tried {
                 Tried::NoLeader(_) => true,
                 Tried::Next(_) => hops >= HOPS_UNPAUSED,
-                Tried::Done(_) | Tried::Absent => false,
+                Tried::Done(_) | Tried::Absent | Tried::Failed(_) | Tried::Again => false,
             };
             if is_stuck && may_recheck && Instant::now() >= recheck_at {
                 let soon = Deadline::after(RECHECK_MAX.min(deadline.remaining() / 2));
@@ -183,6 +212,12 @@ impl<'r, R: Routable> CellSearch<'r, R> {
             }
             match tried {
                 Tried::Done(output) => return Ok(output),
+                Tried::Again => {}
+                Tried::Failed(failure) => {
+                    if !election.wait(route).await {
+                        return Err(failure);
+                    }
+                }
                 Tried::Next(next) => {
                     hops += 1;
                     if hops > HOPS_UNPAUSED {
@@ -227,7 +262,10 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         loop {
             match self.try_in(route, false).await? {
                 Tried::Done(output) => return Ok(output),
-                Tried::Next(CellId::HOME) | Tried::NoLeader(_) => {
+                Tried::Next(CellId::HOME)
+                | Tried::NoLeader(_)
+                | Tried::Failed(_)
+                | Tried::Again => {
                     if !election.wait(route).await {
                         let text = "the home cell has no leader; nothing happened, try again";
                         return Err(unavailable(text));
@@ -243,7 +281,7 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         let (node, directory) = (self.route.node(), self.route.directory());
         self.route.authorize(self.options.deadline).await?;
         self.note_why(Why::UnknownDatabase);
-        if node.is_replica() && self.request.suits_a_copy(self.options) {
+        if node.is_replica() && self.request.suits_a_copy(&self.options) {
             node.missed(database);
         }
         Ok(match directory.has_cells() {
@@ -281,6 +319,9 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         route: DatabaseRoute<'_>,
         tries_copy: bool,
     ) -> Result<Tried<R::Output>, Failure> {
+        if self.cells == Cells::One {
+            return self.try_one_cell(route).await;
+        }
         if (tries_copy || (route.far().is_none() && route.upstream().is_none()))
             && let Some(tried) = self.try_here().await?
         {
@@ -289,25 +330,54 @@ impl<'r, R: Routable> CellSearch<'r, R> {
         Box::pin(self.forward(route)).await
     }
 
+    /// Runs the request at this node, unless the result of the first try is still to be taken.
+    async fn attempt(&mut self) -> Attempted<R> {
+        if let Some(first) = self.first.take() {
+            return first;
+        }
+        let mut options = self.options;
+        if self.doubt.is_some() {
+            options.request = self.id;
+        }
+        if self.cells != Cells::One {
+            self.route.caller.forget_rights();
+        }
+        self.request.run_here(&options).await
+    }
+
+    /// Chooses the id before the request first leaves. Returns how long it has waited.
+    fn prepare_to_forward(&mut self) -> Duration {
+        assert!(self.first.is_none(), "the first try may have run");
+        if self.request.needs_id() {
+            let forwarder = self.route.forwarder;
+            self.id.get_or_insert_with(|| forwarder.new_request_id());
+        }
+        self.begun.elapsed()
+    }
+
+    /// Ends the search with the answer of another node.
+    fn answered(&self, mut response: Response, waited: Duration) -> Tried<R::Output> {
+        if let Some(why) = self.why {
+            envelope::note_forwarded(&mut response, why, waited);
+        }
+        Tried::Done(self.request.forwarded(response))
+    }
+
     /// Returns `None` if the request must go to a leader.
     async fn try_here(&mut self) -> Result<Option<Tried<R::Output>>, Failure> {
         let node = self.route.node();
         let no_leader = |failure| Ok(Some(Tried::NoLeader(Err(failure))));
-        let mut options = *self.options;
-        options.is_searching = self.route.database.is_some();
-        if self.doubt.is_some() {
-            options.request = self.id;
-        }
+
         if R::NEEDS_LEADER
             && let Err(failure) = node.ready()
         {
             return no_leader(failure);
         }
         for tries in 1..=TRIES_HERE_MAX {
-            self.route.caller.forget_rights();
-            match self.request.run_here(&options).await {
+            match self.attempt().await {
                 Ok(Attempt::Done(output)) => {
-                    self.doubt.take_if(|_| R::ends_doubt(&output, self.options));
+                    self.doubt
+                        .take_if(|_| R::ends_doubt(&output, &self.options));
                     return Ok(Some(Tried::Done(output)));
                 }
                 Ok(Attempt::Forward(why)) => {
@@ -363,23 +433,17 @@ impl<'r, R: Routable> CellSearch<'r, R> {
     async fn forward(&mut self, route: DatabaseRoute<'_>) -> Result<Tried<R::Output>, Failure> {
         let (forwarder, options) = (route.forwarder, self.options);
         let cell = route.cell.unwrap_or(CellId::HOME);
-        if self.request.needs_id() {
-            self.id.get_or_insert_with(|| forwarder.new_request_id());
-        }
-        let waited = self.begun.elapsed();
-        let outgoing = self.request.outgoing(self.id, options);
+        let waited = self.prepare_to_forward();
+        let outgoing = self.request.outgoing(self.id, &options);
         let retry = self.doubt.as_ref().map(|doubt| doubt.silent.as_deref());
-        let sent = forwarder.send_to_cell(route, &outgoing, options, retry);
+        let sent = forwarder.send_to_cell(route, &outgoing, &options, retry);
         Ok(match sent.await? {
-            Sent::Answered(mut response) => {
-                self.doubt.take_if(|_| ends_doubt(&response, options));
+            Sent::Answered(response) => {
+                self.doubt.take_if(|_| ends_doubt(&response, &options));
                 if let Some(database) = route.database {
                     route.directory().remember(database, cell, None);
                 }
-                if let Some(why) = self.why {
-                    envelope::note_forwarded(&mut response, why, waited);
-                }
-                Tried::Done(self.request.forwarded(response))
+                self.answered(response, waited)
             }
             Sent::Pointer(next) => next.map_or(Tried::Absent, Tried::Next),
             Sent::NotRun(outcome) => Tried::NoLeader(outcome),

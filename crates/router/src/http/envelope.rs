@@ -22,25 +22,25 @@ use tidemark_protocol::{Bookmark, Delivered, Failure, FailureKind, Why, headers}
 use crate::http::header::{self, BOOKMARK};
 
 /// These failures are neither caused by the client nor a passing shortage.
-pub(crate) const FAULTS: [FailureKind; 3] = [
+pub const FAULTS: [FailureKind; 3] = [
     FailureKind::Unknown,
     FailureKind::Internal,
     FailureKind::Damaged,
 ];
 
 /// D1's code for a path that leads nowhere.
-pub(crate) const NO_ROUTE: u32 = 7000;
+pub const NO_ROUTE: u32 = 7000;
 /// Up to this size, one copy costs less than sending three pieces.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
-pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
+pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const REPEATED: HeaderName = HeaderName::from_static(headers::REPEATED);
 const DELIVERED: HeaderName = HeaderName::from_static(headers::DELIVERED);
 const FAILURE: HeaderName = HeaderName::from_static(headers::FAILURE);
 const SHOULD_RETRY: HeaderName = HeaderName::from_static(headers::SHOULD_RETRY);
 
 /// Builds the response for statements that ran.
-pub(crate) fn answer(answer: Answer) -> Response {
+pub fn answer(answer: Answer) -> Response {
     let results = answer.results;
     let body = if results.len() <= COPIED_BYTES_MAX {
         Body::from(write_success(&results, None))
@@ -59,20 +59,20 @@ pub(crate) fn answer(answer: Answer) -> Response {
 }
 
 /// Sets `x-d1-bookmark`.
-pub(crate) fn note_bookmark(response: &mut Response, bookmark: &Bookmark) {
+pub fn note_bookmark(response: &mut Response, bookmark: &Bookmark) {
     let text = HeaderValue::from_bytes(&bookmark.text()).expect("hex digits and dashes");
     response.headers_mut().insert(BOOKMARK, text);
 }
 
 /// Marks that an earlier try of the request took effect, and adds the bookmark that shows it.
-pub(crate) fn note_repeated(response: &mut Response, bookmark: &Bookmark) {
+pub fn note_repeated(response: &mut Response, bookmark: &Bookmark) {
     note_bookmark(response, bookmark);
     let to = response.headers_mut();
     to.insert(REPEATED, HeaderValue::from_static("true"));
 }
 
 /// Sets `tidemark-delivered`.
-pub(crate) fn note_delivered(response: &mut Response, delivered: Delivered) {
+pub fn note_delivered(response: &mut Response, delivered: Delivered) {
     let Delivered {
         waited,
         staleness,
@@ -91,7 +91,7 @@ pub(crate) fn note_delivered(response: &mut Response, delivered: Delivered) {
 }
 
 /// Adds to another node's `tidemark-delivered` why the request was forwarded, and after how long.
-pub(crate) fn note_forwarded(response: &mut Response, why: Why, waited: Duration) {
+pub fn note_forwarded(response: &mut Response, why: Why, waited: Duration) {
     let there = header::parsed(response.headers(), DELIVERED);
     if there.is_some() || response.status().is_success() {
         let there: Delivered = there.unwrap_or_default();
@@ -100,26 +100,26 @@ pub(crate) fn note_forwarded(response: &mut Response, why: Why, waited: Duration
 }
 
 /// Builds the response for any other success.
-pub(crate) fn success(result: &impl Serialize, info: Option<&ResultInfo>) -> Response {
+pub fn success(result: &impl Serialize, info: Option<&ResultInfo>) -> Response {
     let result = serde_json::to_vec(result).expect("the API's types are plain data");
     json(StatusCode::OK, Body::from(write_success(&result, info)))
 }
 
-pub(crate) fn failure(failure: &Failure) -> Response {
+pub fn failure(failure: &Failure) -> Response {
     refusal(status(failure), &ErrorItem::from(failure), failure)
 }
 
 /// Like [`failure`], but the caller chooses the status and the error item.
-pub(crate) fn refusal(status: StatusCode, error: &ErrorItem, failure: &Failure) -> Response {
+pub fn refusal(status: StatusCode, error: &ErrorItem, failure: &Failure) -> Response {
     refused(status, write_failure(error), failure)
 }
 
-pub(crate) fn status(failure: &Failure) -> StatusCode {
+pub fn status(failure: &Failure) -> StatusCode {
     StatusCode::from_u16(failure.kind.status()).expect("kinds have real statuses")
 }
 
 /// Builds a failure's response from any JSON body, with the headers that all failures have.
-pub(crate) fn refused(status: StatusCode, body: Vec<u8>, failure: &Failure) -> Response {
+pub fn refused(status: StatusCode, body: Vec<u8>, failure: &Failure) -> Response {
     let mut response = json(status, Body::from(body));
     let to = response.headers_mut();
     to.insert(FAILURE, HeaderValue::from_static(failure.kind.name()));
@@ -149,7 +149,7 @@ pub(crate) fn refused(status: StatusCode, body: Vec<u8>, failure: &Failure) -> R
     response
 }
 
-pub(crate) fn json(status: StatusCode, body: Body) -> Response {
+pub fn json(status: StatusCode, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, JSON);
@@ -157,7 +157,8 @@ pub(crate) fn json(status: StatusCode, body: Body) -> Response {
 }
 
 /// A body in pieces, such as the envelope around large results, which are not copied.
-pub(crate) struct Pieces(pub(crate) VecDeque<Bytes>);
+#[derive(Debug)]
+pub struct Pieces(pub VecDeque<Bytes>);
 
 impl http_body::Body for Pieces {
     type Data = Bytes;

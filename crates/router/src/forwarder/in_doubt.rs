@@ -15,11 +15,11 @@ use axum::response::Response;
 use tidemark_protocol::{Failure, headers};
 
 use super::{Forwarded, Forwarder, Outgoing};
+use crate::DatabaseRoute;
+use crate::http::READY;
 use crate::http::header;
 use crate::http::options::RequestOptions;
-use crate::http::paths::READY;
-use crate::route::DatabaseRoute;
-use crate::route::leader_search::LeaderSearch;
+use crate::leader_search::LeaderSearch;
 
 /// Every answer to statements is longer than this, unless the first answer was too long to remember.
 const ANSWER_BYTES_MIN: u64 = 60;

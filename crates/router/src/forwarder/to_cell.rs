@@ -11,9 +11,9 @@ use tokio::time::timeout;
 
 use super::in_doubt::{ForwardError, InDoubt};
 use super::{Forwarded, Forwarder, Outgoing, PROBE_BYTES_MAX, PROBE_WAIT, unavailable};
+use crate::DatabaseRoute;
 use crate::http::header;
 use crate::http::options::RequestOptions;
-use crate::route::DatabaseRoute;
 
 /// Requests that fail within this time of each other share a probe.
 const PROBE_AGE_MAX: Duration = Duration::from_millis(20);

@@ -1,0 +1,22 @@
+//! The parts of HTTP that a node needs to forward a request, and to answer one that was forwarded. The gateway uses them too.
+
+pub mod crc;
+pub mod decompression;
+pub mod envelope;
+pub mod header;
+pub mod options;
+
+use tidemark_protocol::{Failure, FailureKind, d1};
+
+/// Load balancers ask here whether to send requests to this node.
+pub const READY: &str = "/ready";
+/// A node answers here as long as it lives.
+pub const HEALTH: &str = "/health";
+
+pub fn no_database(name_or_id: &str) -> Failure {
+    let shown: String = name_or_id.chars().take(d1::NAME_BYTES_MAX).collect();
+    Failure::new(
+        FailureKind::NoDatabase,
+        format!("The database {shown} could not be found"),
+    )
+}

@@ -1,0 +1,187 @@
+//! Runs a request at this node, or forwards it to the leader of its database. It listens on no socket.
+//!
+//! Every request that may need the leader goes through [`DatabaseRoute::run`]:
+//!
+//! 1. If this node may be able to run the request, it tries. Most requests end here, and the router has allocated nothing.
+//! 2. All others enter one loop (`search`), which tries here and at leaders ([`forwarder`]) until one has an answer. Every
+//!    try has the same request id, so it counts once.
+//!
+//! A request starts over only if it certainly did not run, or once under the same id. An unknown outcome stays unknown
+//! unless that retry succeeds. Only upload and download links use the forwarder directly, and do not start over.
+
+mod access;
+pub mod forwarder;
+mod handler;
+pub mod http;
+mod leader_search;
+mod names;
+pub mod outcome;
+mod search;
+pub mod trace;
+
+use std::time::Duration;
+
+use axum::response::Response;
+use tidemark_directory::Directory;
+use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{Failure, Node, RequestId, Why};
+use tokio::time::Instant;
+
+pub use self::access::Access;
+use self::forwarder::{Forwarder, Outgoing};
+use self::http::options::RequestOptions;
+use self::search::{Cells, Search};
+
+/// The way from this node to the leader of a database.
+#[derive(Clone, Copy)]
+#[allow(missing_debug_implementations)] // A node has no `Debug`.
+pub struct DatabaseRoute<'r> {
+    pub caller: &'r dyn Access,
+    pub forwarder: &'r Forwarder,
+    /// The name or UUID in the request. It is `None` if the request concerns the whole cluster.
+    pub database: Option<&'r str>,
+    /// The cell to ask. `None` means that of the database, or else this node's own.
+    pub cell: Option<CellId>,
+}
+
+/// A request that can run here or be forwarded.
+pub trait Routable: Send {
+    type Output: Send;
+
+    /// Only the leader can run such a request.
+    const NEEDS_LEADER: bool = false;
+
+    /// The request has a read contract, and its answer says why it was forwarded.
+    const HAS_CONTRACT: bool = !Self::NEEDS_LEADER;
+
+    /// Tries the request at this node.
+    fn run_here(
+        &mut self,
+        options: &RequestOptions,
+    ) -> impl Future<Output = Result<Attempt<Self::Output>, Failure>> + Send;
+
+    /// Builds the request for another node.
+    fn outgoing(&self, id: Option<RequestId>, options: &RequestOptions) -> Outgoing<'_>;
+
+    /// Takes the answer of another node.
+    fn forwarded(&self, response: Response) -> Self::Output;
+
+    /// Whether to generate a request id if the client sent none.
+    fn needs_id(&self) -> bool {
+        true
+    }
+
+    fn extra_retry(&self) -> Option<ExtraRetry> {
+        None
+    }
+
+    /// Whether this result of a retry here can stand for the answer that was lost.
+    fn ends_doubt(_: &Self::Output, _: &RequestOptions) -> bool {
+        true
+    }
+
+    /// Whether a replica's copy could answer such a request. Those that could make a replica fetch one.
+    fn suits_a_copy(&self, _: &RequestOptions) -> bool {
+        false
+    }
+
+    /// Whether the home may have the answer to an earlier try, although the database no longer exists.
+    fn outlasts_database(&self) -> bool {
+        false
+    }
+}
+
+/// The result of trying a request at this node.
+#[derive(Debug)]
+pub enum Attempt<T> {
+    Done(T),
+    /// Nothing happened, and the leader must run the request.
+    Forward(Why),
+    /// Nothing happened, because this node does not know the database.
+    UnknownDatabase,
+    /// Nothing happened, and the leader of this other cell must run the request.
+    InCell(CellId),
+}
+
+/// One more case in which a request starts over in a cluster of one cell.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ExtraRetry {
+    /// Wait and retry here even if another node forwarded the request. Normally that node looks for the leader.
+    EvenIfForwarded,
+    /// Wait and start over after every failure to forward. The request must only read.
+    AnyForwardingFailure,
+    /// The outcome of forwarding is unknown, and this node has been elected meanwhile. Nothing more can come of the first
+    /// try, and the request runs here under its generated id, by which the node knows what was done.
+    HereIfElected,
+}
+
+impl<'r> DatabaseRoute<'r> {
+    /// Runs `request` here or at the leader. The crate's documentation has the steps.
+    pub async fn run<R: Routable>(
+        self,
+        request: &mut R,
+        options: &RequestOptions,
+    ) -> Result<R::Output, Failure> {
+        let begun = Instant::now();
+        let cells = match self.directory().is_needed() {
+            true => Cells::Several {
+                held: self.held_in(),
+            },
+            false => Cells::One,
+        };
+        let is_searching = cells != Cells::One && self.database.is_some();
+        let options = RequestOptions {
+            is_searching,
+            ..*options
+        };
+        let tries_here = match cells {
+            Cells::One => !(R::NEEDS_LEADER && self.upstream().is_some()),
+            Cells::Several { held } => {
+                self.caller.forget_rights();
+                held.is_some() && !R::NEEDS_LEADER && !options.forwarded
+            }
+        };
+        let mut first = None;
+        if tries_here {
+            match request.run_here(&options).await {
+                Ok(Attempt::Done(output)) => return Ok(output),
+                tried => first = Some(tried),
+            }
+        }
+        Search::boxed(self, request, options, cells, begun, first).await
+    }
+
+    pub fn in_cell(self, cell: CellId) -> Self {
+        let cell = Some(cell);
+        Self { cell, ..self }
+    }
+
+    fn node(self) -> &'r dyn Node {
+        &*self.forwarder.node
+    }
+
+    fn directory(self) -> &'r Directory {
+        &self.forwarder.directory
+    }
+
+    /// Returns the cell to ask, unless it is this node's own.
+    pub fn far(self) -> Option<CellId> {
+        self.cell.filter(|cell| *cell != self.directory().own())
+    }
+
+    /// Returns the base URL of the cell's leader, or `None` if this node leads or knows of no leader.
+    pub fn upstream(self) -> Option<String> {
+        match self.far() {
+            Some(cell) => self.directory().leader(cell),
+            None => self.node().upstream(),
+        }
+    }
+
+    /// Returns how much longer to wait for the election of that leader.
+    fn election_wait(self) -> Duration {
+        match self.far() {
+            Some(cell) => self.directory().election_wait(cell),
+            None => self.node().election_wait(),
+        }
+    }
+}
