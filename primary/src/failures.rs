@@ -80,7 +80,7 @@ pub(crate) fn storage_failure(error: &EngineError, database: DatabaseId) -> Fail
         EngineError::Unidentified { .. } => {
             format!("the content of database {database} is not at a known position")
         }
-        EngineError::Io { .. } | EngineError::Sqlite { .. } | _ => error.to_string(),
+        error @ (EngineError::Io { .. } | _) => error.to_string(),
     };
     Failure::new(FailureKind::Internal, text)
 }

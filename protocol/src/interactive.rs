@@ -13,7 +13,6 @@ use crate::error::Failure;
 use crate::id::{DatabaseId, RequestId};
 use crate::node::{Answer, Call};
 use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, ValueForm};
-
 use crate::value::Statement;
 
 /// One action in an interactive transaction.

@@ -22,11 +22,9 @@ pub use self::status::{
 };
 pub use self::traits::{Admin, Health, Lists, Names, Node, Sql};
 use crate::bookmark::Bookmark;
-
 use crate::connection_state::ConnectionState;
 use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 use crate::d1::parsed;
-
 use crate::error::{Failure, FailureKind};
 use crate::id::{DatabaseId, Region, RequestId};
 pub use crate::moment::Moment;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::cluster::Counted;
-
 use tidemark_protocol::node::{
     DatabaseInfo, DatabaseList, DatabaseStatus, ListDatabases, NodeStatus, Performed,
     RefusedSource, RevokedToken, Role, Verification,

@@ -56,15 +56,12 @@ pub(crate) use self::in_doubt::{InDoubt, ends_doubt};
 pub(crate) use self::to_cell::Sent;
 use self::unreachable::UnreachableNodes;
 use self::withdrawable_body::withdrawable;
-
 use crate::http::envelope::FAULTS;
 use crate::http::header::{
     CLUSTER, FORWARDED_BY, NODE_ACCEPT_ENCODING, SEC_FETCH_SITE, ZSTD, forwarded_host,
 };
 use crate::http::options::{RequestOptions, deadline_passed};
-
 use crate::http::{HEALTH, crc, decompression, header};
-
 use crate::outcome::unknown;
 use crate::{DatabaseRoute, trace};
 

@@ -34,7 +34,6 @@ use tokio::time::{Instant, sleep};
 use super::forwarder::{Forwarded, InDoubt, Sent, ends_doubt, is_outage, unavailable};
 use super::leader_search::LeaderSearch;
 use super::{Attempt, DatabaseRoute, Routable};
-
 use crate::http::envelope;
 use crate::http::no_database;
 use crate::http::options::RequestOptions;
@@ -367,7 +366,6 @@ impl<'r, R: Routable> Search<'r, R> {
     async fn try_here(&mut self) -> Result<Option<Tried<R::Output>>, Failure> {
         let node = self.route.node();
         let no_leader = |failure| Ok(Some(Tried::NoLeader(Err(failure))));
-
         if R::NEEDS_LEADER
             && let Err(failure) = node.ready()
         {

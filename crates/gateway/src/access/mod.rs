@@ -12,7 +12,6 @@ pub(crate) mod audit_trail;
 mod authenticator;
 mod caller;
 mod claims;
-
 mod credential;
 mod keyring;
 mod keys;
@@ -27,7 +26,6 @@ pub(crate) use self::authenticator::Authenticator;
 pub(crate) use self::caller::{Caller, Guard, Permissions};
 pub use self::claims::Claims;
 pub(crate) use self::claims::{Grants, PresentedClaims};
-
 pub(crate) use self::credential::Credential;
 pub use self::keyring::Keyring;
 pub use self::keys::{KeyError, SigningKey, TokenKeys};

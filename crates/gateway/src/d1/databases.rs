@@ -44,10 +44,8 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
         let asked = CreateBody::parse(&body.bytes)?;
         let wanted = asked.cell;
         let create = &asked.validate()?;
-        let route = gateway.route_to(
-            caller,
-            choose_cell(&gateway, caller, &head, create, wanted, &options).await?,
-        );
+        let cell = choose_cell(&gateway, caller, &head, create, wanted, &options).await?;
+        let route = gateway.route_to(caller, cell);
         let gateway = &*gateway;
         let work = |options| async move {
             if let Some(cell) = wanted.filter(|cell| *cell != gateway.directory.own()) {
@@ -58,14 +56,8 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
                 .await
                 .map(described)
         };
-        let work = |options: RequestOptions| {
-            once(
-                caller,
-                options.request,
-                Asked::Create(&create.name),
-                work(options),
-            )
-        };
+        let asked = Asked::Create(&create.name);
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
         route
             .at_leader(&head, &body.bytes, Effect::Writes, &options, work)
             .await

@@ -50,12 +50,8 @@ async fn answer(
         };
         let asked = match action {
             MoveAction::Status => {
-                let work = |options| {
-                    work(RequestOptions {
-                        request: None,
-                        ..options
-                    })
-                };
+                let request = None;
+                let work = |options| work(RequestOptions { request, ..options });
                 return call.at_leader(Effect::Reads, work).await;
             }
             MoveAction::Start(_) => Asked::StartMove(&call.database),

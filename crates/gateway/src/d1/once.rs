@@ -1,7 +1,6 @@
 //! Gives the retry of an operation on a whole database its first answer.
 
 use axum::response::Response;
-
 use tidemark_protocol::node::{FirstAnswer, Outcome, Restored};
 use tidemark_protocol::{Failure, FailureKind, RequestId, headers};
 
@@ -52,7 +51,6 @@ pub(super) async fn once<A: From<Response>>(
 fn answer_again(asked: Asked<'_>, first: FirstAnswer) -> Result<Response, Failure> {
     let is_meant =
         |database: &str| database == first.name || database.parse().ok() == Some(first.uuid);
-
     Ok(match (asked, first.outcome) {
         (Asked::Undelete(None), Outcome::Created(info)) => described(info),
         (Asked::Create(name) | Asked::Undelete(Some(name)), Outcome::Created(info))

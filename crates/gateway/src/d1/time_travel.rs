@@ -79,17 +79,8 @@ async fn present(
         ..RequestOptions::read(&head.headers)?
     };
     let body = Bytes::new();
-    match probe(
-        gateway,
-        caller,
-        head,
-        &body,
-        database,
-        Effect::Reads,
-        &options,
-    )
-    .await?
-    {
+    let effect = Effect::Reads;
+    match probe(gateway, caller, head, &body, database, effect, &options).await? {
         Probed::Forwarded(response) => Ok(response),
         Probed::Here(_, bookmark) => Ok(named(&bookmark)),
     }
@@ -105,11 +96,8 @@ async fn past(
     let options = RequestOptions::read(&head.headers)?;
     let find = |options| async move {
         let id = caller.resolved(database, &options)?;
-        Ok(named(
-            &caller
-                .ask(Operation::BookmarkAt(id, moment), &options)
-                .await?,
-        ))
+        let found = caller.ask(Operation::BookmarkAt(id, moment), &options);
+        Ok(named(&found.await?))
     };
     let (route, body) = (gateway.route(caller, Some(database)), Bytes::new());
     route

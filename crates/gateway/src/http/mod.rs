@@ -4,7 +4,6 @@ pub(crate) mod admission;
 pub(crate) mod coding;
 pub(crate) mod compression;
 pub(crate) mod cors;
-
 pub(crate) mod paths;
 pub(crate) mod sockets;
 

@@ -22,7 +22,6 @@ use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use tidemark_protocol::live::{Body, ETag, Read, ReadAnswer, ReadOutcome};
-
 use tidemark_protocol::{
     DatabaseId, Executed, Failure, FailureKind, Freshness, Moment, ReadContract, RequestId, headers,
 };

@@ -20,7 +20,6 @@ use self::watches::Watches;
 use self::wire::Upgrade;
 use super::message::Message;
 use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
-
 use crate::access::{Caller, Credential};
 use crate::gateway::{Gateway, Shared};
 use crate::http::cors;

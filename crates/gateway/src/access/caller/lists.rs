@@ -39,21 +39,17 @@ impl Caller<'_> {
         &self,
         request: RequestId,
     ) -> Result<Option<FirstAnswer>, Failure> {
-        Ok(self
-            .guard
-            .node
-            .first_answer(request)
-            .await?
-            .filter(|first| {
-                let is_restore = matches!(first.outcome, Outcome::AlreadyRestored(_));
-                let right = if is_restore {
-                    Right::Schema
-                } else {
-                    Right::Administer
-                };
-                self.rights_by(|grants| grants.on(&[&first.name, &first.uuid.to_string()]))
-                    .has(right)
-            }))
+        let first = self.guard.node.first_answer(request).await?;
+        Ok(first.filter(|first| {
+            let is_restore = matches!(first.outcome, Outcome::AlreadyRestored(_));
+            let right = if is_restore {
+                Right::Schema
+            } else {
+                Right::Administer
+            };
+            let names = [&first.name[..], &first.uuid.to_string()];
+            self.rights_by(|grants| grants.on(&names)).has(right)
+        }))
     }
 
     /// A right on its former name does not count. Another owner may have that name now.
@@ -111,7 +107,6 @@ impl Caller<'_> {
         if self.sees_all() {
             return self.guard.node.commits(Counted::All).await;
         }
-
         let Ok(Permissions::Granted(grants)) = &self.permissions else {
             return 0;
         };

@@ -40,11 +40,7 @@ impl Caller<'_> {
         mut request: Execute,
     ) -> impl Future<Output = Result<Executed, Failure>> + Send {
         let (database, rights) = (request.database, request.call.rights);
-        assert_eq!(
-            rights,
-            self.rights(database),
-            "the call is not this caller's"
-        );
+        assert_eq!(rights, self.rights(database), "another caller's call");
         let allowed = match rights.has(Right::Read) {
             true => self.check_rate(database),
             false => self.check(database, Right::Read),
@@ -76,7 +72,7 @@ impl Caller<'_> {
     ) -> impl Future<Output = Result<StepResult, Failure>> + Send {
         let database = step.database;
         let rights = self.rights(database);
-        assert_eq!(step.call.rights, rights, "the call is not this caller's");
+        assert_eq!(step.call.rights, rights, "another caller's call");
         let writes = matches!(
             step.action,
             Action::Begin {

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
-
 use tidemark_protocol::live::{ClientMessage, ETag, Subscription, Update, WatchMessage};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Right};
