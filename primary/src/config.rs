@@ -1,12 +1,12 @@
 //! The configuration of a voter.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use tidemark_consensus::{LOG_BYTES_KEPT, LOG_ENTRIES_KEPT, LOG_SEGMENT_BYTES, Member};
 use tidemark_engine::Options;
 use tidemark_history::backup::BackupStore;
+use tidemark_host::DiskPath;
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{Incarnation, NodeId, Region, Regions};
@@ -56,7 +56,7 @@ pub struct Join {
 #[derive(Clone, Debug)]
 pub struct PrimaryConfig {
     /// Root of the node's files.
-    pub directory: PathBuf,
+    pub directory: DiskPath,
     pub node: NodeId,
     /// Identifies this life of the node's disk. It is drawn when `directory` is made, and stored there.
     pub incarnation: Incarnation,
@@ -117,7 +117,7 @@ pub struct PrimaryConfig {
     /// See [`HISTORY`]. Zero: none are kept.
     pub history: Duration,
     /// The folder of the history, for this node alone. The default is `archive` in `directory`.
-    pub archive: Option<PathBuf>,
+    pub archive: Option<DiskPath>,
     /// Where else they are copied to. `None`: nowhere.
     pub backup: Option<BackupStore>,
     /// See [`BACKUP_TEST_BYTES`]. Zero: the copy is not tested.
@@ -129,7 +129,7 @@ pub struct PrimaryConfig {
 impl PrimaryConfig {
     /// Defaults for a node in `directory`.
     pub fn new(
-        directory: PathBuf,
+        directory: DiskPath,
         node: NodeId,
         incarnation: Incarnation,
         region: Region,

@@ -20,12 +20,13 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tidemark_consensus::{ConsensusConfig, Disk, Manifest, ManifestFile, SEED_INDEX, seed_log};
 use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
 use tidemark_history::RestoredCell;
+use tidemark_host::DiskPath;
+use tidemark_host::data_directory::copy_in;
 use tidemark_protocol::catalogue::{EpochEnd, READ_WHOLE_AGAIN};
 use tidemark_protocol::{Catalogue, Epoch, LocalId, PageNo, Position, Seq, Statement, Term};
 
@@ -44,14 +45,16 @@ const RECORD_ENDS: &str =
 const ENDS_PER_STATEMENT: usize = 1000;
 
 /// Notes that a restore into this directory has begun. No node starts on it before [`end_restore`].
-pub fn begin_restore(directory: &Path) -> io::Result<()> {
-    tidemark_host::replace_file(&directory.join(RESTORED_FILE), b"")
+pub fn begin_restore(directory: &DiskPath) -> io::Result<()> {
+    directory.join(RESTORED_FILE).replace(b"")
 }
 
 /// Whether a restore into this directory has begun and not ended.
-pub fn restore_is_unfinished(directory: &Path) -> bool {
-    let mark = directory.join(RESTORED_FILE).metadata();
-    mark.is_ok_and(|mark| mark.len() == 0)
+pub fn restore_is_unfinished(directory: &DiskPath) -> bool {
+    directory
+        .join(RESTORED_FILE)
+        .size()
+        .is_ok_and(|size| size == 0)
 }
 
 /// Completes a restore. `old` has the position that each restored database had before, the catalogue among them. Their files
@@ -59,7 +62,7 @@ pub fn restore_is_unfinished(directory: &Path) -> bool {
 ///
 /// A database that the catalogue lists and `old` lacks begins empty, and its old epoch ends at zero.
 pub fn end_restore(
-    directory: &Path,
+    directory: &DiskPath,
     mut old: HashMap<LocalId, Position>,
     epoch: Epoch,
 ) -> io::Result<()> {
@@ -71,7 +74,7 @@ pub fn end_restore(
     old.retain(|_, at| at.seq != Seq::ZERO);
     let begins = |(database, at): (&LocalId, &Position)| (*database, Position { epoch, ..*at });
     let mut positions: HashMap<_, _> = old.iter().map(begins).collect();
-    let files_of = |database: LocalId| directory.join("databases").join(database.to_string());
+    let files_of = |database: LocalId| copy_in(directory, database);
     let (_, catalogue) = read_catalogue(&files_of(LocalId::CATALOGUE))?;
     for database in catalogue
         .finished()
@@ -89,23 +92,22 @@ pub fn end_restore(
         index,
         positions: old,
     };
-    tidemark_host::replace_file(&directory.join(ENDS_FILE), &ends.encode())?;
-    tidemark_host::replace_file(
-        &directory.join(RESTORED_FILE),
-        &Manifest { index, positions }.encode(),
-    )
+    directory.join(ENDS_FILE).replace(&ends.encode())?;
+    directory
+        .join(RESTORED_FILE)
+        .replace(&Manifest { index, positions }.encode())
 }
 
 /// Gives a recovered cell the histories in the folders `sources`. See [`tidemark_history::inherit_history`].
 ///
 /// Call it after the databases are in `data`, and before [`end_restore`]. `old_positions` is what that function takes as `old`.
 pub fn inherit_history(
-    data: &Path,
-    sources: &[PathBuf],
+    data: &DiskPath,
+    sources: &[DiskPath],
     old_positions: &HashMap<LocalId, Position>,
     now_ms: u64,
 ) -> io::Result<Vec<String>> {
-    let files = data.join("databases").join(LocalId::CATALOGUE.to_string());
+    let files = copy_in(data, LocalId::CATALOGUE);
     let (begins, catalogue) = read_catalogue(&files)?;
     let cell = RestoredCell {
         data,
@@ -118,7 +120,7 @@ pub fn inherit_history(
 }
 
 /// Reads the catalogue of a directory in which no node runs. Returns its position too.
-fn read_catalogue(directory: &Path) -> io::Result<(Position, Catalogue)> {
+fn read_catalogue(directory: &DiskPath) -> io::Result<(Position, Catalogue)> {
     let opened = Database::open(directory, LocalId::CATALOGUE, &Options::default());
     let Opened { database, owner } = opened.map_err(io::Error::other)?;
     let read = read_whole(&database);
@@ -138,9 +140,9 @@ fn empty_position(epoch: Epoch) -> Position {
 
 /// Makes the files of a database without content. It has to enter the new epoch too, or its next writes would get the
 /// positions of lost ones. Its sequence number is 1, because zero stands for the one position that needs no files.
-fn begin_empty(directory: &Path, database: LocalId, epoch: Epoch) -> io::Result<Position> {
+fn begin_empty(directory: &DiskPath, database: LocalId, epoch: Epoch) -> io::Result<Position> {
     let position = empty_position(epoch);
-    std::fs::create_dir_all(directory)?;
+    directory.create_dir_all()?;
     let built = Rebuild::begin(directory, database, position, 1).and_then(|mut file| {
         file.write(PageNo(1), Owner::EMPTY_PAGE)?;
         file.install()
@@ -156,7 +158,7 @@ pub(crate) async fn seed_cell(
     disk: &Disk,
 ) -> Result<(), PrimaryError> {
     let directory = &config.directory;
-    let bytes = match std::fs::read(directory.join(RESTORED_FILE)) {
+    let bytes = match directory.join(RESTORED_FILE).read() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         read => Bytes::from(read.map_err(PrimaryError::Restored)?),
     };
@@ -185,8 +187,8 @@ pub(crate) async fn seed_cell(
 }
 
 /// Reads the old positions of the restored databases, if their file exists.
-pub(crate) fn read_ends(path: &Path) -> Result<Option<Manifest>, PrimaryError> {
-    match std::fs::read(path) {
+pub(crate) fn read_ends(path: &DiskPath) -> Result<Option<Manifest>, PrimaryError> {
+    match path.read() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => decode(&read.map_err(PrimaryError::Restored)?, path).map(Some),
     }
@@ -210,7 +212,7 @@ pub(crate) fn record_ends(old: Manifest, next: Epoch) -> Vec<Statement> {
     inserts.chain([statement(READ_WHOLE_AGAIN, [])]).collect()
 }
 
-fn decode(bytes: &[u8], path: &Path) -> Result<Manifest, PrimaryError> {
+fn decode(bytes: &[u8], path: &DiskPath) -> Result<Manifest, PrimaryError> {
     Manifest::decode(bytes).map_err(|error| {
         let text = format!("{}: {error}", path.display());
         PrimaryError::Restored(io::Error::new(io::ErrorKind::InvalidData, text))

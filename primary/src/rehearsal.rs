@@ -5,9 +5,9 @@
 //! a cluster of its own ([`tidemark_cells::Cluster::begin_rehearsal`]).
 
 use std::io;
-use std::path::Path;
 
 use tidemark_cells::REHEARSAL;
+use tidemark_host::DiskPath;
 
 use crate::config::PrimaryConfig;
 use crate::error::PrimaryError;
@@ -15,13 +15,13 @@ use crate::error::PrimaryError;
 const REHEARSAL_FILE: &str = "rehearsal";
 
 /// Marks a directory as that of a rehearsal. Call it right after [`crate::begin_restore`].
-pub fn mark_rehearsal(directory: &Path) -> io::Result<()> {
+pub fn mark_rehearsal(directory: &DiskPath) -> io::Result<()> {
     let text = format!("Do not remove this file, because {REHEARSAL}.\n");
-    tidemark_host::replace_file(&directory.join(REHEARSAL_FILE), text.as_bytes())
+    directory.join(REHEARSAL_FILE).replace(text.as_bytes())
 }
 
 /// Whether a directory is that of a rehearsal.
-pub fn is_rehearsal(directory: &Path) -> io::Result<bool> {
+pub fn is_rehearsal(directory: &DiskPath) -> io::Result<bool> {
     let mark = directory.join(REHEARSAL_FILE);
     Ok(mark.try_exists()? && !mark.is_dir())
 }

@@ -2,15 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use tempfile::TempDir;
-use tidemark_host::{Deadline, Environment, SystemDisk, TcpConnector, Threads};
+use tidemark_host::{Deadline, DiskPath, Environment, SystemDisk, TcpConnector, TempDir, Threads};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::render::{RowShape, ValueForm};
@@ -29,7 +27,7 @@ use crate::voter::Primary;
 
 /// Starts a cell of one voter with a database. Also returns its directory and its term.
 pub(crate) async fn start_with_database() -> (TempDir, Arc<Primary>, Arc<DatabaseHandle>, Term) {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let handle = database(&primary).await;
     let term = serving_after(&primary, Term(0)).await;
@@ -87,29 +85,32 @@ impl Clock for Ticking {
 }
 
 /// As [`start`], with a clock that goes.
-pub(crate) async fn start_in_time(directory: &Path) -> Arc<Primary> {
+pub(crate) async fn start_in_time(directory: &DiskPath) -> Arc<Primary> {
     start_by(directory, Arc::default()).await
 }
 
 /// As [`start`], by this clock.
-pub(crate) async fn start_by(directory: &Path, clock: Arc<Ticking>) -> Arc<Primary> {
+pub(crate) async fn start_by(directory: &DiskPath, clock: Arc<Ticking>) -> Arc<Primary> {
     let threads = Arc::new(OnTokio(Handle::current()));
     start_on(directory, COMMITTED_BYTES_MAX, threads, clock).await
 }
 
 /// Starts a cell of one voter once the directory is free, and waits until it serves.
-pub(crate) async fn start(directory: &Path) -> Arc<Primary> {
+pub(crate) async fn start(directory: &DiskPath) -> Arc<Primary> {
     start_with_memory(directory, COMMITTED_BYTES_MAX).await
 }
 
-pub(crate) async fn start_with_memory(directory: &Path, committed_bytes_max: u32) -> Arc<Primary> {
+pub(crate) async fn start_with_memory(
+    directory: &DiskPath,
+    committed_bytes_max: u32,
+) -> Arc<Primary> {
     let threads = Arc::new(OnTokio(Handle::current()));
     let clock = Arc::new(Fixed::default());
     start_on(directory, committed_bytes_max, threads, clock).await
 }
 
 pub(crate) async fn start_on(
-    directory: &Path,
+    directory: &DiskPath,
     committed_bytes_max: u32,
     threads: Arc<dyn Threads>,
     clock: Arc<dyn Clock>,
@@ -129,7 +130,7 @@ pub(crate) async fn start_on(
 }
 
 async fn try_start(
-    directory: &Path,
+    directory: &DiskPath,
     committed_bytes_max: u32,
     threads: &Arc<dyn Threads>,
     clock: &Arc<dyn Clock>,
@@ -204,7 +205,7 @@ pub(crate) async fn serving_after(primary: &Primary, before: Term) -> Term {
     later.unwrap()
 }
 
-pub(crate) fn test_config(directory: &Path) -> PrimaryConfig {
+pub(crate) fn test_config(directory: &DiskPath) -> PrimaryConfig {
     let (region, url) = ("ENAM".parse().unwrap(), "http://127.0.0.1:1".to_owned());
     PrimaryConfig::new(directory.to_owned(), NodeId(1), Incarnation(1), region, url)
 }

@@ -23,6 +23,7 @@ use tidemark_consensus::{
     Consensus, ConsensusCollector, ConsensusConfig, Disk, HttpTransport, ManifestFile, RpcServer,
 };
 use tidemark_directory::Directory;
+use tidemark_host::data_directory::DATABASES;
 use tidemark_host::{Environment, Tasks};
 use tidemark_moves::Moves;
 use tidemark_protocol::LocalId;
@@ -95,7 +96,7 @@ impl Primary {
         registry: &mut Registry,
     ) -> Result<Self, PrimaryError> {
         let context = PipelineContext::new(&config, environment.clone(), Metrics::new(registry));
-        let root = config.directory.join("databases");
+        let root = config.directory.join(DATABASES);
         let databases = Databases::new(root, config.engine.clone(), Arc::clone(&context))?;
         let group = ConsensusConfig {
             log_segment_bytes: config.log_segment_bytes,
@@ -270,13 +271,15 @@ impl Primary {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::TempDir;
+
     use super::*;
     use crate::testing::start;
 
     /// Without its tasks a voter would look healthy while its log grows or its catalogue goes stale.
     #[tokio::test(flavor = "multi_thread")]
     async fn panic_of_a_background_task_ends_the_voter_with_its_cause() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let primary = start(home.path()).await;
         primary
             .tasks

@@ -6,11 +6,11 @@
 
 use std::io;
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use tidemark_host::DiskPath;
 use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{LocalId, Region};
@@ -59,12 +59,12 @@ pub(crate) struct StreamUse(Arc<CellStream>);
 impl CellStream {
     /// Reads what the node in `data` has on disk about the cell.
     pub(crate) fn open(
-        data: &Path,
+        data: &DiskPath,
         cell: Option<CellId>,
         holds_catalogue: bool,
         sources: Sources,
     ) -> io::Result<Arc<Self>> {
-        let directory: PathBuf = match cell {
+        let directory: DiskPath = match cell {
             Some(cell) => data.join(CELLS).join(cell.0.to_string()),
             None => data.to_owned(),
         };

@@ -3,11 +3,10 @@
 //! The catalogue says the same, and counts wherever it can be read. The file is for the time in which it cannot: it is damaged,
 //! or a restore is about to replace it. The epoch is the newest one for which nothing is left to set aside.
 
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::io;
 
 use parking_lot::Mutex;
-use tidemark_host::{replace_file, sync_directory};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{ClusterId, Epoch};
 
 const FILE: &str = "cluster";
@@ -15,7 +14,7 @@ const FILE: &str = "cluster";
 /// The cluster and the epoch that this node follows.
 #[derive(Debug)]
 pub(crate) struct ClusterFile {
-    path: PathBuf,
+    path: DiskPath,
     /// The value that the file holds.
     saved: Mutex<Option<(ClusterId, Epoch)>>,
     /// Held while the file is written.
@@ -24,9 +23,9 @@ pub(crate) struct ClusterFile {
 
 impl ClusterFile {
     /// Reads the file in `directory`. A damaged one counts as none: it is written again from the catalogue.
-    pub(crate) fn open(directory: &Path) -> io::Result<Self> {
+    pub(crate) fn open(directory: &DiskPath) -> io::Result<Self> {
         let path = directory.join(FILE);
-        let saved = match fs::read(&path) {
+        let saved = match path.read() {
             Ok(bytes) => parse(&bytes).or_else(|| {
                 tracing::warn!(path = %path.display(), "the file names no cluster");
                 None
@@ -51,14 +50,13 @@ impl ClusterFile {
         let _writing = self.writing.lock();
         if let Some(directory) = self.path.parent().filter(|it| !it.exists()) {
             // This is the first file about another cell.
-            fs::create_dir_all(directory)?;
-            directory
-                .ancestors()
-                .skip(1)
+            directory.create_dir_all()?;
+            std::iter::successors(directory.parent(), DiskPath::parent)
                 .take(2)
-                .try_for_each(sync_directory)?;
+                .try_for_each(|above| above.sync())?;
         }
-        replace_file(&self.path, format!("{cluster} {epoch}\n").as_bytes())?;
+        self.path
+            .replace(format!("{cluster} {epoch}\n").as_bytes())?;
         *self.saved.lock() = Some((cluster, epoch));
         Ok(())
     }

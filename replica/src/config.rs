@@ -1,10 +1,10 @@
 //! The settings of a replica.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use tidemark_engine::Options;
+use tidemark_host::DiskPath;
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{NodeId, Region, Regions};
@@ -44,7 +44,7 @@ pub const COPIES_IDLE: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub struct ReplicaConfig {
     /// Root of the node's files.
-    pub directory: PathBuf,
+    pub directory: DiskPath,
     pub node: NodeId,
     pub region: Region,
     /// What lies in which jurisdiction.
@@ -94,7 +94,7 @@ pub struct ReplicaConfig {
 
 impl ReplicaConfig {
     /// Defaults for a node in `directory` that follows `upstream`.
-    pub fn new(directory: PathBuf, node: NodeId, region: Region, upstream: String) -> Self {
+    pub fn new(directory: DiskPath, node: NodeId, region: Region, upstream: String) -> Self {
         Self {
             directory,
             node,

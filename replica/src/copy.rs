@@ -21,13 +21,12 @@ pub(crate) mod set_aside;
 use std::borrow::Borrow;
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tidemark_engine::Database;
-use tidemark_host::Strand;
+use tidemark_host::{DiskPath, Strand};
 use tidemark_protocol::{Catalogue, LocalId, Position, Transaction};
 use tidemark_replication::stream::{Pages, ReplicaMessage};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
@@ -207,7 +206,7 @@ impl DatabaseCopy {
         &self.stream
     }
 
-    pub(crate) fn directory(&self) -> PathBuf {
+    pub(crate) fn directory(&self) -> DiskPath {
         self.resources.directory_of(self.id)
     }
 

@@ -6,11 +6,10 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use tidemark_host::on_thread;
+use tidemark_host::{DiskPath, on_thread};
 use tidemark_protocol::LocalId;
 use tokio::sync::{oneshot, watch};
 
@@ -77,7 +76,7 @@ impl CopySet {
     pub(crate) fn on_files<const N: usize>(
         &self,
         ids: [LocalId; N],
-        work: impl FnOnce([PathBuf; N]) -> io::Result<()> + Send + 'static,
+        work: impl FnOnce([DiskPath; N]) -> io::Result<()> + Send + 'static,
     ) {
         let mut leaving = self.leaving.lock();
         if ids.iter().any(|id| self.get(*id).is_some()) {
@@ -131,7 +130,7 @@ fn is_busy(user: &watch::Receiver<Status>) -> bool {
 mod tests {
     use prometheus_client::registry::Registry;
     use tidemark_engine::genesis_position;
-    use tidemark_host::Threads;
+    use tidemark_host::{TempDir, Threads};
     use tidemark_replication::Feed;
     use tokio::runtime::Handle;
 
@@ -149,7 +148,7 @@ mod tests {
         }
     }
 
-    fn busy_set(directory: PathBuf) -> CopySet {
+    fn busy_set(directory: DiskPath) -> CopySet {
         let none = || Arc::new(tokio::sync::Semaphore::new(0));
         CopySet::new(Arc::new(Resources {
             listeners: Arc::default(),
@@ -174,10 +173,10 @@ mod tests {
     /// Reads and children still hold a removed copy, but its transactions and *dropped* are discarded.
     #[tokio::test]
     async fn removed_copy_proves_nothing_while_its_applier_is_busy() {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = TempDir::new().expect("a folder");
         let sources = Sources::new(&["http://voter".to_owned()], HashMap::new()).expect("a URL");
         let stream = CellStream::open(data.path(), None, false, sources).expect("no files");
-        let (set, outbox) = (busy_set(data.path().into()), Arc::new(Outbox::new(1)));
+        let (set, outbox) = (busy_set(data.path().clone()), Arc::new(Outbox::new(1)));
         let ids = [LocalId::CATALOGUE, LocalId::REGISTRY];
         let [kept, removed] = ids.map(|id| set.add(&stream, id, true));
         assert!(set.close(removed.id()));

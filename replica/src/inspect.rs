@@ -1,21 +1,16 @@
 //! Checks the files that only a replica has, for `tidemark verify`.
 
-use std::path::Path;
-
 use tidemark_engine::Finding;
+use tidemark_host::DiskPath;
 
 use crate::cell_stream::CELLS;
 use crate::{demand, term_file};
 
 /// Looks at the directory of a replica that does not run.
-pub fn inspect(directory: &Path) -> Vec<Finding> {
+pub fn inspect(directory: &DiskPath) -> Vec<Finding> {
     let mut findings = term_file::inspect(directory);
-    for cell in std::fs::read_dir(directory.join(CELLS))
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
-        findings.extend(term_file::inspect(&cell.path()));
+    for cell in directory.join(CELLS).list().unwrap_or_default() {
+        findings.extend(term_file::inspect(&cell));
     }
     findings.extend(demand::files::inspect(directory));
     findings

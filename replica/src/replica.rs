@@ -1,10 +1,9 @@
 //! A replica: started, watched, stopped.
 
-use std::path::PathBuf;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use std::{fs, io};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -12,7 +11,8 @@ use prometheus_client::registry::Registry;
 use tidemark_directory::Directory;
 use tidemark_engine::IdleRule;
 use tidemark_engine::Options;
-use tidemark_host::{Environment, TaskFailure, Tasks, on_thread};
+use tidemark_host::data_directory::DATABASES;
+use tidemark_host::{DiskPath, Environment, TaskFailure, Tasks, on_thread};
 use tidemark_protocol::LocalId;
 use tidemark_replication::read::EXPORTS_MAX;
 use tokio::runtime::Handle;
@@ -59,7 +59,7 @@ pub enum StartError {
     /// The node's directory cannot be used.
     #[error("prepare {path}", path = path.display())]
     Directory {
-        path: PathBuf,
+        path: DiskPath,
         #[source]
         source: std::io::Error,
     },
@@ -92,12 +92,12 @@ impl Replica {
         let parents = parents.collect::<Result<_, _>>()?;
         let sources = Sources::new(&config.upstreams, config.via.clone())?;
         let directory = config.directory.clone();
-        let databases = directory.join("databases");
+        let databases = directory.join(DATABASES);
         let prepare = {
             let databases = databases.clone();
             move || {
-                fs::create_dir_all(&databases)?;
-                match fs::remove_dir_all(directory.join(SCRATCH)) {
+                databases.create_dir_all()?;
+                match directory.join(SCRATCH).remove_dir_all() {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                     _ => Ok(()),
                 }

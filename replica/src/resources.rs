@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 use tidemark_engine::{Listeners, Options};
-use tidemark_host::{Tasks, Threads};
+use tidemark_host::{DiskPath, Tasks, Threads};
 use tidemark_protocol::LocalId;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -19,7 +18,7 @@ use crate::sources::Source;
 
 pub(crate) struct Resources {
     /// This is `data/databases`.
-    pub(crate) directory: PathBuf,
+    pub(crate) directory: DiskPath,
     pub(crate) options: Options,
     pub(crate) listeners: Arc<Listeners>,
     pub(crate) threads: Arc<dyn Threads>,
@@ -48,15 +47,15 @@ pub(crate) struct Resources {
 
 impl Resources {
     /// The files of one database.
-    pub(crate) fn directory_of(&self, database: LocalId) -> PathBuf {
+    pub(crate) fn directory_of(&self, database: LocalId) -> DiskPath {
         self.directory.join(database.to_string())
     }
 
     /// Lists the databases that have files, without the catalogue. Blocks.
     pub(crate) fn on_disk(&self) -> io::Result<Vec<LocalId>> {
         let mut databases = Vec::new();
-        for entry in std::fs::read_dir(&self.directory)? {
-            let database = entry?.file_name().to_string_lossy().parse().ok();
+        for path in self.directory.list()? {
+            let database = path.name().parse().ok();
             databases.extend(database.filter(|id: &LocalId| *id != LocalId::CATALOGUE));
         }
         databases.sort_unstable();

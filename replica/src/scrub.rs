@@ -2,10 +2,10 @@
 //!
 //! A copy that differs stops serving at once and is resynchronised. Until then its reads are forwarded or refused.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, Position};
 use tidemark_replication::scrub::{Scrub, ScrubbedCopies};
 use tokio::time::Instant;
@@ -46,7 +46,7 @@ impl ScrubbedCopies for ReplicaCopies {
         self.state.copies().iter().map(|copy| copy.id()).collect()
     }
 
-    fn asleep(&self, database: LocalId) -> Option<(PathBuf, Position)> {
+    fn asleep(&self, database: LocalId) -> Option<(DiskPath, Position)> {
         let copy = self.state.copy(database)?;
         let status = copy.status();
         let sleeps = matches!(status.condition, Condition::Asleep { .. });

@@ -7,12 +7,11 @@
 //! has it too, and the lower of the two counts. The copy is written first: after a crash between the two, nothing of the new term
 //! was applied.
 
-use std::path::PathBuf;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::{fs, io};
 
 use parking_lot::Mutex;
-use tidemark_host::replace_file;
+use tidemark_host::DiskPath;
 use tidemark_protocol::Term;
 
 const FILE: &str = "term";
@@ -21,7 +20,7 @@ const COPY: &str = "term.copy";
 /// The newest term that this replica has seen. It only grows.
 #[derive(Debug)]
 pub(crate) struct TermFile {
-    directory: PathBuf,
+    directory: DiskPath,
     /// The value that the file holds.
     newest: AtomicU64,
     /// Held while the file is written.
@@ -30,8 +29,8 @@ pub(crate) struct TermFile {
 
 impl TermFile {
     /// Reads the file in `directory`; none means that no term was seen yet.
-    pub(crate) fn open(directory: PathBuf) -> io::Result<Self> {
-        let newest: u64 = match fs::read_to_string(directory.join(FILE)) {
+    pub(crate) fn open(directory: DiskPath) -> io::Result<Self> {
+        let newest: u64 = match directory.join(FILE).read_to_string() {
             Ok(text) => text.trim_end().parse().map_err(|_| {
                 let reason = format!("file '{FILE}' holds '{}', not a term", text.trim_end());
                 io::Error::new(io::ErrorKind::InvalidData, reason)
@@ -40,7 +39,7 @@ impl TermFile {
             Err(error) => return Err(error),
         };
         // Older versions wrote no copy.
-        let copy = fs::read_to_string(directory.join(COPY)).ok();
+        let copy = directory.join(COPY).read_to_string().ok();
         let copy = copy.and_then(|text| text.trim_end().parse().ok());
         let newest = copy.map_or(newest, |copy| newest.min(copy));
         Ok(Self {
@@ -62,10 +61,9 @@ impl TermFile {
         }
         fail::fail_point!("replica::before_term");
         for name in [COPY, FILE] {
-            replace_file(
-                &self.directory.join(name),
-                format!("{}\n", term.0).as_bytes(),
-            )?;
+            self.directory
+                .join(name)
+                .replace(format!("{}\n", term.0).as_bytes())?;
         }
         self.newest.store(term.0, Ordering::Release);
         Ok(())
@@ -73,7 +71,7 @@ impl TermFile {
 }
 
 /// Looks at the file in the directory of a replica that does not run.
-pub(crate) fn inspect(directory: &std::path::Path) -> Vec<tidemark_engine::Finding> {
+pub(crate) fn inspect(directory: &DiskPath) -> Vec<tidemark_engine::Finding> {
     let path = directory.join(FILE);
     match TermFile::open(directory.to_owned()) {
         Ok(_) => Vec::new(),
@@ -88,11 +86,13 @@ pub(crate) fn inspect(directory: &std::path::Path) -> Vec<tidemark_engine::Findi
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use tidemark_host::TempDir;
+
     use super::*;
 
     #[test]
     fn term_only_grows_and_outlives_the_process() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let open = || TermFile::open(directory.path().to_owned());
         assert_eq!(open().unwrap().newest(), Term(0));
         let terms = open().unwrap();
@@ -105,18 +105,18 @@ mod tests {
     #[test]
     fn a_flipped_bit_in_either_file_does_not_raise_the_term() {
         for name in [FILE, COPY] {
-            let directory = tempfile::tempdir().unwrap();
+            let directory = TempDir::new().unwrap();
             let open = || TermFile::open(directory.path().to_owned()).unwrap();
             open().raise(Term(1)).unwrap();
-            fs::write(directory.path().join(name), "9\n").unwrap();
+            directory.path().join(name).write("9\n").unwrap();
             assert_eq!(open().newest(), Term(1));
         }
     }
 
     #[test]
     fn damaged_file_is_an_error_not_term_zero() {
-        let directory = tempfile::tempdir().unwrap();
-        fs::write(directory.path().join(FILE), "x7").unwrap();
+        let directory = TempDir::new().unwrap();
+        directory.path().join(FILE).write("x7").unwrap();
         let error = TermFile::open(directory.path().to_owned()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     }

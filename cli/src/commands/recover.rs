@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
-use tidemark_host::SystemClock;
+use tidemark_host::{DiskPath, SystemClock};
 use tidemark_protocol::Moment;
 use tidemark_protocol::env::Clock as _;
 use tidemark_recovery::{
@@ -34,7 +34,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 
 fn recover(args: &Args) -> anyhow::Result<()> {
     let recovery = Recovery {
-        given: &args.sources,
+        given: &Vec::from_iter(args.sources.iter().map(DiskPath::system)),
         options: &args.options,
         goal: Goal::Newest,
         abandoned: Abandoned::IsLoss,
@@ -55,7 +55,7 @@ fn recover(args: &Args) -> anyhow::Result<()> {
             source.display()
         );
     }
-    make_cell(recovery, data)
+    make_cell(recovery, &DiskPath::system(data))
 }
 
 /// What is wanted.
@@ -94,9 +94,9 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         args.at.is_none() || time_ms.is_some() || args.database.len() == 1,
         "a bookmark is of one database: name it with --database"
     );
-    let (options, data) = (&args.options, &args.data);
+    let (options, data) = (&args.options, &DiskPath::system(&args.data));
     let recovery = Recovery {
-        given: &args.from,
+        given: &Vec::from_iter(args.from.iter().map(DiskPath::system)),
         options,
         goal,
         abandoned: Abandoned::IsNoted,

@@ -24,6 +24,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use tidemark_client::{CellId, Client, NodeStatus, ReplicationMode, Role};
 use tidemark_engine::Depth;
 use tidemark_host::Deadline;
+use tidemark_host::DiskPath;
 use tidemark_protocol::cluster::ClusterNode;
 use tidemark_protocol::{DatabaseId, NodeId};
 use tidemark_recovery::verify::{self as offline, CATALOGUE, name_to_ask};
@@ -82,7 +83,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let deadline = Deadline::after(args.deadline);
     if let Some(directory) = &args.data {
         let options = offline::Options {
-            directory,
+            directory: &DiskPath::system(directory),
             depth: if args.full { Depth::Full } else { Depth::Quick },
             repair: args.repair,
             output: terminal::OUTPUT,

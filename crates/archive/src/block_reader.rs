@@ -2,12 +2,10 @@
 //!
 //! A history has each transaction with all its pages, or a gap. Neither a merge nor retention combines transactions.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
 use crate::block::{Block, BlockError, BlockHeader, HEADER_BYTES};
@@ -18,8 +16,8 @@ use crate::{ArchiveError, History, Point};
 /// Consecutive blocks in a file. They stay readable if retention removes the file.
 #[derive(Debug)]
 pub struct BlockReader {
-    path: PathBuf,
-    file: File,
+    path: DiskPath,
+    file: DiskFile,
     /// These bytes have the blocks that were not read yet.
     rest: Range<u64>,
     reached: Position,
@@ -74,7 +72,7 @@ impl History {
 
 impl BlockReader {
     /// Takes the blocks in these bytes of a file. The first one has the transaction that follows `after`.
-    pub fn new(path: PathBuf, file: File, bytes: Range<u64>, after: Position) -> Self {
+    pub fn new(path: DiskPath, file: DiskFile, bytes: Range<u64>, after: Position) -> Self {
         Self {
             path,
             file,
@@ -91,12 +89,9 @@ impl BlockReader {
     /// Returns a part of the blocks as they are stored. It is empty if `offset` is beyond them.
     pub fn stored_bytes(&self, offset: u64, bytes_max: u64) -> Result<Vec<u8>, ArchiveError> {
         let start = self.rest.start.saturating_add(offset).min(self.rest.end);
-        let (mut file, mut bytes) = (&self.file, Vec::new());
-        file.seek(SeekFrom::Start(start))
-            .and_then(|_| {
-                file.take(bytes_max.min(self.rest.end - start))
-                    .read_to_end(&mut bytes)
-            })
+        let (file, mut bytes) = (self.file.at(start), Vec::new());
+        file.take(bytes_max.min(self.rest.end - start))
+            .read_to_end(&mut bytes)
             .map_err(at("read", &self.path))?;
         Ok(bytes)
     }
@@ -132,11 +127,11 @@ impl BlockReader {
     }
 
     /// Opens the next block, and returns the index of its transaction that follows the state that was reached.
-    fn open_block(&self) -> Result<(BlockHeader, Block<&File>, usize), ArchiveError> {
-        let (mut file, mut header) = (&self.file, [0; HEADER_BYTES]);
-        file.read_exact_at(&mut header, self.rest.start)
-            .and_then(|()| file.seek(SeekFrom::Start(self.rest.start + HEADER_BYTES as u64)))
-            .map_err(at("read", &self.path))?;
+    fn open_block(&self) -> Result<(BlockHeader, Block<DiskFile>, usize), ArchiveError> {
+        let mut header = [0; HEADER_BYTES];
+        let read = self.file.read_exact_at(&mut header, self.rest.start);
+        read.map_err(at("read", &self.path))?;
+        let file = self.file.at(self.rest.start + HEADER_BYTES as u64);
         let header = BlockHeader::decode(&header).map_err(|it| self.error(it))?;
         let block = Block::open(&header, file).map_err(|it| self.error(it))?;
         let states = block.points().iter().map(|point| point.position);

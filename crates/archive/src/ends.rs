@@ -6,9 +6,9 @@
 //! It is stored as a sequence of records. The first lists every database, and each later one those that have changed.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use bytes::{Buf, BufMut};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{Epoch, LocalId, Seq};
 
 use crate::Salvage;
@@ -36,7 +36,7 @@ impl Ends {
     pub const FILE: &str = "ends";
 
     /// Finds the last position of the history in a folder. It reads the headers of one segment.
-    pub fn find(directory: &Path) -> Result<Option<(Epoch, Seq)>, ArchiveError> {
+    pub fn find(directory: &DiskPath) -> Result<Option<(Epoch, Seq)>, ArchiveError> {
         let last = files::list(directory, SEGMENT)?.pop();
         let newest = last.and_then(|path| Salvage::of_segment(&path).newest);
         Ok(newest.filter(|(_, seq)| *seq != Seq::ZERO))

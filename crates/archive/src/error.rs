@@ -1,8 +1,8 @@
 //! Why a past state cannot be stored or rebuilt.
 
 use std::io;
-use std::path::{Path, PathBuf};
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::{Position, StateChecksum};
 
 /// A past state cannot be stored or rebuilt.
@@ -15,7 +15,7 @@ pub enum ArchiveError {
         /// The action that failed.
         doing: &'static str,
         /// The path of the file or folder.
-        path: PathBuf,
+        path: DiskPath,
         #[source]
         source: io::Error,
     },
@@ -23,7 +23,7 @@ pub enum ArchiveError {
     #[error("{path} is damaged: {reason}", path = path.display())]
     Damaged {
         /// The path of the file.
-        path: PathBuf,
+        path: DiskPath,
         /// What is wrong with it.
         reason: String,
     },
@@ -66,7 +66,7 @@ impl ArchiveError {
 /// Returns a function that makes an [`ArchiveError::Io`].
 pub(crate) fn at<'a>(
     doing: &'static str,
-    path: &'a Path,
+    path: &'a DiskPath,
 ) -> impl Fn(io::Error) -> ArchiveError + 'a {
     move |source| ArchiveError::Io {
         doing,
@@ -76,7 +76,7 @@ pub(crate) fn at<'a>(
 }
 
 /// Makes an [`ArchiveError::Damaged`].
-pub(crate) fn damaged(path: &Path, reason: impl std::fmt::Display) -> ArchiveError {
+pub(crate) fn damaged(path: &DiskPath, reason: impl std::fmt::Display) -> ArchiveError {
     ArchiveError::Damaged {
         path: path.to_owned(),
         reason: reason.to_string(),

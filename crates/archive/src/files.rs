@@ -1,7 +1,8 @@
 //! The names of a history's files.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::{Epoch, Position, Seq};
 
 use crate::error::{ArchiveError, at};
@@ -14,9 +15,12 @@ pub(crate) const SEGMENT: &str = "log";
 pub(crate) const NEW: &str = "new";
 
 /// Returns the path of the file of this kind that begins at `position`. Names sort by age.
-pub(crate) fn path(directory: &Path, position: &Position, kind: &str) -> PathBuf {
-    let Position { epoch, seq, .. } = position;
-    directory.join(format!("{:08x}-{:016x}.{kind}", epoch.0, seq.0))
+pub(crate) fn path(directory: &DiskPath, position: &Position, kind: &str) -> DiskPath {
+    directory.join(name(position, kind))
+}
+
+pub(crate) fn name(Position { epoch, seq, .. }: &Position, kind: &str) -> String {
+    format!("{:08x}-{:016x}.{kind}", epoch.0, seq.0)
 }
 
 /// Returns the epoch and sequence number in the name of a file of this kind, or `None` for any other file.
@@ -32,14 +36,13 @@ pub(crate) fn age(path: &Path, kind: &str) -> Option<(Epoch, Seq)> {
 }
 
 /// Lists the files of this kind in a directory, oldest first. A missing directory has none.
-pub(crate) fn list(directory: &Path, kind: &str) -> Result<Vec<PathBuf>, ArchiveError> {
-    let entries = match std::fs::read_dir(directory) {
+pub(crate) fn list(directory: &DiskPath, kind: &str) -> Result<Vec<DiskPath>, ArchiveError> {
+    let entries = match directory.list() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(at("list", directory))?,
     };
     let mut found = Vec::new();
-    for entry in entries {
-        let path = entry.map_err(at("list", directory))?.path();
+    for path in entries {
         found.extend(age(&path, kind).map(|age| (age, path)));
     }
     found.sort_unstable();

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Seq};
 
 use crate::block::{BlockHeader, Point};
@@ -17,12 +17,12 @@ use crate::segment::Segment;
 /// The past of one database, as far as it was kept.
 #[derive(Clone, Debug)]
 pub struct History {
-    directory: PathBuf,
+    directory: DiskPath,
     /// The first may be a [`Link`].
-    pub(crate) images: Vec<(PathBuf, ImageHeader)>,
+    pub(crate) images: Vec<(DiskPath, ImageHeader)>,
     pub(crate) segments: Vec<Segment>,
     /// These images have damaged headers. Only the states that need them are lost.
-    damaged: Vec<(PathBuf, String)>,
+    damaged: Vec<(DiskPath, String)>,
 }
 
 /// States that follow each other without a gap.
@@ -60,7 +60,7 @@ pub enum Found {
 
 impl History {
     /// Reads the headers of the files in a folder. A missing or empty folder is an empty history.
-    pub fn open(directory: &Path) -> Result<Self, ArchiveError> {
+    pub fn open(directory: &DiskPath) -> Result<Self, ArchiveError> {
         let (mut images, mut damaged) = (Vec::new(), Vec::new());
         for path in files::list(directory, IMAGE)? {
             match Image::open(&path) {
@@ -95,7 +95,7 @@ impl History {
     }
 
     /// Returns the folder of the history.
-    pub fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &DiskPath {
         &self.directory
     }
 
@@ -257,7 +257,7 @@ impl History {
             .clone()
             .map_or(at, |range| self.segments[range.start].start.base);
         let images = self.images.iter().rev();
-        let mut images = images.map(|(path, image)| (Some(path.as_path()), image.position));
+        let mut images = images.map(|(path, image)| (Some(path), image.position));
         let image = images.find(|(_, image)| at.reached(image) && image.reached(&first));
         let empty = || {
             let from = range.as_ref().filter(|_| is_empty(&first));
@@ -272,7 +272,7 @@ impl History {
     /// Plans a replay from an image, or from the empty database, through these segments.
     pub(crate) fn plan_from(
         &self,
-        (image, from): (Option<&Path>, Position),
+        (image, from): (Option<&DiskPath>, Position),
         to: Position,
         through: Range<usize>,
     ) -> Plan {
@@ -285,7 +285,7 @@ impl History {
             !from.reached(last) && !base.reached(&to)
         });
         Plan {
-            image: image.map(Path::to_owned),
+            image: image.cloned(),
             from,
             to,
             blocks: needed.collect(),

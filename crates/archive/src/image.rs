@@ -6,12 +6,10 @@
 mod index;
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{BufWriter, Read, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
-use tidemark_host::rename_durably;
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::transaction::{get_position, put_position};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
@@ -73,31 +71,36 @@ impl ImageHeader {
 /// Writes the image of a state durably into the folder of its database. `page` supplies each page in order, and may fail
 /// with its own error. A failure leaves no temporary file.
 pub fn write<E: From<ArchiveError>>(
-    directory: &Path,
+    directory: &DiskPath,
     header: &ImageHeader,
     pages: PageFormat,
     page: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), E>,
-) -> Result<PathBuf, E> {
-    std::fs::create_dir_all(directory).map_err(at("create", directory))?;
+) -> Result<DiskPath, E> {
+    directory
+        .create_dir_all()
+        .map_err(at("create", directory))?;
     let path = files::path(directory, &header.position, IMAGE);
     let beside = path.with_extension(NEW);
-    let written = write_beside(&beside, header, pages, page)
-        .and_then(|()| Ok(rename_durably(&beside, &path).map_err(at("put in place", &path))?));
+    let written = write_beside(&beside, header, pages, page).and_then(|()| {
+        Ok(beside
+            .rename_durably(&path)
+            .map_err(at("put in place", &path))?)
+    });
     if written.is_err() {
         // If this fails too, the next image of this state overwrites the file.
-        let _ = std::fs::remove_file(&beside);
+        let _ = beside.remove_file();
     }
     written.map(|()| path)
 }
 
 fn write_beside<E: From<ArchiveError>>(
-    path: &Path,
+    path: &DiskPath,
     header: &ImageHeader,
     pages: PageFormat,
     mut page: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), E>,
 ) -> Result<(), E> {
     let failed = at("write", path);
-    let file = File::create(path).map_err(at("create", path))?;
+    let file = path.create().map_err(at("create", path))?;
     let mut file = BufWriter::with_capacity(1 << 20, file);
     file.write_all(&header.encode()).map_err(&failed)?;
     let mut checksum = StateChecksum::default();
@@ -143,17 +146,17 @@ fn write_beside<E: From<ArchiveError>>(
 /// An image that is being read.
 #[derive(Debug)]
 pub struct Image {
-    path: PathBuf,
+    path: DiskPath,
     header: ImageHeader,
     /// The page that comes next.
     next: u32,
-    from: File,
+    from: DiskFile,
 }
 
 impl Image {
     /// Opens the file.
-    pub fn open(path: &Path) -> Result<Self, ArchiveError> {
-        let mut from = File::open(path).map_err(at("open", path))?;
+    pub fn open(path: &DiskPath) -> Result<Self, ArchiveError> {
+        let mut from = path.open().map_err(at("open", path))?;
         let mut header = [0; HEADER_BYTES];
         read_exact(&mut from, &mut header, path)?;
         let header = ImageHeader::decode(&header).map_err(|reason| damaged(path, reason))?;
@@ -286,7 +289,7 @@ impl Image {
     }
 }
 
-fn read_exact(from: &mut impl Read, to: &mut [u8], path: &Path) -> Result<(), ArchiveError> {
+fn read_exact(from: &mut impl Read, to: &mut [u8], path: &DiskPath) -> Result<(), ArchiveError> {
     from.read_exact(to).map_err(|error| {
         if error.kind() == std::io::ErrorKind::UnexpectedEof {
             damaged(path, "it ends too early")

@@ -6,10 +6,9 @@
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
-use std::fs::File;
 use std::io::ErrorKind;
-use std::path::Path;
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::Position;
 
 use crate::error::{ArchiveError, at, damaged};
@@ -46,8 +45,7 @@ impl FileInfo {
     /// The name of the file.
     pub fn name(&self) -> String {
         let kind = self.last.map_or(IMAGE, |_| SEGMENT);
-        let path = files::path("".as_ref(), &self.first, kind);
-        path.to_string_lossy().into_owned()
+        files::name(&self.first, kind)
     }
 
     /// Whether a file of a history can have this name.
@@ -127,7 +125,7 @@ impl History {
                 .is_none_or(|known| known.bytes != item.bytes)
             {
                 let path = self.directory().join(name);
-                let file = File::open(&path).map_err(at("open", &path))?;
+                let file = path.open().map_err(at("open", &path))?;
                 file.sync_all().map_err(at("sync", &path))?;
             }
         }
@@ -158,15 +156,15 @@ impl History {
 }
 
 /// Returns the files that were there at the last test, each with the number of its bytes that were whole.
-pub(crate) fn tested_files(directory: &Path) -> Result<Vec<(String, u64)>, ArchiveError> {
+pub(crate) fn tested_files(directory: &DiskPath) -> Result<Vec<(String, u64)>, ArchiveError> {
     let items = read(directory)?.into_iter();
     Ok(items.map(|(name, item)| (name, item.bytes)).collect())
 }
 
 /// Takes files off the list that are about to be removed.
 pub(crate) fn unlist<'p>(
-    directory: &Path,
-    removed: impl Iterator<Item = &'p Path>,
+    directory: &DiskPath,
+    removed: impl Iterator<Item = &'p DiskPath>,
 ) -> Result<(), ArchiveError> {
     let mut items = read(directory)?;
     let count = items.len();
@@ -179,22 +177,22 @@ pub(crate) fn unlist<'p>(
     write(directory, &items)
 }
 
-fn name(path: &Path) -> String {
+fn name(path: &DiskPath) -> String {
     let name = path.file_name().unwrap_or_default();
     name.to_string_lossy().into_owned()
 }
 
 /// Returns the length of a file, or zero if it is missing.
-fn length(path: &Path) -> Result<u64, ArchiveError> {
-    match std::fs::metadata(path) {
+fn length(path: &DiskPath) -> Result<u64, ArchiveError> {
+    match path.size() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-        read => Ok(read.map_err(at("measure", path))?.len()),
+        read => read.map_err(at("measure", path)),
     }
 }
 
-fn read(directory: &Path) -> Result<Items, ArchiveError> {
+fn read(directory: &DiskPath) -> Result<Items, ArchiveError> {
     let path = directory.join(INVENTORY);
-    let text = match std::fs::read_to_string(&path) {
+    let text = match path.read_to_string() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Items::new()),
         Err(error) if error.kind() == ErrorKind::InvalidData => {
             return Err(damaged(&path, "it is no text"));
@@ -215,7 +213,7 @@ fn read(directory: &Path) -> Result<Items, ArchiveError> {
 }
 
 /// Replaces the list durably.
-fn write(directory: &Path, items: &Items) -> Result<(), ArchiveError> {
+fn write(directory: &DiskPath, items: &Items) -> Result<(), ArchiveError> {
     let mut lines: Vec<_> = items.iter().collect();
     lines.sort_unstable_by_key(|(name, _)| *name);
     let mut text = String::new();
@@ -223,5 +221,5 @@ fn write(directory: &Path, items: &Items) -> Result<(), ArchiveError> {
         writeln!(text, "{name} {bytes} {needed_ms}").expect("a string takes all");
     }
     let path = directory.join(INVENTORY);
-    tidemark_host::replace_file(&path, text.as_bytes()).map_err(at("write", &path))
+    path.replace(text.as_bytes()).map_err(at("write", &path))
 }

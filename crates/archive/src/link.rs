@@ -5,10 +5,9 @@
 //! removed. A crash may leave both, and then the image counts.
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
-use tidemark_host::{replace_file, sync_directory};
+use tidemark_host::DiskPath;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::transaction::{get_position, put_position};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo};
@@ -74,9 +73,9 @@ impl Link {
     }
 
     /// Reads the link in the folder of a history, if it has one.
-    pub fn read(directory: &Path) -> Result<Option<Self>, ArchiveError> {
+    pub fn read(directory: &DiskPath) -> Result<Option<Self>, ArchiveError> {
         let path = directory.join(Self::FILE);
-        let bytes = match std::fs::read(&path) {
+        let bytes = match path.read() {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(at("read", &path))?,
         };
@@ -86,15 +85,17 @@ impl Link {
     }
 
     /// Writes the link into the folder of a history, durably. Returns its path.
-    pub fn write(&self, directory: &Path) -> Result<PathBuf, ArchiveError> {
-        std::fs::create_dir_all(directory).map_err(at("create", directory))?;
+    pub fn write(&self, directory: &DiskPath) -> Result<DiskPath, ArchiveError> {
+        directory
+            .create_dir_all()
+            .map_err(at("create", directory))?;
         let path = directory.join(Self::FILE);
-        replace_file(&path, &self.encode()).map_err(at("write", &path))?;
+        path.replace(&self.encode()).map_err(at("write", &path))?;
         Ok(path)
     }
 
     /// Returns the origins that the history in a folder depends on, its own first.
-    pub fn origins(directory: &Path) -> Result<Vec<Origin>, ArchiveError> {
+    pub fn origins(directory: &DiskPath) -> Result<Vec<Origin>, ArchiveError> {
         let (mut origins, mut next) = (Vec::new(), directory.to_owned());
         while let Some(Self { origin, .. }) = Self::read(&next)? {
             if origins.len() == CHAIN_MAX {
@@ -102,7 +103,7 @@ impl Link {
                 return Err(damaged(&directory.join(Self::FILE), reason));
             }
             origins.push(origin);
-            next.set_file_name(origin.database.to_string());
+            next = next.with_file_name(origin.database.to_string());
         }
         Ok(origins)
     }
@@ -110,10 +111,10 @@ impl Link {
     /// Replaces the link in a folder by an image. Returns the image's path. `scratch` is the path for a temporary file.
     pub fn detach(
         &self,
-        directory: &Path,
-        scratch: &Path,
+        directory: &DiskPath,
+        scratch: &DiskPath,
         pages: PageFormat,
-    ) -> Result<PathBuf, ArchiveError> {
+    ) -> Result<DiskPath, ArchiveError> {
         let (path, header) = (directory.join(Self::FILE), self.header());
         let image = files::path(directory, &header.position, IMAGE);
         if !image.exists() {
@@ -123,9 +124,9 @@ impl Link {
             })?;
         }
         Image::open(&image)?.check(pages)?;
-        inventory::unlist(directory, [path.as_path()].into_iter())?;
-        std::fs::remove_file(&path).map_err(at("remove", &path))?;
-        sync_directory(directory).map_err(at("sync", directory))?;
+        inventory::unlist(directory, [&path].into_iter())?;
+        path.remove_file().map_err(at("remove", &path))?;
+        directory.sync().map_err(at("sync", directory))?;
         Ok(image)
     }
 
@@ -142,7 +143,7 @@ impl Link {
 /// Passes the pages of an image or a link to `put`, and returns how many the state has. A later version of a page replaces
 /// an earlier one, and pages beyond that number do not count.
 pub fn read_state(
-    path: &Path,
+    path: &DiskPath,
     pages: PageFormat,
     mut put: impl FnMut(PageNo, &[u8; PAGE_SIZE]) -> Result<(), ArchiveError>,
 ) -> Result<u32, ArchiveError> {
@@ -156,13 +157,13 @@ pub fn read_state(
     Ok(u32::try_from(replay.into_hashes().len()).expect("page numbers are 32 bits wide"))
 }
 
-pub(crate) fn is_link(path: &Path) -> bool {
+pub(crate) fn is_link(path: &DiskPath) -> bool {
     path.ends_with(Link::FILE)
 }
 
 /// Opens the history that the link at `path` leads to. Fails unless it has the origin.
-pub(crate) fn follow(path: &Path) -> Result<(History, Origin), ArchiveError> {
-    let directory = path.parent().unwrap_or(path);
+pub(crate) fn follow(path: &DiskPath) -> Result<(History, Origin), ArchiveError> {
+    let directory = &path.parent().unwrap_or_else(|| path.clone());
     // This also refuses links that form a circle.
     let origin = Link::origins(directory)?.first().copied();
     let origin = origin.ok_or_else(|| at("read", path)(ErrorKind::NotFound.into()))?;
@@ -178,14 +179,21 @@ pub(crate) fn follow(path: &Path) -> Result<(History, Origin), ArchiveError> {
 }
 
 /// Begins to replay the origin of the link at `path`.
-pub(crate) fn replay(path: &Path, pages: PageFormat) -> Result<(History, Replay), ArchiveError> {
+pub(crate) fn replay(
+    path: &DiskPath,
+    pages: PageFormat,
+) -> Result<(History, Replay), ArchiveError> {
     let (parent, origin) = follow(path)?;
     let replay = Replay::begin(parent.plan(origin.position)?, pages)?;
     Ok((parent, replay))
 }
 
 /// Rebuilds the origin of the link at `path`, in a file that loses the name `scratch` at once.
-pub(crate) fn build(path: &Path, scratch: &Path, pages: PageFormat) -> Result<State, ArchiveError> {
+pub(crate) fn build(
+    path: &DiskPath,
+    scratch: &DiskPath,
+    pages: PageFormat,
+) -> Result<State, ArchiveError> {
     let (parent, origin) = follow(path)?;
     let state = State::build(&parent, origin.position, scratch, pages)?;
     state.unlink().map(|()| state)
@@ -194,6 +202,8 @@ pub(crate) fn build(path: &Path, scratch: &Path, pages: PageFormat) -> Result<St
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use tidemark_host::TempDir;
 
     use super::*;
 
@@ -225,7 +235,7 @@ mod tests {
 
     #[test]
     fn link_to_nothing_or_to_itself_is_damage() {
-        let (root, link) = (tempfile::tempdir().unwrap(), Link::decode(GOLDEN).unwrap());
+        let (root, link) = (TempDir::new().unwrap(), Link::decode(GOLDEN).unwrap());
         for (folder, reason) in [
             (link.database, "is not there"),
             (link.origin.database, "more than 64"),

@@ -9,11 +9,9 @@
 //! segments from the newest to the oldest. A crash leaves a sound history with smaller gaps. A source is only read.
 
 use std::collections::HashSet;
-use std::fs::File;
 use std::io::{Seek as _, SeekFrom, Write as _};
-use std::path::{Path, PathBuf};
 
-use tidemark_host::{rename_durably, sync_directory};
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::Position;
 
 use crate::error::{ArchiveError, at, damaged};
@@ -31,7 +29,7 @@ use crate::{PageFormat, block};
 pub struct Merge {
     /// The history as it will be. The new files are still in `staging`.
     history: History,
-    staging: PathBuf,
+    staging: DiskPath,
     pages: PageFormat,
     /// These errors say what the sources could not supply, each with a state that needs it.
     skipped: Vec<(Position, ArchiveError)>,
@@ -41,10 +39,10 @@ impl Merge {
     /// Begins to add to `history`. The caller removes the folder `staging` afterwards; it must be on the same file system.
     pub fn begin(
         history: History,
-        staging: &Path,
+        staging: &DiskPath,
         pages: PageFormat,
     ) -> Result<Self, ArchiveError> {
-        std::fs::create_dir_all(staging).map_err(at("create", staging))?;
+        staging.create_dir_all().map_err(at("create", staging))?;
         Ok(Self {
             history,
             staging: staging.to_owned(),
@@ -86,7 +84,7 @@ impl Merge {
     }
 
     fn add_blocks(&mut self, segment: &Segment, missing: MissingRange) -> Result<(), ArchiveError> {
-        let mut open: Option<(PathBuf, File)> = None;
+        let mut open: Option<(DiskPath, DiskFile)> = None;
         let mut clock_ms = segment.start.clock_ms;
         for located in &segment.blocks {
             let header = &located.header;
@@ -132,16 +130,16 @@ impl Merge {
         open.map_or(Ok(()), |(path, _)| self.take_segment(&path))
     }
 
-    fn create(&self, start: &Start) -> Result<(PathBuf, File), ArchiveError> {
+    fn create(&self, start: &Start) -> Result<(DiskPath, DiskFile), ArchiveError> {
         let path = files::path(&self.staging, &start.base, SEGMENT);
-        let mut file = File::create(&path).map_err(at("create", &path))?;
+        let mut file = path.create().map_err(at("create", &path))?;
         file.write_all(&start.encode())
             .map_err(at("write", &path))?;
         Ok((path, file))
     }
 
     /// Takes a staged segment into the history. It replaces one that begins at the same state, which has no transactions.
-    fn take_segment(&mut self, path: &Path) -> Result<(), ArchiveError> {
+    fn take_segment(&mut self, path: &DiskPath) -> Result<(), ArchiveError> {
         let new = Segment::open(path)?;
         let segments = &mut self.history.segments;
         match segments.binary_search_by(|old| old.start.base.age(&new.start.base)) {
@@ -181,11 +179,7 @@ impl Merge {
                     })?;
                 }
                 Ok(None) => {
-                    // Not `fs::copy`: the files of a backup may be read-only.
-                    let mut file = File::create(&path).map_err(at("create", &path))?;
-                    let copied =
-                        File::open(from).and_then(|mut from| std::io::copy(&mut from, &mut file));
-                    copied.map_err(at("copy to", &path))?;
+                    from.copy(&path).map_err(at("copy to", &path))?;
                 }
                 Err(error) if error.is_full() => return Err(error),
                 Err(error) => {
@@ -207,12 +201,12 @@ impl Merge {
         targets
     }
 
-    fn is_staged(&self, path: &Path) -> bool {
-        path.parent() == Some(&self.staging)
+    fn is_staged(&self, path: &DiskPath) -> bool {
+        path.parent().as_ref() == Some(&self.staging)
     }
 
     /// Puts the new files in place, durably. Returns their paths.
-    pub fn install(&self) -> Result<Vec<PathBuf>, ArchiveError> {
+    pub fn install(&self) -> Result<Vec<DiskPath>, ArchiveError> {
         let directory = self.history.directory();
         let images = self.history.images.iter().map(|(path, _)| path);
         let segments = self.history.segments.iter().rev();
@@ -221,15 +215,20 @@ impl Merge {
         for from in all.filter(|path| self.is_staged(path)) {
             let to = directory.join(from.file_name().unwrap_or_default());
             // A segment without transactions is the beginning of the new one. Any other file may still help an operator.
-            if std::fs::metadata(&to).is_ok_and(|old| old.len() > segment::HEADER_BYTES as u64) {
+            if to
+                .size()
+                .is_ok_and(|old| old > segment::HEADER_BYTES as u64)
+            {
                 return Err(damaged(&to, "it cannot be read, and is not replaced"));
             }
-            std::fs::create_dir_all(directory).map_err(at("create", directory))?;
-            rename_durably(from, &to).map_err(at("put in place", &to))?;
+            directory
+                .create_dir_all()
+                .map_err(at("create", directory))?;
+            from.rename_durably(&to).map_err(at("put in place", &to))?;
             installed.push(to);
         }
         if let Some(root) = directory.parent().filter(|_| !installed.is_empty()) {
-            sync_directory(root).map_err(at("sync", root))?;
+            root.sync().map_err(at("sync", &root))?;
         }
         Ok(installed)
     }
@@ -238,7 +237,7 @@ impl Merge {
     pub fn sync(&self) -> Result<(), ArchiveError> {
         for kind in [IMAGE, SEGMENT] {
             for path in files::list(&self.staging, kind)? {
-                let synced = File::open(&path).and_then(|file| file.sync_all());
+                let synced = path.sync();
                 synced.map_err(at("sync", &path))?;
             }
         }
@@ -265,7 +264,7 @@ fn check_edges(run: &[Segment], missing: MissingRange) -> Result<(), ArchiveErro
 }
 
 /// Fails unless these segments have exactly this state. The error names the file `of`.
-fn check_state(segments: &[Segment], at: Position, of: &Path) -> Result<(), ArchiveError> {
+fn check_state(segments: &[Segment], at: Position, of: &DiskPath) -> Result<(), ArchiveError> {
     for segment in segments {
         let mut ends = segment.blocks.iter().map(|located| located.header.last);
         if segment.start.base == at || ends.any(|end| end == at) {

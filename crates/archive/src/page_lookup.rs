@@ -3,9 +3,8 @@
 //! Nothing here verifies these pages. The caller must compare the checksum of the state, which takes the other pages too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{Seek, SeekFrom};
 
+use tidemark_host::DiskFile;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
 use crate::PageFormat;
@@ -106,8 +105,12 @@ impl History {
                     return Ok(());
                 }
                 let failed = |error| segment.error(located, error);
-                let found =
-                    BlockLookup::begin(&located.header, (&file, located.body()), at, &wanted);
+                let found = BlockLookup::begin(
+                    &located.header,
+                    (file.clone(), located.body()),
+                    at,
+                    &wanted,
+                );
                 let Some(mut found) = found.map_err(failed)? else {
                     continue;
                 };
@@ -132,18 +135,16 @@ impl History {
 
 /// Returns the pages that a block's transactions after the state `at` wrote, ascending.
 fn written_after(
-    mut file: &File,
+    file: &DiskFile,
     located: &LocatedBlock,
     at: Position,
 ) -> Result<Vec<PageNo>, BlockError> {
     if located.header.base.reached(&at) {
-        file.seek(SeekFrom::Start(located.body()))?;
-        if let Some(index) = BlockIndex::read(file)? {
+        if let Some(index) = BlockIndex::read(file.at(located.body()))? {
             return Ok(index.pages().collect());
         }
     }
-    file.seek(SeekFrom::Start(located.body()))?;
-    let block = Block::skim(&located.header, file)?;
+    let block = Block::skim(&located.header, file.at(located.body()))?;
     let points = block.points();
     let first = points.partition_point(|point| at.reached(&point.position));
     let later = block.pages().filter(|(_, by)| *by >= first);

@@ -1,9 +1,6 @@
 //! A past state that was rebuilt in a file.
 
-use std::fs::{File, OpenOptions};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
 use crate::PageFormat;
@@ -16,8 +13,8 @@ use crate::replay::{Plan, Replay};
 /// Memory grows with eight bytes for each page.
 #[derive(Debug)]
 pub struct State {
-    path: PathBuf,
-    file: File,
+    path: DiskPath,
+    file: DiskFile,
     position: Position,
     hashes: Vec<u64>,
 }
@@ -27,7 +24,7 @@ impl State {
     pub fn build(
         history: &History,
         position: Position,
-        path: &Path,
+        path: &DiskPath,
         pages: PageFormat,
     ) -> Result<Self, ArchiveError> {
         Self::build_watched(history, position, path, pages, &|| {})
@@ -37,22 +34,16 @@ impl State {
     pub fn build_watched(
         history: &History,
         position: Position,
-        path: &Path,
+        path: &DiskPath,
         pages: PageFormat,
         progress: &dyn Fn(),
     ) -> Result<Self, ArchiveError> {
         let plan = history.plan(position)?;
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .open(path)
-            .map_err(at("create", path))?;
+        let file = path.create().map_err(at("create", path))?;
         let hashes = fill(&file, path, history, plan, pages, progress);
         if hashes.is_err() {
             // If this fails too, the next build overwrites the file.
-            let _ = std::fs::remove_file(path);
+            let _ = path.remove_file();
         }
         Ok(Self {
             path: path.to_owned(),
@@ -63,7 +54,7 @@ impl State {
     }
 
     /// Takes a file whose pages the caller has compared with `hashes`, and those with the checksum of `position`.
-    pub fn of_file(path: PathBuf, file: File, position: Position, hashes: Vec<u64>) -> Self {
+    pub fn of_file(path: DiskPath, file: DiskFile, position: Position, hashes: Vec<u64>) -> Self {
         Self {
             path,
             file,
@@ -83,7 +74,7 @@ impl State {
     }
 
     /// Returns the path of the file.
-    pub fn path(&self) -> &Path {
+    pub fn path(&self) -> &DiskPath {
         &self.path
     }
 
@@ -97,7 +88,7 @@ impl State {
 
     /// Removes the file's name, so that its space is freed when this value is dropped.
     pub fn unlink(&self) -> Result<(), ArchiveError> {
-        std::fs::remove_file(&self.path).map_err(at("remove", &self.path))
+        self.path.remove_file().map_err(at("remove", &self.path))
     }
 
     /// Makes the file durable.
@@ -108,8 +99,8 @@ impl State {
 
 /// Puts the pages of a state into a file. Returns their hashes.
 fn fill(
-    file: &File,
-    path: &Path,
+    file: &DiskFile,
+    path: &DiskPath,
     history: &History,
     plan: Plan,
     pages: PageFormat,

@@ -2,8 +2,7 @@
 //!
 //! A restore and a restore test both use this code.
 
-use std::path::PathBuf;
-
+use tidemark_host::DiskPath;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::PageFormat;
@@ -16,7 +15,7 @@ use crate::link::{self, is_link};
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     /// The replay begins with this image, or with the empty database if it is `None`.
-    pub(crate) image: Option<PathBuf>,
+    pub(crate) image: Option<DiskPath>,
     /// The state at which the replay begins.
     pub(crate) from: Position,
     /// The state that is wanted.

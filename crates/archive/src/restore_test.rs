@@ -4,9 +4,9 @@
 //! reads every byte on which a state depends, and the result must have the checksum of its position. The newest state is one
 //! of these targets, and the replays pass through the oldest. [`History::random_target`] picks a state in between.
 
-use std::path::Path;
 use std::sync::Arc;
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::Position;
 
 use crate::PageFormat;
@@ -33,7 +33,7 @@ impl Target {
     }
 
     /// Whether its replay reads a file of `history` for which `is_meant` is true.
-    pub(crate) fn reads(&self, history: &History, is_meant: impl Fn(&Path) -> bool) -> bool {
+    pub(crate) fn reads(&self, history: &History, is_meant: impl Fn(&DiskPath) -> bool) -> bool {
         let blocks = self.plan.blocks.iter();
         let segments = blocks.map(|(segment, _)| &history.segments[*segment].path);
         segments.chain(&self.plan.image).any(|path| is_meant(path))
@@ -68,11 +68,12 @@ impl History {
         for range in self.ranges() {
             let stretch = self.stretch(&self.segments[range.clone()]);
             let images = self.images.iter();
-            let images = images.map(|(path, image)| (Some(path.as_path()), image.position));
+            let images = images.map(|(path, image)| (Some(path), image.position));
             let inside =
                 images.filter(|(_, at)| at.reached(&stretch.first) && stretch.last.reached(at));
             let empty = is_empty(&stretch.first).then_some((None, stretch.first));
-            let begins: Vec<(Option<&Path>, Position)> = empty.into_iter().chain(inside).collect();
+            let begins: Vec<(Option<&DiskPath>, Position)> =
+                empty.into_iter().chain(inside).collect();
             let ends = begins.iter().skip(1).map(|(_, position)| *position);
             for (begin, end) in begins.iter().zip(ends.chain([stretch.last])) {
                 let plan = self.plan_from(*begin, end, range.clone());

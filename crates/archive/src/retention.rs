@@ -3,8 +3,7 @@
 //! The order makes this safe. The new first state is rebuilt, which checks its checksum. It is written as an image, synced,
 //! and read back. Only then are the files before it removed. A failure or a kill leaves too much, never too little.
 
-use std::path::{Path, PathBuf};
-
+use tidemark_host::DiskPath;
 use tidemark_protocol::Position;
 
 use crate::error::{ArchiveError, at};
@@ -21,7 +20,7 @@ const SMALL_BYTES: u64 = 16 << 20;
 
 impl History {
     /// Whether [`History::prune_before`] may find something to remove in this folder. It reads only one header.
-    pub fn is_due(directory: &Path, horizon_ms: u64) -> Result<bool, ArchiveError> {
+    pub fn is_due(directory: &DiskPath, horizon_ms: u64) -> Result<bool, ArchiveError> {
         let segments = files::list(directory, SEGMENT)?;
         let second = segments.get(1).map(|path| segment::start_of(path));
         match second.transpose() {
@@ -46,7 +45,7 @@ impl History {
     pub fn prune_before(
         &self,
         horizon_ms: u64,
-        scratch: &Path,
+        scratch: &DiskPath,
         pages: PageFormat,
     ) -> Result<Option<Position>, ArchiveError> {
         // Find the newest segment whose first state is older than the horizon.
@@ -59,9 +58,7 @@ impl History {
         let old_bytes: u64 = self.segments[..index].iter().map(|old| old.bytes).sum();
         let image = self.images.iter().rev();
         let mut image = image.filter(|(_, image)| begin.reached(&image.position));
-        let image_bytes = image
-            .next()
-            .and_then(|(path, _)| Some(std::fs::metadata(path).ok()?.len()));
+        let image_bytes = image.next().and_then(|(path, _)| Some(path.size().ok()?));
         if image_bytes
             .is_some_and(|bytes| bytes > SMALL_BYTES && old_bytes < bytes / REWRITE_DIVISOR)
         {
@@ -82,7 +79,7 @@ impl History {
     fn ensure_image(
         &self,
         begin: Position,
-        scratch: &Path,
+        scratch: &DiskPath,
         pages: PageFormat,
     ) -> Result<(), ArchiveError> {
         let there = self
@@ -99,9 +96,9 @@ impl History {
     fn write_image(
         &self,
         begin: Position,
-        scratch: &Path,
+        scratch: &DiskPath,
         pages: PageFormat,
-    ) -> Result<PathBuf, ArchiveError> {
+    ) -> Result<DiskPath, ArchiveError> {
         let state = State::build(self, begin, scratch, pages)?;
         let header = ImageHeader {
             database: self.segments[0].start.database,
@@ -111,7 +108,7 @@ impl History {
         let written = image::write(self.directory(), &header, pages, |page, into| {
             state.page(page, into)
         });
-        let removed = std::fs::remove_file(scratch).map_err(at("remove", scratch));
+        let removed = scratch.remove_file().map_err(at("remove", scratch));
         let path = written?;
         removed?;
         Ok(path)
@@ -122,16 +119,18 @@ impl History {
     fn remove_before(&self, begin: Position, index: usize) -> Result<(), ArchiveError> {
         let images = self.images.iter();
         let images = images.filter(|(_, image)| !image.position.reached(&begin));
-        let images = images.map(|(path, _)| path.as_path());
+        let images = images.map(|(path, _)| path);
         let segments = self.segments[..index].iter();
-        let old = images.chain(segments.map(|segment| segment.path.as_path()));
+        let old = images.chain(segments.map(|segment| &segment.path));
         inventory::unlist(self.directory(), old.clone())?;
         // Remove images that a kill cut short. One of a later state may be in progress, and stays.
         let mut begun = files::list(self.directory(), NEW)?;
         begun.retain(|path| files::age(path, NEW) < Some((begin.epoch, begin.seq)));
-        for path in begun.iter().map(PathBuf::as_path).chain(old) {
-            std::fs::remove_file(path).map_err(at("remove", path))?;
+        for path in begun.iter().chain(old) {
+            path.remove_file().map_err(at("remove", path))?;
         }
-        tidemark_host::sync_directory(self.directory()).map_err(at("sync", self.directory()))
+        self.directory()
+            .sync()
+            .map_err(at("sync", self.directory()))
     }
 }

@@ -11,13 +11,11 @@
 //! | a body is damaged, or bytes or files are missing in the middle | later headers and file names say how far the history went |
 //! | anything else at the end, or less than the file `proved` lists | the end is damaged, and nobody knows how far the history went |
 
-use std::fs::File;
-use std::io::{self, Seek, SeekFrom};
+use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{Epoch, Position, Seq};
 
 use crate::block::{self, Block, BlockHeader};
@@ -38,7 +36,7 @@ const ZEROS_AT_THE_END: usize = 8;
 #[derive(Debug, Default)]
 pub struct Salvage {
     /// The images and the link whose headers are sound. [`read_state`](crate::read_state) reads their pages.
-    pub images: Vec<(PathBuf, Position)>,
+    pub images: Vec<(DiskPath, Position)>,
     /// The blocks, sorted by the position at which they end. Their bodies have not been read.
     pub blocks: Vec<Salvaged>,
     /// Where and when segments begin.
@@ -63,7 +61,7 @@ pub struct TornEnd {
 }
 
 impl TornEnd {
-    fn new(path: &Path, offset: u64, header: Option<BlockHeader>) -> Self {
+    fn new(path: &DiskPath, offset: u64, header: Option<BlockHeader>) -> Self {
         let mut text = format!("{} is cut off after byte {offset}", path.display());
         if let Some(header) = &header {
             text += &format!(", within the writes up to position {}", header.last);
@@ -77,13 +75,13 @@ impl TornEnd {
 pub struct Salvaged {
     /// Its header, as read or as rebuilt.
     pub header: BlockHeader,
-    path: Arc<Path>,
+    path: Arc<DiskPath>,
     offset: u64,
 }
 
 impl Salvage {
     /// Reads the headers of all files in the folder of a history. A folder that does not exist is an empty history.
-    pub fn open(directory: &Path) -> Result<Self, ArchiveError> {
+    pub fn open(directory: &DiskPath) -> Result<Self, ArchiveError> {
         let mut salvage = Self::default();
         // The list is read first: a voter that runs lists bytes only after it has written them.
         let proved = inventory::tested_files(directory).unwrap_or_else(|error| {
@@ -115,7 +113,7 @@ impl Salvage {
             let path = directory.join(name);
             let whole = match &last {
                 Some((last, whole)) if *last == path => *whole,
-                _ => path.metadata().map_or(0, |file| file.len()),
+                _ => path.size().unwrap_or(0),
             };
             if whole >= bytes {
                 continue;
@@ -134,7 +132,7 @@ impl Salvage {
     }
 
     /// Reads the headers in the last segment of a history, which tell how far it goes.
-    pub fn of_segment(path: &Path) -> Self {
+    pub fn of_segment(path: &DiskPath) -> Self {
         let mut salvage = Self::default();
         salvage.add_segment(path);
         salvage
@@ -161,21 +159,22 @@ impl Salvage {
     }
 
     /// Adds the newest segment so far. Returns where its last block ends.
-    fn add_segment(&mut self, path: &Path) -> u64 {
+    fn add_segment(&mut self, path: &DiskPath) -> u64 {
         // The earlier segments end before this one begins, whatever is damaged in them.
         (self.damaged_end, self.torn_end) = (None, None);
         self.newest = self.newest.max(files::age(path, SEGMENT));
-        self.read_segment(&Arc::from(path)).unwrap_or_else(|error| {
-            let text = format!("cannot read {}: {error}", path.display());
-            self.damage.push(text.clone());
-            self.damaged_end = Some(text);
-            0
-        })
+        self.read_segment(&Arc::new(path.clone()))
+            .unwrap_or_else(|error| {
+                let text = format!("cannot read {}: {error}", path.display());
+                self.damage.push(text.clone());
+                self.damaged_end = Some(text);
+                0
+            })
     }
 
-    fn read_segment(&mut self, path: &Arc<Path>) -> io::Result<u64> {
-        let file = File::open(path)?;
-        let length = file.metadata()?.len();
+    fn read_segment(&mut self, path: &Arc<DiskPath>) -> io::Result<u64> {
+        let file = path.open()?;
+        let length = file.size()?;
         let mut offset = segment::HEADER_BYTES as u64;
         if length < offset {
             self.torn_end = Some(TornEnd::new(path, 0, None));
@@ -214,7 +213,8 @@ impl Salvage {
                     let reason = format!("the block at {offset} has no sound header");
                     let text = damaged(path, reason).to_string();
                     self.damage.push(text.clone());
-                    let rebuilt = before.and_then(|base| block::rebuild(base, &file, body..end));
+                    let rebuilt =
+                        before.and_then(|base| block::rebuild(base, file.clone(), body..end));
                     let Some(header) = rebuilt else {
                         self.damaged_end = next.is_none().then_some(text);
                         (offset, before) = (end, None);
@@ -250,12 +250,10 @@ impl Salvage {
 
 impl Salvaged {
     /// Checks the CRC of the body, and begins to read it.
-    pub fn open(&self) -> Result<Block<File>, ArchiveError> {
+    pub fn open(&self) -> Result<Block<DiskFile>, ArchiveError> {
         let path = &*self.path;
-        let mut file = File::open(path).map_err(at("open", path))?;
-        let body = SeekFrom::Start(self.body().start);
-        file.seek(body).map_err(at("read", path))?;
-        Block::open(&self.header, file).map_err(|error| self.damaged(error))
+        let file = path.open().map_err(at("open", path))?;
+        Block::open(&self.header, file.at(self.body().start)).map_err(|error| self.damaged(error))
     }
 
     /// The error that says that this block is damaged.
@@ -270,7 +268,7 @@ impl Salvaged {
 }
 
 /// Reads at most [`CHUNK_BYTES`] from the beginning of `range`.
-fn chunk(file: &File, range: &Range<u64>) -> io::Result<Vec<u8>> {
+fn chunk(file: &DiskFile, range: &Range<u64>) -> io::Result<Vec<u8>> {
     let length = (range.end - range.start).min(CHUNK_BYTES);
     let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
     file.read_exact_at(&mut bytes, range.start)?;
@@ -278,7 +276,7 @@ fn chunk(file: &File, range: &Range<u64>) -> io::Result<Vec<u8>> {
 }
 
 /// The offset of the first sound header of a block within `range`.
-fn find_header(file: &File, mut range: Range<u64>) -> io::Result<Option<u64>> {
+fn find_header(file: &DiskFile, mut range: Range<u64>) -> io::Result<Option<u64>> {
     while range.start + HEADER_BYTES <= range.end {
         let bytes = chunk(file, &range)?;
         let is_header = |bytes: &[u8]| {
@@ -294,7 +292,7 @@ fn find_header(file: &File, mut range: Range<u64>) -> io::Result<Option<u64>> {
 }
 
 /// Whether the body of a block has the zeros that a loss of power leaves.
-fn has_unwritten_part(file: &File, mut body: Range<u64>) -> io::Result<bool> {
+fn has_unwritten_part(file: &DiskFile, mut body: Range<u64>) -> io::Result<bool> {
     let mut zeros = 0;
     while !body.is_empty() {
         let bytes = chunk(file, &body)?;

@@ -6,11 +6,10 @@
 //! The user of an [`Appender`] syncs the files, by the paths that it returns. After a loss of power, unsynced bytes may be
 //! gone from any offset on.
 
-use std::fs::{File, OpenOptions};
 use std::io::{BufReader, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
+use tidemark_host::{DiskFile, DiskPath, Mode};
 use tidemark_protocol::transaction::{get_position, put_position};
 use tidemark_protocol::{LocalId, Position, Transaction};
 
@@ -19,6 +18,8 @@ use crate::error::{ArchiveError, at, damaged};
 use crate::files::{self, SEGMENT};
 use crate::header::FileKind;
 
+/// A block is copied in pieces of this size.
+const COPY_BYTES: usize = 64 << 10;
 const KIND: FileKind = FileKind {
     magic: *b"TMHS",
     version: 1,
@@ -83,7 +84,7 @@ impl LocatedBlock {
 /// A segment, as far as it is whole.
 #[derive(Clone, Debug)]
 pub(crate) struct Segment {
-    pub(crate) path: PathBuf,
+    pub(crate) path: DiskPath,
     pub(crate) start: Start,
     pub(crate) blocks: Vec<LocatedBlock>,
     /// This many bytes follow the last whole block.
@@ -93,9 +94,9 @@ pub(crate) struct Segment {
 
 impl Segment {
     /// Reads the headers of the blocks, up to the first that is not whole. A block's content is checked when it is read.
-    pub(crate) fn open(path: &Path) -> Result<Self, ArchiveError> {
-        let file = File::open(path).map_err(at("open", path))?;
-        let bytes = file.metadata().map_err(at("measure", path))?.len();
+    pub(crate) fn open(path: &DiskPath) -> Result<Self, ArchiveError> {
+        let file = path.open().map_err(at("open", path))?;
+        let bytes = file.size().map_err(at("measure", path))?;
         let mut from = BufReader::with_capacity(block::HEADER_BYTES, file);
         let start = read_start(&mut from, path)?;
         let mut offset = HEADER_BYTES as u64;
@@ -132,23 +133,24 @@ impl Segment {
     }
 
     /// Reads one of its blocks.
-    pub(crate) fn read(&self, located: &LocatedBlock) -> Result<Block<File>, ArchiveError> {
-        let mut file = self.file()?;
-        let sought = file.seek(SeekFrom::Start(located.body()));
-        sought.map_err(at("read", &self.path))?;
+    pub(crate) fn read(&self, located: &LocatedBlock) -> Result<Block<DiskFile>, ArchiveError> {
+        let file = self.file()?.at(located.body());
         Block::open(&located.header, file).map_err(|error| self.error(located, error))
     }
 
-    pub(crate) fn file(&self) -> Result<File, ArchiveError> {
-        File::open(&self.path).map_err(at("open", &self.path))
+    pub(crate) fn file(&self) -> Result<DiskFile, ArchiveError> {
+        self.path.open().map_err(at("open", &self.path))
     }
 
     /// Writes one of its blocks to another file, as it is.
-    pub(crate) fn copy(&self, located: &LocatedBlock, to: &mut File) -> std::io::Result<()> {
-        let mut file = File::open(&self.path)?;
-        file.seek(SeekFrom::Start(located.offset))?;
+    pub(crate) fn copy(&self, located: &LocatedBlock, to: &mut DiskFile) -> std::io::Result<()> {
+        let file = self.path.open()?.at(located.offset);
         let bytes = block::HEADER_BYTES as u64 + u64::from(located.header.packed);
-        std::io::copy(&mut file.take(bytes), to).map(drop)
+        std::io::copy(
+            &mut BufReader::with_capacity(COPY_BYTES, file.take(bytes)),
+            to,
+        )
+        .map(drop)
     }
 
     /// Says why one of its blocks cannot be read.
@@ -178,12 +180,12 @@ impl Segment {
 }
 
 /// Reads the start of a segment alone.
-pub(crate) fn start_of(path: &Path) -> Result<Start, ArchiveError> {
-    let mut file = File::open(path).map_err(at("open", path))?;
+pub(crate) fn start_of(path: &DiskPath) -> Result<Start, ArchiveError> {
+    let mut file = path.open().map_err(at("open", path))?;
     read_start(&mut file, path)
 }
 
-fn read_start(from: &mut impl Read, path: &Path) -> Result<Start, ArchiveError> {
+fn read_start(from: &mut impl Read, path: &DiskPath) -> Result<Start, ArchiveError> {
     let mut header = [0; HEADER_BYTES];
     from.read_exact(&mut header).map_err(|error| {
         if error.kind() == std::io::ErrorKind::UnexpectedEof {
@@ -197,7 +199,7 @@ fn read_start(from: &mut impl Read, path: &Path) -> Result<Start, ArchiveError> 
 
 /// The header of the block at `offset`, if a whole one lies there.
 fn next_header(
-    from: &mut BufReader<File>,
+    from: &mut BufReader<DiskFile>,
     offset: u64,
     bytes: u64,
 ) -> std::io::Result<Option<BlockHeader>> {
@@ -215,8 +217,8 @@ fn next_header(
 /// The end of a database's history: where the next transactions go. It holds no file open.
 #[derive(Clone, Debug)]
 pub struct Appender {
-    directory: PathBuf,
-    path: PathBuf,
+    directory: DiskPath,
+    path: DiskPath,
     start: Start,
     last: Position,
     clock_ms: u64,
@@ -226,7 +228,7 @@ pub struct Appender {
 impl Appender {
     /// Continues the history in a folder. Returns `None` if it has no readable segment. The blocks up to `durable` were
     /// synced, and are not read again.
-    pub fn open(directory: &Path, durable: &Position) -> Result<Option<Self>, ArchiveError> {
+    pub fn open(directory: &DiskPath, durable: &Position) -> Result<Option<Self>, ArchiveError> {
         let mut is_whole = true;
         for path in files::list(directory, SEGMENT)?.into_iter().rev() {
             let mut segment = match Segment::open(&path) {
@@ -256,11 +258,13 @@ impl Appender {
     }
 
     /// Begins a new stretch at `start`.
-    pub fn begin(directory: &Path, start: Start) -> Result<Self, ArchiveError> {
-        std::fs::create_dir_all(directory).map_err(at("create", directory))?;
+    pub fn begin(directory: &DiskPath, start: Start) -> Result<Self, ArchiveError> {
+        directory
+            .create_dir_all()
+            .map_err(at("create", directory))?;
         let path = files::path(directory, &start.base, SEGMENT);
         // This may overwrite a file of the same name. That one led nowhere, or the caller would have continued it.
-        std::fs::write(&path, start.encode()).map_err(at("write", &path))?;
+        path.write(start.encode()).map_err(at("write", &path))?;
         Ok(Self {
             directory: directory.to_owned(),
             path,
@@ -297,10 +301,7 @@ impl Appender {
         let (first, last) = (&transactions[0], &transactions[transactions.len() - 1]);
         assert_eq!(first.header().base, self.last, "a gap in the history");
         let path = &self.path;
-        let mut file = OpenOptions::new()
-            .write(true)
-            .open(path)
-            .map_err(at("open", path))?;
+        let mut file = path.open_with(Mode::WRITE).map_err(at("open", path))?;
         let end = file.seek(SeekFrom::Start(self.bytes));
         let written = end.and_then(|_| block::write(transactions, self.clock_ms, &mut file));
         match written {
@@ -342,7 +343,7 @@ impl Appender {
     }
 
     /// Returns the path of the segment, which the caller syncs.
-    pub fn path(&self) -> &Path {
+    pub fn path(&self) -> &DiskPath {
         &self.path
     }
 }

@@ -1,10 +1,11 @@
 //! Settings of consensus.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_host::DiskPath;
 use tidemark_host::budget::Budget;
+use tidemark_host::data_directory::{APPLIED, LOG};
 use tidemark_protocol::{Incarnation, NodeId};
 
 use crate::ConsensusError;
@@ -34,7 +35,7 @@ const API_QUEUE: u64 = 65_536;
 pub struct ConsensusConfig {
     pub node: NodeId,
     /// The node's directory, which holds `log/` and `applied`.
-    pub directory: PathBuf,
+    pub directory: DiskPath,
     /// The incarnation of that directory. If the log's membership has this node, it must have this incarnation.
     pub incarnation: Incarnation,
     /// The node's budget, which bounds the proposals without an outcome and the bytes of the log's cache.
@@ -64,7 +65,7 @@ pub struct ConsensusConfig {
 
 impl ConsensusConfig {
     /// Defaults for `node` in `directory`.
-    pub fn new(directory: PathBuf, node: NodeId, incarnation: Incarnation) -> Self {
+    pub fn new(directory: DiskPath, node: NodeId, incarnation: Incarnation) -> Self {
         Self {
             node,
             directory,
@@ -83,13 +84,13 @@ impl ConsensusConfig {
     }
 
     /// Returns the log's directory.
-    pub fn log_directory(&self) -> PathBuf {
-        self.directory.join("log")
+    pub fn log_directory(&self) -> DiskPath {
+        self.directory.join(LOG)
     }
 
     /// Returns the path of the file that records what is durable without the log.
-    pub(crate) fn applied_path(&self) -> PathBuf {
-        self.directory.join("applied")
+    pub(crate) fn applied_path(&self) -> DiskPath {
+        self.directory.join(APPLIED)
     }
 
     /// Returns the log's options. See [`LogOptions::is_used`].

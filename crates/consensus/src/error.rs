@@ -1,9 +1,9 @@
 //! Errors of the consensus handle.
 
 use std::io;
-use std::path::PathBuf;
 use std::time::Duration;
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::{Incarnation, NodeId};
 
 use crate::{LeaderInfo, LogIndex};
@@ -17,14 +17,14 @@ pub enum ConsensusError {
     /// The log cannot be opened.
     #[error("open log {}", path.display())]
     Log {
-        path: PathBuf,
+        path: DiskPath,
         #[source]
         source: io::Error,
     },
     /// The log is another node's: a disk or volume was swapped.
     #[error("log {} belongs to node {got}, this is node {expected}", path.display())]
     ForeignLog {
-        path: PathBuf,
+        path: DiskPath,
         /// Node written in the log.
         got: NodeId,
         expected: NodeId,
@@ -40,7 +40,7 @@ pub enum ConsensusError {
     /// The file that says what is durable without the log cannot be read.
     #[error("read {}", path.display())]
     Applied {
-        path: PathBuf,
+        path: DiskPath,
         #[source]
         source: io::Error,
     },

@@ -1,11 +1,10 @@
 //! A database as readers see it.
 
-use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use tidemark_host::DiskPath;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Seq, Statement, ValueRef};
@@ -46,9 +45,11 @@ pub struct Database {
 impl Database {
     /// Opens or creates the database in `directory`, and identifies its position by the checksum of its pages. If no position
     /// fits, no read is served. A large database is not read if it has stored hashes, so its damage shows only later.
-    pub fn open(directory: &Path, id: LocalId, options: &Options) -> Result<Opened, OpenError> {
-        fs::create_dir_all(directory).map_err(at("create", directory))?;
-        let path = fs::canonicalize(directory).map_err(at("resolve", directory))?;
+    pub fn open(directory: &DiskPath, id: LocalId, options: &Options) -> Result<Opened, OpenError> {
+        directory
+            .create_dir_all()
+            .map_err(at("create", directory))?;
+        let path = directory.canonicalize().map_err(at("resolve", directory))?;
         let open = || -> Result<_, OpenError> {
             let claim = OpenDirectory::claim(&path).ok_or_else(|| OpenError::AlreadyOpen {
                 directory: path.clone(),
@@ -209,7 +210,7 @@ impl Database {
 }
 
 /// Puts the directory into a state in which SQLite may open the file.
-fn prepare(directory: &Path) -> Result<(), OpenError> {
+fn prepare(directory: &DiskPath) -> Result<(), OpenError> {
     for left_over in [MAIN_NEW.to_owned(), format!("{POSITIONS}.new")] {
         files::remove(&directory.join(left_over))?;
     }
@@ -220,18 +221,18 @@ fn prepare(directory: &Path) -> Result<(), OpenError> {
         files::remove(&directory.join(POSITIONS))?;
         files::replace(directory, files::MAIN, &genesis::PAGE)?;
         if let Some(parent) = directory.parent() {
-            files::sync_directory(parent)?;
+            files::sync_directory(&parent)?;
         }
     }
     check_header(&main)
 }
 
 /// Refuses a file with another page size or format, which SQLite would adopt.
-fn check_header(main: &Path) -> Result<(), OpenError> {
+fn check_header(main: &DiskPath) -> Result<(), OpenError> {
     use std::io::Read;
 
     let mut header = [0; 20];
-    let mut file = fs::File::open(main).map_err(at("open", main))?;
+    let mut file = main.open().map_err(at("open", main))?;
     let read = file.read_exact(&mut header);
     // Magic, page size, WAL versions.
     if read.is_err() || header != genesis::PAGE[..20] {

@@ -1,8 +1,8 @@
 //! The engine's errors. Each operation has its own enum, and [`EngineError`] covers failures of the machine.
 
 use std::io;
-use std::path::PathBuf;
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::render::AnswerLimit;
 use tidemark_protocol::{
     ConnectionState, Failure, FailureKind, LocalId, Position, Right, StateChecksum,
@@ -18,7 +18,7 @@ pub enum EngineError {
     Io {
         /// What was being done, in the present tense.
         doing: &'static str,
-        path: PathBuf,
+        path: DiskPath,
         #[source]
         source: io::Error,
     },
@@ -61,10 +61,10 @@ impl EngineError {
 #[non_exhaustive]
 pub enum OpenError {
     #[error("{directory} is already open", directory = directory.display())]
-    AlreadyOpen { directory: PathBuf },
+    AlreadyOpen { directory: DiskPath },
     /// The file is no database this engine could ever have written. Rebuild it.
     #[error("{path} is not a database: {reason}", path = path.display())]
-    NotADatabase { path: PathBuf, reason: String },
+    NotADatabase { path: DiskPath, reason: String },
     #[error(transparent)]
     Storage(#[from] EngineError),
 }
@@ -235,7 +235,7 @@ pub enum RebuildError {
     Page { page: u32, page_count: u32 },
     /// The database is open: close it first.
     #[error("{directory} is open", directory = directory.display())]
-    Open { directory: PathBuf },
+    Open { directory: DiskPath },
     #[error(transparent)]
     Storage(#[from] EngineError),
 }

@@ -8,14 +8,13 @@ pub(crate) mod open_directory;
 pub(crate) mod positions_journal;
 pub(crate) mod spill;
 pub(crate) mod sql_file;
+pub(crate) mod sqlite_files;
 pub(crate) mod stored_position;
 pub(crate) mod wal_format;
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
 use std::{io, thread};
 
-use tidemark_host::{rename_durably, replace_file};
+use tidemark_host::{DiskFile, DiskPath};
 
 use crate::error::EngineError;
 
@@ -23,7 +22,7 @@ use crate::error::EngineError;
 pub(crate) const MAIN: &str = "main.db";
 /// SQLite's WAL beside it.
 pub(crate) const WAL: &str = "main.db-wal";
-/// SQLite's shared WAL index, if the database is open to other processes.
+/// SQLite's shared WAL index, if another program has opened the database.
 pub(crate) const SHM: &str = "main.db-shm";
 /// The positions journal.
 pub(crate) const POSITIONS: &str = "positions";
@@ -36,7 +35,7 @@ pub(crate) const MAIN_NEW: &str = "main.db.new";
 
 pub(crate) fn at<'a>(
     doing: &'static str,
-    path: &'a Path,
+    path: &'a DiskPath,
 ) -> impl FnOnce(io::Error) -> EngineError + 'a {
     move |source| EngineError::Io {
         doing,
@@ -46,35 +45,36 @@ pub(crate) fn at<'a>(
 }
 
 /// Replaces a file of a database durably.
-pub(crate) fn replace(directory: &Path, name: &str, content: &[u8]) -> Result<(), EngineError> {
+pub(crate) fn replace(directory: &DiskPath, name: &str, content: &[u8]) -> Result<(), EngineError> {
     let path = directory.join(name);
-    replace_file(&path, content).map_err(at("replace", &path))
+    path.replace(content).map_err(at("replace", &path))
 }
 
 /// Gives a file its final name, durably.
-pub(crate) fn rename(directory: &Path, from: &Path, name: &str) -> Result<(), EngineError> {
+pub(crate) fn rename(directory: &DiskPath, from: &DiskPath, name: &str) -> Result<(), EngineError> {
     let target = directory.join(name);
-    rename_durably(from, &target).map_err(at("rename to", &target))
+    from.rename_durably(&target)
+        .map_err(at("rename to", &target))
 }
 
 /// Makes the names in a database's directory durable.
-pub(crate) fn sync_directory(directory: &Path) -> Result<(), EngineError> {
-    tidemark_host::sync_directory(directory).map_err(at("sync", directory))
+pub(crate) fn sync_directory(directory: &DiskPath) -> Result<(), EngineError> {
+    directory.sync().map_err(at("sync", directory))
 }
 
 /// Removes a file if it is there.
-pub(crate) fn remove(path: &Path) -> Result<(), EngineError> {
-    match fs::remove_file(path) {
+pub(crate) fn remove(path: &DiskPath) -> Result<(), EngineError> {
+    match path.remove_file() {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at("remove", path)(error)),
         _ => Ok(()),
     }
 }
 
 /// Removes SQLite's side files and the hashes: they belong to the database file they lie beside, and to no other.
-pub(crate) fn remove_side_files(directory: &Path) -> Result<(), EngineError> {
+pub(crate) fn remove_side_files(directory: &DiskPath) -> Result<(), EngineError> {
     for name in [HASHES, WAL, SHM] {
         let path = directory.join(name);
-        let file = File::open(&path);
+        let file = path.open();
         remove(&path)?;
         if let Ok(file) = file {
             close_apart(file);
@@ -85,7 +85,7 @@ pub(crate) fn remove_side_files(directory: &Path) -> Result<(), EngineError> {
 
 /// Closes an unlinked file on another thread. The file system frees its blocks then, which takes seconds if it discards each on
 /// the disk.
-pub(crate) fn close_apart(file: File) {
+pub(crate) fn close_apart(file: DiskFile) {
     apart(move || drop(file));
 }
 
@@ -96,11 +96,11 @@ pub(crate) fn apart(work: impl FnOnce() + Send + 'static) {
 
 /// Marks a closed database as damaged. It then has no position until a whole copy replaces it. Its files are kept under other
 /// names until then, because they may be the best copy that is left. A crash on the way leaves at least the mark.
-pub fn mark_damaged(directory: &Path, reason: &str) -> Result<(), EngineError> {
+pub fn mark_damaged(directory: &DiskPath, reason: &str) -> Result<(), EngineError> {
     replace(directory, DAMAGED, reason.as_bytes())?;
     for name in [MAIN, WAL, POSITIONS] {
         let from = directory.join(name);
-        match fs::rename(&from, set_aside(directory, name)) {
+        match from.rename(&set_aside(directory, name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed.map_err(at("set aside", &from))?,
         }
@@ -109,7 +109,7 @@ pub fn mark_damaged(directory: &Path, reason: &str) -> Result<(), EngineError> {
 }
 
 /// Takes the mark away, and what was set aside with it: a whole copy is in its place.
-pub(crate) fn unmark(directory: &Path) -> Result<(), EngineError> {
+pub(crate) fn unmark(directory: &DiskPath) -> Result<(), EngineError> {
     // The mark goes last.
     if !is_marked(directory) {
         return Ok(());
@@ -121,15 +121,15 @@ pub(crate) fn unmark(directory: &Path) -> Result<(), EngineError> {
     sync_directory(directory)
 }
 
-pub(crate) fn set_aside(directory: &Path, name: &str) -> PathBuf {
+pub(crate) fn set_aside(directory: &DiskPath, name: &str) -> DiskPath {
     directory.join(format!("{name}.{DAMAGED}"))
 }
 
 /// Whether the database in `directory` is marked.
-pub fn is_marked(directory: &Path) -> bool {
+pub fn is_marked(directory: &DiskPath) -> bool {
     directory.join(DAMAGED).exists()
 }
 
-pub(crate) fn main_path(directory: &Path) -> PathBuf {
+pub(crate) fn main_path(directory: &DiskPath) -> DiskPath {
     directory.join(MAIN)
 }

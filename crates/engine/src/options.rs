@@ -14,9 +14,6 @@ pub const SMALL_BYTES_MAX: u64 = 4 << 20;
 pub struct Options {
     /// The budget of the node that has the database. The default is a new one.
     pub budget: Arc<Budget>,
-    /// Use SQLite's `unix-excl` VFS: this process alone may open the files, the WAL index lives on the
-    /// heap, and a point read costs less than half. Off only where another process must read the file.
-    pub exclusive: bool,
     /// Upper bound of the page cache of each connection, in KiB. Taken as it fills, not at once.
     pub cache_kib: u32,
     /// The most reader connections. They open on demand, and further reads wait. With three or more, endless reads always leave
@@ -35,7 +32,6 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             budget: Arc::default(),
-            exclusive: true,
             cache_kib: 4096,
             readers_max: 8,
             statements_cached: 64,

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -15,7 +14,7 @@ use tidemark_archive::Appender;
 use tidemark_engine::OpenDatabase;
 use tidemark_engine::{Control, Database, Opened, Options, Owner, Stamp};
 use tidemark_host::budget::Pool;
-use tidemark_host::{Environment, SystemDisk, TcpConnector, ThreadPool};
+use tidemark_host::{DiskPath, Environment, SystemDisk, TcpConnector, ThreadPool};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::Discard;
 use tidemark_protocol::{Failure, Incarnation, LocalId, Position, Seq, Statement, Transaction};
@@ -43,7 +42,7 @@ impl Random for Counter {
 }
 
 /// Opens the archive of a data directory whose log begins after `index`.
-pub(crate) fn open_archive(directory: &Path, index: Option<u64>) -> Arc<Archive> {
+pub(crate) fn open_archive(directory: &DiskPath, index: Option<u64>) -> Arc<Archive> {
     let config = ArchiveConfig {
         directory: directory.to_owned(),
         folder: None,
@@ -65,7 +64,7 @@ pub(crate) fn open_archive(directory: &Path, index: Option<u64>) -> Arc<Archive>
 
 pub(crate) struct Voter {
     pub(crate) archive: Arc<Archive>,
-    directory: PathBuf,
+    directory: DiskPath,
     databases: Mutex<HashMap<LocalId, Arc<TestDatabase>>>,
     /// Deleted databases stay in this map.
     pub(crate) jurisdictions: Mutex<HashMap<LocalId, Option<String>>>,
@@ -84,7 +83,7 @@ impl TestDatabase {
 
 impl Voter {
     /// Starts with a catalogue. That is a plain database here, which gets a row for each creation and deletion.
-    pub(crate) async fn start(directory: &Path) -> Arc<Self> {
+    pub(crate) async fn start(directory: &DiskPath) -> Arc<Self> {
         let voter = Self {
             archive: open_archive(directory, None),
             directory: directory.join("databases"),

@@ -17,6 +17,7 @@ mod address;
 mod backoff;
 pub mod budget;
 mod connector;
+pub mod data_directory;
 mod deadline;
 mod disk;
 pub mod eager;
@@ -38,7 +39,7 @@ pub use disk::{
     Disk, DiskFile, DiskPath, Flush, Metadata, Mode, OpenFile, SlowDisk, Space, SystemDisk, TempDir,
 };
 pub use environment::{Environment, timestamp};
-pub use files::{is_disk_broken, rename_durably, replace_file, sync_directory};
+pub use files::is_disk_broken;
 pub use strand::{PostError, Strand};
 pub use system::{SystemClock, SystemRandom};
 pub use tasks::{TaskFailure, Tasks, panic_text};

@@ -1,12 +1,12 @@
 //! What a move needs from its voter, besides the catalogue.
 
 use std::fmt::{Debug, Display};
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use tidemark_consensus::TableSnapshot;
 use tidemark_engine::Database;
+use tidemark_host::DiskPath;
 use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Statement, Term, Transaction};
 
 /// The databases of one voter, by local id.
@@ -15,7 +15,7 @@ pub trait MovableCopies: Debug + Send + Sync + 'static {
     /// Opens a listed database, with all that is committed. Fails while it is a branch that lacks its content.
     async fn open(&self, database: LocalId) -> Result<Arc<Database>, Failure>;
 
-    fn directory(&self, database: LocalId) -> PathBuf;
+    fn directory(&self, database: LocalId) -> DiskPath;
 
     /// Returns the request table. It has the requests of every state that readers have seen.
     async fn requests(&self, database: LocalId) -> Result<TableSnapshot, Failure>;

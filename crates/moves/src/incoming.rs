@@ -1,10 +1,9 @@
 //! Collects the pages of one round at the target, and makes the record that leads to the source's position.
 
-use std::path::{Path, PathBuf};
-
 use bytes::Bytes;
 use tidemark_consensus::RequestTable;
 use tidemark_engine::{Database, Spill, page_hash};
+use tidemark_host::DiskPath;
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
     Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Transaction, TransactionBuilder,
@@ -26,7 +25,7 @@ const IN_MEMORY_MAX: usize = 4 << 20;
 #[derive(Debug)]
 pub(crate) struct Incoming {
     database: LocalId,
-    directory: PathBuf,
+    directory: DiskPath,
     /// The committed state of the copy.
     pub(crate) base: Position,
     /// The hashes of that state, with the pages that have come.
@@ -37,7 +36,7 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    pub(crate) fn new(copy: &Database, directory: PathBuf) -> Result<Self, Failure> {
+    pub(crate) fn new(copy: &Database, directory: DiskPath) -> Result<Self, Failure> {
         let mut snapshot = copy.snapshot().map_err(unreadable)?;
         // A record needs a page, even if only the position has advanced.
         let (mut pages, mut first) = (TransactionBuilder::new(), [0; PAGE_SIZE]);
@@ -139,16 +138,13 @@ pub(crate) fn check_size(pages: u32) -> Result<(), Failure> {
 }
 
 /// Fails unless a record fits into the log, the WAL and the database. A voter stops if it cannot write what is committed.
-pub(crate) fn check_room(directory: &Path, record_bytes: usize) -> Result<(), Failure> {
+pub(crate) fn check_room(directory: &DiskPath, record_bytes: usize) -> Result<(), Failure> {
     // The last round cannot be cancelled.
     if record_bytes <= 2 * LAST_BYTES_MAX {
         return Ok(());
     }
-    let disk = rustix::fs::statvfs(directory).map_err(no_room)?;
-    let (free, needed) = (
-        disk.f_bavail.saturating_mul(disk.f_frsize),
-        3 * record_bytes as u64,
-    );
+    let free = directory.space().map_err(no_room)?.free;
+    let needed = 3 * record_bytes as u64;
     if free >= needed {
         return Ok(());
     }

@@ -4,11 +4,10 @@
 //! old as their last write. Replicas, and the histories and backups of releases before 0.3.0, have neither.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 use tidemark_archive::Ends;
-use tidemark_host::SystemClock;
+use tidemark_host::{DiskPath, SystemClock};
 use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::{Catalogue, LocalId};
@@ -17,10 +16,10 @@ use super::evidence::{Evidence, Goal, age, text};
 use super::{Found, Remains, Source};
 
 /// Reads the list in the folder of a history, as far as it is sound. Without one the result is empty.
-pub(super) fn read(folder: &Path) -> Ends {
+pub(super) fn read(folder: &DiskPath) -> Ends {
     let mut ends = Ends::default();
     // The records before a damaged one are an older list, and the report gives its time.
-    let _ = ends.read(&std::fs::read(folder.join(Ends::FILE)).unwrap_or_default());
+    let _ = ends.read(&folder.join(Ends::FILE).read().unwrap_or_default());
     ends
 }
 

@@ -26,7 +26,7 @@ impl Moves {
     /// Reads them from the newest catalogue. It also knows where a database was before it came here.
     pub(crate) fn read(remains: &Remains<'_>) -> anyhow::Result<Self> {
         let (directory, id) = (remains.workspace.new_path(), LocalId::CATALOGUE);
-        std::fs::create_dir(&directory)?;
+        directory.create_dir()?;
         let file = Prepared::path_in(&directory);
         let position = remains
             .state(id, None, Goal::Newest, Some(&file))?

@@ -5,14 +5,14 @@
 //! start decides that.
 
 use std::collections::{BTreeSet, HashMap};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::{Appender, Start};
 use tidemark_consensus::{RestoredRequests, is_copy};
 use tidemark_engine::Prepared;
-use tidemark_host::SystemClock;
+use tidemark_host::data_directory::copy_in;
+use tidemark_host::{DiskPath, SystemClock};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq};
 
@@ -43,7 +43,7 @@ pub enum Abandoned {
 /// What a recovery starts from, and which states it looks for.
 #[derive(Clone, Copy, Debug)]
 pub struct Recovery<'a> {
-    pub given: &'a [PathBuf],
+    pub given: &'a [DiskPath],
     pub options: &'a Options,
     pub goal: Goal,
     pub abandoned: Abandoned,
@@ -54,7 +54,7 @@ impl Recovery<'_> {
     /// Opens the sources, with a workspace in `directory`, and calls `work` with them.
     pub(crate) fn open<T>(
         self,
-        directory: &Path,
+        directory: &DiskPath,
         work: impl FnOnce(&Remains<'_>) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let workspace = Workspace::within(directory, self.output)?;
@@ -65,7 +65,7 @@ impl Recovery<'_> {
 
 /// Prints the state of every database. Fails if anything is missing, unless the operator accepts that.
 pub fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
-    recovery.open(&std::env::temp_dir(), |remains| {
+    recovery.open(&DiskPath::system(std::env::temp_dir()), |remains| {
         find_all(remains, recovery, None)
     })?;
     let done = "nothing was written: add --data DIR to make a cell of these states";
@@ -73,12 +73,12 @@ pub fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
 }
 
 /// Prints the same as [`report`], and makes the data directory of a new cell.
-pub fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<()> {
+pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> {
     let in_data = || format!("write to '{}'", data.display());
-    std::fs::create_dir_all(data).with_context(in_data)?;
-    let mut there = std::fs::read_dir(data).with_context(in_data)?;
+    data.create_dir_all().with_context(in_data)?;
+    let there = data.list().with_context(in_data)?;
     ensure!(
-        there.next().is_none(),
+        there.is_empty(),
         "'{}' is not empty: a cluster begins in a directory of its own",
         data.display()
     );
@@ -111,35 +111,37 @@ pub fn make_cell(recovery: Recovery<'_>, data: &Path) -> anyhow::Result<()> {
 }
 
 /// Removes what a recovery has written. The mark is a file, and goes after the folders.
-fn empty(data: &Path) -> std::io::Result<()> {
-    let paths = std::fs::read_dir(data)?.map(|entry| Ok(entry?.path()));
-    let paths = paths.collect::<std::io::Result<Vec<_>>>()?;
+fn empty(data: &DiskPath) -> std::io::Result<()> {
+    let paths = data.list()?;
     let (folders, files): (Vec<_>, _) = paths.into_iter().partition(|path| path.is_dir());
-    folders.iter().try_for_each(std::fs::remove_dir_all)?;
-    files.iter().try_for_each(std::fs::remove_file)
+    folders.iter().try_for_each(DiskPath::remove_dir_all)?;
+    files.iter().try_for_each(DiskPath::remove_file)
 }
 
 /// The folders that a recovery writes the proved states to.
 struct Target<'t> {
-    data: &'t Path,
+    data: &'t DiskPath,
     /// A folder of histories for the transactions that were replayed from logs.
-    replayed: PathBuf,
+    replayed: DiskPath,
 }
 
 impl Target<'_> {
-    fn directory(&self, database: LocalId) -> PathBuf {
-        self.data.join("databases").join(database.to_string())
+    fn directory(&self, database: LocalId) -> DiskPath {
+        copy_in(self.data, database)
     }
 }
 
 /// Returns the verdict of [`find_all`].
-fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &Path) -> anyhow::Result<String> {
+fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<String> {
     let workspace = remains.workspace;
     let target = Target {
         data,
         replayed: workspace.new_path(),
     };
-    std::fs::create_dir(&target.replayed).context("make a scratch folder")?;
+    target
+        .replayed
+        .create_dir()
+        .context("make a scratch folder")?;
     let (positions, verdict) = find_all(remains, recovery, Some(&target))?;
     let epoch = new_epoch(
         positions
@@ -315,11 +317,11 @@ fn find<'s>(
         return remains.state(database, Some(catalogue), goal, None);
     };
     let directory = target.directory(database);
-    std::fs::create_dir_all(&directory)?;
+    directory.create_dir_all()?;
     let file = Prepared::path_in(&directory);
     let found = remains.state(database, Some(catalogue), goal, Some(&file))?;
     if found.proved.position.seq == Seq::ZERO {
-        std::fs::remove_dir_all(&directory)?;
+        directory.remove_dir_all()?;
     } else {
         requests(remains, &found, moves).save(&directory)?;
         keep_replayed(&found, &target.replayed.join(database.to_string()))?;
@@ -413,7 +415,7 @@ fn requests(remains: &Remains<'_>, found: &Found<'_>, moves: &Moves) -> Restored
 }
 
 /// Writes the transactions of the logs that lead to the state as a history. The voters' own histories lack the last ones.
-fn keep_replayed(found: &Found<'_>, directory: &Path) -> anyhow::Result<()> {
+fn keep_replayed(found: &Found<'_>, directory: &DiskPath) -> anyhow::Result<()> {
     let by_end: HashMap<_, _> = found
         .evidence
         .logged()
@@ -448,7 +450,7 @@ fn keep_replayed(found: &Found<'_>, directory: &Path) -> anyhow::Result<()> {
 }
 
 /// The folders of all histories. Of each cell's backups, the one that goes furthest is fetched whole for each database.
-fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<PathBuf>> {
+fn complete_histories(remains: &Remains<'_>) -> anyhow::Result<Vec<DiskPath>> {
     let backups: Vec<_> = remains.sources.iter().filter(|it| it.is_backup()).collect();
     let cells: BTreeSet<_> = backups.iter().map(|backup| backup.epoch).collect();
     let mut all = databases(remains)?;

@@ -9,16 +9,14 @@
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
-use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use anyhow::Context as _;
 use tidemark_archive::{ArchiveError, Salvaged, read_state};
 use tidemark_consensus::{LoggedTransaction, is_copy};
 use tidemark_engine::{Owner, Stored, genesis_position, page_hash};
 use tidemark_history::PAGES;
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum, with_causes};
 
 use super::evidence::{Age, Evidence, age, begins_with};
@@ -46,8 +44,8 @@ impl std::fmt::Display for Proved {
 #[derive(Clone, Copy)]
 enum Start<'p> {
     Files(&'p Source, &'p Stored),
-    Image(&'p Source, &'p Path, Position),
-    Origin(&'p Path, &'p Proved),
+    Image(&'p Source, &'p DiskPath, Position),
+    Origin(&'p DiskPath, &'p Proved),
     Empty,
 }
 
@@ -55,9 +53,9 @@ enum Start<'p> {
 /// first state of a branch, in a database file.
 pub(super) fn prove(
     evidence: &Evidence<'_>,
-    origin: Option<(&Path, &Proved)>,
+    origin: Option<(&DiskPath, &Proved)>,
     limit: Age,
-    file: Option<&Path>,
+    file: Option<&DiskPath>,
     workspace: &Workspace,
 ) -> anyhow::Result<Proved> {
     // Each with the newest position that it may be at.
@@ -91,7 +89,7 @@ pub(super) fn prove(
         {
             continue;
         }
-        let rebuilt = rebuild.run(start, draft.as_deref());
+        let rebuilt = rebuild.run(start, draft.as_ref());
         let Some(proved) = rebuilt.context("write the pages of a database")? else {
             continue;
         };
@@ -100,7 +98,8 @@ pub(super) fn prove(
             .is_none_or(|best| !best.position.reached(&proved.position))
         {
             if let Some((draft, file)) = draft.as_ref().zip(file) {
-                std::fs::rename(draft, file)
+                draft
+                    .rename(file)
                     .with_context(|| format!("write '{}'", file.display()))?;
             }
             best = Some(proved);
@@ -108,7 +107,7 @@ pub(super) fn prove(
     }
     if let Some(draft) = draft {
         // It is there only if the last rebuild was not the best, and goes with the workspace at the latest.
-        let _ = std::fs::remove_file(draft);
+        let _ = draft.remove_file();
     }
     best.context("no state lies before the wanted position")
 }
@@ -153,7 +152,7 @@ impl<'p> Rebuild<'p> {
 
     /// Applies transactions for as long as there are any. Returns `None` if no state had its checksum. Fails only if `file`
     /// cannot be written.
-    fn run(&mut self, start: Start<'p>, file: Option<&Path>) -> io::Result<Option<Proved>> {
+    fn run(&mut self, start: Start<'p>, file: Option<&DiskPath>) -> io::Result<Option<Proved>> {
         // A step that spoils the pages is excluded, and the rebuild begins again.
         'again: loop {
             let mut draft = Draft::new(file)?;
@@ -209,7 +208,7 @@ impl<'p> Rebuild<'p> {
             }
             Start::Origin(path, first) => {
                 // Pages that cannot be read fail the checksum.
-                let (mut file, mut content) = (File::open(path).ok()?, [0; PAGE_SIZE]);
+                let (mut file, mut content) = (path.open().ok()?, [0; PAGE_SIZE]);
                 for page in 1.. {
                     if file.read_exact(&mut content).is_err() {
                         break;
@@ -306,7 +305,7 @@ impl<'p> Rebuild<'p> {
     fn apply(
         &self,
         block: &Salvaged,
-        mut read: tidemark_archive::block::Block<File>,
+        mut read: tidemark_archive::block::Block<DiskFile>,
         at: Position,
         draft: &mut Draft,
     ) -> Result<Option<Position>, ArchiveError> {
@@ -352,7 +351,7 @@ impl<'p> Rebuild<'p> {
 
 /// The pages of a state that is being made. It takes eight bytes of memory for each.
 struct Draft {
-    file: Option<File>,
+    file: Option<DiskFile>,
     hashes: Vec<u64>,
     checksum: StateChecksum,
     /// The first write that failed. It must not pass for damage in a source.
@@ -360,9 +359,9 @@ struct Draft {
 }
 
 impl Draft {
-    fn new(path: Option<&Path>) -> io::Result<Self> {
+    fn new(path: Option<&DiskPath>) -> io::Result<Self> {
         Ok(Self {
-            file: path.map(File::create).transpose()?,
+            file: path.map(DiskPath::create).transpose()?,
             hashes: Vec::new(),
             checksum: StateChecksum::default(),
             written: Ok(()),

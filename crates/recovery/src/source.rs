@@ -5,8 +5,8 @@
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
-use std::fs::{File, TryLockError};
-use std::path::{Path, PathBuf};
+use std::fs::TryLockError;
+use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::{Ends, Salvage};
@@ -14,6 +14,8 @@ use tidemark_consensus::SalvagedLog;
 use tidemark_engine::Stored;
 use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup};
 use tidemark_history::history_is_whole;
+use tidemark_host::DiskPath;
+use tidemark_host::data_directory::{ARCHIVE, DATABASES, IDENTITY, LOCK, SET_ASIDE};
 use tidemark_primary::restore_is_unfinished;
 use tidemark_protocol::{Catalogue, CatalogueEntry, Epoch, LocalId, Position};
 use tidemark_server::config::JurisdictionStore;
@@ -22,19 +24,15 @@ use tokio::runtime::Handle;
 use super::forks::Link;
 use super::{Options, Workspace, ends};
 
-const DATABASES: &str = "databases";
-const HISTORY: &str = "archive";
-const SET_ASIDE: &str = "set-aside";
-
 /// One source. It has any of these parts.
 #[derive(Debug, Default)]
 pub(crate) struct Source {
     /// The name by which the operator knows the source.
     pub(super) name: String,
     /// The folder of a node's databases.
-    pub(super) databases: Option<PathBuf>,
+    pub(super) databases: Option<DiskPath>,
     /// The folder of a history, or the one that a backup is fetched to.
-    pub(super) history: Option<PathBuf>,
+    pub(super) history: Option<DiskPath>,
     /// How far its histories should go. It is read before them, because a voter may still be writing.
     pub(super) ends: Ends,
     pub(super) log: Option<SalvagedLog>,
@@ -67,7 +65,7 @@ struct Backup {
 /// How much of a database's history was fetched.
 #[derive(Debug)]
 enum Fetched {
-    LastSegment(PathBuf),
+    LastSegment(DiskPath),
     All,
 }
 
@@ -82,7 +80,7 @@ pub fn local_folder(given: &Path) -> Option<&Path> {
 impl Source {
     /// Opens all that the operator has named. Blocks.
     pub(crate) fn open_all(
-        given: &[PathBuf],
+        given: &[DiskPath],
         options: &Options,
         workspace: &Workspace,
     ) -> anyhow::Result<Vec<Self>> {
@@ -115,14 +113,18 @@ impl Source {
         Ok(sources)
     }
 
-    fn open(given: &Path, options: &Options, workspace: &Workspace) -> anyhow::Result<Vec<Self>> {
-        if let Some(folder) = local_folder(given) {
+    fn open(
+        given: &DiskPath,
+        options: &Options,
+        workspace: &Workspace,
+    ) -> anyhow::Result<Vec<Self>> {
+        if let Some(folder) = local_folder(given).map(|it| given.with_path(it)) {
             // Opening a store would create its folder.
-            std::fs::read_dir(folder)?;
+            folder.list()?;
             let folder = folder.canonicalize()?;
-            let above = folder.parent().filter(|_| folder.ends_with(HISTORY));
+            let above = folder.parent().filter(|_| folder.ends_with(ARCHIVE));
             ensure!(
-                !tidemark_primary::is_rehearsal(above.unwrap_or(&folder))?,
+                !tidemark_primary::is_rehearsal(&above.unwrap_or(folder))?,
                 "it belongs to a rehearsal, whose writes are not the cluster's: name the sources of that rehearsal instead"
             );
         }
@@ -138,7 +140,7 @@ impl Source {
         if !databases_in(given)?.is_empty() {
             return Ok(vec![Self::history_folder(given)?]);
         }
-        let is_source = |it: &&PathBuf| {
+        let is_source = |it: &&DiskPath| {
             is_data_directory(it) || history_is_whole(it).is_ok_and(|is_whole| is_whole)
         };
         if let Some(within) = folders(given)?.iter().find(is_source) {
@@ -151,13 +153,13 @@ impl Source {
         Self::backups(url.as_ref(), options, workspace)
     }
 
-    fn node(directory: &Path) -> Self {
+    fn node(directory: &DiskPath) -> Self {
         let folder = |name| Some(directory.join(name)).filter(|path| path.is_dir());
         Self {
             name: directory.display().to_string(),
             databases: folder(DATABASES),
-            history: folder(HISTORY),
-            ends: ends::read(&directory.join(HISTORY)),
+            history: folder(ARCHIVE),
+            ends: ends::read(&directory.join(ARCHIVE)),
             log: SalvagedLog::read(directory),
             is_unfinished: restore_is_unfinished(directory),
             ..Self::default()
@@ -165,11 +167,14 @@ impl Source {
     }
 
     /// A history in a data directory comes with the voter's log, which has the writes of the last seconds.
-    fn history_folder(folder: &Path) -> anyhow::Result<Self> {
-        let paths = [std::path::absolute(folder)?, folder.canonicalize()?];
-        let above = paths.iter().filter(|path| path.ends_with(HISTORY));
+    fn history_folder(folder: &DiskPath) -> anyhow::Result<Self> {
+        let paths = [
+            folder.with_path(std::path::absolute(folder)?),
+            folder.canonicalize()?,
+        ];
+        let above = paths.iter().filter(|path| path.ends_with(ARCHIVE));
         let mut above = above.filter_map(|path| path.parent());
-        let Some(directory) = above.find(|path| is_node(path)) else {
+        let Some(directory) = &above.find(is_node) else {
             return Ok(Self {
                 name: folder.display().to_string(),
                 history: Some(folder.to_owned()),
@@ -263,7 +268,7 @@ impl Source {
     /// Whether its history has every database that was written to.
     pub(super) fn has_whole_history(&self) -> bool {
         let backup = self.backup.as_ref();
-        let history = self.history.as_deref();
+        let history = self.history.as_ref();
         backup.is_none_or(|backup| backup.fetch.elsewhere().is_empty())
             && history.is_some_and(|folder| history_is_whole(folder).unwrap_or(false))
     }
@@ -295,13 +300,13 @@ impl Source {
     }
 
     /// The directory of a database on a node.
-    pub(super) fn directory_of(&self, database: LocalId) -> Option<PathBuf> {
+    pub(super) fn directory_of(&self, database: LocalId) -> Option<DiskPath> {
         let directory = self.databases.as_ref()?.join(database.to_string());
         (!self.foreign.contains(&database)).then_some(directory)
     }
 
     /// The folder of a database in its history, if that is on this machine and has one.
-    pub(super) fn history_folder_of(&self, database: LocalId) -> Option<PathBuf> {
+    pub(super) fn history_folder_of(&self, database: LocalId) -> Option<DiskPath> {
         let folder = self.history.as_ref()?.join(database.to_string());
         (!self.is_backup() && folder.is_dir()).then_some(folder)
     }
@@ -374,7 +379,8 @@ impl Source {
         let folder = fetch.folder().join(database.to_string());
         if self.has_more_of(database) && folder.exists() {
             fetched.borrow_mut().remove(&database);
-            std::fs::remove_dir_all(&folder)
+            folder
+                .remove_dir_all()
                 .with_context(|| format!("remove '{}'", folder.display()))?;
         }
         Ok(())
@@ -385,35 +391,39 @@ impl Source {
     }
 }
 
-fn is_node(directory: &Path) -> bool {
-    let names = [DATABASES, SET_ASIDE, "node.toml", "log.synced"];
+fn is_node(directory: &DiskPath) -> bool {
+    let names = [DATABASES, SET_ASIDE, IDENTITY, "log.synced"];
     names.iter().any(|name| directory.join(name).exists())
 }
 
-fn is_data_directory(directory: &Path) -> bool {
-    is_node(directory) || directory.join(HISTORY).is_dir() || restore_is_unfinished(directory)
+fn is_data_directory(directory: &DiskPath) -> bool {
+    is_node(directory) || directory.join(ARCHIVE).is_dir() || restore_is_unfinished(directory)
 }
 
-fn is_running(directory: &Path) -> bool {
-    let lock = File::open(directory.join("node.lock"));
-    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+fn is_running(directory: &DiskPath) -> bool {
+    let lock = directory.join(LOCK).open();
+    lock.is_ok_and(|lock| {
+        matches!(
+            lock.system_file().try_lock_shared(),
+            Err(TryLockError::WouldBlock)
+        )
+    })
 }
 
 /// The folders in a directory, by name. None if it does not exist.
-fn folders(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let listed = match std::fs::read_dir(directory) {
+fn folders(directory: &DiskPath) -> anyhow::Result<Vec<DiskPath>> {
+    let listed = match directory.list() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         listed => listed,
     };
-    let paths = listed.and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut paths: Vec<_> = paths.with_context(|| format!("list '{}'", directory.display()))?;
+    let mut paths = listed.with_context(|| format!("list '{}'", directory.display()))?;
     paths.retain(|path| path.is_dir());
     paths.sort_unstable();
     Ok(paths)
 }
 
-fn databases_in(directory: &Path) -> anyhow::Result<Vec<LocalId>> {
-    let named = |path: &PathBuf| {
+fn databases_in(directory: &DiskPath) -> anyhow::Result<Vec<LocalId>> {
+    let named = |path: &DiskPath| {
         let name = path.file_name()?.to_str()?;
         // The name of a backup has 32 hex digits too.
         name.parse()

@@ -3,9 +3,8 @@
 //! It reads files alone: the node that wrote them may run, be stopped, or be lost but for its history. Names are those of the
 //! catalogue at the time that is asked for. The sources are of one cell, and have the states from a database's time there.
 
-use std::path::Path;
-
 use anyhow::{Context as _, ensure};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, LocalId, Moment, Seq};
 
 use crate::moves::Moves;
@@ -14,7 +13,7 @@ use crate::{Found, Goal, Recovery, Remains};
 /// Writes each of `databases` as a SQLite file into the folder `data`. A bookmark in `at` takes the place of the goal.
 pub fn write_files(
     recovery: Recovery<'_>,
-    data: &Path,
+    data: &DiskPath,
     databases: &[String],
     at: Option<Moment>,
 ) -> anyhow::Result<()> {
@@ -22,7 +21,8 @@ pub fn write_files(
         !recovery.options.rehearsal,
         "--rehearsal makes a cell, and --database writes files: leave out one of them"
     );
-    std::fs::create_dir_all(data).with_context(|| format!("make '{}'", data.display()))?;
+    data.create_dir_all()
+        .with_context(|| format!("make '{}'", data.display()))?;
     recovery.open(data, |remains| {
         write_each(remains, recovery, data, databases, at)
     })
@@ -31,7 +31,7 @@ pub fn write_files(
 fn write_each(
     remains: &Remains<'_>,
     recovery: Recovery<'_>,
-    data: &Path,
+    data: &DiskPath,
     databases: &[String],
     at: Option<Moment>,
 ) -> anyhow::Result<()> {
@@ -85,7 +85,8 @@ fn write_each(
             "database {name}: {lacking}. With --accept-loss it is restored to position {}",
             found.proved.position
         );
-        tidemark_host::rename_durably(&draft, &path)
+        draft
+            .rename_durably(&path)
             .with_context(|| format!("write '{}'", path.display()))?;
         writeln!(out, "{}: {}", path.display(), found.proved)?;
         for loss in losses {

@@ -6,13 +6,12 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
-use std::fs::File;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_consensus::Replay;
 use tidemark_engine::{Control, Database, Prepared, genesis_position};
+use tidemark_host::DiskPath;
 use tidemark_protocol::catalogue::{CatalogueReading, Deletion, DeletionReader};
 use tidemark_protocol::{Catalogue, CatalogueReader, Epoch, LocalId, Position, Seq};
 
@@ -174,7 +173,8 @@ impl<'s> Remains<'s> {
     /// Finds the catalogue and reads it. `None`: no state of it was proved.
     pub(crate) fn catalogue(&self, goal: Goal) -> anyhow::Result<(Found<'_>, Option<Catalogue>)> {
         let directory = self.workspace.new_path();
-        std::fs::create_dir(&directory)
+        directory
+            .create_dir()
             .with_context(|| format!("make '{}'", directory.display()))?;
         let file = Prepared::path_in(&directory);
         let mut found = self.find(LocalId::CATALOGUE, goal, Some(&file))?;
@@ -191,7 +191,7 @@ impl<'s> Remains<'s> {
         database: LocalId,
         catalogue: Option<&Catalogue>,
         goal: Goal,
-        file: Option<&Path>,
+        file: Option<&DiskPath>,
     ) -> anyhow::Result<Found<'_>> {
         let mut found = self.find(database, goal, file)?;
         if goal == Goal::Newest && found.proved.position.seq == Seq::ZERO {
@@ -213,12 +213,12 @@ impl<'s> Remains<'s> {
         if parent.position == origin.position {
             let position = origin.first();
             let first = Proved { position, ..parent };
-            let first = Some((draft.as_path(), &first));
+            let first = Some((&draft, &first));
             found.proved =
                 rebuild::prove(&found.evidence, first, found.wanted, file, self.workspace)?;
         }
         // It goes with the workspace at the latest.
-        let _ = std::fs::remove_file(draft);
+        let _ = draft.remove_file();
         Ok(found)
     }
 
@@ -227,7 +227,7 @@ impl<'s> Remains<'s> {
         &self,
         database: LocalId,
         goal: Goal,
-        file: Option<&Path>,
+        file: Option<&DiskPath>,
     ) -> anyhow::Result<Found<'_>> {
         loop {
             let evidence = self.evidence(database, goal)?;
@@ -320,14 +320,14 @@ fn choose<'s>(sources: &'s [Source], options: &Options) -> anyhow::Result<Vec<&'
 }
 
 /// Makes the file at [`Prepared::path_in`] the durable content of the database in `directory`.
-pub(super) fn install(directory: &Path, database: LocalId, at: Position) -> anyhow::Result<()> {
-    File::open(Prepared::path_in(directory))?.sync_all()?;
+pub(super) fn install(directory: &DiskPath, database: LocalId, at: Position) -> anyhow::Result<()> {
+    Prepared::path_in(directory).sync()?;
     Prepared::verified(directory, database, at)?.install()?;
     Ok(())
 }
 
 /// Also fills the fields of `found` that only a catalogue has.
-fn read_catalogue(directory: &Path, found: &mut Found<'_>) -> anyhow::Result<Catalogue> {
+fn read_catalogue(directory: &DiskPath, found: &mut Found<'_>) -> anyhow::Result<Catalogue> {
     install(directory, LocalId::CATALOGUE, found.proved.position)?;
     let options = tidemark_engine::Options::default();
     let opened = Database::open(directory, LocalId::CATALOGUE, &options)?;

@@ -17,13 +17,14 @@
 mod local_ids;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use tidemark_client::{ClientBuilder, NodeStatus, Role};
 use tidemark_consensus::VoterFiles;
 use tidemark_engine::{Depth, Finding, Inspection, Severity};
+use tidemark_host::DiskPath;
+use tidemark_host::data_directory::{DATABASES, copy_in};
 use tidemark_protocol::{DatabaseId, LocalId, NodeId, Position, Seq};
 use tidemark_server::{Identity, IdleDirectory};
 use tokio::time::timeout;
@@ -42,7 +43,7 @@ const STATUS_WAIT: Duration = Duration::from_secs(5);
 /// The arguments of an offline check.
 #[derive(Debug)]
 pub struct Options<'a> {
-    pub directory: &'a Path,
+    pub directory: &'a DiskPath,
     pub depth: Depth,
     pub repair: bool,
     pub output: Output,
@@ -121,7 +122,7 @@ impl Inspected {
     }
 }
 
-fn inspect(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result<Inspected> {
+fn inspect(directory: &DiskPath, identity: Identity, depth: Depth) -> anyhow::Result<Inspected> {
     let voter = (identity.role == Role::Primary)
         .then(|| tidemark_consensus::inspect(directory, identity.node));
     let findings = match &voter {
@@ -129,18 +130,15 @@ fn inspect(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result
         None => tidemark_replica::inspect(directory),
     };
     let mut databases = BTreeMap::new();
-    let root = directory.join("databases");
-    let entries = match std::fs::read_dir(&root) {
-        Ok(entries) => entries.collect::<Result<Vec<_>, _>>(),
+    let root = directory.join(DATABASES);
+    let entries = match root.list() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
+        listed => listed,
     };
-    for entry in entries.with_context(|| Unread(format!("'{}' was not listed", root.display())))? {
-        let name = entry.file_name();
-        let Some(Ok(id)) = name.to_str().map(str::parse::<LocalId>) else {
+    for path in entries.with_context(|| Unread(format!("'{}' was not listed", root.display())))? {
+        let Ok(id) = path.name().parse::<LocalId>() else {
             continue; // what a deletion left
         };
-        let path = entry.path();
         let mut seen = tidemark_engine::inspect(&path, id, depth);
         if let Some(voter) = &voter {
             seen.findings
@@ -168,7 +166,11 @@ fn inspect(directory: &Path, identity: Identity, depth: Depth) -> anyhow::Result
 }
 
 /// Reports files that are older than the start of the log. They must have been copied there.
-fn older(path: &Path, position: Option<Position>, durable: Option<&Position>) -> Option<Finding> {
+fn older(
+    path: &DiskPath,
+    position: Option<Position>,
+    durable: Option<&Position>,
+) -> Option<Finding> {
     let (position, durable) = (position?, durable?);
     let finding = || {
         let found = format!("position {position}");
@@ -213,14 +215,15 @@ async fn repair(
             .strip_prefix(options.directory)
             .unwrap_or(file)
             .display();
-        std::fs::remove_file(file).with_context(|| format!("remove '{path}'"))?;
+        file.remove_file()
+            .with_context(|| format!("remove '{path}'"))?;
         writeln!(
             out,
             "{path}: removed; the node writes it anew when it starts"
         )?;
     }
     for (id, inspection) in seen.damaged() {
-        let directory = options.directory.join("databases").join(id.to_string());
+        let directory = copy_in(options.directory, id);
         match &seen.voter {
             None => {
                 let aside = set_aside(&directory)?;
@@ -254,7 +257,7 @@ async fn repair(
 }
 
 /// Renames a replica's copy to a name that the node ignores.
-fn set_aside(directory: &Path) -> anyhow::Result<PathBuf> {
+fn set_aside(directory: &DiskPath) -> anyhow::Result<DiskPath> {
     let aside = directory.with_extension("set-aside");
     if aside.exists() {
         bail!(
@@ -262,7 +265,7 @@ fn set_aside(directory: &Path) -> anyhow::Result<PathBuf> {
             aside.display()
         );
     }
-    let moved = std::fs::rename(directory, &aside);
+    let moved = directory.rename(&aside);
     moved.with_context(|| format!("set aside '{}'", directory.display()))?;
     Ok(aside)
 }
@@ -365,6 +368,7 @@ fn covers(position: Position, least: Option<Position>) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_host::TempDir;
     use tidemark_protocol::{Epoch, StateChecksum};
 
     use super::*;
@@ -394,7 +398,7 @@ mod tests {
 
     #[test]
     fn a_copy_is_set_aside_once_and_nothing_is_written_over() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = TempDir::new().expect("a directory");
         let copy = directory.path().join(LocalId::CATALOGUE.to_string());
         std::fs::create_dir(&copy).expect("made");
         std::fs::write(copy.join("main.db"), "content").expect("written");

@@ -2,10 +2,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
-use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use tempfile::TempDir;
+use tidemark_host::{DiskPath, TempDir};
 
 use crate::Output;
 
@@ -20,7 +19,7 @@ pub(crate) struct Workspace {
 
 impl Workspace {
     /// Makes the folder in `directory`.
-    pub(crate) fn within(directory: &Path, output: Output) -> anyhow::Result<Self> {
+    pub(crate) fn within(directory: &DiskPath, output: Output) -> anyhow::Result<Self> {
         let folder = TempDir::with_prefix_in(".recovery-", directory);
         let folder = folder.with_context(|| format!("write to '{}'", directory.display()))?;
         Ok(Self {
@@ -31,12 +30,12 @@ impl Workspace {
         })
     }
 
-    pub(super) fn folder(&self) -> &Path {
+    pub(super) fn folder(&self) -> &DiskPath {
         self.folder.path()
     }
 
     /// A path in the folder that was not used before.
-    pub(crate) fn new_path(&self) -> PathBuf {
+    pub(crate) fn new_path(&self) -> DiskPath {
         let number = self.names.replace(self.names.get() + 1);
         self.folder().join(number.to_string())
     }

@@ -13,15 +13,13 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::fs;
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use tidemark_engine::{Database, EngineError, SMALL_BYTES_MAX, Stored, genesis_position};
-use tidemark_host::{Threads, on_thread};
+use tidemark_host::{DiskPath, Threads, on_thread};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, with_causes};
 use tokio::time::{Instant, sleep};
 
@@ -47,7 +45,7 @@ pub trait ScrubbedCopies: Send + Sync {
     fn list(&self) -> Vec<LocalId>;
 
     /// The directory and position of a copy that sleeps.
-    fn asleep(&self, database: LocalId) -> Option<(PathBuf, Position)>;
+    fn asleep(&self, database: LocalId) -> Option<(DiskPath, Position)>;
 
     /// Returns a copy unless it cannot be read now. It wakes one that sleeps, but does not keep an open one awake.
     fn open(&self, database: LocalId) -> impl Future<Output = Option<Self::Open>> + Send;
@@ -62,7 +60,7 @@ pub trait ScrubbedCopies: Send + Sync {
 /// The settings and counters of a node's scrub.
 pub struct Scrub {
     /// The node's data directory.
-    pub directory: PathBuf,
+    pub directory: DiskPath,
     /// How often each copy is read.
     pub every: Duration,
     /// The most bytes a second.
@@ -140,8 +138,7 @@ impl<C: ScrubbedCopies> Task<C> {
         }
         self.report_oldest();
         if resumed.is_some() || self.saved_at > round_began {
-            self.with_place_file(|path| fs::remove_file(path).ok())
-                .await;
+            self.with_place_file(|path| path.remove_file().ok()).await;
         }
     }
 
@@ -195,7 +192,7 @@ impl<C: ScrubbedCopies> Task<C> {
             self.saved_at = Instant::now();
             self.report_oldest();
             // A failure only makes the next start read some pages again.
-            let save = move |path: &Path| fs::write(path, format!("{database} {done}\n")).ok();
+            let save = move |path: &DiskPath| path.write(format!("{database} {done}\n")).ok();
             self.with_place_file(save).await;
         }
         sleep(Duration::from_micros(
@@ -212,21 +209,21 @@ impl<C: ScrubbedCopies> Task<C> {
 
     async fn with_place_file<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&Path) -> T + Send + 'static,
+        job: impl FnOnce(&DiskPath) -> T + Send + 'static,
     ) -> Option<T> {
         let path = self.scrub.directory.join(PLACE_FILE);
         on_thread(&*self.scrub.threads, move || job(&path)).await
     }
 }
 
-fn read_place(path: &Path) -> Option<Place> {
-    let text = fs::read_to_string(path).ok()?;
+fn read_place(path: &DiskPath) -> Option<Place> {
+    let text = path.read_to_string().ok()?;
     let (database, pages) = text.strip_suffix('\n')?.split_once(' ')?;
     Some((database.parse().ok()?, pages.parse().ok()?))
 }
 
 /// Reads a closed copy unless it is large. Returns its number of pages, and whether they are at `position`.
-fn check_small(directory: &Path, database: LocalId, position: Position) -> Option<(u32, bool)> {
+fn check_small(directory: &DiskPath, database: LocalId, position: Position) -> Option<(u32, bool)> {
     let bytes = Stored::bytes(directory);
     if bytes > SMALL_BYTES_MAX {
         return None;
@@ -253,6 +250,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use tidemark_engine::{Options, Rebuild, page_hash};
+    use tidemark_host::TempDir;
     use tidemark_protocol::{PageNo, StateChecksum};
     use tokio::time::timeout;
 
@@ -278,7 +276,7 @@ mod tests {
             [[2; 16], [1; 16]].map(LocalId::from_bytes).to_vec()
         }
 
-        fn asleep(&self, _: LocalId) -> Option<(PathBuf, Position)> {
+        fn asleep(&self, _: LocalId) -> Option<(DiskPath, Position)> {
             None
         }
 
@@ -290,7 +288,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn round_keeps_its_rate_and_continues_after_a_restart() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let (path, id) = (home.path().join("database"), LocalId::CATALOGUE);
         let open = || Database::open(&path, id, &Options::default()).unwrap();
         let mut image = [0; PAGE_SIZE];

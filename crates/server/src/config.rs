@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tidemark_gateway::{Limits, Origin, SpoolConfig};
+use tidemark_host::DiskPath;
 use tidemark_host::budget::Sizes;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{NodeId, Region, Regions, render::AnswerBounds};
@@ -217,7 +218,7 @@ impl Default for Config {
         let engine = tidemark_engine::Options::default();
         let answer = AnswerBounds::default();
         let limits = Limits::default();
-        let spool = SpoolConfig::new(PathBuf::new());
+        let spool = SpoolConfig::new(DiskPath::system(DATA_DEFAULT));
         Self {
             data: PathBuf::from(DATA_DEFAULT),
             listen: LISTEN_DEFAULT,
@@ -407,22 +408,22 @@ impl Config {
     }
 
     /// Returns the folder and the bounds of the spool.
-    pub(crate) fn spool(&self) -> SpoolConfig {
+    pub(crate) fn spool(&self, data: &DiskPath) -> SpoolConfig {
         SpoolConfig {
             bytes_max: self.spool_bytes,
             import_bytes_max: self.import_bytes,
             age_max: self.spool_age,
             converter: self.converter.clone(),
-            ..SpoolConfig::new(self.data.join(SPOOL))
+            ..SpoolConfig::new(data.join(SPOOL))
         }
     }
 
     /// Returns the bounds of change streams and watched queries.
-    pub(crate) fn watch(&self) -> (ChangesConfig, QueriesConfig) {
+    pub(crate) fn watch(&self, data: &DiskPath) -> (ChangesConfig, QueriesConfig) {
         self.watch_bounds.clone().unwrap_or_else(|| {
             let changes = ChangesConfig {
                 spool_bytes: usize::try_from(self.spool_bytes).unwrap_or(usize::MAX),
-                ..ChangesConfig::new(self.data.join(SPOOL))
+                ..ChangesConfig::new(data.join(SPOOL))
             };
             (changes, QueriesConfig::default())
         })

@@ -8,21 +8,19 @@
 //! <data>/spool       files that are imported or exported; emptied at every start
 //! ```
 
-use std::fs::{File, TryLockError};
+use std::fs::TryLockError;
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tidemark_host::{SystemRandom, replace_file};
+use tidemark_host::data_directory::{IDENTITY, LOCK};
+use tidemark_host::{DiskFile, DiskPath, SystemRandom};
 use tidemark_protocol::env::Random;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Incarnation, NodeId};
 
 use crate::config::Config;
 
-const IDENTITY_FILE: &str = "node.toml";
-const LOCK_FILE: &str = "node.lock";
 const LISTEN_FILE: &str = "listen";
 const IDENTITY_COMMENT: &str = "\
 # Identity of this node, written at its first start. Do not edit or copy: no two nodes may have the
@@ -33,10 +31,10 @@ const IDENTITY_COMMENT: &str = "\
 /// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataDirectory {
-    directory: PathBuf,
+    directory: DiskPath,
     identity: Identity,
     /// The lock ends with the file handle.
-    _lock: File,
+    _lock: DiskFile,
 }
 
 /// The identity of a node, which never changes.
@@ -68,35 +66,35 @@ enum NewId {
 #[non_exhaustive]
 pub enum DataDirectoryError {
     #[error("another process is using the data directory '{directory}'")]
-    InUse { directory: PathBuf },
+    InUse { directory: DiskPath },
     #[error("cannot {doing} '{path}'")]
     Io {
         doing: &'static str,
-        path: PathBuf,
+        path: DiskPath,
         source: io::Error,
     },
     #[error("cannot understand '{path}'")]
     Identity {
-        path: PathBuf,
+        path: DiskPath,
         source: Box<toml::de::Error>,
     },
     #[error("'{directory}' is the data directory of a {got}, not of a {expected}", got = name(*got), expected = name(*expected))]
     Role {
-        directory: PathBuf,
+        directory: DiskPath,
         got: Role,
         expected: Role,
     },
     #[error("'{directory}' is the data directory of node {got}, not of {expected}")]
     Node {
-        directory: PathBuf,
+        directory: DiskPath,
         got: NodeId,
         expected: NodeId,
     },
     #[error("'{directory}' is new, and voters are listed: set node-id to the id of this one")]
-    NoId { directory: PathBuf },
+    NoId { directory: DiskPath },
     #[error("'{directory}' belongs to the cluster '{got}', not to '{expected}'")]
     Cluster {
-        directory: PathBuf,
+        directory: DiskPath,
         got: String,
         expected: String,
     },
@@ -112,7 +110,7 @@ impl DataDirectory {
             NewId::Required
         };
         Self::open_as(
-            &config.data,
+            &DiskPath::system(&config.data),
             role,
             &config.cluster,
             config.node_id,
@@ -123,17 +121,19 @@ impl DataDirectory {
 
     /// Opens `directory`, and checks that it belongs to this role and cluster. A new directory gets a new identity.
     fn open_as(
-        directory: &Path,
+        directory: &DiskPath,
         role: Role,
         cluster: &str,
         node: Option<NodeId>,
         new_id: NewId,
         random: &dyn Random,
     ) -> Result<Self, DataDirectoryError> {
-        std::fs::create_dir_all(directory).map_err(io_error("make", directory))?;
-        let lock = lock(directory, |path| File::create(path))?;
-        let path = directory.join(IDENTITY_FILE);
-        let identity = match std::fs::read_to_string(&path) {
+        directory
+            .create_dir_all()
+            .map_err(io_error("make", directory))?;
+        let lock = lock(directory, DiskPath::create)?;
+        let path = directory.join(IDENTITY);
+        let identity = match path.read_to_string() {
             Ok(text) => parse_identity(&path, &text)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let new = match (node, new_id) {
@@ -152,7 +152,7 @@ impl DataDirectory {
                     cluster: cluster.to_owned(),
                 };
                 let text = toml::to_string(&identity).expect("plain fields");
-                replace_file(&path, format!("{IDENTITY_COMMENT}{text}").as_bytes())
+                path.replace(format!("{IDENTITY_COMMENT}{text}").as_bytes())
                     .map_err(io_error("write", &path))?;
                 identity
             }
@@ -196,16 +196,19 @@ impl DataDirectory {
         &self.identity
     }
 
+    pub(crate) fn path(&self) -> &DiskPath {
+        &self.directory
+    }
+
     /// Records the address that the node listens on, for scripts that gave it port 0.
     pub(crate) fn write_address(&self, address: SocketAddr) -> Result<(), DataDirectoryError> {
         let path = self.directory.join(LISTEN_FILE);
-        replace_file(&path, format!("{address}\n").as_bytes()).map_err(|source| {
-            DataDirectoryError::Io {
+        path.replace(format!("{address}\n").as_bytes())
+            .map_err(|source| DataDirectoryError::Io {
                 doing: "write",
                 path,
                 source,
-            }
-        })
+            })
     }
 }
 
@@ -214,15 +217,15 @@ impl DataDirectory {
 pub struct IdleDirectory {
     identity: Identity,
     /// The lock ends with the file handle.
-    _lock: File,
+    _lock: DiskFile,
 }
 
 impl IdleDirectory {
     /// Locks an existing data directory, and changes nothing in it.
-    pub fn take(directory: &Path) -> Result<Self, DataDirectoryError> {
-        let lock = lock(directory, |path| File::open(path))?;
-        let path = directory.join(IDENTITY_FILE);
-        let text = std::fs::read_to_string(&path).map_err(io_error("read", &path))?;
+    pub fn take(directory: &DiskPath) -> Result<Self, DataDirectoryError> {
+        let lock = lock(directory, DiskPath::open)?;
+        let path = directory.join(IDENTITY);
+        let text = path.read_to_string().map_err(io_error("read", &path))?;
         let identity = parse_identity(&path, &text)?;
         Ok(Self {
             identity,
@@ -237,8 +240,11 @@ impl IdleDirectory {
 }
 
 /// Opens the lock file with `open`, and locks it.
-fn lock(directory: &Path, open: fn(&Path) -> io::Result<File>) -> Result<File, DataDirectoryError> {
-    let path = directory.join(LOCK_FILE);
+fn lock(
+    directory: &DiskPath,
+    open: fn(&DiskPath) -> io::Result<DiskFile>,
+) -> Result<DiskFile, DataDirectoryError> {
+    let path = directory.join(LOCK);
     let file = open(&path).map_err(io_error("open", &path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
@@ -250,14 +256,14 @@ fn lock(directory: &Path, open: fn(&Path) -> io::Result<File>) -> Result<File, D
     }
 }
 
-fn parse_identity(path: &Path, text: &str) -> Result<Identity, DataDirectoryError> {
+fn parse_identity(path: &DiskPath, text: &str) -> Result<Identity, DataDirectoryError> {
     toml::from_str(text).map_err(|source| DataDirectoryError::Identity {
         path: path.to_owned(),
         source: Box::new(source),
     })
 }
 
-fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirectoryError {
+fn io_error(doing: &'static str, path: &DiskPath) -> impl FnOnce(io::Error) -> DataDirectoryError {
     move |source| DataDirectoryError::Io {
         doing,
         path: path.to_owned(),
@@ -303,10 +309,12 @@ mod node_id_as_hex {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::TempDir;
+
     use super::*;
 
     fn open(
-        directory: &Path,
+        directory: &DiskPath,
         role: Role,
         cluster: &str,
     ) -> Result<DataDirectory, DataDirectoryError> {
@@ -315,7 +323,7 @@ mod tests {
 
     #[test]
     fn identity_is_written_once() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let data = directory.path().join("a/b");
         let first = open(&data, Role::Replica, "c").unwrap().identity().clone();
         let second = open(&data, Role::Replica, "c").unwrap().identity().clone();
@@ -328,7 +336,7 @@ mod tests {
 
     #[test]
     fn given_id_is_kept_and_another_refused() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let open = |node| {
             let (role, random) = (Role::Primary, &SystemRandom);
             DataDirectory::open_as(directory.path(), role, "c", node, NewId::Required, random)
@@ -351,7 +359,7 @@ mod tests {
 
     #[test]
     fn directory_of_another_role_or_cluster_is_refused() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         drop(open(directory.path(), Role::Primary, "one").unwrap());
         let error = open(directory.path(), Role::Replica, "one")
             .unwrap_err()
@@ -371,7 +379,7 @@ mod tests {
 
     #[test]
     fn second_process_is_kept_out() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let home = open(directory.path(), Role::Primary, "one").unwrap();
         let error = open(directory.path(), Role::Primary, "one").unwrap_err();
         assert!(
@@ -385,8 +393,8 @@ mod tests {
     /// Only the directory itself may say which incarnation it is.
     #[test]
     fn identity_without_incarnation_is_an_error_that_names_the_file() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join(IDENTITY_FILE);
+        let directory = TempDir::new().unwrap();
+        let path = directory.path().join(IDENTITY);
         std::fs::write(&path, "node = '7'\nrole = 'primary'\ncluster = 'one'\n").unwrap();
         let error = anyhow::Error::from(open(directory.path(), Role::Primary, "one").unwrap_err());
         let text = format!("{error:#}");
@@ -396,8 +404,8 @@ mod tests {
 
     #[test]
     fn damaged_identity_is_an_error_and_is_kept() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join(IDENTITY_FILE);
+        let directory = TempDir::new().unwrap();
+        let path = directory.path().join(IDENTITY);
         std::fs::write(&path, "node = 'xyz'\nrole = 'primary'\ncluster = 'one'\n").unwrap();
         let error = open(directory.path(), Role::Primary, "one").unwrap_err();
         assert!(

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::os::memory_bytes;
-use tidemark_host::{Environment, SystemClock, SystemDisk, SystemRandom, ThreadPool};
+use tidemark_host::{Environment, SystemClock, SystemRandom, ThreadPool};
 use tidemark_net::{TlsConnector, TlsListener};
 use tidemark_protocol::node::Role;
 use tokio::net::TcpListener;
@@ -68,7 +68,7 @@ pub fn run_in(
                 connector: Arc::new(
                     TlsConnector::new(tls.trust.clone(), tls.certificate.as_ref()).within(&budget),
                 ),
-                disk: Arc::new(SystemDisk),
+                disk: Arc::clone(directory.path().disk()),
             },
             resources: Some(Resources {
                 bodies_bytes: memory / 8,

@@ -12,7 +12,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use tidemark_gateway::{AuditTrail, Dispatch, GatewayConfig, ServeConfig, Spool};
 use tidemark_history::backup::BackupStore;
-use tidemark_host::Environment;
+use tidemark_host::{DiskPath, Environment};
 use tidemark_net::Listen;
 use tidemark_primary::{Join, Primary, PrimaryConfig, Voter};
 use tidemark_protocol::Node;
@@ -190,11 +190,15 @@ impl RunningNode {
 }
 
 impl Setup<'_> {
+    fn data(&self) -> DiskPath {
+        DiskPath::new(Arc::clone(&self.environment.disk), &self.config.data)
+    }
+
     fn primary_config(&self) -> anyhow::Result<PrimaryConfig> {
         let Self {
             config, identity, ..
         } = self;
-        let is_rehearsal = tidemark_primary::is_rehearsal(&config.data)?;
+        let is_rehearsal = tidemark_primary::is_rehearsal(&self.data())?;
         let advertise = self.own_urls().next();
         let advertise = advertise.unwrap_or_else(|| config.url_of(self.address));
         let voters = config.voters.iter().map(|voter| Voter {
@@ -219,7 +223,7 @@ impl Setup<'_> {
                     Some(BackupStore::open(store, jurisdictions, key, tls_ca)?),
                 )
             }
-            folder => (folder.clone(), None),
+            folder => (folder.as_ref().map(|it| self.data().with_path(it)), None),
         };
         let mut primary = PrimaryConfig {
             voters: voters.collect(),
@@ -247,7 +251,7 @@ impl Setup<'_> {
             backup,
             backup_test_bytes: config.archive_test_bytes,
             ..PrimaryConfig::new(
-                config.data.clone(),
+                self.data(),
                 identity.node,
                 identity.incarnation,
                 config.region.clone(),
@@ -289,7 +293,7 @@ impl Setup<'_> {
             pins: config.pins.clone(),
             compress: config.stream_compression == StreamCompression::Zstd,
             ..ReplicaConfig::new(
-                config.data.clone(),
+                self.data(),
                 self.identity.node,
                 config.region.clone(),
                 first,
@@ -329,7 +333,7 @@ impl Setup<'_> {
         let bodies_bytes = self
             .resources
             .map_or(usize::MAX, |resources| resources.bodies_bytes);
-        let (changes, queries) = config.watch();
+        let (changes, queries) = config.watch(&self.data());
         let threads = || Arc::clone(&environment.threads);
         let clock = Arc::clone(&environment.clock);
         let changes = Changes::new(node.clone(), past, changes, threads(), clock, &mut registry);
@@ -351,9 +355,9 @@ impl Setup<'_> {
             ..GatewayConfig::new(identity)
         };
         if self.resources.is_some() {
-            let spool = Spool::open(config.spool());
+            let spool = Spool::open(config.spool(&self.data()));
             gateway.spool = Some(spool.context("empty the folder of files in transit")?);
-            let audit = AuditTrail::open(&config.data.join(AUDIT));
+            let audit = AuditTrail::open(&self.data().join(AUDIT));
             gateway.audit = Some(audit.context("open the audit trail")?);
         }
         Ok(tidemark_gateway::router(
@@ -380,7 +384,7 @@ impl Setup<'_> {
     /// Returns this node's URL in the list of voters, then the one that it advertises.
     fn own_urls(&self) -> impl Iterator<Item = String> {
         // A rehearsal may have been given the URLs of a living voter.
-        let is_rehearsal = tidemark_primary::is_rehearsal(&self.config.data).unwrap_or(false);
+        let is_rehearsal = tidemark_primary::is_rehearsal(&self.data()).unwrap_or(false);
         let listed = self.config.voters.iter();
         let listed = listed.filter(|voter| voter.node == self.identity.node);
         listed

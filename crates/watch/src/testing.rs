@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use tempfile::TempDir;
 use tidemark_engine::{
     CheckpointMode, Control, Database, ExecuteError, Listeners, Opened, Options, Stamp, page_hash,
 };
+use tidemark_host::TempDir;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::{Discard, RowCollector};
 use tidemark_protocol::{
@@ -50,7 +50,7 @@ impl TestNode {
                 stale: None,
             })),
             opened: Mutex::default(),
-            directory: tempfile::tempdir().unwrap(),
+            directory: TempDir::new().unwrap(),
             listeners: Arc::default(),
         };
         node.jump(&[]);

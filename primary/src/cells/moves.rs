@@ -1,11 +1,11 @@
 //! This voter's databases, as a move sees them.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use tidemark_consensus::{Command, Proposed, TableSnapshot};
 use tidemark_engine::Database;
+use tidemark_host::DiskPath;
 use tidemark_moves::{Held, MovableCopies};
 use tidemark_protocol::{Failure, FailureKind, LocalId, Statement, Term, Transaction};
 use tokio::sync::oneshot;
@@ -43,7 +43,7 @@ impl MovableCopies for VoterCopies {
         Ok(Arc::clone(self.handle(database).await?.database()))
     }
 
-    fn directory(&self, database: LocalId) -> PathBuf {
+    fn directory(&self, database: LocalId) -> DiskPath {
         self.history.databases.directory(database)
     }
 

@@ -1,9 +1,9 @@
 //! Why a database cannot be opened, replaced or removed.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tidemark_engine::{EngineError, OpenError, RebuildError};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, with_causes};
 
 use crate::failures::no_database;
@@ -22,7 +22,7 @@ pub enum DatabasesError {
     #[error("cannot {doing} {path}", path = path.display())]
     Io {
         doing: &'static str,
-        path: PathBuf,
+        path: DiskPath,
         source: std::io::Error,
     },
     /// The database was deleted. Its UUID is never used again.
@@ -73,7 +73,7 @@ impl DatabasesError {
 
 pub(crate) fn io_error(
     doing: &'static str,
-    path: &Path,
+    path: &DiskPath,
 ) -> impl Fn(std::io::Error) -> DatabasesError {
     move |source| DatabasesError::Io {
         doing,

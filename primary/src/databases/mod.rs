@@ -16,7 +16,6 @@ mod tests;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -28,7 +27,7 @@ use tidemark_engine::{
 };
 use tidemark_history::Archive;
 use tidemark_host::budget::Holder;
-use tidemark_host::{on_thread, poll_until};
+use tidemark_host::{DiskPath, on_thread, poll_until};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Position, Seq, with_causes};
 use tidemark_replication::read::{EXPORTS_MAX, export_permit};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
@@ -73,7 +72,7 @@ type Slots = HashMap<LocalId, Slot, foldhash::fast::FixedState>;
 /// The databases of a node.
 #[derive(Debug)]
 pub(crate) struct Databases {
-    root: PathBuf,
+    root: DiskPath,
     options: Options,
     pub(crate) listeners: Arc<Listeners>,
     pub(crate) context: Arc<PipelineContext>,
@@ -104,11 +103,11 @@ pub(crate) struct Databases {
 impl Databases {
     /// Creates `root` if necessary, and finishes interrupted deletions.
     pub(crate) fn new(
-        root: PathBuf,
+        root: DiskPath,
         options: Options,
         context: Arc<PipelineContext>,
     ) -> Result<Arc<Self>, DatabasesError> {
-        std::fs::create_dir_all(&root).map_err(io_error("create", &root))?;
+        root.create_dir_all().map_err(io_error("create", &root))?;
         let gone = removal::finish_removals(&root)?;
         Ok(Arc::new(Self {
             root,
@@ -132,14 +131,11 @@ impl Databases {
 
     /// The databases that have files here.
     pub(crate) fn on_disk(&self) -> Result<Vec<LocalId>, DatabasesError> {
-        let mut found = Vec::new();
-        for entry in std::fs::read_dir(&self.root).map_err(io_error("list", &self.root))? {
-            let entry = entry.map_err(io_error("list", &self.root))?;
-            if let Some(Ok(id)) = entry.file_name().to_str().map(str::parse) {
-                found.push(id);
-            }
-        }
-        Ok(found)
+        let paths = self.root.list().map_err(io_error("list", &self.root))?;
+        Ok(paths
+            .iter()
+            .filter_map(|it| it.name().parse().ok())
+            .collect())
     }
 
     /// Registers the databases that have files, at their positions in the manifest. Those that may take long to open
@@ -452,13 +448,13 @@ impl Databases {
     }
 
     /// Where a database's files are.
-    pub(crate) fn directory(&self, database: LocalId) -> PathBuf {
+    pub(crate) fn directory(&self, database: LocalId) -> DiskPath {
         self.root.join(database.to_string())
     }
 }
 
 fn open(
-    directory: &Path,
+    directory: &DiskPath,
     database: LocalId,
     proposed: HighestProposed,
     options: &Options,
@@ -483,7 +479,7 @@ fn open(
 /// Sets aside files that are too damaged to open, so that the database opens at no position and is repaired. Otherwise
 /// returns the `error`. A node that is starting refuses them instead, and leaves the decision to its operator.
 fn set_aside(
-    directory: &Path,
+    directory: &DiskPath,
     error: DatabasesError,
     context: &PipelineContext,
 ) -> Result<(), DatabasesError> {

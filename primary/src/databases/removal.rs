@@ -14,13 +14,12 @@
 
 use std::collections::HashSet;
 use std::io::ErrorKind;
-use std::path::Path;
 use std::sync::Arc;
 
 use tidemark_cells::answers::{KEPT_MS, WRITES_MAX};
 use tidemark_consensus::Manifest;
 use tidemark_engine::{genesis_position, is_open};
-use tidemark_host::poll_until;
+use tidemark_host::{DiskPath, poll_until};
 use tidemark_protocol::catalogue::{Catalogue, Hidden};
 use tidemark_protocol::{LocalId, RequestId};
 use tokio::task::JoinHandle;
@@ -34,18 +33,16 @@ const WRITES_MIN: usize = 100;
 const DELETED: &str = "deleted";
 
 /// Finishes the removals that an earlier process began. Returns their databases.
-pub(super) fn finish_removals(root: &Path) -> Result<HashSet<LocalId>, DatabasesError> {
+pub(super) fn finish_removals(root: &DiskPath) -> Result<HashSet<LocalId>, DatabasesError> {
     let mut removed = HashSet::new();
-    for entry in std::fs::read_dir(root).map_err(io_error("list", root))? {
-        let deleted = entry.map_err(io_error("list", root))?.path();
+    for deleted in root.list().map_err(io_error("list", root))? {
         if deleted.extension().is_none_or(|it| it != DELETED) {
             continue;
         }
         let directory = deleted.with_extension("");
         remove_directory(&directory)?;
         remove_directory(&deleted)?;
-        let name = directory.file_name().and_then(|name| name.to_str());
-        removed.extend(name.and_then(|name| name.parse::<LocalId>().ok()));
+        removed.extend(directory.name().parse::<LocalId>().ok());
     }
     Ok(removed)
 }
@@ -139,7 +136,7 @@ impl Databases {
         let directory = self.directory(database);
         let deleted = directory.with_extension(DELETED);
         let noted = deleted.clone();
-        let noted = self.on_thread(move || std::fs::create_dir(noted)).await?;
+        let noted = self.on_thread(move || noted.create_dir()).await?;
         if let Err(error) = noted
             && error.kind() != ErrorKind::AlreadyExists
         {
@@ -154,7 +151,7 @@ impl Databases {
             return Err(DatabasesError::StillRead { database, waited });
         }
         let remove = move || {
-            match std::fs::rename(&directory, &deleted) {
+            match directory.rename(&deleted) {
                 // Nothing was ever written to it.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 renamed => renamed.map_err(io_error("move", &directory))?,
@@ -165,8 +162,8 @@ impl Databases {
     }
 }
 
-fn remove_directory(path: &Path) -> Result<(), DatabasesError> {
-    match std::fs::remove_dir_all(path) {
+fn remove_directory(path: &DiskPath) -> Result<(), DatabasesError> {
+    match path.remove_dir_all() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.map_err(io_error("remove", path)),
     }

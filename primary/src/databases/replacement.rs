@@ -1,12 +1,11 @@
 //! Puts a new copy of a database in place of its files. [`super::install`] says what a crash leaves at each point.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_consensus::adopt_fetched;
 use tidemark_engine::{ImageReceiver, Prepared, is_open};
-use tidemark_host::poll_until;
+use tidemark_host::{DiskPath, poll_until};
 use tidemark_protocol::LocalId;
 
 use super::error::{DatabasesError, io_error};
@@ -165,7 +164,11 @@ impl Databases {
 }
 
 /// The request table must come first.
-fn put_in_place(directory: &Path, database: LocalId, copy: Prepared) -> Result<(), DatabasesError> {
+fn put_in_place(
+    directory: &DiskPath,
+    database: LocalId,
+    copy: Prepared,
+) -> Result<(), DatabasesError> {
     fail::fail_point!("primary::before_adopt");
     adopt_fetched(directory).map_err(io_error("renew the table of requests in", directory))?;
     fail::fail_point!("primary::before_install");

@@ -1,9 +1,9 @@
 //! A voter's copies, as the [scrub](tidemark_replication::scrub) reads them. [`super::repair`] sees the damage that it finds.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidemark_engine::Database;
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, Position};
 use tidemark_replication::scrub::{Scrub, ScrubbedCopies};
 
@@ -39,7 +39,7 @@ impl ScrubbedCopies for VoterCopies {
         self.0.slots.read().keys().copied().collect()
     }
 
-    fn asleep(&self, database: LocalId) -> Option<(PathBuf, Position)> {
+    fn asleep(&self, database: LocalId) -> Option<(DiskPath, Position)> {
         let asleep = self.0.asleep(database)?;
         Some((self.0.directory(database), asleep.durable))
     }

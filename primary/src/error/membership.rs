@@ -1,7 +1,6 @@
 //! Why a node cannot be part of its cell.
 
-use std::path::PathBuf;
-
+use tidemark_host::DiskPath;
 use tidemark_protocol::cell::{CellRefusal, CellVoter};
 use tidemark_protocol::{Incarnation, NodeId, Region};
 
@@ -50,14 +49,14 @@ pub enum MembershipError {
     },
     /// The directory was made to join a cell, and the node was started without `join`.
     #[error("'{}' was made to join a cell and has not yet: start it with join, or on another directory", directory.display())]
-    JoinForgotten { directory: PathBuf },
+    JoinForgotten { directory: DiskPath },
     /// The directory was restored, and the node was started with other voters.
     #[error(
         "'{}' was restored: its cell begins with this node alone. Start it without other voters and without join; \
          others join it",
         directory.display()
     )]
-    RestoredAmongOthers { directory: PathBuf },
+    RestoredAmongOthers { directory: DiskPath },
     /// The node was started in another region, where some databases of the cell must not be.
     #[error(
         "node {node} is on record in region {recorded} and was started in {region}, but the cell has databases of \

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_history::{Archive, Databases, FOLDER};
+use tidemark_host::TempDir;
 use tidemark_protocol::node::Moment;
 use tidemark_protocol::{Bookmark, FailureKind, Lists, Position};
 
@@ -126,7 +127,7 @@ async fn damage_is_found_by_the_next_proof_and_nothing_is_removed_until_it_is_me
 /// At stake: the history of a deleted database is uploaded to a store outside its jurisdiction.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let primary = start_in_time(home.path()).await;
     let term = serving_after(&primary, Default::default()).await;
     for (name, jurisdiction) in [("free", None), ("bound", Some("us"))] {
@@ -149,7 +150,7 @@ async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
 /// At stake: a list that lacks a database tells its owner that it is gone for good.
 #[tokio::test(flavor = "multi_thread")]
 async fn unreadable_history_fails_the_list_of_deletions_but_not_the_search_for_another_name() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let primary = start_in_time(home.path()).await;
     serving_after(&primary, Default::default()).await;
     let id = database_in(&primary, "gone", None).await.id();

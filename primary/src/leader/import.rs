@@ -1,6 +1,6 @@
 //! Imports a file of SQL as one transaction, without loading it into memory.
 
-use std::fs::File;
+use std::os::fd::OwnedFd;
 
 use tidemark_engine::{SqlFile, SqlFileError};
 use tidemark_host::{Deadline, on_thread};
@@ -14,7 +14,7 @@ impl Leader<'_> {
     pub(crate) async fn import(
         &self,
         database: DatabaseId,
-        file: File,
+        file: OwnedFd,
         call: Call,
     ) -> Result<Answer, Failure> {
         let deadline = Deadline::of(&call);
@@ -33,7 +33,7 @@ impl Leader<'_> {
     }
 
     /// Reads the whole file once, to check its encoding.
-    async fn open_sql(&self, file: File) -> Result<SqlFile, Failure> {
+    async fn open_sql(&self, file: OwnedFd) -> Result<SqlFile, Failure> {
         let opened = on_thread(&*self.context.environment.threads, || SqlFile::open(file)).await;
         let opened = opened.unwrap_or_else(|| {
             let panicked = std::io::Error::other("the thread that read it panicked");

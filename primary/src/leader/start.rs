@@ -113,7 +113,7 @@ impl Leader<'_> {
             let next = self.context.feed.newest(LocalId::CATALOGUE);
             let next = next.ok_or_else(|| PrimaryError::catalogue("its position is not known"))?;
             self.record(record_ends(old, next.epoch)).await?;
-            std::fs::remove_file(&ends).map_err(PrimaryError::Restored)?;
+            ends.remove_file().map_err(PrimaryError::Restored)?;
         }
         let catalogue = self.catalogue.get();
         if !catalogue.is_some_and(|known| self.membership.is_member_in(&known)) {
@@ -128,9 +128,9 @@ impl Leader<'_> {
             // No voter can join before this one serves, so the term lasts.
             self.cluster.wait_for_rejoin(self.term).await;
         }
-        std::fs::remove_file(&mark).map_err(PrimaryError::Restored)?;
+        mark.remove_file().map_err(PrimaryError::Restored)?;
         self.is_restored.store(false, Ordering::Release);
-        tidemark_host::sync_directory(&self.config.directory).map_err(PrimaryError::Restored)
+        self.config.directory.sync().map_err(PrimaryError::Restored)
     }
 
     async fn record(&self, statements: Vec<Statement>) -> Result<(), PrimaryError> {

@@ -129,6 +129,7 @@ mod tests {
 
     use std::time::Duration;
 
+    use tidemark_host::TempDir;
     use tidemark_protocol::Term;
 
     use super::*;
@@ -137,7 +138,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn history_that_lacks_the_last_write_is_not_undeleted() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let primary = start_by(home.path(), Arc::new(Ticking::default())).await;
         let handle = database(&primary).await;
         let (database, term) = (handle.id(), serving_after(&primary, Term(0)).await);
@@ -167,7 +168,7 @@ mod tests {
     /// Every node reads all settings after a change of the catalogue, so they must not pile up.
     #[tokio::test(flavor = "multi_thread")]
     async fn former_uuid_is_forgotten_once_its_history_is_too_old() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let clock = Arc::new(Ticking::default());
         let primary = start_by(home.path(), Arc::clone(&clock)).await;
         let handle = database(&primary).await;

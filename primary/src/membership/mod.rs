@@ -143,7 +143,7 @@ impl Membership {
     fn remember_joining(&self) -> Result<(), PrimaryError> {
         let path = self.config.directory.join(JOINING_FILE);
         if self.config.join.is_some() {
-            return tidemark_host::replace_file(&path, JOINING_TEXT).map_err(PrimaryError::Joining);
+            return path.replace(JOINING_TEXT).map_err(PrimaryError::Joining);
         }
         if path.try_exists().map_err(PrimaryError::Joining)? {
             let error = MembershipError::JoinForgotten {

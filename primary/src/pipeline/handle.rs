@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use parking_lot::Mutex;
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Database, EngineError, Opened, SqlFile};
 use tidemark_history::PastPages;
-use tidemark_host::{Deadline, PostError, Strand, eager, poll_until};
+use tidemark_host::{Deadline, DiskPath, PostError, Strand, eager, poll_until};
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
@@ -126,7 +125,7 @@ impl DatabaseHandle {
     /// `proposed` comes from the previous handle of this database, if there was one.
     pub(crate) fn new(
         opened: Opened,
-        directory: PathBuf,
+        directory: DiskPath,
         proposed: HighestProposed,
         context: Arc<PipelineContext>,
     ) -> std::io::Result<Arc<Self>> {

@@ -3,13 +3,12 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_consensus::testing::{close_fence, depose, wait_until};
 use tidemark_consensus::{Command, Proposed};
-use tidemark_host::{Deadline, Threads};
+use tidemark_host::{Deadline, DiskPath, TempDir, Threads};
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::{
     Bookmark, Execute, Executed, FailureKind, Position, ReadContract, RequestId, Seq, Sql, Term,
@@ -100,7 +99,7 @@ async fn write_admitted_in_an_older_term_is_refused_in_a_newer_one() {
 }
 
 /// The transactions of three writes to a new database, and its four positions.
-async fn three_transactions(directory: &Path) -> (Vec<Transaction>, Vec<Position>) {
+async fn three_transactions(directory: &DiskPath) -> (Vec<Transaction>, Vec<Position>) {
     let primary = start(directory).await;
     let handle = database(&primary).await;
     let base = handle.database().position().unwrap();
@@ -132,7 +131,7 @@ async fn propose(primary: &Primary, term: Term, transaction: &Transaction) {
 /// Replicas may show a committed transaction. If this node fails to apply it, its older state must not pass for the newest.
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_for_a_transaction_that_cannot_be_applied_fails() {
-    let (twin, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (transactions, positions) = three_transactions(twin.path()).await;
     let primary = start(directory.path()).await;
     let handle = database(&primary).await;
@@ -150,7 +149,7 @@ async fn wait_for_a_transaction_that_cannot_be_applied_fails() {
 /// to files at whose position the third would fit.
 #[test]
 fn refused_transaction_that_the_log_repeats_is_refused_again() {
-    let (twin, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let runtime = Runtime::new().unwrap();
     let (transactions, positions) = runtime.block_on(three_transactions(twin.path()));
     let [first, second, third] = &transactions[..] else {
@@ -204,7 +203,7 @@ fn refused_transaction_that_the_log_repeats_is_refused_again() {
 /// a transaction that is larger than all the room there is.
 #[tokio::test(flavor = "multi_thread")]
 async fn log_waits_while_the_memory_budget_is_used_up() {
-    let (twin, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (transactions, positions) = three_transactions(twin.path()).await;
     let primary = start_with_memory(directory.path(), 1).await;
     let handle = database(&primary).await;
@@ -230,7 +229,7 @@ async fn log_waits_while_the_memory_budget_is_used_up() {
 /// A follower may apply a committed transaction before its leader does, and hand out the bookmark.
 #[tokio::test(flavor = "multi_thread")]
 async fn bookmark_of_what_is_committed_and_not_applied_yet_is_not_lost() {
-    let (twin, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (transactions, positions) = three_transactions(twin.path()).await;
     let primary = start_with_memory(directory.path(), 1).await;
     let handle = database(&primary).await;
@@ -283,7 +282,7 @@ async fn bookmark_of_what_is_committed_and_not_applied_yet_is_not_lost() {
 /// both at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_that_is_committed_is_answered_though_those_behind_it_are_given_up() {
-    let (twin, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (transactions, positions) = three_transactions(twin.path()).await;
     let primary = start(directory.path()).await;
     let handle = database(&primary).await;
@@ -321,7 +320,7 @@ async fn staleness(primary: &Primary, read: Execute) -> Option<Duration> {
 /// The log may have what the readers do not see yet, and a replica may show that already.
 #[tokio::test(flavor = "multi_thread")]
 async fn plain_read_claims_to_miss_nothing_only_if_readers_see_all_that_was_committed() {
-    let (twin, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (transactions, _) = three_transactions(twin.path()).await;
     let primary = start(directory.path()).await;
     let handle = database(&primary).await;
@@ -424,7 +423,7 @@ async fn write_whose_client_is_gone_before_it_begins_does_not_happen() {
 /// Otherwise no client could write for a moment in each second.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_answered_while_a_checkpoint_copies_the_wal() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let gate = Gate::new();
     let threads = Arc::clone(&gate) as Arc<dyn Threads>;
     let primary = start_on(

@@ -8,14 +8,13 @@ mod dirty_pages;
 mod invariants;
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tidemark_consensus::RequestTable;
 use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, Owner, Stamp};
-use tidemark_host::{Deadline, eager};
+use tidemark_host::{Deadline, DiskPath, eager};
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
 use tidemark_protocol::{
     DatabaseId, Execute, Failure, FailureKind, LocalId, Position, RequestId, Rules, Seq, Term,
@@ -111,7 +110,7 @@ pub(crate) struct Writer {
     pub(super) handle: Weak<DatabaseHandle>,
     pub(super) owner: Owner,
     pub(super) database: Arc<Database>,
-    directory: PathBuf,
+    directory: DiskPath,
     pub(super) in_flight: VecDeque<InFlight>,
     /// The newest transactions in flight, which are not proposed yet. A long statement proposes them as it runs.
     batch: Arc<Mutex<ProposalBatch>>,
@@ -135,7 +134,7 @@ impl Writer {
         handle: Weak<DatabaseHandle>,
         owner: Owner,
         database: Arc<Database>,
-        directory: PathBuf,
+        directory: DiskPath,
         requests: Arc<parking_lot::Mutex<RequestTable>>,
         proposed: HighestProposed,
         context: Arc<PipelineContext>,

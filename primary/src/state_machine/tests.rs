@@ -7,6 +7,7 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tidemark_host::TempDir;
 use tidemark_protocol::Term;
 use tokio::time::Instant;
 
@@ -43,7 +44,7 @@ async fn asked(handles: &[Arc<DatabaseHandle>], at_least: usize) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn databases_checkpoint_in_rounds_and_all_at_once_after_a_deletion_made_that_fail() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let term = serving_after(&primary, Term(0)).await;
     let mut handles = Vec::new();

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tidemark_engine::{CheckpointMode, Control, Database, Opened, Options, Stamp};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::node::ListDatabases;
 use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, ValueForm};
 use tidemark_protocol::{Lists, LocalId, Position, Seq, Statement};
@@ -16,7 +17,7 @@ const WITHOUT_CHANGES: &str = "DROP TRIGGER note_made; DROP TRIGGER note_edited;
 
 /// Changes the catalogue's files behind the back of the node, which is down, and with them the file `chain`, by which the
 /// node judges what the log has for them.
-fn rewrite(directory: &std::path::Path, sql: &str) {
+fn rewrite(directory: &DiskPath, sql: &str) {
     let files = directory
         .join("databases")
         .join(LocalId::CATALOGUE.to_string());
@@ -69,7 +70,7 @@ fn chained(mut bytes: Vec<u8>, next: &Position) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn catalogue_that_numbered_no_changes_numbers_them_from_the_next_leader_on() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     create(&primary, "old").await;
     primary.stop().await;

@@ -1,8 +1,8 @@
 //! A voter catches up over a link that breaks or stalls, however much the cell writes meanwhile.
 
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::PathBuf;
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::{DatabaseId, NodeId, PAGE_SIZE};
 
 use crate::calls::Operations;
@@ -17,7 +17,7 @@ const MESSAGE_BYTES: usize = 64 * PAGE_SIZE;
 const APPENDED: &str = "tidemark_log_appended_index";
 const CHANGE: &str = "UPDATE t SET content = randomblob(16000) WHERE n = 3";
 
-fn file(cell: &Cell, node: NodeId, database: DatabaseId, name: &str) -> PathBuf {
+fn file(cell: &Cell, node: NodeId, database: DatabaseId, name: &str) -> DiskPath {
     cell.home(node).join(format!("databases/{database}/{name}"))
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_host::TempDir;
 use tidemark_protocol::node::ListDatabases;
 use tidemark_protocol::{FailureKind, Lists, Value};
 
@@ -13,7 +14,7 @@ use crate::voters::{Cell, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_under_load_does_not_harm_other_databases() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let other = create(&primary, "other").await;
     run(&primary, request(other, "CREATE TABLE t(v)", &[]))

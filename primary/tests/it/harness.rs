@@ -1,13 +1,12 @@
 //! A primary on a temporary directory, and short ways to speak to it.
 
 use crate::calls::{Operations, call, sent};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::registry::Registry;
-use tidemark_host::{Environment, SystemDisk, TcpConnector, Threads};
+use tidemark_host::{DiskPath, Environment, SystemDisk, TcpConnector, Threads};
 use tidemark_net::ClusterSecret;
 use tidemark_primary::{Primary, PrimaryConfig, PrimaryError};
 use tidemark_protocol::env::{Clock, Random};
@@ -56,12 +55,12 @@ impl Random for Counting {
 }
 
 /// Starts a primary on `directory` and waits until it serves.
-pub(crate) async fn start(directory: &Path) -> Arc<Primary> {
+pub(crate) async fn start(directory: &DiskPath) -> Arc<Primary> {
     start_again(directory, 0).await
 }
 
 /// As [`start`], where one was before that drew other numbers. See [`start_with`].
-pub(crate) async fn start_again(directory: &Path, random: u64) -> Arc<Primary> {
+pub(crate) async fn start_again(directory: &DiskPath, random: u64) -> Arc<Primary> {
     let config = PrimaryConfig {
         cluster_secret: ClusterSecret::new(&["secret"]).expect("plain text"),
         ..PrimaryConfig::new(

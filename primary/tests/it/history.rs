@@ -1,10 +1,10 @@
 //! Past states: each one that a bookmark names comes back, is proved, and can be undone.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_primary::{Primary, PrimaryConfig};
 use tidemark_protocol::node::{DatabaseInfo, HistoryEntry, Moment, Restored};
 use tidemark_protocol::{
@@ -59,7 +59,7 @@ async fn now(primary: &Primary, database: DatabaseId) -> Bookmark {
 }
 
 /// A node that has no history yet, as one of a version that kept none.
-async fn start_without(directory: &Path) -> Arc<Primary> {
+async fn start_without(directory: &DiskPath) -> Arc<Primary> {
     let config = PrimaryConfig {
         history: Duration::ZERO,
         ..PrimaryConfig::new(
@@ -79,7 +79,7 @@ async fn start_without(directory: &Path) -> Arc<Primary> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_table_comes_back_and_the_undo_drops_it_again() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "shop").await;
     write(&primary, db, "CREATE TABLE t(v)").await;
@@ -112,7 +112,7 @@ async fn dropped_table_comes_back_and_the_undo_drops_it_again() {
 /// Rows alone changed: the state is the past one to the bit, and its checksum says so.
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_rows_have_the_checksum_of_their_bookmark() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "shop").await;
     write(&primary, db, "CREATE TABLE t(v)").await;
@@ -135,7 +135,7 @@ async fn restored_rows_have_the_checksum_of_their_bookmark() {
 /// restore of 5 and another migration, it must not be 6 again.
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_that_slept_notice_the_schema_after_a_restore() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "schemas").await;
     let before = write(&primary, db, "CREATE TABLE a(x)").await;
@@ -161,7 +161,7 @@ async fn connections_that_slept_notice_the_schema_after_a_restore() {
 /// A data directory of a version without history: its first write finds a state that must not be lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn history_of_an_older_directory_begins_before_its_first_write() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (db, good) = {
         let primary = start_without(directory.path()).await;
         let db = create(&primary, "old").await;
@@ -182,7 +182,7 @@ async fn history_of_an_older_directory_begins_before_its_first_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn times_name_the_state_that_was_the_newest() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "times").await;
     let mut marks = Vec::new();
@@ -223,7 +223,7 @@ async fn wait_until(time_ms: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_restore_counts_once() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "once").await;
     let good = write(&primary, db, "CREATE TABLE t(v)").await;
@@ -259,7 +259,7 @@ async fn every_bookmark_brings_back_what_was_there() {
         random ^= random << 17;
         usize::try_from(random % below as u64).unwrap()
     };
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut primary = start(directory.path()).await;
     let all = "SELECT (SELECT group_concat(sql) FROM sqlite_schema), \
                (SELECT group_concat(id || ':' || hex(v)) FROM t)";
@@ -323,7 +323,7 @@ async fn every_bookmark_brings_back_what_was_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn past_states_are_read_beside_the_present_one() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "past").await;
     let old = write(&primary, db, "CREATE TABLE t(v); INSERT INTO t VALUES (1)").await;
@@ -346,7 +346,7 @@ async fn past_states_are_read_beside_the_present_one() {
 /// What is at stake: what is tried on a branch must not touch the database that it was made of, nor the other way round.
 #[tokio::test(flavor = "multi_thread")]
 async fn branch_has_the_state_of_its_bookmark_and_goes_its_own_way() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let shop = create(&primary, "shop").await;
     let good = write(
@@ -395,7 +395,7 @@ async fn branch_has_the_state_of_its_bookmark_and_goes_its_own_way() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_branch_counts_once_and_a_taken_name_is_refused() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let shop = create(&primary, "shop").await;
     // Nobody has written to it: its history has nothing of it.
@@ -429,7 +429,7 @@ async fn repeated_branch_counts_once_and_a_taken_name_is_refused() {
 /// A data directory of a version without history: what nobody has written to since can be branched all the same.
 #[tokio::test(flavor = "multi_thread")]
 async fn present_state_that_is_in_no_history_yet_can_be_branched() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let old = {
         let primary = start_without(directory.path()).await;
         let old = create(&primary, "old").await;
@@ -454,7 +454,7 @@ async fn history_says_what_each_transaction_did_to_the_schema() {
     use tidemark_protocol::node::HistoryQuery;
     use tidemark_protocol::node::SchemaEditKind::{Altered, Created, Dropped};
 
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let primary = start(home.path()).await;
     let db = create(&primary, "shop").await;
     let list = async |until, schema_only, limit| {

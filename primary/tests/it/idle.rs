@@ -1,10 +1,10 @@
 //! Idle databases close their files, and their answers stay the same.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_primary::{Primary, PrimaryConfig};
 use tidemark_protocol::{DatabaseId, FailureKind, Incarnation, Lists, NodeId, ReadContract, Value};
 
@@ -17,11 +17,11 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const COUNT: &str = "SELECT count(*), max(n) FROM t";
 
 /// A primary whose databases sleep after a second or two.
-async fn sleepy(directory: &Path) -> Arc<Primary> {
+async fn sleepy(directory: &DiskPath) -> Arc<Primary> {
     sleepy_with(directory, |_| {}).await
 }
 
-async fn sleepy_with(directory: &Path, tune: impl FnOnce(&mut PrimaryConfig)) -> Arc<Primary> {
+async fn sleepy_with(directory: &DiskPath, tune: impl FnOnce(&mut PrimaryConfig)) -> Arc<Primary> {
     let mut config = PrimaryConfig {
         idle_wait: Duration::from_secs(1),
         ..PrimaryConfig::new(
@@ -39,11 +39,11 @@ async fn sleepy_with(directory: &Path, tune: impl FnOnce(&mut PrimaryConfig)) ->
     primary
 }
 
-fn files(directory: &Path, database: DatabaseId) -> PathBuf {
+fn files(directory: &DiskPath, database: DatabaseId) -> DiskPath {
     directory.join("databases").join(database.to_string())
 }
 
-async fn closed(files: &Path) {
+async fn closed(files: &DiskPath) {
     let closed = async {
         while tidemark_engine::is_open(files) {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -54,7 +54,7 @@ async fn closed(files: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_database_closes_its_files_and_goes_on_as_if_nothing_had_been() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = sleepy(directory.path()).await;
     let db = create(&primary, "orders").await;
     let files = files(directory.path(), db);
@@ -106,7 +106,7 @@ async fn idle_database_closes_its_files_and_goes_on_as_if_nothing_had_been() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn database_opens_when_it_is_needed_and_not_when_the_node_starts() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let mut databases = Vec::new();
     for n in 0..8 {
@@ -143,7 +143,7 @@ async fn database_opens_when_it_is_needed_and_not_when_the_node_starts() {
 /// A state of before, valid in itself, but without what was acknowledged since.
 #[tokio::test(flavor = "multi_thread")]
 async fn older_files_put_in_place_of_a_closed_database_are_refused() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     // With a history the voter would repair them.
     let primary = sleepy_with(directory.path(), |config| config.history = Duration::ZERO).await;
     let db = create(&primary, "orders").await;

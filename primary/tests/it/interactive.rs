@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_primary::Primary;
 use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepResult};
 use tidemark_protocol::node::Answer;
@@ -88,7 +89,7 @@ fn statement(sql: &str) -> Action {
     })
 }
 
-pub(crate) async fn begun(directory: &std::path::Path) -> (Arc<Primary>, DatabaseId) {
+pub(crate) async fn begun(directory: &DiskPath) -> (Arc<Primary>, DatabaseId) {
     let primary = start(directory).await;
     let database = create(&primary, "orders").await;
     let table = request(database, "CREATE TABLE t(n PRIMARY KEY)", &[]);
@@ -104,7 +105,7 @@ pub(crate) async fn numbers(primary: &Primary, database: DatabaseId) -> serde_js
 /// A write neither slips into somebody's transaction nor overtakes it; and it happens once its turn comes.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_wait_for_the_end_and_see_it() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (primary, database) = begun(directory.path()).await;
     let mut open = Open::begun(1, &primary, database).await;
     open.run("INSERT INTO t VALUES (1)").await;
@@ -141,7 +142,7 @@ async fn writes_wait_for_the_end_and_see_it() {
 /// One after the other, in the order in which they came, each on what the one before left.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_that_want_to_begin_queue() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (primary, database) = begun(directory.path()).await;
     let counts = (1..9).map(|name| {
         let primary = &primary;
@@ -161,7 +162,7 @@ async fn transactions_that_want_to_begin_queue() {
 /// A step that comes twice, because its answer was lost, must not do its work twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_step_is_taken_once() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (primary, database) = begun(directory.path()).await;
     let mut open = Open::begun(1, &primary, database).await;
     open.run("INSERT INTO t VALUES (1)").await;
@@ -186,7 +187,7 @@ async fn a_step_is_taken_once() {
 /// The log must be cut and the process must end, whatever a client has left open. Nothing of it comes back.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_transaction_holds_up_neither_stop_nor_deletion() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (primary, database) = begun(directory.path()).await;
     let other = create(&primary, "other").await;
     let lost = Open::begun(1, &primary, other).await;
@@ -224,7 +225,7 @@ async fn insert(primary: &Primary, database: DatabaseId, number: u32) {
 #[tokio::test(flavor = "multi_thread")]
 async fn read_transaction_blocks_no_write_and_can_write_only_on_the_newest_state() {
     const COUNT: &str = "SELECT count(*) FROM t";
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (primary, database) = begun(directory.path()).await;
     let deferred = |name| Open::begun_to(Mode::Deferred, name, &primary, database);
     let mut first = deferred(1).await;
@@ -270,7 +271,7 @@ async fn read_transaction_blocks_no_write_and_can_write_only_on_the_newest_state
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_was_begun_to_read_never_writes() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (primary, database) = begun(directory.path()).await;
     let mut open = Open::begun_to(Mode::Read, 1, &primary, database).await;
     for sql in [

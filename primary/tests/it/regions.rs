@@ -1,13 +1,12 @@
 //! Voters in several regions: no database leaves its jurisdiction by way of a member, and the leader goes where it is wanted.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Request;
 use axum::routing::get;
 use prometheus_client::registry::Registry;
-use tidemark_host::TcpConnector;
+use tidemark_host::{DiskPath, TcpConnector, TempDir};
 use tidemark_net::{ClusterSecret, HttpClient, HttpOptions};
 use tidemark_primary::{Join, Primary, PrimaryConfig, PrimaryError};
 use tidemark_protocol::cell::{CellMember, JOIN_PATH};
@@ -31,7 +30,7 @@ fn within(regions: [&str; 3], config: PrimaryConfig) -> PrimaryConfig {
 }
 
 /// A node in `region` with a directory of its own under `root`.
-fn node(root: &Path, id: u64, region: &str) -> PrimaryConfig {
+fn node(root: &DiskPath, id: u64, region: &str) -> PrimaryConfig {
     PrimaryConfig {
         cluster_secret: ClusterSecret::new(&[SECRET]).unwrap(),
         ..PrimaryConfig::new(
@@ -135,7 +134,7 @@ async fn voter_that_missed_a_database_does_not_come_back_outside_its_jurisdictio
     cell.kill(NodeId(3));
     create_in_cell(&cell, "eu").await.unwrap();
 
-    let moved = node(cell.home(NodeId(3)).parent().unwrap(), 3, "ENAM");
+    let moved = node(&cell.home(NodeId(3)).parent().unwrap(), 3, "ENAM");
     let refused = eventually("the files are free, and the voter refuses", async || {
         match start_with(moved.clone(), 9).await {
             // No other voter answered in time.
@@ -148,7 +147,7 @@ async fn voter_that_missed_a_database_does_not_come_back_outside_its_jurisdictio
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lone_voter_moves_only_within_the_jurisdictions_of_its_databases() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let start = async |region, random| start_with(node(root.path(), 1, region), random).await;
     let first = start("ENAM", 1).await.unwrap();
     first.wait_until_serving().await;
@@ -172,7 +171,7 @@ async fn lone_voter_moves_only_within_the_jurisdictions_of_its_databases() {
 /// A version 0.1.0 could leave a cell like this. Here the jurisdiction shrinks instead.
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_that_is_outside_already_starts_and_is_reported() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let regions: Regions = serde_json::from_str(r#"{"ENAM": {"jurisdictions": ["eu"]}}"#).unwrap();
     let config = node(root.path(), 1, "ENAM");
     let before = PrimaryConfig {
@@ -196,7 +195,7 @@ async fn voter_that_is_outside_already_starts_and_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_outside_joins_only_while_no_database_forbids_it_and_then_forbids_an_undeletion() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let config = node(root.path(), 1, "WEUR");
     let join = Join {
         url: config.advertise.clone(),
@@ -245,9 +244,8 @@ async fn node_outside_joins_only_while_no_database_forbids_it_and_then_forbids_a
 }
 
 /// Whether any file below this folder has these bytes.
-fn has_bytes(folder: &Path, bytes: &[u8]) -> bool {
-    std::fs::read_dir(folder).unwrap().any(|entry| {
-        let path = entry.unwrap().path();
+fn has_bytes(folder: &DiskPath, bytes: &[u8]) -> bool {
+    folder.list().unwrap().into_iter().any(|path| {
         if path.is_dir() {
             return has_bytes(&path, bytes);
         }
@@ -258,7 +256,7 @@ fn has_bytes(folder: &Path, bytes: &[u8]) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_database_does_not_reach_a_node_that_joins_from_outside_its_jurisdiction() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let config = node(root.path(), 1, "WEUR");
     let join = Some(Join {
         url: config.advertise.clone(),
@@ -296,7 +294,7 @@ async fn deleted_database_does_not_reach_a_node_that_joins_from_outside_its_juri
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_node_of_a_released_version_is_judged_by_the_region_that_it_signs_with() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let config = node(root.path(), 1, "WEUR");
     let cell = config.advertise.clone();
     let leader = serve(config).await;

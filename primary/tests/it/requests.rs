@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use tidemark_host::TempDir;
 use tidemark_protocol::{FailureKind, Lists, Names, Operation, RequestId, Value};
 
 use crate::calls::Operations;
@@ -12,7 +13,7 @@ const INSERT: &str = "INSERT INTO t(v) VALUES (?) RETURNING id";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_request_gets_the_first_answer_and_changes_nothing() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "once").await;
     let table = request(db, "CREATE TABLE t(id INTEGER PRIMARY KEY, v)", &[]);
@@ -40,7 +41,7 @@ async fn repeated_request_gets_the_first_answer_and_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tries_that_overlap_share_one_outcome() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "race").await;
     let table = request(db, "CREATE TABLE t(id INTEGER PRIMARY KEY, v)", &[]);
@@ -68,7 +69,7 @@ async fn tries_that_overlap_share_one_outcome() {
 #[tokio::test(flavor = "multi_thread")]
 async fn create_repeated_under_its_request_id_finds_the_database() {
     use tidemark_protocol::node::CreateDatabase;
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let create = CreateDatabase {
         name: "shop".to_owned(),
@@ -91,7 +92,7 @@ async fn create_repeated_under_its_request_id_finds_the_database() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_ddl_gets_its_first_answer_also_after_a_restart() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "ddl").await;
     let table = named(
@@ -110,7 +111,7 @@ async fn repeated_ddl_gets_its_first_answer_also_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_request_whose_answer_was_too_long_to_keep_has_an_empty_result() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "long").await;
     run(&primary, request(db, "CREATE TABLE t(v)", &[]))
@@ -129,7 +130,7 @@ async fn repeated_request_whose_answer_was_too_long_to_keep_has_an_empty_result(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_delete_spares_a_newer_database_of_the_same_name() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let old = create(&primary, "shop").await;
     let id = Some(RequestId::from_bytes([8; 16]));
@@ -142,7 +143,7 @@ async fn repeated_delete_spares_a_newer_database_of_the_same_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_delete_succeeds_and_another_finds_nothing() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let shop = create(&primary, "shop").await;
     let id = |n| Some(RequestId::from_bytes([n; 16]));
@@ -162,7 +163,7 @@ async fn repeated_delete_succeeds_and_another_finds_nothing() {
 async fn repeated_revocation_does_not_shorten_a_later_one() {
     use tidemark_protocol::node::RevokedToken;
 
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let token = |expires| RevokedToken {
         id: "stolen".to_owned(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
+use tidemark_host::TempDir;
 use tidemark_net::Unpacker;
 use tidemark_primary::Primary;
 use tidemark_protocol::headers::STREAM;
@@ -157,7 +158,7 @@ fn transactions(messages: &[SourceMessage], of: DatabaseId) -> usize {
 /// all that was committed while it was on its way.
 #[tokio::test(flavor = "multi_thread")]
 async fn answer_to_a_question_comes_behind_what_was_committed_but_not_behind_images() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "shop").await;
     let write = async |sql: &str, params: &[Value]| {
@@ -203,7 +204,7 @@ async fn answer_to_a_question_comes_behind_what_was_committed_but_not_behind_ima
 /// At stake: a replica without the catalogue would keep the database, and prove it fresh.
 #[tokio::test(flavor = "multi_thread")]
 async fn database_that_is_no_longer_replicated_is_dropped_before_the_next_answer() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let database = create(&primary, "shop").await;
     let replicate = async |replicated| {
@@ -244,7 +245,7 @@ async fn database_that_is_no_longer_replicated_is_dropped_before_the_next_answer
 
 #[tokio::test(flavor = "multi_thread")]
 async fn small_image_and_transactions_pass_a_large_image() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let (large, small) = (
         create(&primary, "large").await,
@@ -289,7 +290,7 @@ async fn small_image_and_transactions_pass_a_large_image() {
 /// At stake: no connection lasts for the whole transaction, and the replica never gets past it.
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_comes_back_before_a_large_transaction_gets_an_image_if_that_resumes() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let (address, server) = serve(&primary).await;
     for (node, words, mib, is_image) in [
@@ -325,7 +326,7 @@ async fn replica_that_comes_back_before_a_large_transaction_gets_an_image_if_tha
 #[tokio::test(flavor = "multi_thread")]
 async fn packed_stream_says_the_same_in_fewer_bytes() {
     const UPDATES: usize = 40;
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "shop").await;
     let write = async |sql: &str| {
@@ -383,7 +384,7 @@ fn heartbeats_go_on_while_a_large_transaction_waits_for_a_thread() {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.enable_all().max_blocking_threads(THREADS);
     runtime.build().unwrap().block_on(async {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let primary = start(directory.path()).await;
         let database = create(&primary, "shop").await;
         let write = async |sql: &str| run(&primary, request(database, sql, &[])).await.unwrap();
@@ -418,7 +419,7 @@ fn heartbeats_go_on_while_a_large_transaction_waits_for_a_thread() {
 /// message, which would be missed.
 #[tokio::test(flavor = "multi_thread")]
 async fn ping_is_answered_and_a_message_that_became_one_ends_the_stream() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let (address, server) = serve(&primary).await;
     let mut follower = Follower::connect(address, 9, "").await;

@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
-use tempfile::TempDir;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_net::ClusterSecret;
 use tidemark_primary::{Primary, PrimaryConfig, Voter};
 use tidemark_protocol::node::{Answer, DatabaseStatus};
@@ -61,7 +60,7 @@ impl Cell {
             tune,
             running: Mutex::default(),
             starts: AtomicU16::new(0),
-            directory: tempfile::tempdir().unwrap(),
+            directory: TempDir::new().unwrap(),
         };
         for voter in &voters {
             cell.start_voter(voter.node).await;
@@ -153,7 +152,7 @@ impl Cell {
     }
 
     /// Where a voter's files are.
-    pub(crate) fn home(&self, node: NodeId) -> PathBuf {
+    pub(crate) fn home(&self, node: NodeId) -> DiskPath {
         self.directory.path().join(node.0.to_string())
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{
     DatabaseId, Epoch, FailureKind, Lists, Names, Position, ReadContract, Seq, StateChecksum, Value,
 };
@@ -13,7 +14,7 @@ use crate::harness::{create, request, rows, run, start};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writes_are_all_there_once_in_one_order() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "orders").await;
     run(
@@ -78,7 +79,7 @@ async fn concurrent_writes_are_all_there_once_in_one_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_finds_every_database_where_it_was() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut marks = Vec::new();
     {
         let primary = start(directory.path()).await;
@@ -106,7 +107,7 @@ async fn restart_finds_every_database_where_it_was() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_statement_undoes_the_whole_request() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "atomic").await;
     let table = request(db, "CREATE TABLE t(id INTEGER PRIMARY KEY)", &[]);
@@ -136,7 +137,7 @@ async fn failed_statement_undoes_the_whole_request() {
 async fn statement_without_end_is_cut_when_its_time_is_over() {
     const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
 
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "orders").await;
     let table = request(db, "CREATE TABLE t(n)", &[]);
@@ -159,7 +160,7 @@ async fn statement_without_end_is_cut_when_its_time_is_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn write_that_changes_nothing_makes_no_transaction() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let db = create(&primary, "quiet").await;
     let table = request(db, "CREATE TABLE t(id INTEGER PRIMARY KEY)", &[]);
@@ -171,7 +172,7 @@ async fn write_that_changes_nothing_makes_no_transaction() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bookmarks_that_name_no_state_of_this_history_are_told_apart() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let a = create(&primary, "a").await;
     let b = create(&primary, "b").await;
@@ -219,7 +220,7 @@ async fn bookmarks_that_name_no_state_of_this_history_are_told_apart() {
 }
 
 /// The key as the harness's randomness made it: the first sixteen bytes it gave.
-fn bookmark_key(_directory: &std::path::Path) -> tidemark_protocol::BookmarkKey {
+fn bookmark_key(_directory: &DiskPath) -> tidemark_protocol::BookmarkKey {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&0x9E37_79B9_7F4A_7C15_u64.to_le_bytes());
     bytes[8..].copy_from_slice(&0xD1B5_4A32_D192_ED03_u64.to_le_bytes());

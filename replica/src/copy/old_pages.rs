@@ -1,24 +1,22 @@
 //! The pages of a copy that the engine does not have open: it sleeps, or its content is at no known position.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use tidemark_engine::{OldPages, PageError, PageSource, page_hash};
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 /// The engine's name for a database's main file.
 pub(crate) const MAIN_FILE: &str = "main.db";
 
 /// The pages of the closed database in `directory`. Those that only its WAL holds will be sent again.
-pub(crate) fn of_file(directory: &Path) -> Result<OldPages, PageError> {
-    let mut file = match File::open(directory.join(MAIN_FILE)) {
+pub(crate) fn of_file(directory: &DiskPath) -> Result<OldPages, PageError> {
+    let mut file = match directory.join(MAIN_FILE).open() {
         Ok(file) => MainFile(file),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(OldPages::default()),
         Err(error) => return Err(error.into()),
     };
-    let page_count = u32::try_from(file.0.metadata()?.len() / PAGE_SIZE as u64)?;
+    let page_count = u32::try_from(file.0.size()? / PAGE_SIZE as u64)?;
     let mut image = [0; PAGE_SIZE];
     let mut hashes = Vec::with_capacity(page_count as usize);
     for page in (1..=page_count).map(PageNo) {
@@ -29,7 +27,7 @@ pub(crate) fn of_file(directory: &Path) -> Result<OldPages, PageError> {
 }
 
 #[derive(Debug)]
-struct MainFile(File);
+struct MainFile(DiskFile);
 
 impl PageSource for MainFile {
     fn read(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), PageError> {

@@ -2,13 +2,11 @@
 //!
 //! The stream client runs this for every copy before it follows such a cell: see `stream_client::after_restore`.
 
-use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidemark_engine::{ImageReceiver, Prepared};
-use tidemark_host::{replace_file, sync_directory};
+use tidemark_host::DiskPath;
 use tidemark_protocol::catalogue::{AncestryQuery, Fate};
 use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq};
 use tokio::sync::oneshot;
@@ -57,8 +55,8 @@ pub(crate) struct SetAsideJob {
     /// With `None`, the files are saved in any case.
     pub(crate) restore: Option<Arc<Restore>>,
     pub(crate) database: LocalId,
-    pub(crate) from: PathBuf,
-    pub(crate) to: PathBuf,
+    pub(crate) from: DiskPath,
+    pub(crate) to: DiskPath,
     pub(crate) done: oneshot::Sender<io::Result<Outcome>>,
 }
 
@@ -75,35 +73,32 @@ impl SetAsideJob {
     }
 }
 
-fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
+fn copy_files(from: &DiskPath, to: &DiskPath) -> io::Result<()> {
+    to.create_dir_all()?;
     let unfinished = [Prepared::path_in(from), ImageReceiver::path_in(from)];
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let is_content = !unfinished.contains(&entry.path()) && entry.file_name() != SUPERSEDED;
-        if is_content && entry.file_type()?.is_file() {
-            let copy = to.join(entry.file_name());
-            fs::copy(entry.path(), &copy)?;
-            File::open(copy)?.sync_all()?;
+    for path in from.list()? {
+        if !unfinished.contains(&path) && path.name() != SUPERSEDED && path.is_file() {
+            path.copy(&to.join(path.file_name().unwrap_or_default()))?
+                .sync_all()?;
         }
     }
-    sync_directory(to)
+    to.sync()
 }
 
 /// Records durably that the copy in this directory was set aside, so that any state of the new cell may replace it.
-pub(crate) fn supersede(directory: &Path) -> io::Result<()> {
-    replace_file(&directory.join(SUPERSEDED), b"")
+pub(crate) fn supersede(directory: &DiskPath) -> io::Result<()> {
+    directory.join(SUPERSEDED).replace(b"")
 }
 
 /// Whether the copy in this directory was set aside and is not replaced yet.
-pub(crate) fn is_superseded(directory: &Path) -> bool {
+pub(crate) fn is_superseded(directory: &DiskPath) -> bool {
     directory.join(SUPERSEDED).exists()
 }
 
 /// Notes that the copy in this directory has a state of its source again.
-pub(crate) fn replaced(directory: &Path) -> io::Result<()> {
-    match fs::remove_file(directory.join(SUPERSEDED)) {
+pub(crate) fn replaced(directory: &DiskPath) -> io::Result<()> {
+    match directory.join(SUPERSEDED).remove_file() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| sync_directory(directory)),
+        removed => removed.and_then(|()| directory.sync()),
     }
 }

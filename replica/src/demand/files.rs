@@ -2,15 +2,14 @@
 //!
 //! Both have a magic with a version, JSON, and a CRC. A damaged one counts as none, and is fetched again.
 
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-use std::{fs, io};
+use std::io;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidemark_directory::{ClusterSettings, Listing};
 use tidemark_engine::{Finding, ImageReceiver};
-use tidemark_host::replace_file;
+use tidemark_host::DiskPath;
+use tidemark_host::data_directory::DATABASES;
 use tidemark_protocol::{LocalId, PAGE_SIZE};
 
 use crate::copy::old_pages::MAIN_FILE;
@@ -31,16 +30,16 @@ pub(super) struct StoredListing {
 }
 
 /// Returns the listing of the copy on demand in this directory, if it has an intact one. Blocks.
-pub fn stored_listing(directory: &Path) -> io::Result<Option<Listing>> {
+pub fn stored_listing(directory: &DiskPath) -> io::Result<Option<Listing>> {
     Ok(load::<StoredListing>(&directory.join(LISTING))?.map(|it| it.listing))
 }
 
-pub(super) fn load_settings(data: &Path) -> io::Result<Option<ClusterSettings>> {
+pub(super) fn load_settings(data: &DiskPath) -> io::Result<Option<ClusterSettings>> {
     load(&data.join(SETTINGS))
 }
 
-pub(super) fn store_settings(data: &Path, settings: &ClusterSettings) -> io::Result<()> {
-    replace_file(&data.join(SETTINGS), &encode(settings))
+pub(super) fn store_settings(data: &DiskPath, settings: &ClusterSettings) -> io::Result<()> {
+    data.join(SETTINGS).replace(&encode(settings))
 }
 
 /// Lists the databases that have files and no copy, with their listings. Removes what a kill or `--copies asked` has left. Blocks.
@@ -57,20 +56,19 @@ pub(super) fn load_all(state: &ReplicaState) -> io::Result<Vec<(LocalId, Option<
                 || Some(listing.cluster) != state.cluster()
         };
         if stored.take_if(is_unusable).is_some() {
-            if_there(fs::remove_file(&path))?;
+            if_there(path.remove_file())?;
         }
         if state.copy(id).is_none() {
             found.push((id, stored));
         }
     }
-    for entry in fs::read_dir(&state.resources.directory)? {
-        let path = entry?.path();
+    for path in state.resources.directory.list()? {
         if path.extension().is_some_and(|it| it == DELETED) {
-            if_there(fs::remove_dir_all(path))?;
+            if_there(path.remove_dir_all())?;
         }
     }
     if whole_cell.is_some() {
-        if_there(fs::remove_file(state.config.directory.join(SETTINGS)))?;
+        if_there(state.config.directory.join(SETTINGS).remove_file())?;
     }
     Ok(found)
 }
@@ -80,8 +78,8 @@ pub(super) fn store(state: &ReplicaState, stored: StoredListing) {
     state
         .copy_set
         .on_files([stored.listing.entry.id], move |[directory]| {
-            fs::create_dir_all(&directory)?;
-            replace_file(&directory.join(LISTING), &encode(&stored))
+            directory.create_dir_all()?;
+            directory.join(LISTING).replace(&encode(&stored))
         });
 }
 
@@ -90,9 +88,9 @@ pub(super) fn remove(state: &ReplicaState, id: LocalId) {
     state.copy_set.on_files([id], |[directory]| {
         // The directory is renamed first, so that a crash cannot leave half a copy.
         let deleted = directory.with_extension(DELETED);
-        if_there(fs::remove_dir_all(&deleted))?;
-        if_there(fs::rename(directory, &deleted))?;
-        if_there(fs::remove_dir_all(deleted)).map(drop)
+        if_there(deleted.remove_dir_all())?;
+        if_there(directory.rename(&deleted))?;
+        if_there(deleted.remove_dir_all()).map(drop)
     });
 }
 
@@ -101,17 +99,17 @@ pub(super) fn remove(state: &ReplicaState, id: LocalId) {
 /// They claim no position there: the new cell's history lacks the states before the move.
 pub(super) fn pass_on(state: &ReplicaState, from: LocalId, to: LocalId) {
     state.copy_set.on_files([from, to], |[from, to]| {
-        let has_pages = |path: &_| fs::metadata(path).is_ok_and(|it| it.len() > PAGE_SIZE as u64);
+        let has_pages = |path: &DiskPath| path.size().is_ok_and(|size| size > PAGE_SIZE as u64);
         let pages = [from.join(MAIN_FILE), ImageReceiver::path_in(&from)];
         let Some(pages) = pages
             .iter()
-            .find(|path| has_pages(*path))
+            .find(|path| has_pages(path))
             .filter(|_| !to.exists())
         else {
             return Ok(());
         };
-        fs::create_dir(&to)?;
-        fs::rename(pages, ImageReceiver::path_in(&to))?;
+        to.create_dir()?;
+        pages.rename(&ImageReceiver::path_in(&to))?;
         // The copy then asks for an image, and not for the transaction that brought all pages to the new cell.
         supersede(&to)
     });
@@ -119,36 +117,28 @@ pub(super) fn pass_on(state: &ReplicaState, from: LocalId, to: LocalId) {
 }
 
 /// Returns the bytes in a database's directory, without the holes of an unfinished image. Blocks.
-pub(super) fn size(directory: &Path) -> Option<u64> {
+pub(super) fn size(directory: &DiskPath) -> Option<u64> {
     let partial = ImageReceiver::path_in(directory);
-    let bytes = |file: fs::DirEntry| {
+    let bytes = |file: DiskPath| {
         let seen = file.metadata().ok()?;
-        let filled = if file.path() == partial {
-            seen.blocks() * 512
+        let filled = if file == partial {
+            seen.allocated
         } else {
             u64::MAX
         };
-        Some(seen.len().min(filled))
+        Some(seen.size.min(filled))
     };
-    Some(
-        fs::read_dir(directory)
-            .ok()?
-            .flatten()
-            .filter_map(bytes)
-            .sum(),
-    )
+    Some(directory.list().ok()?.into_iter().filter_map(bytes).sum())
 }
 
 /// Looks at these files in the directory of a replica that does not run.
-pub(crate) fn inspect(data: &Path) -> Vec<Finding> {
-    let copies = fs::read_dir(data.join("databases"))
-        .into_iter()
-        .flatten()
-        .flatten();
+pub(crate) fn inspect(data: &DiskPath) -> Vec<Finding> {
+    let copies = data.join(DATABASES).list().unwrap_or_default();
     let paths = copies
-        .map(|copy| copy.path().join(LISTING))
+        .iter()
+        .map(|copy| copy.join(LISTING))
         .chain([data.join(SETTINGS)]);
-    let look = |path: &Path| match fs::read(path) {
+    let look = |path: &DiskPath| match path.read() {
         Ok(bytes) if is_stored_file(&bytes) => None,
         Ok(_) => Some(Finding::damage(
             path,
@@ -169,8 +159,8 @@ pub fn is_stored_file(bytes: &[u8]) -> bool {
     decode::<StoredListing>(bytes).is_some() || decode::<ClusterSettings>(bytes).is_some()
 }
 
-fn load<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    let Some(bytes) = if_there(fs::read(path))? else {
+fn load<T: DeserializeOwned>(path: &DiskPath) -> io::Result<Option<T>> {
+    let Some(bytes) = if_there(path.read())? else {
         return Ok(None);
     };
     let decoded = decode(&bytes);

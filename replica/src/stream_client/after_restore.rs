@@ -13,12 +13,12 @@
 //! Until the last step is durable no original changes, and a crash or a failure makes the next connection begin again. At worst
 //! there are two folders then. Only the operator removes one.
 
-use std::path::{Path, PathBuf};
+use std::io;
 use std::sync::Arc;
-use std::{fs, io};
 
 use tidemark_engine::claimed_position;
-use tidemark_host::{rename_durably, sync_directory};
+use tidemark_host::DiskPath;
+use tidemark_host::data_directory::{DATABASES, SET_ASIDE};
 use tidemark_protocol::catalogue::AncestryQuery;
 use tidemark_protocol::{Epoch, LocalId};
 use tokio::sync::oneshot;
@@ -29,7 +29,6 @@ use crate::copy::Command;
 use crate::copy::set_aside::{Outcome, Restore, SetAsideJob, supersede};
 use crate::state::ReplicaState;
 
-const FOLDER: &str = "set-aside";
 const UNFINISHED: &str = "set-aside.new";
 
 /// Sets aside what the recovered cell may lack. No connection may feed the copies meanwhile.
@@ -42,7 +41,7 @@ pub(crate) async fn set_aside(
     let _alone = state.setting_aside.lock().await;
     let (restore, stream) = (Arc::new(restore), Arc::clone(stream));
     let held = blocking(state, |state| {
-        match fs::remove_dir_all(state.config.directory.join(UNFINISHED)) {
+        match state.config.directory.join(UNFINISHED).remove_dir_all() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => state.resources.on_disk(),
         }
@@ -105,7 +104,7 @@ async fn copy(
     restore: Option<&Arc<Restore>>,
 ) -> io::Result<Outcome> {
     let (done, copied) = oneshot::channel();
-    let databases = state.config.directory.join(UNFINISHED).join("databases");
+    let databases = state.config.directory.join(UNFINISHED).join(DATABASES);
     let job = SetAsideJob {
         restore: restore.cloned(),
         database,
@@ -126,18 +125,18 @@ async fn copy(
 }
 
 /// Gives the complete folder a name that no other has.
-fn publish(directory: &Path, epoch: Epoch) -> io::Result<PathBuf> {
-    let (unfinished, all) = (directory.join(UNFINISHED), directory.join(FOLDER));
-    sync_directory(&unfinished.join("databases"))?;
-    fs::create_dir_all(&all)?;
+fn publish(directory: &DiskPath, epoch: Epoch) -> io::Result<DiskPath> {
+    let (unfinished, all) = (directory.join(UNFINISHED), directory.join(SET_ASIDE));
+    unfinished.join(DATABASES).sync()?;
+    all.create_dir_all()?;
     let mut folder = all.join(format!("before-epoch-{epoch}"));
     let mut number = 1;
     while folder.try_exists()? {
         number += 1;
         folder = all.join(format!("before-epoch-{epoch}-{number}"));
     }
-    rename_durably(&unfinished, &folder)?;
-    sync_directory(directory)?;
+    unfinished.rename_durably(&folder)?;
+    directory.sync()?;
     Ok(folder)
 }
 
@@ -150,6 +149,6 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// Counts the folders that were set aside in a replica's data directory.
-pub(crate) fn count_set_aside(directory: &Path) -> usize {
-    fs::read_dir(directory.join(FOLDER)).map_or(0, Iterator::count)
+pub(crate) fn count_set_aside(directory: &DiskPath) -> usize {
+    directory.join(SET_ASIDE).list().map_or(0, |all| all.len())
 }

@@ -2,14 +2,14 @@
 //!
 //! It uses only messages of the stream's first version, on the connection that is then followed.
 
-use std::path::{Path, PathBuf};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use futures_util::SinkExt;
 use tidemark_engine::{Control, Database, Opened, Options, Rebuild};
+use tidemark_host::DiskPath;
 use tidemark_protocol::catalogue::CatalogueReading;
 use tidemark_protocol::{Catalogue, CatalogueReader, LocalId, PageNo, Position};
 use tidemark_replication::stream::{Pages, ReplicaMessage, SourceMessage};
@@ -57,12 +57,12 @@ pub(super) async fn fetch_catalogue(
     let fetching = fetch(state, socket, decoder, disputed);
     let fetched = within(FETCH_WAIT, "fetching the catalogue", fetching).await??;
     let number = FETCHES.fetch_add(1, Ordering::Relaxed).to_string();
-    let directory: PathBuf = state.config.directory.join(SCRATCH).join(number);
+    let directory: DiskPath = state.config.directory.join(SCRATCH).join(number);
     let options = state.resources.options.clone();
     let read = state.on_disk_thread(move || {
-        fs::create_dir_all(&directory)?;
+        directory.create_dir_all()?;
         let read = read(&directory, &options, &fetched, since);
-        fs::remove_dir_all(&directory)?;
+        directory.remove_dir_all()?;
         read.map_err(io::Error::other)
     });
     read.await.map_err(ConnectionError::Catalogue)
@@ -152,7 +152,7 @@ type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Builds the file, which must give the checksum of its position, and reads it.
 fn read(
-    directory: &Path,
+    directory: &DiskPath,
     options: &Options,
     fetched: &Fetched,
     since: Option<u64>,

@@ -3,9 +3,9 @@
 
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::Duration;
 
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{Executed, FailureKind, Health, OnMiss, Sql, Why};
 
 use crate::source::{Tamper, copy_tree};
@@ -33,7 +33,7 @@ fn miss(world: &World, sql: &str) {
     world.source.resume();
 }
 
-fn flip_byte(path: &Path, offset: u64) {
+fn flip_byte(path: &DiskPath, offset: u64) {
     let mut file = std::fs::File::options()
         .read(true)
         .write(true)
@@ -53,10 +53,14 @@ async fn copy_that_is_too_old_gets_only_the_pages_that_differ() {
     world.write("UPDATE t SET v = 'changed' WHERE id = 7");
     world.source.forget();
     let main = world.files_of(DB).join("main.db");
-    let file = main.metadata().unwrap().ino();
+    let file = std::fs::metadata(&main).unwrap().ino();
     world.start().await;
     world.caught_up(DB).await;
-    assert_eq!(main.metadata().unwrap().ino(), file, "applied in place");
+    assert_eq!(
+        std::fs::metadata(&main).unwrap().ino(),
+        file,
+        "applied in place"
+    );
     {
         let state = world.source.state();
         let hashes = state
@@ -212,11 +216,11 @@ async fn killed_in_the_middle_of_an_image_it_starts_with_the_old_state_and_is_re
     world.source.hang_up();
     world.source.resume();
     let image = world.files_of(DB).join("main.db.part");
-    let is_begun = async || image.metadata().is_ok_and(|file| file.len() > 0);
+    let is_begun = async || image.size().is_ok_and(|size| size > 0);
     eventually("an image is half there", is_begun).await;
 
     // The files as a kill would leave them, under a new process.
-    let elsewhere = tempfile::tempdir().unwrap();
+    let elsewhere = TempDir::new().unwrap();
     copy_tree(&world.directory, &elsewhere.path().join("data"));
     world.replica.take();
     world.directory = elsewhere.path().join("data");
@@ -296,11 +300,7 @@ async fn image_continues_after_a_broken_connection_and_a_restart() {
     world.source.state().image_pages_max = Some(70);
     miss(&world, "UPDATE t SET v = lower(v)");
     let image = world.files_of(DB).join("main.db.part");
-    let has = |pages: u64| {
-        image
-            .metadata()
-            .is_ok_and(|file| file.len() >= pages * 4096)
-    };
+    let has = |pages: u64| image.size().is_ok_and(|size| size >= pages * 4096);
     eventually("the first part", async || has(64)).await;
     world.source.hang_up();
     eventually("the second part", async || has(128)).await;
@@ -360,7 +360,7 @@ async fn files_taken_at_any_moment_never_show_a_state_that_never_was() {
     world.write("UPDATE t SET v = '0'");
     world.caught_up(DB).await;
     for round in 1..=12 {
-        let elsewhere = tempfile::tempdir().unwrap();
+        let elsewhere = TempDir::new().unwrap();
         let directory = elsewhere.path().join("data");
         for step in 0..40 {
             let sql = format!("UPDATE t SET v = '{round}-{step}' || substr(v, 1, {step})");

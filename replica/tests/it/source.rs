@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,6 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tidemark_engine::{
     CheckpointMode, Control, Database, Opened, Options, Owner, Stamp, page_hash,
 };
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_net::Packer;
 use tidemark_protocol::catalogue::{self, BOOKMARK_KEY, CatalogueReader, PRIMARY_REGION};
 use tidemark_protocol::headers::{HOLDS, SOURCE, STREAM};
@@ -39,7 +39,7 @@ pub const KEY: BookmarkKey = BookmarkKey::new([7; 16]);
 
 /// A scripted source. Lives until it is dropped; its databases stay with it when it is not serving.
 pub struct Source {
-    directory: tempfile::TempDir,
+    directory: TempDir,
     state: Arc<Mutex<State>>,
     serving: Option<(SocketAddr, CancellationToken)>,
 }
@@ -150,7 +150,7 @@ impl Source {
     /// Like [`Source::new`], for the cluster whose key has this byte sixteen times.
     pub fn with_key(byte: u8) -> Self {
         let source = Self {
-            directory: tempfile::tempdir().unwrap(),
+            directory: TempDir::new().unwrap(),
             state: Arc::new(Mutex::new(State {
                 databases: HashMap::new(),
                 connections: HashMap::new(),
@@ -250,7 +250,7 @@ impl Source {
         self.state().databases.insert(id, origin);
     }
 
-    pub fn directory_of(&self, id: LocalId) -> PathBuf {
+    pub fn directory_of(&self, id: LocalId) -> DiskPath {
         self.directory.path().join(id.to_string())
     }
 
@@ -757,14 +757,13 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
 }
 
 /// Copies the files of a node as they lie there, as a crash would leave them.
-pub fn copy_tree(from: &Path, to: &Path) {
+pub fn copy_tree(from: &DiskPath, to: &DiskPath) {
     std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy_tree(&entry.path(), &to);
-        } else if let Err(error) = std::fs::copy(entry.path(), &to) {
+    for from in from.list().unwrap() {
+        let to = to.join(from.name());
+        if from.is_dir() {
+            copy_tree(&from, &to);
+        } else if let Err(error) = std::fs::copy(&from, &to) {
             // The node runs, and may have renamed it.
             assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{to:?}");
         }

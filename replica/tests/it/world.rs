@@ -1,12 +1,13 @@
 //! A source, a replica that follows it, and what a test asks of them.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
-use tidemark_host::{Deadline, Environment, SystemClock, SystemDisk, TcpConnector, Threads};
+use tidemark_host::{
+    Deadline, DiskPath, Environment, SystemClock, SystemDisk, TcpConnector, TempDir, Threads,
+};
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::env::Random;
 use tidemark_protocol::node::{Answer, Performed, Verification};
@@ -32,13 +33,13 @@ pub struct World {
     pub source: Source,
     pub replica: Option<Arc<Replica>>,
     pub registry: Registry,
-    pub directory: PathBuf,
+    pub directory: DiskPath,
     /// Short: databases close and open all the time.
     pub idle_wait: Duration,
     /// Where the replica looks for its source. Empty: at the source alone.
     pub upstreams: Vec<String>,
     pub parents: Vec<String>,
-    temporary: Vec<tempfile::TempDir>,
+    temporary: Vec<TempDir>,
 }
 
 struct SpawnedThreads;
@@ -72,7 +73,7 @@ impl World {
         source.create(DB, "db");
         source.write(DB, "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT)");
         source.serve().await;
-        let temporary = tempfile::tempdir().unwrap();
+        let temporary = TempDir::new().unwrap();
         Self {
             source,
             replica: None,
@@ -119,7 +120,7 @@ impl World {
     }
 
     /// Keeps a directory for as long as this.
-    pub fn keep(&mut self, directory: tempfile::TempDir) {
+    pub fn keep(&mut self, directory: TempDir) {
         self.temporary.push(directory);
     }
 
@@ -136,7 +137,7 @@ impl World {
         self.replica.as_ref().expect("a running replica")
     }
 
-    pub fn files_of(&self, id: LocalId) -> PathBuf {
+    pub fn files_of(&self, id: LocalId) -> DiskPath {
         self.directory.join("databases").join(id.to_string())
     }
 
@@ -210,7 +211,7 @@ impl World {
         let open = std::fs::read_dir("/proc/self/fd").unwrap();
         !open
             .flatten()
-            .any(|entry| std::fs::read_link(entry.path()).is_ok_and(|to| to == main))
+            .any(|entry| std::fs::read_link(entry.path()).is_ok_and(|to| to == *main))
     }
 
     /// A metric with this start of a line, zero if there is none.

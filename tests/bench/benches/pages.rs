@@ -7,10 +7,10 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use tempfile::TempDir;
 use tidemark_engine::{
     CheckpointMode, Control, Database, Opened, Options, Owner, Stamp, page_hash,
 };
+use tidemark_host::TempDir;
 use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, ValueForm};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Seq, Statement, Transaction, Value};
 
@@ -32,7 +32,7 @@ struct Node {
 impl Node {
     /// A database that is not written to yet.
     fn blank() -> Self {
-        let directory = tempfile::tempdir().expect("make a temporary directory");
+        let directory = TempDir::new().expect("make a temporary directory");
         let path = directory.path().join("database");
         let opened = Database::open(&path, DATABASE, &Options::default());
         let Opened { owner, .. } = opened.expect("open a new database");

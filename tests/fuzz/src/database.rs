@@ -4,10 +4,10 @@
 mod wal;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::LazyLock;
 
 use tidemark_engine::{CheckpointMode, Owner, page_hash};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Rules};
 
 use crate::engine::{self, ID, directory, execute, exported, open};
@@ -116,7 +116,7 @@ pub fn check(bytes: &[u8]) {
 }
 
 /// Opens what is there, reads, writes, and opens it again.
-fn used(path: &Path) {
+fn used(path: &DiskPath) {
     let Ok(mut opened) = open(path) else {
         return;
     };

@@ -1,12 +1,11 @@
 //! Databases in memory's file system, for targets that need real ones.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tempfile::TempDir;
 use tidemark_engine::{Control, Database, ExecuteError, OpenError, Opened, Options, Owner, Stamp};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::{LocalId, Rights, Rules, Seq, Statement, Transaction, ValueRef};
@@ -32,17 +31,17 @@ const STAMP: Stamp = Stamp {
 
 /// A directory without files.
 pub(crate) fn directory() -> TempDir {
-    let memory = Path::new(MEMORY);
+    let memory = DiskPath::system(MEMORY);
     let made = if memory.is_dir() {
-        tempfile::tempdir_in(memory)
+        TempDir::with_prefix_in(".tmp", &memory)
     } else {
-        tempfile::tempdir()
+        TempDir::new()
     };
     made.expect("make a directory")
 }
 
 /// Opens what is there, or an empty one.
-pub(crate) fn open(directory: &Path) -> Result<Opened, OpenError> {
+pub(crate) fn open(directory: &DiskPath) -> Result<Opened, OpenError> {
     let options = Options {
         cache_kib: 512,
         readers_max: 2,

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use tempfile::TempDir;
+use tidemark_host::TempDir;
 use tidemark_server::fuzzing;
 
 use crate::engine::directory;

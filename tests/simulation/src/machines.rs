@@ -1,13 +1,15 @@
 //! What an operator does to the voters' machines: stops and starts them, changes their disks, and recovers a cell.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use anyhow::Context as _;
 use tidemark_consensus::ManifestFile;
 use tidemark_engine::{Rebuild, Stored};
+use tidemark_host::DiskPath;
+use tidemark_host::data_directory::{DATABASES, copy_in};
 use tidemark_protocol::{CellId, Epoch, LocalId, PageNo, Position, Seq};
 
 use crate::layout::cell_of;
@@ -84,22 +86,25 @@ impl Machines {
     pub(crate) fn recover(&self) -> anyhow::Result<()> {
         let mut disks = Vec::new();
         for voter in &self.voters {
-            disks.push((ManifestFile::load(&voter.disk())?.1, voter.disk()));
+            let disk = DiskPath::system(voter.disk());
+            disks.push((ManifestFile::load(&disk)?.1, disk));
         }
         let newest = disks.into_iter().max_by_key(|(manifest, _)| manifest.index);
         let (manifest, source) = newest.context("the cell has no voter")?;
-        let (target, epoch) = (self.spare.disk(), Epoch(Epoch::FIRST.0 + 1));
-        std::fs::create_dir_all(&target)?;
+        let (target, epoch) = (
+            DiskPath::system(self.spare.disk()),
+            Epoch(Epoch::FIRST.0 + 1),
+        );
+        target.create_dir_all()?;
         tidemark_primary::begin_restore(&target)?;
         let mut positions = HashMap::new();
-        for entry in std::fs::read_dir(source.join("databases"))? {
-            let entry = entry?;
-            let Ok(database) = entry.file_name().to_string_lossy().parse() else {
+        for from in source.join(DATABASES).list()? {
+            let Ok(database) = from.name().parse() else {
                 continue;
             };
-            let to = target.join("databases").join(entry.file_name());
+            let to = copy_in(&target, database);
             let durable = manifest.positions.get(&database).copied();
-            let copied = copy_database(database, &entry.path(), &to, durable, epoch);
+            let copied = copy_database(database, &from, &to, durable, epoch);
             let copied = copied.with_context(|| format!("recover database {database}"))?;
             positions.extend(copied.map(|position| (database, position)));
         }
@@ -116,8 +121,8 @@ fn other_disk(voter: &Site) -> PathBuf {
 /// Copies a database into `epoch`, and returns its old position, unless it has no content.
 fn copy_database(
     database: LocalId,
-    from: &Path,
-    to: &Path,
+    from: &DiskPath,
+    to: &DiskPath,
     durable: Option<Position>,
     epoch: Epoch,
 ) -> anyhow::Result<Option<Position>> {

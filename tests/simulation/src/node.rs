@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tidemark_host::{Disk, Environment, SystemDisk};
+use tidemark_host::{Disk, DiskPath, Environment, SystemDisk};
 use tidemark_net::Listen;
 use tidemark_primary::Primary;
 use tidemark_protocol::node::Role;
@@ -123,7 +123,7 @@ impl Site {
     }
 
     /// Small tables come in parts and fall out of the buffer. The sizes differ between nodes, because no cursor may depend on them.
-    fn watch_bounds(&self, folder: std::path::PathBuf) -> (ChangesConfig, QueriesConfig) {
+    fn watch_bounds(&self, folder: DiskPath) -> (ChangesConfig, QueriesConfig) {
         let mut random = fastrand::Rng::with_seed((self.incarnation.0 >> 64) as u64);
         let changes = ChangesConfig {
             part_bytes: 200 << random.u32(..4),
@@ -155,7 +155,7 @@ impl Site {
             checkpoint_every_bytes: self.tuning.persist_every_bytes,
             idle_wait: self.tuning.idle_wait,
             audit_every: 10 * self.tuning.idle_wait,
-            watch_bounds: Some(self.watch_bounds(folders.now())),
+            watch_bounds: Some(self.watch_bounds(DiskPath::system(folders.now()))),
             log_bounds: Some(LogBounds {
                 segment_bytes: 1 << 20,
                 entries_kept: self.tuning.log_entries_kept,

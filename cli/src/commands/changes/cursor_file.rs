@@ -10,6 +10,7 @@ use std::str::FromStr;
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_client::Cursor;
+use tidemark_host::DiskPath;
 use tidemark_protocol::Bookmark;
 use tidemark_protocol::changes::Tables;
 
@@ -89,7 +90,8 @@ impl CursorFile {
     pub(super) fn save_post_size(&mut self, bytes: u64) -> anyhow::Result<()> {
         if self.post_size != Some(bytes) {
             let path = size_path(&self.path);
-            tidemark_host::replace_file(&path, format!("{bytes}\n").as_bytes())
+            DiskPath::system(&path)
+                .replace(format!("{bytes}\n").as_bytes())
                 .with_context(|| format!("save the size of a post in '{}'", path.display()))?;
             self.post_size = Some(bytes);
         }
@@ -107,7 +109,7 @@ impl CursorFile {
             _ if tables == self.tables => Ok(()),
             Some(names) => {
                 let json = serde_json::to_string(&Vec::from_iter(names.names()))?;
-                tidemark_host::replace_file(&path, format!("{json}\n").as_bytes())
+                DiskPath::system(&path).replace(format!("{json}\n").as_bytes())
             }
             None => fs::remove_file(&path),
         };
@@ -120,7 +122,8 @@ impl CursorFile {
         let end = net_end
             .map(|end| format!(" until {end}"))
             .unwrap_or_default();
-        tidemark_host::replace_file(&self.path, format!("{cursor}{end}\n").as_bytes())
+        DiskPath::system(&self.path)
+            .replace(format!("{cursor}{end}\n").as_bytes())
             .with_context(|| format!("save the cursor {cursor} in '{}'", self.path.display()))?;
         self.saved = Some((cursor, net_end));
         match self.expected.take_if(|_| cursor.inside.is_none()) {

@@ -26,7 +26,7 @@ pub(crate) struct BlockLookup<R> {
     next: Option<usize>,
 }
 
-impl<R: Read + Seek + Copy> BlockLookup<R> {
+impl<R: Read + Seek + Clone> BlockLookup<R> {
     /// Looks for the newest versions up to the state `at`, in the block whose packed bytes begin at `begin`. Returns `None`
     /// if its index has none of the pages.
     pub(crate) fn begin(
@@ -42,7 +42,7 @@ impl<R: Read + Seek + Copy> BlockLookup<R> {
             found.copied().collect()
         };
         packed.seek(SeekFrom::Start(begin))?;
-        let index = BlockIndex::read(packed)?;
+        let index = BlockIndex::read(packed.clone())?;
         let found = index.as_ref().map(among);
         if found.as_ref().is_some_and(Vec::is_empty) {
             return Ok(None);
@@ -52,11 +52,11 @@ impl<R: Read + Seek + Copy> BlockLookup<R> {
             // The list of a huge transaction is long, and says no more than the index.
             Some(index) if header.count == 1 && !index.frames.is_empty() => {
                 let pages = index.pages().map(|page| (page, 0)).collect();
-                let block = Block::new(header, Vec::new(), pages, unpacker(packed, 0)?);
+                let block = Block::new(header, Vec::new(), pages, unpacker(packed.clone(), 0)?);
                 (block, usize::from(at.reached(&header.last)), None)
             }
             _ => {
-                let block = Block::skim(header, packed)?;
+                let block = Block::skim(header, packed.clone())?;
                 let points = block.points();
                 let count = points.partition_point(|point| at.reached(&point.position));
                 (block, count, Some(0))
@@ -91,7 +91,7 @@ impl<R: Read + Seek + Copy> BlockLookup<R> {
         {
             let start = self.begin + u64::from(offset);
             self.packed.seek(SeekFrom::Start(start))?;
-            self.block.from = unpacker(self.packed, self.length.saturating_sub(offset))?;
+            self.block.from = unpacker(self.packed.clone(), self.length.saturating_sub(offset))?;
             if let Some(last) = (first as usize - next).checked_sub(1) {
                 self.block.pages.nth(last);
             }

@@ -3,11 +3,10 @@
 //! It follows the last frame, where programs that do not know it never read. No state depends on it: without a valid one, a
 //! reader goes from one frame's length to the next.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 
 use bytes::BufMut;
+use tidemark_host::DiskFile;
 
 use super::FRAME_PAGES;
 
@@ -28,10 +27,10 @@ pub(super) fn encode(offsets: &[u64]) -> Vec<u8> {
 }
 
 /// Reads the offsets of an image of so many pages. Returns none if it has no valid index.
-pub(super) fn read(file: &File, pages: u32) -> io::Result<Vec<u64>> {
+pub(super) fn read(file: &DiskFile, pages: u32) -> io::Result<Vec<u64>> {
     let count = (pages.saturating_sub(1) / STEP_PAGES) as usize;
     let length = MAGIC.len() + count * size_of::<u64>() + size_of::<u32>();
-    let Some(begin) = file.metadata()?.len().checked_sub(length as u64) else {
+    let Some(begin) = file.size()?.checked_sub(length as u64) else {
         return Ok(Vec::new());
     };
     let mut bytes = vec![0; length];
@@ -48,11 +47,14 @@ pub(super) fn read(file: &File, pages: u32) -> io::Result<Vec<u64>> {
 mod tests {
     use std::io::Write;
 
+    use tidemark_host::TempDir;
+
     use super::*;
 
     #[test]
     fn stored_index_is_read_only_for_an_image_of_its_size() -> io::Result<()> {
-        let mut file = tempfile::tempfile()?;
+        let home = TempDir::new()?;
+        let mut file = home.path().temporary_file()?;
         file.write_all(include_bytes!("../../testdata/image-index-1"))?;
         assert_eq!(read(&file, 2049)?, [70_000, 5 << 32]);
         for pages in [0, 1, 2048, 3073, u32::MAX] {

@@ -1,16 +1,15 @@
 //! Files that are missing, swapped, cut short or changed must be noticed, and must cost only the states that need them.
 
 use std::io::Cursor;
-use std::path::PathBuf;
 
 use tidemark_archive::block::{self, Block, BlockHeader};
 use tidemark_archive::{Appender, History, segment};
+use tidemark_host::DiskPath;
 
 use crate::model::Model;
 
-fn files(model: &Model) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(model.directory()).unwrap();
-    let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+fn files(model: &Model) -> Vec<DiskPath> {
+    let mut files = model.directory().list().unwrap();
     files.sort();
     files
 }
@@ -97,7 +96,7 @@ fn restore_test_finds_in_one_round_what_costs_a_state() {
         let mut random = fastrand::Rng::with_seed(seed);
         let files = files(&model);
         let mut found = 0;
-        let mut look = |what: &str, path: &PathBuf| match model.restore_test(seed, 0) {
+        let mut look = |what: &str, path: &DiskPath| match model.restore_test(seed, 0) {
             Ok(_) => assert_eq!(
                 sound(&model),
                 all,

@@ -1,12 +1,12 @@
 //! A history takes what it lacks from others that were cut into blocks at other places.
 
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 
 use tidemark_archive::{
     Appender, ArchiveError, Found, History, Merge, MissingTail, RestoreTest, Start,
 };
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{Epoch, Position};
 
 use crate::model::{Model, PAGES};
@@ -20,7 +20,7 @@ fn model(seed: u64) -> Model {
 }
 
 /// Writes these transactions of the model to a folder, three to a block.
-fn keep(model: &Model, directory: &Path, transactions: Range<usize>) {
+fn keep(model: &Model, directory: &DiskPath, transactions: Range<usize>) {
     let start = Start {
         database: model.log()[0].header().database,
         base: model.past[transactions.start].position,
@@ -33,8 +33,8 @@ fn keep(model: &Model, directory: &Path, transactions: Range<usize>) {
 }
 
 /// Adds all that the sources have, and tests it. Returns what was lost.
-fn add(directory: &Path, sources: &[&Path]) -> Vec<ArchiveError> {
-    let staging = tempfile::tempdir().unwrap();
+fn add(directory: &DiskPath, sources: &[&DiskPath]) -> Vec<ArchiveError> {
+    let staging = TempDir::new().unwrap();
     let own = History::open(directory).unwrap();
     let mut merge = Merge::begin(own, staging.path(), PAGES).unwrap();
     for source in sources {
@@ -55,7 +55,7 @@ fn add(directory: &Path, sources: &[&Path]) -> Vec<ArchiveError> {
 }
 
 /// The history has every state of the model, with its time.
-fn check_whole(model: &Model, directory: &Path) {
+fn check_whole(model: &Model, directory: &DiskPath) {
     let history = History::open(directory).unwrap();
     assert_eq!(history.stretches().len(), 1);
     let original = History::open(model.directory()).unwrap();
@@ -69,7 +69,7 @@ fn check_whole(model: &Model, directory: &Path) {
 fn missing_ranges_are_filled_wherever_they_end() {
     for seed in 0..6 {
         let model = model(seed);
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let shift = usize::try_from(seed).unwrap();
         keep(&model, home.path(), 2 + shift..9);
         // A database that nobody wrote to for a while.
@@ -83,11 +83,10 @@ fn missing_ranges_are_filled_wherever_they_end() {
 #[test]
 fn damaged_block_is_taken_from_another_source_or_named() {
     let model = model(1);
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let [damaged, alone, both] = ["damaged", "alone", "both"].map(|name| home.path().join(name));
     keep(&model, &damaged, 0..model.log().len());
-    let file = std::fs::read_dir(&damaged).unwrap().next().unwrap();
-    let file = file.unwrap().path();
+    let file = damaged.list().unwrap().remove(0);
     let mut bytes = std::fs::read(&file).unwrap();
     // Among the packed bytes of the first block.
     bytes[150] ^= 1;
@@ -102,7 +101,7 @@ fn damaged_block_is_taken_from_another_source_or_named() {
 #[test]
 fn another_line_is_not_joined() {
     let (model, other) = (model(1), model(2));
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     keep(&model, home.path(), 0..5);
     let lost = add(home.path(), &[other.directory()]);
     assert!(lost[0].to_string().contains("another line"), "{lost:?}");
@@ -118,7 +117,7 @@ fn time_before_a_restore_is_a_gap_only_if_the_history_lacks_the_restored_state()
     let last = &model.past[9];
     // The recovered cell begins with the last state of the history, an older one, or a later one.
     for restored in [9, 5, 12] {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         keep(&model, home.path(), 0..9);
         let base = Position {
             epoch: Epoch(7),

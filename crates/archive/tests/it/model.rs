@@ -1,11 +1,10 @@
 //! A database that remembers all of its states, beside the history of it.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tempfile::TempDir;
 use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, History, PageFormat, RestoreTest, Start, State};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{
     Epoch, LocalId, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Transaction,
     TransactionBuilder, TransactionHeader,
@@ -42,11 +41,12 @@ pub(crate) struct Model {
     /// These are all transactions, as the log has them.
     log: Vec<Transaction>,
     home: TempDir,
+    directory: DiskPath,
 }
 
 impl Model {
     pub(crate) fn new(seed: u64) -> Self {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let first = Past {
             position: position(0, &[EMPTY]),
             clock_ms: 1000,
@@ -59,6 +59,7 @@ impl Model {
         };
         Self {
             end: Appender::begin(&home.path().join("history"), start).unwrap(),
+            directory: home.path().join("history"),
             past: vec![first],
             random: fastrand::Rng::with_seed(seed),
             waiting: Vec::new(),
@@ -67,15 +68,15 @@ impl Model {
         }
     }
 
-    pub(crate) fn directory(&self) -> &Path {
-        self.end.path().parent().unwrap()
+    pub(crate) fn directory(&self) -> &DiskPath {
+        &self.directory
     }
 
     pub(crate) fn log(&self) -> &[Transaction] {
         &self.log
     }
 
-    pub(crate) fn scratch(&self) -> PathBuf {
+    pub(crate) fn scratch(&self) -> DiskPath {
         self.home.path().join("scratch")
     }
 
@@ -108,7 +109,7 @@ impl Model {
     }
 
     /// Writes the only segment again, with all transactions at once. Returns its path.
-    pub(crate) fn rewrite_as_one_block(&mut self) -> PathBuf {
+    pub(crate) fn rewrite_as_one_block(&mut self) -> DiskPath {
         let start = Start {
             database: DATABASE,
             base: self.past[0].position,

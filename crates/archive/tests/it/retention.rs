@@ -1,9 +1,9 @@
 //! Retention removes what only expired states need, and nothing else.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 
 use tidemark_archive::History;
+use tidemark_host::DiskPath;
 
 use crate::model::{Model, PAGES};
 
@@ -70,9 +70,8 @@ fn pinned_state_stays_and_older_ones_go() {
     assert!(model.check(&open(), &model.past[0]).is_err());
 }
 
-fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let entries = std::fs::read_dir(directory).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
+fn files_in(directory: &DiskPath) -> BTreeMap<DiskPath, Vec<u8>> {
+    let paths = directory.list().unwrap().into_iter();
     paths
         .map(|path| (path.clone(), std::fs::read(path).unwrap()))
         .collect()
@@ -121,7 +120,7 @@ fn removal_that_is_killed_at_any_step_loses_nothing_and_is_completed() {
     assert!(old.len() >= 3 && after.len() > at_last.len(), "{old:?}");
 
     // What lies there while the image is written, when it is in place, and before each removal.
-    let with = |path: PathBuf, bytes: &[u8]| {
+    let with = |path: DiskPath, bytes: &[u8]| {
         let mut files = before.clone();
         files.insert(path, bytes.to_vec());
         files
@@ -170,8 +169,7 @@ fn nothing_is_removed_that_cannot_be_verified() {
     let files = || std::fs::read_dir(model.directory()).unwrap().count();
     let history = History::open(model.directory()).unwrap();
     let mut images = 0;
-    for entry in std::fs::read_dir(model.directory()).unwrap() {
-        let path = entry.unwrap().path();
+    for path in model.directory().list().unwrap() {
         if path.extension().is_some_and(|kind| kind == "image") {
             let mut bytes = std::fs::read(&path).unwrap();
             let last = bytes.len() - 1;

@@ -1,17 +1,15 @@
 //! At stake: damage that passes for a torn end gives an old state for the newest one.
 
-use std::path::PathBuf;
-
 use tidemark_archive::{Salvage, block, segment};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{Epoch, Seq};
 
 use crate::model::Model;
 
 /// A history of one segment with three blocks. Returns the segment, and where each block ends.
-fn three_blocks() -> (Model, PathBuf, Vec<usize>) {
+fn three_blocks() -> (Model, DiskPath, Vec<usize>) {
     let mut model = Model::new(1);
-    let entries = std::fs::read_dir(model.directory()).unwrap();
-    let mut paths = entries.map(|entry| entry.unwrap().path());
+    let mut paths = model.directory().list().unwrap().into_iter();
     let path = paths.find(|path| path.extension().is_some_and(|kind| kind == "log"));
     let path = path.unwrap();
     let grow = |count| {

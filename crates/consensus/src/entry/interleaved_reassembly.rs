@@ -11,11 +11,11 @@
 //! - It needs hardly any memory. Each chunk is checked as it comes, and goes to a [`Spill`] file.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidemark_engine::Spill;
+use tidemark_host::DiskPath;
 use tidemark_protocol::Term;
 use tidemark_protocol::transaction::{Arriving, TransactionError};
 
@@ -56,7 +56,7 @@ impl Drop for OwnCommandGuard {
 #[derive(Debug)]
 pub(crate) struct InterleavedReassembly<P> {
     /// The directory on whose disk the chunks are kept.
-    directory: PathBuf,
+    directory: DiskPath,
     disk: Disk,
     own_command: OwnCommand,
     open: Option<Incomplete<P>>,
@@ -78,7 +78,7 @@ enum Record {
 }
 
 impl<P> InterleavedReassembly<P> {
-    pub(crate) fn new(directory: PathBuf, disk: Disk, own_command: OwnCommand) -> Self {
+    pub(crate) fn new(directory: DiskPath, disk: Disk, own_command: OwnCommand) -> Self {
         Self {
             directory,
             disk,

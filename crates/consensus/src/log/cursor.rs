@@ -5,11 +5,10 @@
 //! a leader asks for these again and again while a follower is down.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+
+use tidemark_host::{DiskFile, DiskPath};
 
 use super::record::Record;
 use super::segment;
@@ -39,7 +38,7 @@ pub(crate) struct Cursor {
 #[derive(Default)]
 struct Reader {
     /// The segment that was read last, and its offset.
-    open: Option<(u64, File)>,
+    open: Option<(u64, DiskFile)>,
     /// Bytes of one segment, from the offset `begins` on.
     buffer: Vec<u8>,
     begins: u64,
@@ -47,7 +46,7 @@ struct Reader {
 
 /// Where a durable record lies.
 pub(super) struct Location<'a> {
-    pub(super) directory: &'a Path,
+    pub(super) directory: &'a DiskPath,
     /// The offset of its segment.
     pub(super) segment: u64,
     /// The offset up to which that segment is durable.
@@ -147,10 +146,7 @@ impl Reader {
         if offset < held.start || offset + length > held.end {
             let (_, file) = match &mut self.open {
                 Some(same) if same.0 == of.segment => same,
-                open => open.insert((
-                    of.segment,
-                    File::open(segment::path(of.directory, of.segment))?,
-                )),
+                open => open.insert((of.segment, segment::path(of.directory, of.segment).open()?)),
             };
             let ahead = of.durable.saturating_sub(offset).min(AHEAD_BYTES);
             let mut buffer = vec![0; size(length.max(ahead))?];

@@ -7,11 +7,10 @@
 //! Nothing depends on that thread: if it fails, closing the file frees it. A file that has another name, such as a
 //! backup's hard link, is never changed.
 
-use std::fs::File;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::Duration;
 use std::{io, thread};
+
+use tidemark_host::{DiskFile, DiskPath, Mode};
 
 /// Segments held at a time. Each takes a file handle.
 const SEGMENTS_MAX: usize = 64;
@@ -20,20 +19,20 @@ const STEP_BYTES: u64 = 4 << 20;
 /// Pause between two steps.
 const PAUSE: Duration = Duration::from_millis(2);
 
-pub(super) fn has_other_names(path: &Path) -> io::Result<bool> {
-    Ok(path.metadata()?.nlink() > 1)
+pub(super) fn has_other_names(path: &DiskPath) -> io::Result<bool> {
+    Ok(path.metadata()?.links > 1)
 }
 
 /// Removes a segment's name, and adds its file to `held`.
-pub(super) fn unlink(path: &Path, held: &mut Vec<File>) -> io::Result<()> {
+pub(super) fn unlink(path: &DiskPath, held: &mut Vec<DiskFile>) -> io::Result<()> {
     if held.len() < SEGMENTS_MAX {
-        held.extend(File::options().write(true).open(path));
+        held.extend(path.open_with(Mode::WRITE));
     }
-    std::fs::remove_file(path)
+    path.remove_file()
 }
 
 /// Frees files whose names are durably gone.
-pub(super) fn free(files: Vec<File>) {
+pub(super) fn free(files: Vec<DiskFile>) {
     if !files.is_empty() {
         let thread = thread::Builder::new().name("log-disposal".to_owned());
         let _ = thread.spawn(move || files.iter().try_for_each(shrink));
@@ -41,12 +40,12 @@ pub(super) fn free(files: Vec<File>) {
 }
 
 #[allow(clippy::disallowed_methods, reason = "on a thread of its own")]
-fn shrink(file: &File) -> io::Result<()> {
+fn shrink(file: &DiskFile) -> io::Result<()> {
     let metadata = file.metadata()?;
-    if metadata.nlink() > 0 {
+    if metadata.links > 0 {
         return Ok(());
     }
-    for step in (0..metadata.len().div_ceil(STEP_BYTES)).rev() {
+    for step in (0..metadata.size.div_ceil(STEP_BYTES)).rev() {
         file.set_len(step * STEP_BYTES)?;
         thread::sleep(PAUSE);
     }
@@ -55,22 +54,24 @@ fn shrink(file: &File) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_host::TempDir;
+
     use super::*;
 
     #[test]
     fn only_a_file_without_any_name_is_emptied() -> io::Result<()> {
-        let directory = tempfile::tempdir()?;
+        let directory = TempDir::new()?;
         let names = ["segment", "backup"].map(|name| directory.path().join(name));
-        let file = File::create(&names[0])?;
+        let file = names[0].create()?;
         file.set_len(STEP_BYTES + 1)?;
-        std::fs::hard_link(&names[0], &names[1])?;
+        names[0].hard_link(&names[1])?;
         for name in names {
             shrink(&file)?;
-            assert_eq!(file.metadata()?.len(), STEP_BYTES + 1);
-            std::fs::remove_file(name)?;
+            assert_eq!(file.size()?, STEP_BYTES + 1);
+            name.remove_file()?;
         }
         shrink(&file)?;
-        assert_eq!(file.metadata()?.len(), 0);
+        assert_eq!(file.size()?, 0);
         Ok(())
     }
 }

@@ -18,12 +18,9 @@
 //!
 //! After an error nobody knows what the files hold: the log has to be opened again.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 
-use tidemark_host::sync_directory;
+use tidemark_host::{DiskFile, DiskPath, Mode};
 
 use super::contents::{Changes, Step};
 use super::record::{LogState, Record, Salt};
@@ -42,19 +39,19 @@ static ZEROS: [u8; 4 << 10] = [0; _];
 const LARGE_BYTES: usize = 64 << 10;
 
 pub(crate) struct Files {
-    directory: PathBuf,
+    directory: DiskPath,
     open: Open,
     /// Encoded records that come after those in the file.
     buffer: Vec<u8>,
-    spares: Vec<PathBuf>,
+    spares: Vec<DiskPath>,
     synced: Synced,
     /// Keeps other processes out of the directory.
-    _lock: File,
+    _lock: DiskFile,
 }
 
 /// The last segment.
 struct Open {
-    file: File,
+    file: DiskFile,
     /// Its offset in the log.
     begins: u64,
     salt: Salt,
@@ -66,10 +63,15 @@ struct Open {
 
 impl Files {
     /// Continues the last segment, which is durable and holds nothing but whole records.
-    pub(super) fn open(directory: &Path, begins: u64, salt: Salt, lock: File) -> io::Result<Self> {
+    pub(super) fn open(
+        directory: &DiskPath,
+        begins: u64,
+        salt: Salt,
+        lock: DiskFile,
+    ) -> io::Result<Self> {
         let path = segment::path(directory, begins);
-        let file = File::options().write(true).open(path)?;
-        let length = file.metadata()?.len();
+        let file = path.open_with(Mode::WRITE)?;
+        let length = file.size()?;
         Ok(Self {
             directory: directory.to_owned(),
             open: Open {
@@ -147,12 +149,12 @@ impl Files {
         let (file, salt) = match &spare {
             Some(spare) => {
                 let salt = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
-                (File::options().write(true).open(spare)?, Salt(salt.max(1)))
+                (spare.open_with(Mode::WRITE)?, Salt(salt.max(1)))
             }
-            None => (File::create_new(&path)?, Salt::default()),
+            None => (path.create_new()?, Salt::default()),
         };
         self.open = Open {
-            length: file.metadata()?.len(),
+            length: file.size()?,
             file,
             begins,
             salt,
@@ -162,10 +164,10 @@ impl Files {
         if let Some(spare) = spare {
             self.write_buffer()?;
             self.open.file.sync_data()?;
-            std::fs::rename(spare, &path)?;
+            spare.rename(&path)?;
         }
         fail::fail_point!("log::after_segment");
-        sync_directory(&self.directory)
+        self.directory.sync()
     }
 
     /// Cuts the open segment to its records, durably.
@@ -182,13 +184,13 @@ impl Files {
             let path = segment::path(&self.directory, begins);
             if self.spares.len() < SPARES_MAX && !disposal::has_other_names(&path)? {
                 let spare = path.with_extension(segment::SPARE);
-                std::fs::rename(path, &spare)?;
+                path.rename(&spare)?;
                 self.spares.push(spare);
             } else {
                 disposal::unlink(&path, &mut unnamed)?;
             }
         }
-        sync_directory(&self.directory)?;
+        self.directory.sync()?;
         disposal::free(unnamed);
         Ok(())
     }
@@ -196,6 +198,6 @@ impl Files {
     /// Leaves nothing but records in the directory. Blocks.
     pub(crate) fn close(mut self) -> io::Result<()> {
         self.trim()?;
-        self.spares.iter().try_for_each(std::fs::remove_file)
+        self.spares.iter().try_for_each(DiskPath::remove_file)
     }
 }

@@ -1,10 +1,9 @@
 //! Opens the log, after checking that its files may be continued.
 
-use std::fs::{File, TryLockError};
+use std::fs::TryLockError;
 use std::io;
-use std::path::Path;
 
-use tidemark_host::sync_directory;
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::NodeId;
 
 use super::contents::Contents;
@@ -31,7 +30,7 @@ pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
     let mut last = tail::settle(directory, known)?;
     if last.is_empty() {
         Record::State(LogState::default()).encode(Salt::default(), &mut last)?;
-        tidemark_host::replace_file(&segment::path(directory, 0), &last)?;
+        segment::path(directory, 0).replace(&last)?;
     }
     let mut closed = segment::list(directory)?;
     let (open, _) = closed
@@ -40,7 +39,7 @@ pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
     let first = closed.first().map_or(open, |(begins, _)| *begins);
     let mut contents = Contents::new(options.clone(), first);
     for (begins, path) in closed {
-        contents.replay(begins, &std::fs::read(path)?)?;
+        contents.replay(begins, &path.read()?)?;
     }
     contents.replay(open, &last)?;
     begins_where_purged(&contents)?;
@@ -53,8 +52,8 @@ pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
     Ok((contents, files))
 }
 
-fn lock(directory: &Path) -> io::Result<File> {
-    let file = File::create(directory.join("LOCK"))?;
+fn lock(directory: &DiskPath) -> io::Result<DiskFile> {
+    let file = directory.join("LOCK").create()?;
     file.try_lock().map_err(|error| match error {
         TryLockError::WouldBlock => io::Error::other("another process has it open"),
         TryLockError::Error(error) => error,
@@ -63,18 +62,17 @@ fn lock(directory: &Path) -> io::Result<File> {
 }
 
 /// Removes the spares to free their space: the crash may have come from a full disk.
-fn remove_spares(directory: &Path) -> io::Result<()> {
-    for entry in std::fs::read_dir(directory)? {
-        let path = entry?.path();
+fn remove_spares(directory: &DiskPath) -> io::Result<()> {
+    for path in directory.list()? {
         if path.extension().is_some_and(|kind| kind == segment::SPARE) {
-            std::fs::remove_file(path)?;
+            path.remove_file()?;
         }
     }
     Ok(())
 }
 
 /// Returns how far the log was synced before this start, if that is known.
-fn synced_before(path: &Path) -> io::Result<Option<u64>> {
+fn synced_before(path: &DiskPath) -> io::Result<Option<u64>> {
     match Synced::read(path) {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             let log = path.display();
@@ -97,17 +95,13 @@ fn begins_where_purged(log: &Contents) -> io::Result<()> {
 }
 
 /// Creates the directory durably: a crash must not take it away with the log in it.
-fn create_directory(path: &Path) -> io::Result<()> {
-    let missing: Vec<_> = path
-        .ancestors()
+fn create_directory(path: &DiskPath) -> io::Result<()> {
+    let missing: Vec<_> = std::iter::successors(Some(path.clone()), DiskPath::parent)
         .take_while(|above| !above.exists())
         .collect();
-    std::fs::create_dir_all(path)?;
-    for created in missing {
-        let above = created
-            .parent()
-            .filter(|above| !above.as_os_str().is_empty());
-        sync_directory(above.unwrap_or(Path::new(".")))?;
+    path.create_dir_all()?;
+    for above in missing.iter().filter_map(DiskPath::parent) {
+        above.sync()?;
     }
     Ok(())
 }

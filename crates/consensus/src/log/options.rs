@@ -1,7 +1,6 @@
 //! Settings of the log.
 
-use std::path::PathBuf;
-
+use tidemark_host::DiskPath;
 use tidemark_host::budget::Pool;
 use tidemark_protocol::NodeId;
 
@@ -12,7 +11,7 @@ pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct LogOptions {
     /// Its directory, created if missing.
-    pub(crate) directory: PathBuf,
+    pub(crate) directory: DiskPath,
     /// The node that owns the log.
     pub(crate) node: NodeId,
     /// Payloads kept in memory, in bytes, besides those that are not durable yet.

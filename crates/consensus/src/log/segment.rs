@@ -1,7 +1,8 @@
 //! The files of the log: their names, and the records in them.
 
 use std::io;
-use std::path::{Path, PathBuf};
+
+use tidemark_host::DiskPath;
 
 use super::record::{Record, Salt};
 
@@ -12,7 +13,7 @@ pub(super) const SPARE: &str = "spare";
 const SALT_WITHIN_BYTES: usize = 2 << 20;
 
 /// The segment that begins at this offset: twenty digits, in groups of three.
-pub(crate) fn path(log: &Path, begins: u64) -> PathBuf {
+pub(crate) fn path(log: &DiskPath, begins: u64) -> DiskPath {
     let mut digits = format!("{begins:020}");
     for at in (2..20).step_by(3).rev() {
         digits.insert(at, '_');
@@ -21,18 +22,17 @@ pub(crate) fn path(log: &Path, begins: u64) -> PathBuf {
 }
 
 /// The offset at which a segment begins. `None`: the file is no segment.
-pub(crate) fn begins(segment: &Path) -> Option<u64> {
+pub(crate) fn begins(segment: &DiskPath) -> Option<u64> {
     let name = segment.file_name()?.to_str()?;
     let digits = name.strip_prefix("r-")?.strip_suffix(".wal")?;
     let begins = digits.replace('_', "").parse().ok()?;
-    (path(segment.parent()?, begins) == segment).then_some(begins)
+    (path(&segment.parent()?, begins) == *segment).then_some(begins)
 }
 
 /// The segments, oldest first, each with the offset at which it begins.
-pub(crate) fn list(log: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+pub(crate) fn list(log: &DiskPath) -> io::Result<Vec<(u64, DiskPath)>> {
     let mut segments = Vec::new();
-    for entry in std::fs::read_dir(log)? {
-        let path = entry?.path();
+    for path in log.list()? {
         segments.extend(begins(&path).map(|begins| (begins, path)));
     }
     segments.sort_unstable();
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn only_a_segments_name_has_an_offset() {
-        let log = Path::new("log");
+        let log = &DiskPath::system("log");
         let named = path(log, 67_108_901);
         assert_eq!(named, log.join("r-00_000_000_000_067_108_901.wal"));
         assert_eq!(begins(&named), Some(67_108_901));

@@ -7,12 +7,9 @@
 //! A bad record from that offset on may never have been synced, and is cut off with all that follows ([`super::tail`]).
 //! A bad record before it was synced, so the log is refused. The bytes are in `docs/internals/formats/log.md`.
 
-use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 
-use tidemark_host::sync_directory;
+use tidemark_host::{DiskFile, DiskPath, Mode};
 
 use crate::codec::damaged;
 
@@ -25,13 +22,13 @@ const BYTES_1: usize = 28;
 
 /// The open file `log.synced`.
 #[derive(Debug)]
-pub(crate) struct Synced(File);
+pub(crate) struct Synced(DiskFile);
 
 impl Synced {
     /// Reads the offset from the file beside the log's directory, if it has one. A damaged file gives
     /// [`io::ErrorKind::InvalidData`].
-    pub(crate) fn read(log: &Path) -> io::Result<Option<u64>> {
-        match std::fs::read(path(log)) {
+    pub(crate) fn read(log: &DiskPath) -> io::Result<Option<u64>> {
+        match path(log).read() {
             Ok(bytes) => decode(&bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -39,19 +36,14 @@ impl Synced {
     }
 
     /// Opens the file, and records durably that the log is synced up to `end`.
-    pub(crate) fn begin(log: &Path, end: u64) -> io::Result<Self> {
+    pub(crate) fn begin(log: &DiskPath, end: u64) -> io::Result<Self> {
         let path = path(log);
-        let mut options = OpenOptions::new();
-        let file = options
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&path)?;
+        let file = path.open_with(Mode::WRITE.or_create())?;
         file.write_all_at(&encode(end), 0)?;
         file.set_len(BYTES as u64)?;
         file.sync_all()?;
         let directory = path.parent().expect("a log lies in a directory");
-        sync_directory(directory)?;
+        directory.sync()?;
         Ok(Self(file))
     }
 
@@ -68,7 +60,7 @@ impl Synced {
     }
 }
 
-pub(crate) fn path(log: &Path) -> PathBuf {
+pub(crate) fn path(log: &DiskPath) -> DiskPath {
     log.with_extension("synced")
 }
 
@@ -95,11 +87,13 @@ fn decode(bytes: &[u8]) -> io::Result<Option<u64>> {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_host::TempDir;
+
     use super::*;
 
     #[test]
     fn the_last_offset_is_read_and_damage_is_noticed() {
-        let directory = tempfile::tempdir().expect("temporary directory");
+        let directory = TempDir::new().expect("temporary directory");
         let log = directory.path().join("log");
         assert_eq!(Synced::read(&log).expect("no file"), None);
         let version_1 = [&MAGIC_1[..], &[7; 20]].concat();

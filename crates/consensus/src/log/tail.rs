@@ -26,12 +26,9 @@
 //!
 //! The rewrite is in place, so a crash leaves the same bytes and a full disk is no obstacle.
 
-use std::fs::OpenOptions;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 
-use tidemark_host::sync_directory;
+use tidemark_host::{DiskPath, Mode};
 
 use super::segment;
 use crate::codec::damaged;
@@ -50,7 +47,7 @@ pub(super) struct Known {
 
 /// Cuts off the torn end of the segments in `directory`, and makes the rest durable. Returns the bytes of the last
 /// segment, which are none in a new log. Blocks.
-pub(super) fn settle(directory: &Path, known: Known) -> io::Result<Vec<u8>> {
+pub(super) fn settle(directory: &DiskPath, known: Known) -> io::Result<Vec<u8>> {
     let mut last = Vec::new();
     let mut empty = Vec::new();
     for (begins, segment) in segment::list(directory)?.into_iter().rev() {
@@ -65,15 +62,15 @@ pub(super) fn settle(directory: &Path, known: Known) -> io::Result<Vec<u8>> {
     if last.is_empty() && (known.is_used || known.synced.is_some()) {
         return Err(damaged("there is nothing in it, and there was"));
     }
-    empty.iter().try_for_each(std::fs::remove_file)?;
-    sync_directory(directory)?;
+    empty.iter().try_for_each(DiskPath::remove_file)?;
+    directory.sync()?;
     Ok(last)
 }
 
 /// Cuts off what follows the whole records, if it was never synced. Refuses to lose anything that was. Returns what
 /// is left.
-fn cut_torn(segment: &Path, begins: u64, synced: Option<u64>) -> io::Result<Vec<u8>> {
-    let mut bytes = std::fs::read(segment)?;
+fn cut_torn(segment: &DiskPath, begins: u64, synced: Option<u64>) -> io::Result<Vec<u8>> {
+    let mut bytes = segment.read()?;
     let stopped = segment::records(&bytes).find_map(|(at, record)| Some((at, record.err()?)));
     let (sound, stopped) = stopped.map_or((bytes.len(), None), |(at, error)| (at, Some(error)));
     let (path, rest) = (segment.display(), &bytes[sound..]);
@@ -99,7 +96,7 @@ fn cut_torn(segment: &Path, begins: u64, synced: Option<u64>) -> io::Result<Vec<
         return Ok(bytes);
     }
     tracing::info!(segment = %path, bytes = bytes.len(), sound, "the log was not closed: what follows its last record is cut off");
-    let file = OpenOptions::new().write(true).open(segment)?;
+    let file = segment.open_with(Mode::WRITE)?;
     file.set_len(sound as u64)?;
     file.sync_all()?;
     bytes.truncate(sound);
@@ -107,8 +104,8 @@ fn cut_torn(segment: &Path, begins: u64, synced: Option<u64>) -> io::Result<Vec<
 }
 
 /// Writes the file over with its own `bytes` from `offset` on, and syncs it.
-fn rewrite(segment: &Path, bytes: &[u8], mut offset: u64) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).open(segment)?;
+fn rewrite(segment: &DiskPath, bytes: &[u8], mut offset: u64) -> io::Result<()> {
+    let file = segment.open_with(Mode::WRITE)?;
     for step in bytes[usize::try_from(offset).map_err(damaged)?..].chunks(STEP_BYTES) {
         file.write_all_at(step, offset)?;
         offset += step.len() as u64;
@@ -119,6 +116,7 @@ fn rewrite(segment: &Path, bytes: &[u8], mut offset: u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use openraft::EntryPayload;
+    use tidemark_host::TempDir;
 
     use super::*;
     use crate::Command;
@@ -127,12 +125,14 @@ mod tests {
     use crate::testing::transaction;
 
     fn name(offset: u64) -> String {
-        segment::path(Path::new(""), offset).display().to_string()
+        segment::path(&DiskPath::system(""), offset)
+            .display()
+            .to_string()
     }
 
     #[test]
     fn segments_keep_their_bytes_and_other_files_are_left_alone() {
-        let directory = tempfile::tempdir().expect("temporary directory");
+        let directory = TempDir::new().expect("temporary directory");
         let bytes = entries(300);
         assert!(bytes.len() > STEP_BYTES);
         let files = [
@@ -175,7 +175,7 @@ mod tests {
         synced: Option<u64>,
         is_used: bool,
     ) -> Result<Vec<Vec<u8>>, String> {
-        let directory = tempfile::tempdir().expect("temporary directory");
+        let directory = TempDir::new().expect("temporary directory");
         let path = |begins: u64| directory.path().join(name(begins));
         for (begins, bytes) in segments {
             std::fs::write(path(*begins), bytes).expect("written");
@@ -263,7 +263,7 @@ mod tests {
         assert!(settled(&[], None, true).is_err());
         assert!(settled(&[], Some(9), false).is_err());
         assert!(settled(&[(0, &[])], None, true).is_err());
-        let directory = tempfile::tempdir().expect("temporary directory");
+        let directory = TempDir::new().expect("temporary directory");
         assert!(settle(&directory.path().join("absent"), Known::default()).is_err());
     }
 }

@@ -3,12 +3,12 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use openraft::EntryPayload;
-use tempfile::TempDir;
 use tidemark_engine::Severity;
 use tidemark_host::budget::Pool;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{LocalId, NodeId};
 
 use super::*;
@@ -29,11 +29,11 @@ struct Log {
 }
 
 /// All files in a node's directory.
-type Disk = BTreeMap<PathBuf, Vec<u8>>;
+type Disk = BTreeMap<DiskPath, Vec<u8>>;
 
 impl Log {
     fn on(disk: &Disk) -> Self {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         std::fs::create_dir(home.path().join("log")).unwrap();
         for (name, bytes) in disk {
             std::fs::write(home.path().join(name), bytes).unwrap();
@@ -62,9 +62,12 @@ impl Log {
     fn disk(&self) -> Disk {
         let home = self.home.path();
         let files = std::fs::read_dir(home.join("log")).unwrap();
-        let files = files.map(|file| Path::new("log").join(file.unwrap().file_name()));
-        let read = |name: PathBuf| (name.clone(), std::fs::read(home.join(name)).unwrap());
-        files.chain(["log.synced".into()]).map(read).collect()
+        let files = files.map(|file| DiskPath::system("log").join(file.unwrap().file_name()));
+        let read = |name: DiskPath| (name.clone(), std::fs::read(home.join(name)).unwrap());
+        files
+            .chain([DiskPath::system("log.synced")])
+            .map(read)
+            .collect()
     }
 
     fn append(&mut self, term: u64, pages: u32) {
@@ -151,7 +154,7 @@ fn without_the_synced_offset_old_bytes_are_still_told_from_a_damaged_record() {
     log.append(1, 2);
     log.flush();
     let mut disk = log.disk();
-    disk.remove(Path::new("log.synced"));
+    disk.remove(&DiskPath::system("log.synced"));
     assert!(Log::on(&disk).entries() == log.entries());
 
     let directory = log.home.path().join("log");
@@ -283,12 +286,12 @@ fn the_golden_segment_of_version_2_is_read_and_written_the_same() {
     }
     assert!(written == std::fs::read(golden).unwrap());
 
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = TempDir::new().unwrap();
     synced::Synced::begin(&scratch.path().join("log"), 5000).unwrap();
     let synced = std::fs::read(scratch.path().join("log.synced")).unwrap();
     let mut log = Log::on(&Disk::from([
-        (segment::path(Path::new("log"), 5000), written),
-        ("log.synced".into(), synced),
+        (segment::path(&DiskPath::system("log"), 5000), written),
+        (DiskPath::system("log.synced"), synced),
     ]));
     assert_eq!(log.entries(), [(id(9), blank)]);
     assert_eq!(log.contents.state().committed, Some(id(9)));
@@ -306,7 +309,7 @@ fn the_golden_segment_of_version_3_is_read_and_written_the_same() {
         log.write(Record::Entry(id, payload));
     }
     log.flush();
-    let name = segment::path(Path::new("log"), 0);
+    let name = segment::path(&DiskPath::system("log"), 0);
     let written = &log.disk()[&name][..usize::try_from(log.files.end()).unwrap()];
     let golden = std::fs::read(golden).unwrap();
     assert!(written == golden);
@@ -317,7 +320,7 @@ fn the_golden_segment_of_version_3_is_read_and_written_the_same() {
 #[test]
 fn reading_deltas_in_order_passes_a_segment_once_and_bounds_count_whole_pages() {
     const COUNT: u64 = 6000;
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let options = LogOptions {
         directory: home.path().join("log"),
         node: NodeId(1),
@@ -370,7 +373,7 @@ fn reading_deltas_in_order_passes_a_segment_once_and_bounds_count_whole_pages() 
 }
 
 /// Writes one segment with small deltas, commit marks and large whole entries. Returns its options and entries.
-fn mixed_log(home: &Path) -> (LogOptions, Vec<(StoredLogId, StoredPayload)>) {
+fn mixed_log(home: &DiskPath) -> (LogOptions, Vec<(StoredLogId, StoredPayload)>) {
     let options = LogOptions {
         directory: home.join("log"),
         node: NodeId(1),
@@ -414,7 +417,7 @@ fn counted<T>(work: impl FnOnce() -> T) -> (T, [u64; 3]) {
 
 #[test]
 fn opening_and_replaying_each_read_the_log_once() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let (options, entries) = mixed_log(home.path());
     let ((mut log, _files), [read, ..]) = counted(|| open_log(&options).unwrap());
     let once = log.bytes() + 10_000;
@@ -433,7 +436,7 @@ fn opening_and_replaying_each_read_the_log_once() {
 
 #[test]
 fn a_start_rewrites_exactly_what_is_not_known_to_be_synced() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let log = mixed_log(home.path()).0.directory;
     let path = segment::path(&log, 5000);
     std::fs::rename(segment::path(&log, 0), &path).unwrap();
@@ -457,7 +460,7 @@ fn a_start_rewrites_exactly_what_is_not_known_to_be_synced() {
 
 #[test]
 fn a_stop_leaves_only_the_state_once_all_entries_are_purged() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let (options, entries) = mixed_log(home.path());
     let first = segment::path(&options.directory, 0);
     let backup = home.path().join("backup");

@@ -11,11 +11,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use openraft::EntryPayload;
 use tidemark_engine::Finding;
+use tidemark_host::DiskPath;
+use tidemark_host::data_directory::{APPLIED, LOG};
 use tidemark_protocol::NodeId;
 
 use crate::codec::StoredLogId;
@@ -46,10 +47,10 @@ pub(crate) struct LogReport {
 }
 
 /// Checks the log in a node's directory.
-pub(crate) fn check_log(directory: &Path, node: NodeId) -> LogReport {
+pub(crate) fn check_log(directory: &DiskPath, node: NodeId) -> LogReport {
     let mut report = LogReport::default();
-    let log = directory.join("log");
-    let path = directory.join("applied");
+    let log = directory.join(LOG);
+    let path = directory.join(APPLIED);
     let applied = match Applied::read(&path) {
         Ok(applied) => Some(applied),
         Err(error) => {
@@ -97,7 +98,7 @@ pub(crate) fn check_log(directory: &Path, node: NodeId) -> LogReport {
 }
 
 /// Makes the finding for a file that could not be read or decoded.
-fn finding_of(path: &Path, error: &io::Error) -> Finding {
+fn finding_of(path: &DiskPath, error: &io::Error) -> Finding {
     let is_content = matches!(
         error.kind(),
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
@@ -121,7 +122,7 @@ struct LogScan {
     is_known: bool,
 }
 
-fn scan_log(log: &Path, applied: Option<&Applied>, report: &mut LogReport) -> LogScan {
+fn scan_log(log: &DiskPath, applied: Option<&Applied>, report: &mut LogReport) -> LogScan {
     let mut scan = LogScan {
         is_known: true,
         ..LogScan::default()
@@ -139,7 +140,7 @@ fn scan_log(log: &Path, applied: Option<&Applied>, report: &mut LogReport) -> Lo
     drop_unfinished_segments(&mut files, synced_end, report);
     let mut ends: Option<u64> = None;
     for (number, &(begins, ref path)) in files.iter().enumerate() {
-        let bytes = match std::fs::read(path) {
+        let bytes = match path.read() {
             Ok(bytes) => bytes,
             Err(error) => {
                 report.findings.push(Finding::unread(path, &error));
@@ -180,7 +181,7 @@ fn scan_log(log: &Path, applied: Option<&Applied>, report: &mut LogReport) -> Lo
 
 /// Drops from the list what a start removes: last segments whose first record was never synced.
 fn drop_unfinished_segments(
-    files: &mut Vec<(u64, PathBuf)>,
+    files: &mut Vec<(u64, DiskPath)>,
     synced: Option<u64>,
     report: &mut LogReport,
 ) {
@@ -189,7 +190,7 @@ fn drop_unfinished_segments(
             return;
         }
         // The scan reports a segment that cannot be read.
-        let Ok(bytes) = std::fs::read(path) else {
+        let Ok(bytes) = path.read() else {
             return;
         };
         let is_begun = match Record::decode(&bytes, &mut None) {
@@ -211,8 +212,8 @@ fn drop_unfinished_segments(
 
 /// Reports what was synced and is missing, although the remaining records may all be valid.
 fn report_missing(
-    log: &Path,
-    files: &[(u64, PathBuf)],
+    log: &DiskPath,
+    files: &[(u64, DiskPath)],
     ends: Option<u64>,
     synced: Option<u64>,
     applied: Option<&Applied>,
@@ -249,7 +250,7 @@ fn report_missing(
 }
 
 /// Returns the offset in `log.synced`, if it has one.
-fn synced(log: &Path, report: &mut LogReport) -> Option<u64> {
+fn synced(log: &DiskPath, report: &mut LogReport) -> Option<u64> {
     Synced::read(log).unwrap_or_else(|error| {
         let path = synced::path(log);
         report.findings.push(finding_of(&path, &error));
@@ -267,7 +268,7 @@ impl LogScan {
 
 /// The scan of one segment.
 struct SegmentScan<'a> {
-    path: &'a Path,
+    path: &'a DiskPath,
     bytes: &'a [u8],
     /// The offset of its first byte.
     begins: u64,

@@ -4,15 +4,13 @@
 //! its database and segment, its *chain*. So one decoder serves a whole log, and passes each delta once.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::Arc;
 
 use openraft::EntryPayload;
 use parking_lot::Mutex;
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::LocalId;
 
 use crate::codec::{StoredPayload, damaged};
@@ -23,7 +21,7 @@ use crate::log::Record;
 /// Where the record of an entry lies.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
-    pub(super) path: Arc<Path>,
+    pub(super) path: Arc<DiskPath>,
     pub(super) bytes: Range<usize>,
     pub(super) chains: Arc<Mutex<Chains>>,
 }
@@ -38,7 +36,7 @@ pub(super) struct Chains {
 }
 
 /// A segment and a database.
-type Chain = (Arc<Path>, LocalId);
+type Chain = (Arc<DiskPath>, LocalId);
 
 impl Place {
     pub(crate) fn length(&self) -> u64 {
@@ -55,7 +53,7 @@ impl Place {
     /// Reads the proposal of the entry again.
     pub(crate) fn read(&self) -> io::Result<Proposal> {
         let read = || {
-            let file = File::open(&self.path)?;
+            let file = self.path.open()?;
             let mut record = record_at(&file, &self.bytes)?;
             if let Record::Delta(id, delta) = &record {
                 record = Record::Entry(*id, self.decode(&file, delta)?);
@@ -68,7 +66,7 @@ impl Place {
         read().map_err(|error| damaged(format!("cannot read {}: {error}", self.path.display())))
     }
 
-    fn decode(&self, file: &File, delta: &Delta) -> io::Result<StoredPayload> {
+    fn decode(&self, file: &DiskFile, delta: &Delta) -> io::Result<StoredPayload> {
         let chains = &mut *self.chains.lock();
         let chain = (Arc::clone(&self.path), delta.database());
         let deltas = chains.all.get(&chain).map_or(&[][..], Vec::as_slice);
@@ -86,7 +84,7 @@ impl Place {
     }
 }
 
-fn record_at(file: &File, at: &Range<usize>) -> io::Result<Record> {
+fn record_at(file: &DiskFile, at: &Range<usize>) -> io::Result<Record> {
     let mut bytes = vec![0; at.len()];
     file.read_exact_at(&mut bytes, at.start as u64)?;
     Ok(Record::decode(&bytes, &mut None)?.0)

@@ -19,11 +19,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 use tidemark_engine::{Spill, genesis_position};
-use tidemark_host::{Threads, wait_on};
+use tidemark_host::{DiskPath, Threads, wait_on};
 use tidemark_protocol::transaction::{Arriving, TransactionHeader};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Term, Transaction};
 
@@ -83,7 +82,7 @@ impl LoggedTransaction {
 
 impl Replay {
     /// Merges the logs. Chunked transactions are reassembled in unnamed files in `scratch`.
-    pub fn of(logs: &[&SalvagedLog], scratch: &Path) -> io::Result<Self> {
+    pub fn of(logs: &[&SalvagedLog], scratch: &DiskPath) -> io::Result<Self> {
         let entries = merge(logs);
         let manifests = logs.iter().filter_map(|log| log.manifest.as_ref());
         let manifests = manifests
@@ -239,7 +238,7 @@ fn merge<'l>(logs: &[&'l SalvagedLog]) -> BTreeMap<u64, &'l Entry> {
 struct Chunks<'s> {
     reassembly: Reassembly<()>,
     interleaved: InterleavedReassembly<()>,
-    scratch: &'s Path,
+    scratch: &'s DiskPath,
 }
 
 /// Runs each job on the caller's thread.
@@ -252,7 +251,7 @@ impl Threads for Inline {
 }
 
 impl<'s> Chunks<'s> {
-    fn new(scratch: &'s Path) -> Self {
+    fn new(scratch: &'s DiskPath) -> Self {
         let disk = Disk {
             threads: Arc::new(Inline),
             slow: None,

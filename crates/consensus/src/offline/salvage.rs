@@ -10,12 +10,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Buf;
 use openraft::EntryPayload;
 use parking_lot::Mutex;
+use tidemark_host::DiskPath;
+use tidemark_host::data_directory::{APPLIED, LOG, MANIFEST};
 use tidemark_protocol::transaction::{TransactionHeader, get_position};
 use tidemark_protocol::{LocalId, Position};
 
@@ -73,14 +74,14 @@ pub(crate) enum Kind {
 
 impl SalvagedLog {
     /// Reads the log in a data directory. `None`: the directory never had one.
-    pub fn read(directory: &Path) -> Option<Self> {
-        let names = ["log", "log.synced", "applied", "chain"];
+    pub fn read(directory: &DiskPath) -> Option<Self> {
+        let names = [LOG, "log.synced", APPLIED, MANIFEST];
         if !names.iter().any(|name| directory.join(name).exists()) {
             return None;
         }
         let mut log = Self::default();
         log.read_manifest(directory);
-        let folder = directory.join("log");
+        let folder = directory.join(LOG);
         let mark = synced::path(&folder);
         let synced = mark.metadata().and_then(|_| Synced::read(&folder));
         let synced = log.or_damage(&mark, synced);
@@ -90,13 +91,13 @@ impl SalvagedLog {
         let segments = segments.unwrap_or_default();
         let mut end = None;
         for (number, (begins, path)) in segments.iter().enumerate() {
-            let Some(bytes) = log.or_damage(path, std::fs::read(path)) else {
+            let Some(bytes) = log.or_damage(path, path.read()) else {
                 continue;
             };
             let synced = synced.map(|synced| synced.saturating_sub(*begins));
             let is_last = number + 1 == segments.len();
             log.lose(&folder, end.unwrap_or(*begins)..*begins);
-            log.read_segment(&Arc::from(path.as_path()), &bytes, synced, is_last);
+            log.read_segment(&Arc::new(path.clone()), &bytes, synced, is_last);
             end = Some(begins + bytes.len() as u64);
         }
         match (end, synced) {
@@ -121,25 +122,25 @@ impl SalvagedLog {
         self.manifest.as_ref()?.positions.get(&database).copied()
     }
 
-    fn or_damage<T>(&mut self, path: &Path, read: io::Result<T>) -> Option<T> {
+    fn or_damage<T>(&mut self, path: &DiskPath, read: io::Result<T>) -> Option<T> {
         let text = |error| format!("cannot read {}: {error}", path.display());
         read.map_err(|error| self.damage.push(text(error))).ok()
     }
 
     /// Reads the newer manifest of `chain` and `applied`.
-    fn read_manifest(&mut self, directory: &Path) {
-        let path = directory.join("applied");
+    fn read_manifest(&mut self, directory: &DiskPath) {
+        let path = directory.join(APPLIED);
         let applied = self.or_damage(&path, Applied::read(&path));
         let applied = applied.unwrap_or_default();
         self.voters = applied.membership.membership().voter_ids().count();
-        let own = self.or_damage(&directory.join("chain"), ManifestFile::load(directory));
+        let own = self.or_damage(&directory.join(MANIFEST), ManifestFile::load(directory));
         let own = own.map(|(_, manifest)| manifest);
         let manifests = own.into_iter().chain(Manifest::decode(&applied.manifest));
         self.manifest = manifests.max_by_key(|manifest| manifest.index);
     }
 
     /// Notes that no segment has these bytes of the log.
-    fn lose(&mut self, folder: &Path, Range { start, end }: Range<u64>) {
+    fn lose(&mut self, folder: &DiskPath, Range { start, end }: Range<u64>) {
         if start < end {
             let text = format!("{} lacks bytes {start} to {end}", folder.display());
             self.damage.push(text);
@@ -148,7 +149,13 @@ impl SalvagedLog {
     }
 
     /// `synced` counts from the beginning of this segment.
-    fn read_segment(&mut self, path: &Arc<Path>, bytes: &[u8], synced: Option<u64>, is_last: bool) {
+    fn read_segment(
+        &mut self,
+        path: &Arc<DiskPath>,
+        bytes: &[u8],
+        synced: Option<u64>,
+        is_last: bool,
+    ) {
         let (mut at, mut salt) = (0, None);
         let (mut decoder, mut has_lost_delta) = (Decoder::default(), false);
         while at < bytes.len() {

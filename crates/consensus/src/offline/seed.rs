@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
 
 use bytes::Bytes;
 use openraft::storage::RaftLogStorage;
+use tidemark_host::DiskPath;
 use tidemark_protocol::Term;
 
 use crate::failure::Failure;
@@ -77,12 +77,12 @@ pub async fn seed_log(
 }
 
 /// Removes `applied` first, because it implies that there is a log.
-fn remove(applied: &Path, log: &Path) -> io::Result<()> {
+fn remove(applied: &DiskPath, log: &DiskPath) -> io::Result<()> {
     let gone = |removed: io::Result<()>| match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     };
-    gone(std::fs::remove_file(applied))?;
-    gone(std::fs::remove_file(synced::path(log)))?;
-    gone(std::fs::remove_dir_all(log))
+    gone(applied.remove_file())?;
+    gone(synced::path(log).remove_file())?;
+    gone(log.remove_dir_all())
 }

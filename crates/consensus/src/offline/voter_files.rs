@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::path::Path;
 
 use tidemark_engine::Finding;
+use tidemark_host::DiskPath;
+use tidemark_host::data_directory::MANIFEST;
 use tidemark_protocol::{LocalId, NodeId, Position};
 
 use super::log_check::{LogReport, check_log};
@@ -27,7 +28,7 @@ pub struct VoterFiles {
 }
 
 /// Checks all files of the voter `node` in `directory`, except the databases.
-pub fn inspect(directory: &Path, node: NodeId) -> VoterFiles {
+pub fn inspect(directory: &DiskPath, node: NodeId) -> VoterFiles {
     let LogReport {
         mut findings,
         records,
@@ -35,7 +36,7 @@ pub fn inspect(directory: &Path, node: NodeId) -> VoterFiles {
         others,
         manifest,
     } = check_log(directory, node);
-    let path = directory.join("chain");
+    let path = directory.join(MANIFEST);
     let durable = inspect_file(&path, &mut findings, Manifest::decode);
     if let Some(manifest) = manifest {
         findings.extend(check_not_older(&path, durable.as_ref(), &manifest));
@@ -51,7 +52,7 @@ pub fn inspect(directory: &Path, node: NodeId) -> VoterFiles {
 
 /// `chain` is written before `applied`, which holds a copy of it. So it must exist, and must not be older than that
 /// copy.
-fn check_not_older(path: &Path, stored: Option<&Manifest>, manifest: &[u8]) -> Option<Finding> {
+fn check_not_older(path: &DiskPath, stored: Option<&Manifest>, manifest: &[u8]) -> Option<Finding> {
     let least = Manifest::decode(manifest).ok()?.index;
     let expected = format!("one of entry {least:?} or later, as `applied` has it");
     match stored {
@@ -66,11 +67,11 @@ fn check_not_older(path: &Path, stored: Option<&Manifest>, manifest: &[u8]) -> O
 
 /// Decodes a file that ends with the CRC of the rest, and adds any damage to `findings`. A missing file is no finding.
 pub(crate) fn inspect_file<T, E: std::fmt::Display>(
-    path: &Path,
+    path: &DiskPath,
     findings: &mut Vec<Finding>,
     decode: impl FnOnce(&[u8]) -> Result<T, E>,
 ) -> Option<T> {
-    let bytes = match std::fs::read(path) {
+    let bytes = match path.read() {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
         Err(error) => {
@@ -104,12 +105,14 @@ pub(crate) fn inspect_file<T, E: std::fmt::Display>(
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::TempDir;
+
     use super::*;
     use crate::LogIndex;
 
     #[test]
     fn a_manifest_that_is_missing_or_older_than_applied_is_damage() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let path = directory.path().join("chain");
         let of = |index| Manifest {
             index: Some(LogIndex(index)),

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
-use std::path::Path;
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::{Epoch, Position, RequestId, Seq, Transaction};
 
 use super::{AGE_MAX_MS, CommittedRequest, RequestTable, moved};
@@ -44,7 +44,7 @@ impl RestoredRequests {
     }
 
     /// Adds the request table in a voter's directory of a database.
-    pub fn add_table(&mut self, directory: &Path) -> io::Result<()> {
+    pub fn add_table(&mut self, directory: &DiskPath) -> io::Result<()> {
         self.add_all(&RequestTable::load(directory)?);
         Ok(())
     }
@@ -68,7 +68,7 @@ impl RestoredRequests {
     }
 
     /// Makes them the durable table of the database in this directory.
-    pub fn save(self, directory: &Path) -> io::Result<()> {
+    pub fn save(self, directory: &DiskPath) -> io::Result<()> {
         let mut table = RequestTable::default();
         for ((_, _, request), outcome) in self.0 {
             table.add(request, outcome);

@@ -27,10 +27,10 @@ mod shared_queue;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
-use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes};
 use tidemark_engine::Finding;
+use tidemark_host::DiskPath;
 use tidemark_protocol::{Epoch, Position, RequestId, Seq, StateChecksum, Transaction};
 
 pub use self::after_recovery::RestoredRequests;
@@ -57,19 +57,21 @@ pub const TABLE_BYTES_MAX: usize =
 const RECORD_BYTES: usize = 16 + 20 + 8 + 4;
 
 /// Stores a peer's table durably beside ours, until [`adopt_fetched`]. Returns false if the bytes are not a table.
-pub fn keep_fetched(directory: &Path, table: &Bytes) -> io::Result<bool> {
+pub fn keep_fetched(directory: &DiskPath, table: &Bytes) -> io::Result<bool> {
     if decode(table).is_none() {
         return Ok(false);
     }
-    tidemark_host::replace_file(&directory.join(FETCHED), table)?;
+    directory.join(FETCHED).replace(table)?;
     Ok(true)
 }
 
 /// Replaces our table by the one that [`keep_fetched`] stored. This must be durable before the content that it belongs to.
 /// A table that is ahead names only committed requests, which a replay of the log does not add twice. A table that is
 /// behind would lack requests that the log no longer has.
-pub fn adopt_fetched(directory: &Path) -> io::Result<()> {
-    tidemark_host::rename_durably(&directory.join(FETCHED), &directory.join(FILE))
+pub fn adopt_fetched(directory: &DiskPath) -> io::Result<()> {
+    directory
+        .join(FETCHED)
+        .rename_durably(&directory.join(FILE))
 }
 
 /// The result of a committed request.
@@ -136,8 +138,8 @@ impl TableSnapshot {
     }
 
     /// Makes it durable. Blocks.
-    pub fn save(self, directory: &Path) -> io::Result<Saved> {
-        tidemark_host::replace_file(&directory.join(FILE), &self.encode_after(None))?;
+    pub fn save(self, directory: &DiskPath) -> io::Result<Saved> {
+        directory.join(FILE).replace(&self.encode_after(None))?;
         Ok(Saved(self.order.numbers().end))
     }
 
@@ -151,8 +153,8 @@ impl TableSnapshot {
 
 impl RequestTable {
     /// Reads the table that [`RequestTable::save`] left in a database's directory.
-    pub fn load(directory: &Path) -> io::Result<Self> {
-        let bytes = match std::fs::read(directory.join(FILE)) {
+    pub fn load(directory: &DiskPath) -> io::Result<Self> {
+        let bytes = match directory.join(FILE).read() {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(error) => return Err(error),
@@ -180,7 +182,7 @@ impl RequestTable {
     }
 
     /// Makes the table durable. Blocks.
-    pub fn save(&mut self, directory: &Path) -> io::Result<()> {
+    pub fn save(&mut self, directory: &DiskPath) -> io::Result<()> {
         if let Some(table) = self.unsaved() {
             self.note_saved(table.save(directory)?);
         }
@@ -357,7 +359,7 @@ fn decode(bytes: &Bytes) -> Option<RequestTable> {
 }
 
 /// Checks the request table in a database's directory, while no process has it open.
-pub fn inspect_requests(directory: &Path) -> Vec<Finding> {
+pub fn inspect_requests(directory: &DiskPath) -> Vec<Finding> {
     let mut findings = Vec::new();
     inspect_file(&directory.join(FILE), &mut findings, |bytes| {
         RequestTable::decode(bytes).ok_or("its parts do not fit")
@@ -369,6 +371,7 @@ pub fn inspect_requests(directory: &Path) -> Vec<Finding> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::TempDir;
     use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, TransactionBuilder, TransactionHeader};
 
     use super::*;
@@ -472,7 +475,7 @@ mod tests {
 
     #[test]
     fn table_read_back_from_its_file_is_the_same() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let empty = RequestTable::load(directory.path()).unwrap();
         assert!(empty.numbers.is_empty(), "no file, no requests");
         let mut saved = table(100);
@@ -489,7 +492,7 @@ mod tests {
 
     #[test]
     fn damaged_file_is_refused_whichever_byte_is_damaged() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         table(3).save(directory.path()).unwrap();
         let path = directory.path().join(FILE);
         let good = std::fs::read(&path).unwrap();
@@ -577,7 +580,7 @@ mod tests {
 
     #[test]
     fn peers_table_takes_the_place_of_ours_and_a_damaged_one_does_not() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         table(3).save(directory.path()).unwrap();
         let theirs = Bytes::from(table(7).encode());
         assert!(!keep_fetched(directory.path(), &theirs.slice(1..)).unwrap());

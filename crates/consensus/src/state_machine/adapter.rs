@@ -11,7 +11,6 @@
 //! The durable state never ends between the chunks of a command: see [`crate::entry::reassembly`].
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
+use tidemark_host::DiskPath;
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -95,7 +95,7 @@ impl Default for Persists {
 /// The file that says what is durable without the log, and its content.
 #[derive(Clone)]
 struct Durable {
-    path: Arc<PathBuf>,
+    path: Arc<DiskPath>,
     disk: Disk,
     /// Held while the file is replaced: one snapshot may be built while the next is begun.
     replacing: Arc<Mutex<()>>,
@@ -127,11 +127,11 @@ impl MachineAdapter {
         node: NodeId,
         machine: impl Machine,
         applied: Applied,
-        path: PathBuf,
+        path: DiskPath,
         disk: Disk,
         signals: Signals,
     ) -> Self {
-        let directory = path.parent().unwrap_or(&path).to_owned();
+        let directory = path.parent().unwrap_or_else(|| path.clone());
         let own_command = signals.own_command.clone();
         Self {
             node,

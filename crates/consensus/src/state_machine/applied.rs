@@ -5,9 +5,9 @@
 //! `docs/internals/formats/log.md`.
 
 use std::io::{self, Write};
-use std::path::Path;
 
 use bytes::Bytes;
+use tidemark_host::DiskPath;
 
 use crate::codec::{
     damaged, get_log_id, get_membership, no_flags, put_log_id, put_membership, take,
@@ -36,8 +36,8 @@ pub(crate) struct Applied {
 
 impl Applied {
     /// Reads the file. No file is the state of a new node.
-    pub(crate) fn read(path: &Path) -> io::Result<Self> {
-        match std::fs::read(path) {
+    pub(crate) fn read(path: &DiskPath) -> io::Result<Self> {
+        match path.read() {
             Ok(bytes) => Self::decode(&bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error),
@@ -45,8 +45,8 @@ impl Applied {
     }
 
     /// Replaces the file; it is durable when this returns.
-    pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
-        tidemark_host::replace_file(path, &self.encode()?)
+    pub(crate) fn write(&self, path: &DiskPath) -> io::Result<()> {
+        path.replace(&self.encode()?)
     }
 
     pub(crate) fn encode(&self) -> io::Result<Vec<u8>> {
@@ -123,6 +123,7 @@ impl Applied {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use tidemark_host::TempDir;
     use tidemark_protocol::Incarnation;
 
     use super::*;
@@ -150,7 +151,7 @@ mod tests {
 
     #[test]
     fn file_survives_a_round_trip() {
-        let directory = tempfile::tempdir().expect("temporary directory");
+        let directory = TempDir::new().expect("temporary directory");
         let path = directory.path().join("applied");
         assert_eq!(Applied::read(&path).expect("no file"), Applied::default());
         sample().write(&path).expect("writes");

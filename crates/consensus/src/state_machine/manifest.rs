@@ -16,16 +16,16 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
+use tidemark_host::DiskPath;
 use tidemark_protocol::{Epoch, LocalId, Position, Seq, StateChecksum};
 
 use crate::LogIndex;
 
-const FILE: &str = "chain";
+const FILE: &str = tidemark_host::data_directory::MANIFEST;
 const MAGIC: &[u8; 8] = b"TMCHN\0\0\x02";
 /// Version 3 differs in nothing else. Only the file has it, and never a snapshot.
 const MAGIC_WITH_CELLS: &[u8] = b"TMCHN\0\0\x03";
@@ -50,7 +50,7 @@ pub struct ManifestError {
 /// The file `chain`. It never goes back, although a persist may end after a later snapshot was installed.
 #[derive(Clone, Debug)]
 pub struct ManifestFile {
-    path: PathBuf,
+    path: DiskPath,
     /// The lock is held while the file is replaced.
     saved: Arc<Mutex<Saved>>,
 }
@@ -64,7 +64,7 @@ struct Saved {
 
 impl ManifestFile {
     /// Reads the manifest in a node's directory. Before the first persist it is empty.
-    pub fn load(directory: &Path) -> io::Result<(Self, Manifest)> {
+    pub fn load(directory: &DiskPath) -> io::Result<(Self, Manifest)> {
         let path = directory.join(FILE);
         let (bytes, manifest) = read(&path)?;
         let saved = Arc::new(Mutex::new(Saved {
@@ -79,7 +79,7 @@ impl ManifestFile {
         let mut saved = self.saved.lock();
         if saved.index <= index {
             let marked = saved.needs_cells.then(|| with_cells(bytes));
-            tidemark_host::replace_file(&self.path, marked.as_deref().unwrap_or(bytes))?;
+            self.path.replace(marked.as_deref().unwrap_or(bytes))?;
             saved.index = index;
         }
         Ok(())
@@ -89,15 +89,15 @@ impl ManifestFile {
     pub fn require_cells(&self) -> io::Result<()> {
         let mut saved = self.saved.lock();
         if !saved.needs_cells {
-            tidemark_host::replace_file(&self.path, &with_cells(&read(&self.path)?.0))?;
+            self.path.replace(&with_cells(&read(&self.path)?.0))?;
             saved.needs_cells = true;
         }
         Ok(())
     }
 }
 
-fn read(path: &Path) -> io::Result<(Vec<u8>, Manifest)> {
-    let bytes = match std::fs::read(path) {
+fn read(path: &DiskPath) -> io::Result<(Vec<u8>, Manifest)> {
+    let bytes = match path.read() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Manifest::default().encode(),
         read => read?,
     };
@@ -172,6 +172,8 @@ fn decode(bytes: &[u8]) -> Option<Manifest> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::TempDir;
+
     use super::*;
 
     fn manifest(index: Option<LogIndex>) -> Manifest {
@@ -189,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_file_has_version_3_from_when_cells_begin() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let load = || ManifestFile::load(directory.path()).unwrap();
         let bytes = || std::fs::read(directory.path().join(FILE)).unwrap();
         let at = |index| Manifest {
@@ -210,7 +212,7 @@ mod tests {
 
     #[test]
     fn manifest_never_goes_back() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let (file, _) = ManifestFile::load(directory.path()).unwrap();
         let newer = manifest(Some(LogIndex(8)));
         file.save(newer.index, &newer.encode()).unwrap();
@@ -221,7 +223,7 @@ mod tests {
 
     #[test]
     fn manifest_read_back_is_the_same_and_a_damaged_one_is_refused() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let load = || ManifestFile::load(directory.path());
         let (file, empty) = load().unwrap();
         assert_eq!(empty, Manifest::default());

@@ -11,6 +11,7 @@ use openraft::RaftNetworkV2;
 use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use parking_lot::Mutex;
+use tidemark_host::TempDir;
 use tidemark_protocol::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -26,7 +27,7 @@ use crate::{Channel, Member, Transport, TransportError};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_append_leaves_before_the_first_is_answered() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of(3, root.path()).await;
     let (node, ..) = network.leader().await;
     // One follower is enough to be waited for, and to be watched.
@@ -63,7 +64,7 @@ async fn a_second_append_leaves_before_the_first_is_answered() {
 /// More than is let in flight, over a connection that breaks again and again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_connection_loses_and_repeats_nothing() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of(3, root.path()).await;
     let mut seq = 0;
     for _ in 0..5 {

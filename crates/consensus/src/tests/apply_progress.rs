@@ -9,6 +9,7 @@ use futures_util::stream;
 use openraft::EntryPayload;
 use openraft::storage::RaftStateMachine;
 use parking_lot::Mutex;
+use tidemark_host::TempDir;
 
 use super::harness::*;
 use crate::types::{CellEntry, CommittedLeaderId, LogId};
@@ -55,7 +56,7 @@ async fn applying_that_takes_long_says_every_few_seconds_how_far_it_is() {
         .with_writer(move || log.clone())
         .finish();
     let _here = tracing::subscriber::set_default(subscriber);
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut machine = state_machine(directory.path(), Slow);
     // Batches of 1,024, each of two seconds: after the third and the sixth, five have passed.
     let entries = (0..7 * 1024).map(|index| {

@@ -1,7 +1,6 @@
 //! Commands that are larger than an entry take effect whole or not at all, on every voter alike.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use futures_util::stream;
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::Mutex;
+use tidemark_host::{DiskPath, TempDir};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +32,7 @@ fn in_chunks(config: ConsensusConfig) -> ConsensusConfig {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_larger_than_an_entry_arrives_whole() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let config = in_chunks(config(directory.path()));
     let (consensus, recorder, term) = start_with(config.clone()).await;
     let before = consensus.metrics().appended.unwrap();
@@ -55,7 +55,7 @@ async fn a_command_larger_than_an_entry_arrives_whole() {
     consensus.stop().await;
 }
 
-fn state_machine(directory: &Path) -> (MachineAdapter, Recorder) {
+fn state_machine(directory: &DiskPath) -> (MachineAdapter, Recorder) {
     let recorder = Recorder::default();
     (
         super::harness::state_machine(directory, recorder.clone()),
@@ -72,7 +72,7 @@ async fn apply(machine: &mut MachineAdapter, entries: &[CellEntry]) {
 /// The node dies after a persist between two chunks. The log must still have all of them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_persist_within_a_command_is_one_before_its_first_chunk() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut proposals = vec![Proposal::Whole(command(1))];
     proposals.extend(split(command(2), ENTRY_BYTES_MAX, 1));
     proposals.push(Proposal::Whole(command(3)));
@@ -189,7 +189,7 @@ async fn what_is_interleaved_takes_effect_once_and_whole_or_not_at_all() {
         ),
     ];
     for (name, proposals, expected) in cases {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let (mut machine, recorder) = state_machine(directory.path());
         apply(&mut machine, &log(proposals.into_iter().map(|p| (1, p)))).await;
         assert_eq!(recorder.seqs(), expected, "{name}");
@@ -200,7 +200,7 @@ async fn what_is_interleaved_takes_effect_once_and_whole_or_not_at_all() {
         assert!(recorder.applied().iter().all(whole), "{name}");
     }
     // Another leader's term ends it.
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (mut machine, recorder) = state_machine(directory.path());
     let terms = [(1, a), (1, b), (2, small(1)), (2, c), (2, d)];
     apply(&mut machine, &log(terms)).await;
@@ -211,7 +211,7 @@ async fn what_is_interleaved_takes_effect_once_and_whole_or_not_at_all() {
 /// again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_persist_within_a_command_that_is_interleaved_is_one_before_its_first_chunk() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let chunks = interleave(7, 1, 4000);
     let mut proposals = vec![Proposal::Whole(command(1))];
     for (chunk, seq) in chunks.into_iter().zip(2..) {
@@ -235,7 +235,7 @@ async fn a_persist_within_a_command_that_is_interleaved_is_one_before_its_first_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_command_lets_others_go_before_it() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let change = |config| ConsensusConfig {
         interleave_from: 100_000,
         ..in_chunks(config)
@@ -288,7 +288,7 @@ async fn commands_that_are_interleaved_outlive_their_leader_whole_or_not_at_all(
 async fn outlive_their_leader(interleave_from: usize) {
     const TASKS: u64 = 4;
     const ROUNDS: usize = 4;
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     // The commands of odd tasks fit an entry.
     let size = Command::body(&command(1)).len();
     let change = |config| ConsensusConfig {

@@ -1,12 +1,11 @@
 //! A machine that records what it is given, and a cell of one around it.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use tidemark_host::Threads;
+use tidemark_host::{DiskPath, Threads};
 use tidemark_protocol::{Incarnation, NodeId, Term};
 use tokio::sync::{oneshot, watch};
 
@@ -110,7 +109,7 @@ impl Machine for Recorder {
 }
 
 /// Makes an adapter without a `Consensus`, with its files in this directory.
-pub(super) fn state_machine(directory: &Path, machine: impl Machine) -> MachineAdapter {
+pub(super) fn state_machine(directory: &DiskPath, machine: impl Machine) -> MachineAdapter {
     let path = directory.join("applied");
     let applied = Applied::read(&path).unwrap();
     MachineAdapter::new(
@@ -129,7 +128,7 @@ pub(super) fn no_transport() -> Arc<dyn Transport> {
     Arc::new(TestTransport { node, network })
 }
 
-pub(super) fn config(directory: &Path) -> ConsensusConfig {
+pub(super) fn config(directory: &DiskPath) -> ConsensusConfig {
     ConsensusConfig::new(directory.to_owned(), NodeId(1), incarnation(NodeId(1)))
 }
 
@@ -160,7 +159,7 @@ pub(super) fn member(node: NodeId) -> Member {
     }
 }
 
-pub(super) async fn start(directory: &Path) -> (Consensus, Recorder, Term) {
+pub(super) async fn start(directory: &DiskPath) -> (Consensus, Recorder, Term) {
     start_with(config(directory)).await
 }
 

@@ -1,16 +1,16 @@
 //! The log store below the handle: what was flushed is there after any crash.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use futures_util::StreamExt;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, RaftLogReader, StorageError};
-use tempfile::TempDir;
 use tidemark_engine::{Finding, Severity};
 use tidemark_host::budget::Pool;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{Incarnation, NodeId, PAGE_SIZE, Term};
 
 use super::harness::*;
@@ -25,11 +25,11 @@ use crate::types::{Cell, CellEntry, CellVote, CommittedLeaderId, LogId};
 use crate::*;
 
 /// A store of its own, below the handle.
-fn store(directory: &Path) -> LogStore {
+fn store(directory: &DiskPath) -> LogStore {
     open(directory).unwrap()
 }
 
-fn open(directory: &Path) -> Result<LogStore, ConsensusError> {
+fn open(directory: &DiskPath) -> Result<LogStore, ConsensusError> {
     let options = LogOptions {
         directory: directory.to_owned(),
         node: NodeId(1),
@@ -42,10 +42,9 @@ fn open(directory: &Path) -> Result<LogStore, ConsensusError> {
 }
 
 /// The segments of a log, oldest first.
-fn segments(log: &Path) -> Vec<PathBuf> {
-    let files = std::fs::read_dir(log).unwrap();
-    let files = files.map(|file| file.unwrap().path());
-    let is_segment = |path: &PathBuf| path.extension().is_some_and(|e| e == "wal");
+fn segments(log: &DiskPath) -> Vec<DiskPath> {
+    let files = log.list().unwrap().into_iter();
+    let is_segment = |path: &DiskPath| path.extension().is_some_and(|e| e == "wal");
     let mut segments: Vec<_> = files.filter(is_segment).collect();
     segments.sort_unstable();
     segments
@@ -61,7 +60,7 @@ fn large(index: u64) -> CellEntry {
 
 /// The directory of a node, with a log of several segments from the third entry on, and of a vote at its end.
 async fn filled() -> TempDir {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let mut log = store(&home.path().join("log"));
     for index in 0..12 {
         append(&mut log, vec![large(index)]).await;
@@ -79,7 +78,7 @@ async fn filled() -> TempDir {
 }
 
 /// Returns the damage that the offline check finds.
-fn damage(home: &Path) -> Vec<Finding> {
+fn damage(home: &DiskPath) -> Vec<Finding> {
     let mut findings = check_log(home, NodeId(1)).findings;
     findings.retain(|finding| finding.severity == Severity::Damage);
     findings
@@ -116,7 +115,7 @@ fn openraft_suite_passes() {
 
     impl StoreBuilder<Cell, LogStore, MachineAdapter, TempDir> for Builder {
         async fn build(&self) -> Result<(TempDir, LogStore, MachineAdapter), StorageError<Cell>> {
-            let directory = tempfile::tempdir().unwrap();
+            let directory = TempDir::new().unwrap();
             let state_machine = state_machine(directory.path(), Recorder::default());
             let store = store(&directory.path().join("log"));
             Ok((directory, store, state_machine))
@@ -133,7 +132,7 @@ fn openraft_suite_passes() {
 /// A crash leaves any prefix of the last write. All that was flushed before it must be there.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_cut_at_any_byte_of_its_last_record_opens_without_that_record() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let path = directory.path().join("log");
     let vote = CellVote::new_committed(2, 1);
     let segment = || {
@@ -156,7 +155,7 @@ async fn a_log_cut_at_any_byte_of_its_last_record_opens_without_that_record() {
         cut - before < 200 || whole.len() - cut < 32 || cut % 509 == 0
     });
     for cut in cuts {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let copy = home.path().join("log");
         std::fs::create_dir(&copy).unwrap();
         std::fs::write(copy.join(segment().file_name().unwrap()), &whole[..cut]).unwrap();
@@ -182,7 +181,7 @@ async fn a_log_cut_at_any_byte_of_its_last_record_opens_without_that_record() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_byte_in_the_middle_is_not_opened() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut log = store(&directory.path().join("log"));
     append(&mut log, vec![entry(1, 0)]).await;
     append(&mut log, vec![entry(1, 1)]).await;
@@ -244,7 +243,7 @@ async fn a_bit_that_changes_in_the_last_vote_or_the_length_of_the_last_entry_is_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_is_lost_or_lacks_its_end_or_its_beginning_is_not_opened_and_reported() {
-    type Lose = fn(&Path);
+    type Lose = fn(&DiskPath);
     let lose: [(&str, Lose); 6] = [
         ("all", |log| std::fs::remove_dir_all(log).unwrap()),
         ("its segments", |log| {
@@ -329,7 +328,7 @@ async fn a_segment_that_was_begun_behind_one_that_is_torn_is_unfinished() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_is_bounded_in_bytes_and_never_empty() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut log = store(&directory.path().join("log"));
     let large = |index| CellEntry {
         log_id: at(1, index),
@@ -359,7 +358,7 @@ async fn a_read_is_bounded_in_bytes_and_never_empty() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_vote_closes_the_fence_and_survives() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let options = LogOptions {
         directory: directory.path().join("log"),
         node: NodeId(1),
@@ -406,7 +405,7 @@ async fn the_golden_log_of_version_1_is_read_and_written_the_same() {
         entry(2, 2),
     ];
 
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut log = store(&directory.path().join("log"));
     append(&mut log, entries[..2].to_vec()).await;
     append(&mut log, vec![entry(1, 2), entry(1, 3)]).await;
@@ -422,7 +421,7 @@ async fn the_golden_log_of_version_1_is_read_and_written_the_same() {
         "the log is written differently"
     );
 
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     std::fs::create_dir(directory.path().join("log")).unwrap();
     std::fs::copy(&golden, directory.path().join("log").join(SEGMENT)).unwrap();
     let mut log = store(&directory.path().join("log"));
@@ -435,7 +434,7 @@ async fn the_golden_log_of_version_1_is_read_and_written_the_same() {
 /// A follower's stream that is about to end may still ask.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_follows_a_purged_entry_is_not_read_in_its_place() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut log = store(&directory.path().join("log"));
     append(&mut log, (0..6).map(|index| entry(1, index)).collect()).await;
     log.purge(at(1, 2)).await.unwrap();
@@ -465,7 +464,7 @@ impl RaftLogReader<Cell> for Plain {
 /// openraft documents other ids than those that it finds and needs.
 #[tokio::test]
 async fn key_ids_are_those_of_openrafts_own_search() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let mut log = store(&home.path().join("log"));
     let ids: Vec<_> = (0..)
         .zip([1, 1, 1, 2, 5, 5, 6, 6, 6])

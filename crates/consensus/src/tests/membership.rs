@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use openraft::EntryPayload;
 use parking_lot::Mutex;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{Incarnation, NodeId};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -115,7 +116,7 @@ async fn change(network: &TestNetwork, add: BTreeSet<NodeId>, remove: BTreeSet<N
 }
 
 /// Starts a node on an empty disk and takes it in as a learner; returns when it has about everything.
-async fn learn(network: &TestNetwork, root: &std::path::Path, node: NodeId) -> Recorder {
+async fn learn(network: &TestNetwork, root: &DiskPath, node: NodeId) -> Recorder {
     let recorder = start_voter(network, voter_config(root, node)).await;
     let (_, leader, _) = network.leader().await;
     let added = leader.add_learner(node, member(node), DEADLINE).await;
@@ -142,7 +143,7 @@ fn voters(voter: &Consensus) -> BTreeSet<NodeId> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_under_writes_and_its_vote_counts() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, mut recorders) = cell_of(1, root.path()).await;
     let writers = Writers::start(&network, 4);
     writers.more(50).await;
@@ -173,7 +174,7 @@ async fn a_node_joins_under_writes_and_its_vote_counts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_voter_is_replaced_in_one_change_under_writes() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, mut recorders) = cell_of(3, root.path()).await;
     let writers = Writers::start(&network, 4);
     writers.more(20).await;
@@ -203,7 +204,7 @@ async fn a_dead_voter_is_replaced_in_one_change_under_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_to_go_hands_over_first() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of(3, root.path()).await;
     let writers = Writers::start(&network, 4);
     writers.more(20).await;
@@ -227,7 +228,7 @@ async fn a_leader_that_is_to_go_hands_over_first() {
 }
 
 async fn check_transfer(count: u64, named: bool) {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of(count, root.path()).await;
     let writers = Writers::start(&network, 16);
     for _ in 0..4 {
@@ -270,7 +271,7 @@ async fn a_leadership_of_five_goes_to_the_most_advanced_voter() {
 /// Proposals are not held back for ever for a successor that never gets there.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leadership_stays_when_the_successor_does_not_catch_up() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of(3, root.path()).await;
     commit(&network, 1).await;
     let (old, leader, _) = network.leader().await;
@@ -293,7 +294,7 @@ async fn a_leadership_stays_when_the_successor_does_not_catch_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_that_cannot_be_are_told_apart() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of(3, root.path()).await;
     commit(&network, 1).await;
     let (node, leader, _) = network.leader().await;
@@ -360,7 +361,7 @@ async fn changes_that_cannot_be_are_told_apart() {
 /// The leader that began a change died, or its caller gave up. The cell must not stay in joint consensus.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_left_half_way_is_finished() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of(3, root.path()).await;
     commit(&network, 1).await;
     let (node, leader, _) = network.leader().await;
@@ -389,7 +390,7 @@ async fn a_change_left_half_way_is_finished() {
 /// The voter's promises were on the lost disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_on_another_disk_takes_no_part() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of(3, root.path()).await;
     commit(&network, 1).await;
     let (leading, ..) = network.leader().await;

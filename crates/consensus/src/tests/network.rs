@@ -1,7 +1,6 @@
 //! Voters in one process, on a network from which each can be cut off.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
+use tidemark_host::DiskPath;
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::{mpsc, watch};
 
@@ -179,7 +179,7 @@ impl Transport for TestTransport {
 }
 
 /// A voter of a cell whose directories are in `root`.
-pub(super) fn voter_config(root: &Path, node: NodeId) -> ConsensusConfig {
+pub(super) fn voter_config(root: &DiskPath, node: NodeId) -> ConsensusConfig {
     ConsensusConfig {
         node,
         incarnation: incarnation(node),
@@ -216,18 +216,21 @@ pub(super) async fn start_voter_on(
 }
 
 /// A cell of the voters 1 to `count`.
-pub(super) async fn cell_of(count: u64, root: &Path) -> (TestNetwork, BTreeMap<NodeId, Recorder>) {
+pub(super) async fn cell_of(
+    count: u64,
+    root: &DiskPath,
+) -> (TestNetwork, BTreeMap<NodeId, Recorder>) {
     cell_with(count, root, |config| config).await
 }
 
-pub(super) async fn cell_of_three(root: &Path) -> (TestNetwork, BTreeMap<NodeId, Recorder>) {
+pub(super) async fn cell_of_three(root: &DiskPath) -> (TestNetwork, BTreeMap<NodeId, Recorder>) {
     cell_of(3, root).await
 }
 
 /// Like [`cell_of`], with changed settings.
 pub(super) async fn cell_with(
     count: u64,
-    root: &Path,
+    root: &DiskPath,
     change: impl Fn(ConsensusConfig) -> ConsensusConfig,
 ) -> (TestNetwork, BTreeMap<NodeId, Recorder>) {
     let nodes = (1..=count).map(NodeId);

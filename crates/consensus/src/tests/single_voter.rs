@@ -1,5 +1,6 @@
 //! A cell of one: what is acknowledged survives, what is refused leaves no trace.
 
+use tidemark_host::TempDir;
 use tidemark_host::budget::{Budget, Sizes};
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::mpsc;
@@ -9,7 +10,7 @@ use crate::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cell_of_one_leads_at_once_and_commits() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     // It would miss the deadline if it waited for an election timeout.
     let config = ConsensusConfig {
         election_min: 2 * DEADLINE,
@@ -39,7 +40,7 @@ async fn a_cell_of_one_leads_at_once_and_commits() {
 async fn proposals_of_many_tasks_all_commit_each_in_its_order() {
     const TASKS: u64 = 16;
     const EACH: u64 = 200;
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (consensus, recorder, term) = start(directory.path()).await;
     let tasks = (0..TASKS).map(|task| {
         let consensus = consensus.clone();
@@ -84,7 +85,7 @@ async fn proposals_of_many_tasks_all_commit_each_in_its_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proposal_of_another_term_is_refused_and_leaves_no_trace() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (consensus, recorder, old) = start(directory.path()).await;
     index(&propose(&consensus, old, command(1)).await);
     consensus.stop().await;
@@ -107,7 +108,7 @@ async fn a_proposal_of_another_term_is_refused_and_leaves_no_trace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn too_much_in_flight_is_refused_as_busy() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut config = config(directory.path());
     config.budget = Budget::new(Sizes {
         proposal_bytes: 20_000,
@@ -150,7 +151,7 @@ async fn too_much_in_flight_is_refused_as_busy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_applies_again_what_was_not_persisted_and_only_that() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (consensus, _, term) = start(directory.path()).await;
     for seq in 1..=3 {
         index(&propose(&consensus, term, command(seq)).await);
@@ -172,7 +173,7 @@ async fn a_restart_applies_again_what_was_not_persisted_and_only_that() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_shrinks_after_a_snapshot_and_restarts_from_there() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut config = config(directory.path());
     config.log_segment_bytes = 1 << 20;
     let (consensus, recorder, term) = start_with(config.clone()).await;
@@ -205,7 +206,7 @@ async fn the_log_shrinks_after_a_snapshot_and_restarts_from_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_persist_that_fails_keeps_the_log_and_may_be_tried_again() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (consensus, recorder, term) = start(directory.path()).await;
     propose(&consensus, term, command(1)).await;
     *recorder.0.fail_persist.lock() = true;
@@ -223,7 +224,7 @@ async fn a_persist_that_fails_keeps_the_log_and_may_be_tried_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_is_purged_though_every_persist_takes_longer_than_its_caller_waits() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (consensus, recorder, term) = start(directory.path()).await;
     let mut durable = None;
     for seq in 1..=3 {
@@ -245,7 +246,7 @@ async fn the_log_is_purged_though_every_persist_takes_longer_than_its_caller_wai
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_that_fails_ends_consensus_permanently() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (consensus, recorder, term) = start(directory.path()).await;
     *recorder.0.fail.lock() = true;
     assert_eq!(
@@ -274,7 +275,7 @@ async fn a_machine_that_fails_ends_consensus_permanently() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_of_another_node_is_not_opened() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     start(directory.path()).await.0.stop().await;
     let mut config = config(directory.path());
     config.node = NodeId(2);
@@ -288,7 +289,7 @@ async fn a_log_of_another_node_is_not_opened() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purged_log_without_the_file_of_what_is_durable_is_not_opened() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (consensus, _, term) = start(directory.path()).await;
     index(&propose(&consensus, term, command(1)).await);
     consensus.snapshot(DEADLINE).await.unwrap();
@@ -303,7 +304,7 @@ async fn a_purged_log_without_the_file_of_what_is_durable_is_not_opened() {
 /// A voter that begins a new log beside what was applied from the old has forgotten whom it voted for.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_is_gone_is_not_begun_anew_beside_what_was_applied() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let (consensus, _, term) = start(directory.path()).await;
     index(&propose(&consensus, term, command(1)).await);
     consensus.snapshot(DEADLINE).await.unwrap();
@@ -321,7 +322,7 @@ async fn a_log_that_is_gone_is_not_begun_anew_beside_what_was_applied() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unusable_settings_are_named_all_at_once() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut config = config(directory.path());
     config.log_segment_bytes = 1;
     config.election_max = config.election_min;

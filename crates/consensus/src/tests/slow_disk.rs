@@ -1,12 +1,11 @@
 //! A follower whose disk hangs: the leader keeps its lease, and nothing counts as written that is not.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use tidemark_host::{Flush, SlowDisk};
+use tidemark_host::{DiskPath, Flush, SlowDisk, TempDir};
 use tidemark_protocol::{NodeId, Term};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
@@ -39,7 +38,7 @@ impl SlowDisk for HeldDisk {
 
 type Disks = BTreeMap<NodeId, Arc<HeldDisk>>;
 
-async fn cell_on_disks(root: &Path) -> (TestNetwork, Disks) {
+async fn cell_on_disks(root: &DiskPath) -> (TestNetwork, Disks) {
     let nodes = [1, 2, 3].map(NodeId);
     let network = TestNetwork::default();
     let mut disks = Disks::new();
@@ -72,7 +71,7 @@ struct Hanging {
 }
 
 impl Hanging {
-    async fn begin(root: &Path) -> Self {
+    async fn begin(root: &DiskPath) -> Self {
         let (network, disks) = cell_on_disks(root).await;
         let first = commit(&network, 1).await;
         let leader = network.leader().await;
@@ -105,7 +104,7 @@ impl Hanging {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_hangs_costs_no_lease_and_nothing_is_committed_on_it() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let mut hanging = Hanging::begin(root.path()).await;
     let (_, leader, term) = &hanging.leader;
     let lease = voter_config(root.path(), NodeId(1)).election_max;
@@ -123,7 +122,7 @@ async fn a_disk_that_hangs_costs_no_lease_and_nothing_is_committed_on_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_heartbeat_is_answered_once_the_entry_that_it_names_is_on_disk() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let hanging = Hanging::begin(root.path()).await;
     let (node, _, term) = &hanging.leader;
     let heartbeat = |at: LogIndex| {

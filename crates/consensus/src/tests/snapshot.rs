@@ -1,11 +1,10 @@
 //! A voter that lacks purged entries gets a snapshot, and the cell does not wait for it.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tempfile::TempDir;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::mpsc;
 
@@ -40,7 +39,7 @@ fn change(config: ConsensusConfig) -> ConsensusConfig {
 
 impl World {
     async fn new() -> Self {
-        let root = tempfile::tempdir().unwrap();
+        let root = TempDir::new().unwrap();
         let (network, recorders) = cell_with(3, root.path(), change).await;
         let mut world = Self {
             root,
@@ -108,7 +107,7 @@ impl World {
         self.recorders.insert(node, recorder);
     }
 
-    fn home(&self, node: NodeId) -> PathBuf {
+    fn home(&self, node: NodeId) -> DiskPath {
         self.root.path().join(node.to_string())
     }
 
@@ -241,7 +240,7 @@ async fn a_proposal_pending_when_a_snapshot_replaces_the_log_is_unknown_once() {
     stop(&world.network).await;
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy(from: &DiskPath, to: &DiskPath) {
     std::fs::create_dir_all(to).unwrap();
     for file in std::fs::read_dir(from).unwrap() {
         let file = file.unwrap();
@@ -258,7 +257,7 @@ async fn a_crash_between_install_and_the_note_of_it_installs_again() {
     let behind = world.some_follower().await;
     world.kill(behind).await;
     world.write_beyond_reach().await;
-    let before = tempfile::tempdir().unwrap();
+    let before = TempDir::new().unwrap();
     let home = world.home(behind);
     copy(&home.join("log"), &before.path().join("log"));
     world.network.cut_off(behind);
@@ -297,7 +296,7 @@ async fn a_crash_between_the_note_of_an_install_and_the_log_starts_from_the_note
     wait_until(|| appended().then_some(())).await;
     world.kill(old).await;
     world.write_beyond_reach().await;
-    let before = tempfile::tempdir().unwrap();
+    let before = TempDir::new().unwrap();
     let home = world.home(old);
     copy(&home.join("log"), &before.path().join("log"));
     let synced = std::fs::read(home.join("log.synced")).unwrap();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidemark_host::TempDir;
 use tidemark_protocol::NodeId;
 use tokio::sync::{mpsc, oneshot};
 
@@ -16,7 +17,7 @@ use crate::*;
 /// leads again. So a caller must retry in the new term.
 #[tokio::test(flavor = "multi_thread")]
 async fn work_of_a_term_is_not_appended_two_terms_later_by_the_same_leader() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of(3, root.path()).await;
     commit(&network, 1).await;
     let (node, leader, old) = network.leader().await;
@@ -54,7 +55,7 @@ async fn work_of_a_term_is_not_appended_two_terms_later_by_the_same_leader() {
 /// Flushed by the leader alone, then the process is gone: a successor never had it, so it goes from the disk too.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tail_that_a_majority_lacks_is_gone_after_the_leader_restarts() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, mut recorders) = cell_of(3, root.path()).await;
     commit(&network, 1).await;
     let (old, deposed, term) = network.leader().await;
@@ -94,7 +95,7 @@ async fn a_tail_that_a_majority_lacks_is_gone_after_the_leader_restarts() {
 /// same term.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proposal_is_refused_while_the_lease_is_old_and_the_next_accepted_in_the_same_term() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of(3, root.path()).await;
     let mut seq = 1;
     let seen = async {

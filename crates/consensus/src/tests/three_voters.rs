@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidemark_host::TempDir;
 use tidemark_protocol::NodeId;
 use tokio::sync::mpsc;
 
@@ -11,7 +12,7 @@ use crate::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_voters_apply_the_same_log() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of_three(root.path()).await;
     for seq in 1..=30 {
         commit(&network, seq).await;
@@ -47,7 +48,7 @@ async fn three_voters_apply_the_same_log() {
 /// The leader's last proposals are on its disk only. They were never acknowledged, and never appear.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_cut_off_loses_its_tail_and_says_that_it_does_not_know() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of_three(root.path()).await;
     commit(&network, 1).await;
     let (old, deposed, old_term) = network.leader().await;
@@ -91,7 +92,7 @@ async fn a_leader_cut_off_loses_its_tail_and_says_that_it_does_not_know() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_keeps_in_its_log_what_a_voter_lacks() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let (network, recorders) = cell_of_three(root.path()).await;
     commit(&network, 1).await;
     let (node, leader, _) = network.leader().await;
@@ -116,7 +117,7 @@ async fn a_leader_keeps_in_its_log_what_a_voter_lacks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deltas_are_sent_at_once_and_stored_when_all_voters_read_them() {
-    let (root, network) = (tempfile::tempdir().unwrap(), TestNetwork::default());
+    let (root, network) = (TempDir::new().unwrap(), TestNetwork::default());
     let nodes = [1, 2, 3].map(NodeId);
     network.0.old.lock().insert(nodes[2], 0);
     for node in nodes {

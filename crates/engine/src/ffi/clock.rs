@@ -8,7 +8,7 @@ use libsql_ffi as c;
 
 type Clock = unsafe extern "C" fn(*mut c::sqlite3_vfs, *mut c::sqlite3_int64) -> c_int;
 
-/// SQLite's own clock, which its Unix VFSs share.
+/// SQLite's own clock.
 static OWN: OnceLock<Clock> = OnceLock::new();
 
 thread_local! {
@@ -20,20 +20,18 @@ pub(crate) fn take_clock_was_read() -> bool {
     WAS_READ.take()
 }
 
-/// Wraps the clock of the VFSs that connections use.
+/// Wraps the clock of the default VFS, from which ours takes it.
 ///
 /// # Safety
 ///
 /// SQLite is initialised, and no connection is open yet.
 pub(super) unsafe fn wrap() {
-    for name in [c"unix", c"unix-excl"] {
-        // SAFETY: a VFS is a writable static of SQLite, and the caller says that nothing uses it.
-        if let Some(vfs) = unsafe { c::sqlite3_vfs_find(name.as_ptr()).as_mut() }
-            && let Some(own) = vfs.xCurrentTimeInt64
-        {
-            OWN.get_or_init(|| own);
-            vfs.xCurrentTimeInt64 = Some(now);
-        }
+    // SAFETY: a VFS is a writable static of SQLite, and the caller says that nothing uses it.
+    if let Some(vfs) = unsafe { c::sqlite3_vfs_find(std::ptr::null()).as_mut() }
+        && let Some(own) = vfs.xCurrentTimeInt64
+    {
+        OWN.get_or_init(|| own);
+        vfs.xCurrentTimeInt64 = Some(now);
     }
 }
 

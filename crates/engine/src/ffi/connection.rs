@@ -21,8 +21,10 @@ use tidemark_host::budget::{Budget, Holder, Reservation};
 use super::inner_wal::InnerWal;
 use super::result_code::Code;
 use super::statement::Prepared;
+use super::vfs::Vfs;
 use super::virtual_wal::{VirtualWal, manager};
 use super::{function_call, like, math};
+use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Limits;
 use crate::sql::authorizer::{Action, Guards, Policy, Refusal, StatementFacts, Verdict, judge};
 use crate::sql::{Vacuum, deletes_node};
@@ -40,8 +42,8 @@ const PROGRESS_STEPS_IN_HASTE: u32 = 50;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup<'a> {
-    /// With the `unix-excl` VFS.
-    pub(crate) exclusive: bool,
+    /// The files of a node's database. Without them, SQLite's default VFS opens the path, and shares it with other processes.
+    pub(crate) files: Option<&'a Arc<SqliteFiles>>,
     pub(crate) limits: &'a Limits,
     /// How long to wait for a lock.
     pub(crate) busy_timeout: Duration,
@@ -93,6 +95,8 @@ pub(super) struct Context {
     look_every: Cell<u32>,
     stopped: Cell<Option<Stopped>>,
     pulse: OnceCell<Pulse>,
+    /// SQLite closes its files with the last statement, so the VFS must last as long.
+    vfs: RefCell<Option<Vfs>>,
 }
 
 /// Frames of the WAL, and frames of them in the database file, after a checkpoint. -1: unknown.
@@ -141,19 +145,19 @@ impl Connection {
         setup: &Setup<'_>,
     ) -> Result<Self, Code> {
         let path = CString::new(path.as_os_str().as_bytes()).map_err(|_| Code(Code::CANTOPEN))?;
-        let vfs = if setup.exclusive {
-            c"unix-excl".as_ptr()
-        } else {
-            ptr::null()
-        };
+        let vfs = setup.files.map(Vfs::new).transpose()?;
         let flags = c::SQLITE_OPEN_READWRITE | c::SQLITE_OPEN_NOMUTEX | c::SQLITE_OPEN_EXRESCODE;
         let mut raw = ptr::null_mut();
         initialize()?;
-        // SAFETY: the strings outlive the call; the manager's data passes to SQLite.
-        let code = unsafe { c::libsql_open_v3(path.as_ptr(), &mut raw, flags, vfs, manager(wal)) };
+        let context = Arc::<Context>::default();
+        // SAFETY: the strings outlive the call, and the VFS the connection; the manager's data passes to SQLite.
+        let open =
+            |vfs| unsafe { c::libsql_open_v3(path.as_ptr(), &mut raw, flags, vfs, manager(wal)) };
+        context.vfs.replace(vfs);
+        let code = context.with_vfs(open);
         let connection = Self {
             raw,
-            context: Arc::default(),
+            context,
             charge: None,
         };
         if raw.is_null() {
@@ -266,7 +270,7 @@ impl Connection {
             unsafe { c::sqlite3_limit(self.raw, c::SQLITE_LIMIT_ATTACHED, c_int::from(allowed)) };
         };
         allow(true);
-        let result = work();
+        let result = self.context.with_vfs(|_| work());
         allow(false);
         result
     }
@@ -515,6 +519,14 @@ impl Drop for Connection {
 }
 
 impl Context {
+    /// Runs `work` with the name of the connection's VFS, which is null for the default one.
+    fn with_vfs<R>(&self, work: impl FnOnce(*const c_char) -> R) -> R {
+        match &*self.vfs.borrow() {
+            Some(vfs) => vfs.named(work),
+            None => work(ptr::null()),
+        }
+    }
+
     /// Forgets what the authorizer found in the statement before.
     pub(super) fn begin_statement(&self) {
         self.guards.take();

@@ -1,11 +1,11 @@
 //! libSQL's own WAL object of one connection, with safe methods.
 
 use std::ffi::{CStr, c_int};
-use std::fs::File;
 use std::ptr;
 use std::time::{Duration, Instant};
 
 use libsql_ffi as c;
+use tidemark_host::DiskFile;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::result_code::Code;
@@ -119,6 +119,12 @@ impl InnerWal {
         self.data().pDbFd
     }
 
+    /// Opens the WAL's file once more.
+    pub(super) fn open_again(&mut self) -> Option<DiskFile> {
+        // SAFETY: the file belongs to the object, which `&mut self` holds alone, and which keeps it open.
+        unsafe { super::vfs::open_again(self.data().pWalFd) }
+    }
+
     pub(crate) fn path(&self) -> String {
         let name = self.data().zWalName;
         if name.is_null() {
@@ -203,7 +209,7 @@ impl InnerWal {
         let written = wal_bytes(frames.saturating_sub(pages.len()))..wal_bytes(frames);
         if let Some(filled) = filled_pieces(written)
             // Without it the checkpoint has more to write.
-            && let Ok(wal) = File::open(self.path())
+            && let Some(wal) = self.open_again()
         {
             begin_write_back(&wal, filled);
         }

@@ -1,17 +1,16 @@
 //! Files of our own, mapped into memory.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::str::Utf8Error;
+use std::os::fd::BorrowedFd;
 
 use memmap2::{Mmap, MmapMut, MmapOptions, UncheckedAdvice};
 
 /// Maps the first `span` bytes of a file that has no name: nobody else can open it, change it or cut it. It may be
 /// shorter still; what lies beyond its end must not be touched.
-pub(crate) fn map(file: &File, span: usize) -> io::Result<MmapMut> {
+pub(crate) fn map(file: BorrowedFd<'_>, span: usize) -> io::Result<MmapMut> {
     // SAFETY: only this process has the file, and it only grows, or is cut behind what is in use.
-    unsafe { MmapOptions::new().len(span).map_mut(file) }
+    unsafe { MmapOptions::new().len(span).map_mut(&file) }
 }
 
 /// Ends a map of which `used` bytes were touched. The kernel gives pages back while it keeps all threads from getting memory,
@@ -43,23 +42,24 @@ enum Mapping {
 }
 
 impl MappedText {
-    /// Reads all of it once.
-    pub(crate) fn open(file: &File) -> io::Result<Result<Self, Utf8Error>> {
+    /// Reads all of it once. If it is no text, returns the offset and the value of the first byte that shows it.
+    pub(crate) fn open(file: BorrowedFd<'_>) -> io::Result<Result<Self, (usize, u8)>> {
         // SAFETY: the caller sees to it that the file does not change.
-        let map = unsafe { MmapOptions::new().map(file)? };
+        let map = unsafe { MmapOptions::new().map(&file)? };
         let checked = std::str::from_utf8(&map).map(|_| ());
+        let checked = checked.map_err(|error| (error.valid_up_to(), map[error.valid_up_to()]));
         Ok(checked.map(|()| Self(Mapping::Same(map))))
     }
 
     /// The text of the same file with each of these stretches overwritten: by this word, which is no longer than any of
     /// them, and blanks. Lines stay lines.
     pub(crate) fn without(
-        file: &File,
+        file: BorrowedFd<'_>,
         stretches: impl IntoIterator<Item = Range<usize>>,
         word: &str,
     ) -> io::Result<Self> {
         // SAFETY: as above. What is changed here is not in the file.
-        let mut map = unsafe { MmapOptions::new().map_copy(file)? };
+        let mut map = unsafe { MmapOptions::new().map_copy(&file)? };
         for stretch in stretches {
             blank_out(&mut map[stretch], word);
         }

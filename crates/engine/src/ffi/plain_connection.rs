@@ -15,14 +15,17 @@ use super::result_code::Code;
 pub(super) struct Plain(*mut c::sqlite3);
 
 impl Plain {
-    /// Opens a file, or what `name` stands for.
-    pub(super) fn open(name: &CStr, flags: c_int) -> Result<Self, Code> {
+    /// Opens a file, or what `name` stands for. `vfs` is the name of a VFS, or null for the default one.
+    ///
+    /// # Safety
+    /// That VFS outlives the connection.
+    pub(super) unsafe fn open(name: &CStr, flags: c_int, vfs: *const c_char) -> Result<Self, Code> {
         let flags = flags | c::SQLITE_OPEN_NOMUTEX | c::SQLITE_OPEN_EXRESCODE;
         let mut plain = Self(ptr::null_mut());
         initialize()?;
         // SAFETY: the name outlives the call; the handle is closed whatever comes of it.
         unsafe {
-            let opened = c::sqlite3_open_v2(name.as_ptr(), &mut plain.0, flags, ptr::null());
+            let opened = c::sqlite3_open_v2(name.as_ptr(), &mut plain.0, flags, vfs);
             Code::check(opened)?;
             math::add_to(plain.0)?;
         }

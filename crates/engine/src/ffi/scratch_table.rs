@@ -21,7 +21,8 @@ pub(crate) struct Made {
 pub(crate) fn make_apart(sql: &CStr) -> Result<Made, String> {
     let flags = c::SQLITE_OPEN_READWRITE | c::SQLITE_OPEN_MEMORY;
     let failed = |code: Code| code.name().to_owned();
-    let plain = Plain::open(c":memory:", flags).map_err(failed)?;
+    // SAFETY: the default VFS is a static.
+    let plain = unsafe { Plain::open(c":memory:", flags, std::ptr::null()) }.map_err(failed)?;
     plain.texts(sql).map_err(|_| plain.message())?;
     let tables = c"SELECT name, sql FROM sqlite_schema WHERE rootpage > 0 AND sql NOT NULL";
     let tables = plain.texts(tables).map_err(failed)?;

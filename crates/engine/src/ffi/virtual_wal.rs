@@ -9,7 +9,6 @@
 //! are therefore collected first and the callback runs without the lock.
 
 use std::ffi::{c_char, c_int, c_longlong, c_uchar, c_uint, c_void};
-use std::fs::File;
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
@@ -157,7 +156,7 @@ impl CheckpointCall {
             }
         };
         // Without it the first sync of the checkpoint does it all.
-        let _ = File::open(inner.path()).and_then(|wal| write_back(&wal));
+        let _ = inner.open_again().map(|wal| write_back(&wal));
         let file = inner.file();
         let wal = inner.raw();
         let method = wal

@@ -7,11 +7,12 @@
 //! For the same reason a WAL is handed over as it grows. Linux would collect what all databases write, and then write hundreds of
 //! megabytes in one go.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 
 use libsql_ffi as c;
+
+use tidemark_host::DiskFile;
 
 use super::result_code::Code;
 use super::write_hook::{OwnFile, with_writes_diverted};
@@ -23,8 +24,8 @@ const BACK_BYTES: usize = 256 << 10;
 
 /// Has the disk write what is new in a file, so that a sync finds little left. Nothing is durable by this alone: the sync
 /// has to follow.
-pub fn write_back(file: &File) -> io::Result<()> {
-    let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+pub fn write_back(file: &DiskFile) -> io::Result<()> {
+    let length = usize::try_from(file.size()?).unwrap_or(usize::MAX);
     if length <= BACK_BYTES {
         return Ok(());
     }
@@ -35,7 +36,7 @@ pub fn write_back(file: &File) -> io::Result<()> {
 
 /// Has the disk write these bytes, and waits for it.
 #[cfg(target_os = "linux")]
-pub(crate) fn end_write_back(file: &File, bytes: Range<usize>) -> io::Result<()> {
+pub(crate) fn end_write_back(file: &DiskFile, bytes: Range<usize>) -> io::Result<()> {
     use std::os::fd::AsRawFd;
 
     const ALL: u32 = libc::SYNC_FILE_RANGE_WAIT_BEFORE
@@ -44,7 +45,7 @@ pub(crate) fn end_write_back(file: &File, bytes: Range<usize>) -> io::Result<()>
 
     let (offset, length) = (bytes.start as i64, bytes.len() as i64);
     // SAFETY: a call with numbers alone, on a file that is open.
-    match unsafe { libc::sync_file_range(file.as_raw_fd(), offset, length, ALL) } {
+    match unsafe { libc::sync_file_range(file.system_file().as_raw_fd(), offset, length, ALL) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
@@ -52,7 +53,7 @@ pub(crate) fn end_write_back(file: &File, bytes: Range<usize>) -> io::Result<()>
 
 /// Elsewhere there is no such call: the sync does it all.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn end_write_back(_file: &File, _bytes: Range<usize>) -> io::Result<()> {
+pub(crate) fn end_write_back(_file: &DiskFile, _bytes: Range<usize>) -> io::Result<()> {
     Ok(())
 }
 
@@ -65,14 +66,14 @@ pub(super) fn filled_pieces(written: Range<usize>) -> Option<Range<usize>> {
 
 /// Has the disk begin to write these bytes, and does not wait for it. A failure shows at the next sync.
 #[cfg(target_os = "linux")]
-pub(crate) fn begin_write_back(file: &File, bytes: Range<usize>) {
+pub(crate) fn begin_write_back(file: &DiskFile, bytes: Range<usize>) {
     use std::os::fd::AsRawFd;
 
     let (offset, length) = (bytes.start as i64, bytes.len() as i64);
     // SAFETY: a call with numbers alone, on a file that is open.
     unsafe {
         libc::sync_file_range(
-            file.as_raw_fd(),
+            file.system_file().as_raw_fd(),
             offset,
             length,
             libc::SYNC_FILE_RANGE_WRITE,
@@ -82,7 +83,7 @@ pub(crate) fn begin_write_back(file: &File, bytes: Range<usize>) {
 
 /// Elsewhere there is no such call.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn begin_write_back(_file: &File, _bytes: Range<usize>) {}
+pub(crate) fn begin_write_back(_file: &DiskFile, _bytes: Range<usize>) {}
 
 /// Runs `work`, during which the file is synced each time that a step was written to it. `check` sees each write first,
 /// and may refuse it.
@@ -113,6 +114,8 @@ pub(super) unsafe fn synced_in_steps<R>(
 mod tests {
     use std::io::Write as _;
 
+    use tidemark_host::TempDir;
+
     use super::*;
 
     #[test]
@@ -126,12 +129,13 @@ mod tests {
 
     #[test]
     fn files_of_any_length_are_written_back_and_stay_as_they_are() {
-        let mut file = tempfile::tempfile().expect("a file");
+        let home = TempDir::new().expect("a directory");
+        let mut file = home.path().temporary_file().expect("a file");
         for _ in 0..5 {
             write_back(&file).expect("written");
             file.write_all(&vec![7; 1_500_000]).expect("room");
         }
         write_back(&file).expect("written");
-        assert_eq!(file.metadata().expect("its length").len(), 7_500_000);
+        assert_eq!(file.size().expect("its length"), 7_500_000);
     }
 }

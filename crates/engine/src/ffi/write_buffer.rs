@@ -7,7 +7,7 @@
 use super::result_code::Code;
 use crate::files::wal_format::{FRAME_BYTES, HEADER_BYTES};
 
-/// Bytes of one call. SQLite's own VFS takes less than 128 KiB.
+/// Bytes of one call.
 const CALL_BYTES_MAX: usize = 16 * FRAME_BYTES;
 
 /// Frames on their way to the end of the WAL.

@@ -1,12 +1,13 @@
 //! What an inspection finds wrong with a file.
 
 use std::io;
-use std::path::{Path, PathBuf};
+
+use tidemark_host::DiskPath;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
     pub severity: Severity,
-    pub path: PathBuf,
+    pub path: DiskPath,
     /// Where in it, in bytes; 0 also for what is wrong with the whole.
     pub offset: u64,
     pub found: String,
@@ -27,7 +28,7 @@ pub enum Severity {
 impl Finding {
     /// Damage at a place.
     pub fn damage(
-        path: &Path,
+        path: &DiskPath,
         offset: u64,
         found: impl Into<String>,
         expected: impl Into<String>,
@@ -42,7 +43,7 @@ impl Finding {
     }
 
     /// A file that could not be read.
-    pub fn unread(path: &Path, error: &io::Error) -> Self {
+    pub fn unread(path: &DiskPath, error: &io::Error) -> Self {
         Self {
             severity: Severity::Unread,
             ..Self::damage(path, 0, error.to_string(), "to be readable")

@@ -22,12 +22,10 @@
 //! If step 1 fails, the checkpoint fails. If step 2 fails, the file is removed, and the next checkpoint writes it anew. So does
 //! a checkpoint after which the changes would outgrow the table. `docs/internals/formats/files.md` has the layout.
 
-use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
+use tidemark_host::{DiskFile, DiskPath, Metadata, Mode};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use crate::error::EngineError;
@@ -49,7 +47,7 @@ const AT_ONCE: u32 = 16_384;
 /// The stored hashes of an open database. It keeps no file handle.
 #[derive(Debug)]
 pub(crate) struct HashFile {
-    directory: PathBuf,
+    directory: DiskPath,
     /// `None` if there is no file.
     header: Option<Header>,
 }
@@ -76,24 +74,24 @@ enum Needs {
 }
 
 /// Stores the hashes of a new `main.db`, which is synced and has no WAL. A failure only makes the next open read every page.
-pub(crate) fn create(directory: &Path, hashes: &[u64]) {
+pub(crate) fn create(directory: &DiskPath, hashes: &[u64]) {
     HashFile::absent(directory).create(hashes, None);
 }
 
 /// Whether the closed database in `directory` is small, or has the hashes of its last checkpoint. It reads only their header.
-pub fn opens_quickly(directory: &Path) -> bool {
-    let large = fs::metadata(main_path(directory)).ok();
+pub fn opens_quickly(directory: &DiskPath) -> bool {
+    let large = main_path(directory).metadata().ok();
     large
-        .filter(|main| main.len() > SMALL_BYTES_MAX)
+        .filter(|main| main.size > SMALL_BYTES_MAX)
         .is_none_or(|main| {
-            let file = File::open(directory.join(HASHES)).ok();
+            let file = directory.join(HASHES).open().ok();
             let header = file.and_then(|mut file| Header::read(&mut file));
             header.is_some_and(|header| header.needs == Needs::unchanged(&main))
         })
 }
 
 impl HashFile {
-    fn absent(directory: &Path) -> Self {
+    fn absent(directory: &DiskPath) -> Self {
         Self {
             directory: directory.to_owned(),
             header: None,
@@ -101,16 +99,16 @@ impl HashFile {
     }
 
     /// Reads the hashes, if they are whole and count beside this WAL. They do not hold for the pages in the WAL.
-    pub(crate) fn load(directory: &Path, wal: WalKey) -> Option<(Self, PageHashes)> {
-        let mut file = File::open(directory.join(HASHES)).ok()?;
+    pub(crate) fn load(directory: &DiskPath, wal: WalKey) -> Option<(Self, PageHashes)> {
+        let mut file = directory.join(HASHES).open().ok()?;
         let header = Header::read(&mut file)?;
         let counts = match header.needs {
             Needs::Wal(needed) => needed.is_within(wal),
             Needs::Modified(..) => {
-                header.needs == Needs::unchanged(&fs::metadata(main_path(directory)).ok()?)
+                header.needs == Needs::unchanged(&main_path(directory).metadata().ok()?)
             }
         };
-        if !counts || header.end() > file.metadata().ok()?.len() {
+        if !counts || header.end() > file.size().ok()? {
             return None;
         }
         let hashes = header.read_hashes(&mut file)?;
@@ -119,7 +117,7 @@ impl HashFile {
     }
 
     /// Removes a file that does not count. A power loss must not bring it back, because step 1 no longer maintains it.
-    pub(crate) fn remove(directory: &Path) -> Result<Self, EngineError> {
+    pub(crate) fn remove(directory: &DiskPath) -> Result<Self, EngineError> {
         let path = directory.join(HASHES);
         if path.try_exists().map_err(at("look for", &path))? {
             files::remove(&path)?;
@@ -133,7 +131,7 @@ impl HashFile {
         self.update(|this, main| {
             if wal.is_some() {
                 // The hashes must not be ahead of what is durable.
-                File::open(this.directory.join(WAL))?.sync_data()?;
+                this.directory.join(WAL).open()?.sync_data()?;
             }
             let needs = wal.map_or_else(|| Needs::unchanged(main), Needs::Wal);
             let pages = u32::try_from(hashes.len()).map_err(io::Error::other)?;
@@ -153,7 +151,7 @@ impl HashFile {
         if !matches!(header.needs, Needs::Wal(needed) if !needed.is_within(wal)) {
             header.needs = Needs::Wal(wal);
         }
-        let file = match File::options().write(true).open(&path) {
+        let file = match path.open_with(Mode::WRITE) {
             // A reader has found damage.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 files::sync_directory(&self.directory)?;
@@ -169,7 +167,7 @@ impl HashFile {
     /// Step 2. `main.db` holds `version`, and is synced.
     pub(crate) fn after_copy(&mut self, known: &KnownHashes, version: Version) {
         self.update(|this, main| {
-            let pages = u32::try_from(main.len() / PAGE_SIZE as u64).map_err(io::Error::other)?;
+            let pages = u32::try_from(main.size / PAGE_SIZE as u64).map_err(io::Error::other)?;
             let (needs, changes) = (Needs::unchanged(main), known.take_changed(version, pages));
             match this.header {
                 Some(old) if changes.is_empty() && old.needs == needs => Ok(old),
@@ -192,8 +190,8 @@ impl HashFile {
 
     /// Calls `write` with the metadata of `main.db`, unless the database needs no file.
     fn update(&mut self, write: impl FnOnce(&Self, &Metadata) -> io::Result<Header>) {
-        let written = match fs::metadata(main_path(&self.directory)) {
-            Ok(main) if self.header.is_none() && main.len() <= UNSTORED_BYTES_MAX => return,
+        let written = match main_path(&self.directory).metadata() {
+            Ok(main) if self.header.is_none() && main.size <= UNSTORED_BYTES_MAX => return,
             main => main.and_then(|main| write(self, &main)),
         };
         self.header = written.as_ref().ok().copied();
@@ -212,7 +210,7 @@ impl HashFile {
         pages: u32,
         fill: impl Fn(u32, &mut [u64]),
     ) -> io::Result<Header> {
-        let file = File::create(self.directory.join(HASHES))?;
+        let file = self.directory.join(HASHES).create()?;
         let mut header = Header {
             needs,
             pages,
@@ -232,9 +230,7 @@ impl HashFile {
     }
 
     fn append(&self, mut header: Header, changes: &[(PageNo, u64)]) -> io::Result<Header> {
-        let file = File::options()
-            .write(true)
-            .open(self.directory.join(HASHES))?;
+        let file = self.directory.join(HASHES).open_with(Mode::WRITE)?;
         let mut bytes = Vec::with_capacity(changes.len() * CHANGE_BYTES);
         for (page, hash) in changes {
             bytes.put_u32_le(page.0);
@@ -249,7 +245,7 @@ impl HashFile {
 /// The header of step 1, which a copier syncs on its own thread.
 #[derive(Debug)]
 #[must_use]
-pub(crate) struct UnsyncedHeader(Option<(File, PathBuf)>);
+pub(crate) struct UnsyncedHeader(Option<(DiskFile, DiskPath)>);
 
 impl UnsyncedHeader {
     pub(crate) fn sync(&self) -> Result<(), EngineError> {
@@ -262,7 +258,7 @@ impl UnsyncedHeader {
 
 impl Needs {
     fn unchanged(main: &Metadata) -> Self {
-        Self::Modified(main.mtime(), u32::try_from(main.mtime_nsec()).unwrap_or(0))
+        Self::Modified(main.modified.0, main.modified.1)
     }
 }
 
@@ -274,14 +270,14 @@ impl Header {
     }
 
     /// The caller counts the entries afterwards.
-    fn write_at_end(&mut self, file: &File, entries: &[u8]) -> io::Result<()> {
+    fn write_at_end(&mut self, file: &DiskFile, entries: &[u8]) -> io::Result<()> {
         let mut crc = crc32fast::Hasher::new_with_initial(self.crc);
         crc.update(entries);
         self.crc = crc.finalize();
         file.write_all_at(entries, self.end())
     }
 
-    fn write(&self, file: &File) -> io::Result<()> {
+    fn write(&self, file: &DiskFile) -> io::Result<()> {
         let mut bytes = MAGIC_AND_VERSION.to_vec();
         let (kind, long, short) = match self.needs {
             Needs::Modified(seconds, nanoseconds) => (0, seconds.to_le_bytes(), nanoseconds),
@@ -302,7 +298,7 @@ impl Header {
         file.write_all_at(&bytes, 0)
     }
 
-    fn read(file: &mut File) -> Option<Self> {
+    fn read(file: &mut DiskFile) -> Option<Self> {
         let mut bytes = [0; HEADER_BYTES];
         file.read_exact(&mut bytes).ok()?;
         let mut rest = bytes.strip_prefix(&MAGIC_AND_VERSION)?;
@@ -323,7 +319,7 @@ impl Header {
         (is_whole && u64::from(header.pages) <= pages_max).then_some(header)
     }
 
-    fn read_hashes(&self, file: &mut File) -> Option<PageHashes> {
+    fn read_hashes(&self, file: &mut DiskFile) -> Option<PageHashes> {
         let mut crc = crc32fast::Hasher::new();
         let mut hashes = PageHashes::room_for(self.pages.max(self.table_count));
         read_entries(file, self.table_count, &mut crc, |hash| {
@@ -340,7 +336,7 @@ impl Header {
 }
 
 fn read_entries<const BYTES: usize>(
-    file: &mut File,
+    file: &mut DiskFile,
     count: u32,
     crc: &mut crc32fast::Hasher,
     mut take: impl FnMut(&[u8; BYTES]),
@@ -359,6 +355,7 @@ fn read_entries<const BYTES: usize>(
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::TempDir;
     use tidemark_protocol::LocalId;
 
     use super::*;
@@ -370,13 +367,13 @@ mod tests {
         WalKey::new(*b"saltSALT", 7)
     }
 
-    fn load(directory: &Path) -> Option<Vec<u64>> {
+    fn load(directory: &DiskPath) -> Option<Vec<u64>> {
         HashFile::load(directory, wal()).map(|(_, hashes)| hashes.as_slice().to_vec())
     }
 
     #[test]
     fn golden_file_of_version_1_is_read_and_written_the_same() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let file = HashFile::absent(home.path());
         let table = file.write_table(Needs::Wal(wal()), 3, |_, into| {
             into.copy_from_slice(&[10, 20, 30])
@@ -387,18 +384,18 @@ mod tests {
         };
         file.append(header, &[(PageNo(2), 21), (PageNo(4), 40)])
             .unwrap();
-        assert_eq!(fs::read(home.path().join(HASHES)).unwrap(), GOLDEN);
+        assert_eq!(home.path().join(HASHES).read().unwrap(), GOLDEN);
         assert_eq!(load(home.path()).unwrap(), [10, 21, 30, 40]);
     }
 
     #[test]
     fn file_with_any_byte_changed_or_lost_does_not_count() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         for offset in 0..GOLDEN.len() {
             let mut flipped = GOLDEN.to_vec();
             flipped[offset] ^= 1 << (offset % 8);
             for bytes in [&flipped, &GOLDEN[..offset]] {
-                fs::write(home.path().join(HASHES), bytes).unwrap();
+                home.path().join(HASHES).write(bytes).unwrap();
                 assert_eq!(load(home.path()), None, "{offset}");
             }
         }
@@ -407,8 +404,8 @@ mod tests {
     /// `main.db` is one version behind the newest, as with dirty pages. It grows and shrinks across the lock page.
     #[test]
     fn file_follows_random_changes_and_grows_by_them_alone() {
-        let home = tempfile::tempdir().unwrap();
-        let main = File::create(main_path(home.path())).unwrap();
+        let home = TempDir::new().unwrap();
+        let main = main_path(home.path()).create().unwrap();
         let mut seed = 33_u64;
         let mut random = || {
             seed = xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes());

@@ -1,27 +1,19 @@
 //! Tracks the directories that this process has open, because two owners would corrupt the same files.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use tidemark_host::DiskPath;
 
-use crate::ffi::keep_temporary_files_in;
-
-static OPEN: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+static OPEN: Mutex<BTreeSet<DiskPath>> = Mutex::new(BTreeSet::new());
 
 /// A directory marked as open until this is dropped.
 #[derive(Debug)]
-pub(crate) struct OpenDirectory(PathBuf);
+pub(crate) struct OpenDirectory(DiskPath);
 
 impl OpenDirectory {
     /// Marks `canonical` as open. `None` if it is already.
-    ///
-    /// SQLite's temporary files go beside the first directory that the process opens, on the volume of the databases. `/tmp` is
-    /// often in memory, and would count against the node's.
-    pub(crate) fn claim(canonical: &Path) -> Option<Self> {
-        if let Some(beside) = canonical.parent() {
-            keep_temporary_files_in(beside);
-        }
+    pub(crate) fn claim(canonical: &DiskPath) -> Option<Self> {
         let fresh = OPEN.lock().insert(canonical.to_owned());
         fresh.then(|| Self(canonical.to_owned()))
     }
@@ -35,7 +27,7 @@ impl Drop for OpenDirectory {
 
 /// Whether this process has the database in `directory` open: whether an [`crate::Owner`], a
 /// [`crate::Database`] or a [`crate::Snapshot`] of it is still alive.
-pub fn is_open(directory: &Path) -> bool {
+pub fn is_open(directory: &DiskPath) -> bool {
     let canonical = directory.canonicalize();
     canonical.is_ok_and(|canonical| OPEN.lock().contains(&canonical))
 }

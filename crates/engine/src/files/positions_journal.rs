@@ -24,10 +24,9 @@
 //!
 //! Little-endian. A torn or damaged entry ends the list; what follows it is cut off.
 
-use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
 
+use tidemark_host::{DiskFile, DiskPath, Mode};
 use tidemark_protocol::{Epoch, LocalId, Position, Seq, StateChecksum};
 
 use crate::error::{EngineError, OpenError};
@@ -41,10 +40,10 @@ const ENTRY_BYTES: usize = 24;
 
 #[derive(Debug)]
 pub(crate) struct Journal {
-    directory: PathBuf,
-    path: PathBuf,
+    directory: DiskPath,
+    path: DiskPath,
     id: LocalId,
-    file: File,
+    file: DiskFile,
     durable: Position,
     last: Position,
 }
@@ -59,16 +58,13 @@ pub(crate) struct Found {
 impl Journal {
     /// Starts a journal whose only entry is `durable`, in place of any other.
     pub(crate) fn create(
-        directory: &Path,
+        directory: &DiskPath,
         id: LocalId,
         durable: Position,
     ) -> Result<Self, EngineError> {
         files::replace(directory, POSITIONS, &encode(id, &durable))?;
         let path = directory.join(POSITIONS);
-        let file = OpenOptions::new()
-            .append(true)
-            .open(&path)
-            .map_err(at("open", &path))?;
+        let file = path.open_with(Mode::APPEND).map_err(at("open", &path))?;
         Ok(Self {
             directory: directory.to_owned(),
             path,
@@ -80,9 +76,9 @@ impl Journal {
     }
 
     /// Opens the journal and cuts off a damaged tail. `None`: there is none that can be read.
-    pub(crate) fn open(directory: &Path, id: LocalId) -> Result<Option<Found>, OpenError> {
+    pub(crate) fn open(directory: &DiskPath, id: LocalId) -> Result<Option<Found>, OpenError> {
         let path = directory.join(POSITIONS);
-        let opened = OpenOptions::new().read(true).append(true).open(&path);
+        let opened = path.open_with(Mode::APPEND);
         let mut file = match opened {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(at("open", &path))?,
@@ -136,7 +132,7 @@ impl Journal {
     /// Makes every later append fail.
     #[cfg(test)]
     pub(crate) fn sabotage(&mut self) {
-        self.file = File::open(&self.path).expect("the journal is there");
+        self.file = self.path.open().expect("the journal is there");
     }
 
     /// Notes that the database file holds `durable` and is synced: all older entries go.
@@ -150,8 +146,8 @@ impl Journal {
 }
 
 /// The entries of a journal, without opening it. None if it cannot be read.
-pub(crate) fn read(directory: &Path, id: LocalId) -> Vec<Position> {
-    let bytes = std::fs::read(directory.join(POSITIONS));
+pub(crate) fn read(directory: &DiskPath, id: LocalId) -> Vec<Position> {
+    let bytes = directory.join(POSITIONS).read();
     bytes.map_or_else(|_| Vec::new(), |bytes| decode(id, &bytes))
 }
 
@@ -204,7 +200,7 @@ pub(crate) fn survey(id: LocalId, bytes: &[u8]) -> Survey {
 
 impl Survey {
     /// What is wrong with the file at this path.
-    pub(crate) fn findings(&self, path: &Path) -> impl Iterator<Item = Finding> {
+    pub(crate) fn findings(&self, path: &DiskPath) -> impl Iterator<Item = Finding> {
         self.wrong
             .iter()
             .take(FINDINGS_MAX)
@@ -286,6 +282,8 @@ fn decode_entry(entry: &[u8]) -> Option<Position> {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_host::TempDir;
+
     use super::*;
 
     fn at(seq: u64) -> Position {
@@ -301,7 +299,7 @@ mod tests {
         LocalId::from_bytes([7; 16])
     }
 
-    fn reopened(directory: &Path) -> Vec<Position> {
+    fn reopened(directory: &DiskPath) -> Vec<Position> {
         Journal::open(directory, id())
             .expect("readable")
             .expect("present")
@@ -310,7 +308,7 @@ mod tests {
 
     #[test]
     fn entries_are_found_again_in_order_and_once() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = TempDir::new().expect("a directory");
         let mut journal = Journal::create(directory.path(), id(), at(5)).expect("created");
         for seq in [6, 7, 7, 9] {
             journal.append(&at(seq)).expect("appended");
@@ -324,9 +322,9 @@ mod tests {
     /// The journal of version 1: written the same today, and read for ever.
     #[test]
     fn golden_journal_of_version_1_is_read_and_written_the_same() {
-        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/positions-1.bin");
+        let golden = DiskPath::system(env!("CARGO_MANIFEST_DIR")).join("testdata/positions-1.bin");
         let golden = std::fs::read(golden).expect("the golden file");
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = TempDir::new().expect("a directory");
         let path = directory.path().join(POSITIONS);
         let mut journal = Journal::create(directory.path(), id(), at(5)).expect("created");
         for seq in [6, 0x0102_0304_0506] {
@@ -342,7 +340,7 @@ mod tests {
     /// Whatever byte is lost or changed, what remains is a prefix of the truth.
     #[test]
     fn damage_ends_the_list_and_is_cut_off() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = TempDir::new().expect("a directory");
         let path = directory.path().join(POSITIONS);
         let mut journal = Journal::create(directory.path(), id(), at(1)).expect("created");
         let all: Vec<Position> = (1..6).map(at).collect();

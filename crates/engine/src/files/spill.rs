@@ -7,13 +7,11 @@
 //! Bytes are added by writing to the file, so a full disk causes an error and not a signal. Existing bytes may be changed
 //! through the map. If the disk cannot read them back, the process ends with `SIGBUS` and recovers from its log.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use memmap2::MmapMut;
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::transaction::{Backing, RECORD_BYTES_MAX};
 
 use crate::ffi::{map, unmap};
@@ -31,8 +29,8 @@ const MAPPED: &str = "mapped until it is dropped";
 /// Bytes in a file without a name.
 #[derive(Debug)]
 pub struct Spill {
-    directory: PathBuf,
-    file: File,
+    directory: DiskPath,
+    file: DiskFile,
     /// There until the end.
     map: Option<MmapMut>,
     length: usize,
@@ -44,10 +42,10 @@ pub struct Spill {
 
 impl Spill {
     /// An empty one on the disk of `directory`.
-    pub fn new(directory: &Path) -> io::Result<Self> {
-        let file = tempfile::tempfile_in(directory)?;
+    pub fn new(directory: &DiskPath) -> io::Result<Self> {
+        let file = directory.temporary_file()?;
         Ok(Self {
-            map: Some(map(&file, SPAN)?),
+            map: Some(map(file.to_map()?, SPAN)?),
             directory: directory.to_owned(),
             file,
             length: 0,
@@ -57,8 +55,7 @@ impl Spill {
     }
 
     fn look_for_room(&self) -> io::Result<()> {
-        let disk = rustix::fs::fstatvfs(&self.file)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free = self.directory.space()?.free;
         let need = FREE_BYTES_MIN + LOOK_EVERY_BYTES as u64;
         if free >= need {
             return Ok(());
@@ -77,8 +74,7 @@ impl Drop for Spill {
         let Some(map) = self.map.take() else {
             return;
         };
-        // Without another handle it is closed here.
-        let file = self.file.try_clone();
+        let file = self.file.clone();
         let touched = self.touched;
         files::apart(move || {
             unmap(map, touched);
@@ -138,11 +134,13 @@ impl AsRef<[u8]> for Frozen {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_host::TempDir;
+
     use super::*;
 
     #[test]
     fn what_was_added_changed_and_undone_is_there_for_all_who_have_it() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = TempDir::new().expect("a directory");
         let mut spill = Box::new(Spill::new(directory.path()).expect("made"));
         spill.extend(b"tide mark").expect("room");
         spill.bytes_mut()[4] = b'-';

@@ -1,15 +1,15 @@
 //! A file of SQL that may be larger than memory.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::os::fd::{AsFd, OwnedFd};
 
 use crate::ffi::MappedText;
 
 /// A file of SQL, in UTF-8. It is read where it is, so it takes no memory to speak of, and must not change meanwhile.
 #[derive(Debug)]
 pub struct SqlFile {
-    file: File,
+    file: OwnedFd,
     text: MappedText,
 }
 
@@ -27,16 +27,12 @@ pub enum SqlFileError {
 }
 
 impl SqlFile {
-    /// Opens it and reads it once, to see that it is text.
-    pub fn open(file: File) -> Result<Self, SqlFileError> {
-        match MappedText::open(&file)? {
+    /// Maps it and reads it once, to see that it is text. A node takes the descriptor from [`tidemark_host::OpenFile::to_map`].
+    pub fn open(file: impl Into<OwnedFd>) -> Result<Self, SqlFileError> {
+        let file = file.into();
+        match MappedText::open(file.as_fd())? {
             Ok(text) => Ok(Self { file, text }),
-            Err(error) => {
-                let at = error.valid_up_to();
-                let mut byte = [0];
-                std::os::unix::fs::FileExt::read_exact_at(&file, &mut byte, at as u64)?;
-                Err(SqlFileError::Encoding { at, byte: byte[0] })
-            }
+            Err((at, byte)) => Err(SqlFileError::Encoding { at, byte }),
         }
     }
 
@@ -50,7 +46,7 @@ impl SqlFile {
         stretches: impl IntoIterator<Item = Range<usize>>,
         word: &str,
     ) -> io::Result<MappedText> {
-        MappedText::without(&self.file, stretches, word)
+        MappedText::without(self.file.as_fd(), stretches, word)
     }
 }
 

@@ -1,9 +1,8 @@
 //! Reads the position that a closed database recorded last, without opening it.
 
-use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
 
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position};
 
 use crate::files::genesis;
@@ -19,17 +18,17 @@ const PAGES_AT: usize = 28;
 /// Returns the position that a database recorded, if it was closed after a complete checkpoint or has no files yet. Only
 /// opening it verifies that. Returns `None` otherwise, and also if the database is so slow to open or so clearly damaged that it
 /// should be opened at once.
-pub fn claimed_position(directory: &Path, id: LocalId) -> Option<Position> {
+pub fn claimed_position(directory: &DiskPath, id: LocalId) -> Option<Position> {
     if is_marked(directory) {
         return None; // nothing of it is to be believed
     }
-    let main = match File::open(main_path(directory)) {
+    let main = match main_path(directory).open() {
         Ok(main) => main,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Some(genesis::position()),
         Err(_) => return None,
     };
-    let wal_bytes = std::fs::metadata(directory.join(WAL)).map_or(0, |wal| wal.len());
-    let bytes = main.metadata().ok()?.len();
+    let wal_bytes = directory.join(WAL).size().unwrap_or(0);
+    let bytes = main.size().ok()?;
     if !opens_quickly(directory) || wal_bytes > 0 || pages(main)? * PAGE_SIZE as u64 != bytes {
         return None;
     }
@@ -40,7 +39,7 @@ pub fn claimed_position(directory: &Path, id: LocalId) -> Option<Position> {
 }
 
 /// Pages that a database file says it has.
-fn pages(mut main: File) -> Option<u64> {
+fn pages(mut main: DiskFile) -> Option<u64> {
     let mut header = [0; HEADER_BYTES];
     main.read_exact(&mut header).ok()?;
     // Magic, page size, WAL versions.

@@ -3,19 +3,14 @@
 //! That file changes meanwhile, and lacks the newest pages. So every page is compared with the state's hash, and replaced if
 //! it differs. Where the file system can share blocks, only the replaced pages are written.
 
-use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::sync::Arc;
 
-use tidemark_host::os::try_share_blocks;
+use tidemark_host::{DiskPath, Mode};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use crate::database::Database;
 use crate::ffi::{STEP_BYTES, begin_write_back, end_write_back};
 use crate::files::hash::{LOCK_PAGE, page_hash};
-use crate::files::main_path;
 
 /// At most this many bytes are on their way to the disk. A sync of the log waits for no more.
 const QUEUED_BYTES_MAX: usize = 4 * STEP_BYTES;
@@ -25,19 +20,14 @@ impl Database {
     /// file lacks. `step` is called for each megabyte, and may end the work. After a failure the caller removes the file.
     pub fn copy_state(
         &self,
-        path: &Path,
+        path: &DiskPath,
         hashes: &[u64],
         mut read: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> io::Result<()>,
         mut step: impl FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
-        let main = &*self.main_file()?;
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .open(path)?;
-        let is_shared = try_share_blocks(main, &file);
+        let main = &self.shared().files.main_file(Mode::WRITE)?;
+        let file = path.create()?;
+        let is_shared = file.try_share_blocks(&**main);
         file.set_len((hashes.len() * PAGE_SIZE) as u64)?;
         let source = if is_shared { &file } else { main };
         let mut buffer = vec![[0; PAGE_SIZE]; STEP_BYTES / PAGE_SIZE];
@@ -74,17 +64,5 @@ impl Database {
             }
         }
         file.sync_all()
-    }
-
-    /// Closing any handle of a file releases the process's locks on it, SQLite's too. So this one is opened once, and
-    /// closed with the database.
-    fn main_file(&self) -> io::Result<Arc<File>> {
-        let shared = self.shared();
-        let mut kept = shared.main_file.lock();
-        let file = match kept.take() {
-            Some(file) => file,
-            None => Arc::new(File::open(main_path(&shared.path))?),
-        };
-        Ok(Arc::clone(kept.insert(file)))
     }
 }

@@ -5,11 +5,9 @@
 //! the old file without its WAL, or the new file with the old journal. The next open then finds an unidentified content or a
 //! state that the old journal lists, but never a wrong position. The rebuild is repeated.
 
-use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::error::RebuildError;
@@ -25,12 +23,12 @@ use crate::images::file_assembly::PartialFile;
 /// leaves the old files as they were.
 #[derive(Debug)]
 pub struct Rebuild {
-    directory: PathBuf,
-    path: PathBuf,
+    directory: DiskPath,
+    path: DiskPath,
     id: LocalId,
     target: Position,
     page_count: u32,
-    file: File,
+    file: DiskFile,
     /// XOR of the hashes of the pages in the file, per last written image.
     checksum: StateChecksum,
     /// The hash of each page written; zero for one that is missing.
@@ -43,21 +41,17 @@ pub struct Rebuild {
 impl Rebuild {
     /// Starts a file of `page_count` pages that is to hold the state `target`.
     pub fn begin(
-        directory: &Path,
+        directory: &DiskPath,
         id: LocalId,
         target: Position,
         page_count: u32,
     ) -> Result<Self, RebuildError> {
-        std::fs::create_dir_all(directory).map_err(at("create", directory))?;
-        let directory = std::fs::canonicalize(directory).map_err(at("resolve", directory))?;
+        directory
+            .create_dir_all()
+            .map_err(at("create", directory))?;
+        let directory = directory.canonicalize().map_err(at("resolve", directory))?;
         let path = directory.join(MAIN_NEW);
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .open(&path)
-            .map_err(at("create", &path))?;
+        let file = path.create().map_err(at("create", &path))?;
         let bytes = u64::from(page_count) * PAGE_SIZE as u64;
         file.set_len(bytes).map_err(at("size", &path))?;
         Ok(Self {
@@ -116,8 +110,8 @@ impl Rebuild {
         keep_directory(&self.directory)?;
         self.is_prepared = true;
         Ok(Prepared {
-            directory: std::mem::take(&mut self.directory),
-            path: std::mem::take(&mut self.path),
+            directory: self.directory.clone(),
+            path: self.path.clone(),
             id: self.id,
             target: self.target,
             hashes: Some(PageHashes::of(std::mem::take(&mut self.hashes))),
@@ -143,8 +137,8 @@ impl Drop for Rebuild {
 /// Dropped without [`Prepared::install`] it leaves the old files as they were.
 #[derive(Debug)]
 pub struct Prepared {
-    directory: PathBuf,
-    path: PathBuf,
+    directory: DiskPath,
+    path: DiskPath,
     id: LocalId,
     target: Position,
     /// Of its pages, if it was written here.
@@ -154,13 +148,17 @@ pub struct Prepared {
 
 impl Prepared {
     /// Where a file has to lie that is to take the place of the one in `directory`.
-    pub fn path_in(directory: &Path) -> PathBuf {
+    pub fn path_in(directory: &DiskPath) -> DiskPath {
         directory.join(MAIN_NEW)
     }
 
     /// A file at [`Prepared::path_in`] that another has made: verified against `target`, and synced.
-    pub fn verified(directory: &Path, id: LocalId, target: Position) -> Result<Self, RebuildError> {
-        let directory = std::fs::canonicalize(directory).map_err(at("resolve", directory))?;
+    pub fn verified(
+        directory: &DiskPath,
+        id: LocalId,
+        target: Position,
+    ) -> Result<Self, RebuildError> {
+        let directory = directory.canonicalize().map_err(at("resolve", directory))?;
         keep_directory(&directory)?;
         Ok(Self {
             path: Self::path_in(&directory),
@@ -174,8 +172,8 @@ impl Prepared {
 
     /// Like [`Prepared::verified`], for a file at `path` whose pages have these hashes.
     pub fn received(
-        directory: &Path,
-        path: PathBuf,
+        directory: &DiskPath,
+        path: DiskPath,
         id: LocalId,
         target: Position,
         hashes: Vec<u64>,
@@ -197,7 +195,7 @@ impl Prepared {
             directory: self.directory.clone(),
         })?;
         files::remove_side_files(&self.directory)?;
-        let old = File::open(files::main_path(&self.directory));
+        let old = files::main_path(&self.directory).open();
         files::rename(&self.directory, &self.path, MAIN)?;
         self.is_installed = true;
         if let Ok(old) = old {
@@ -222,15 +220,15 @@ impl Drop for Prepared {
 }
 
 /// A directory that is new must outlive a crash as its file does.
-fn keep_directory(directory: &Path) -> Result<(), RebuildError> {
+fn keep_directory(directory: &DiskPath) -> Result<(), RebuildError> {
     if let Some(parent) = directory.parent() {
-        files::sync_directory(parent)?;
+        files::sync_directory(&parent)?;
     }
     Ok(())
 }
 
-fn discard(path: &Path) {
-    match std::fs::remove_file(path) {
+fn discard(path: &DiskPath) {
+    match path.remove_file() {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             // The next open removes it.
             tracing::warn!(path = %path.display(), %error, "left an unfinished rebuild");

@@ -1,8 +1,6 @@
 //! Finds the page hashes of a database when it is opened, and identifies their position.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
@@ -81,7 +79,7 @@ fn stored_hashes(
     let (file, mut hashes) = HashFile::load(&shared.path, inner.key())?;
     // SQLite has cached page 1 already, unchecked.
     let mut to_read = BTreeSet::from([1]);
-    let wal = File::open(shared.path.join(WAL)).ok()?;
+    let wal = shared.path.join(WAL).open().ok()?;
     for frames_before in 0..inner.key().frames() as usize {
         let mut page = [0; 4];
         wal.read_exact_at(&mut page, wal_bytes(frames_before) as u64)

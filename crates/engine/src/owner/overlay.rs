@@ -18,10 +18,10 @@
 //! A transaction is kept in memory up to [`IN_MEMORY_MAX`], and in an unnamed file beyond that.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::{io, mem};
 
+use tidemark_host::DiskPath;
 use tidemark_host::budget::Pool;
 use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
@@ -60,7 +60,7 @@ struct Place {
 #[derive(Debug)]
 pub(crate) struct Overlay {
     /// Where large transactions are kept.
-    directory: PathBuf,
+    directory: DiskPath,
     /// Bytes of pages that a record may have.
     pages_bytes_max: usize,
     inner: Option<InnerWal>,
@@ -90,7 +90,7 @@ pub(crate) struct Overlay {
 
 impl Overlay {
     /// Large transactions spill to a file in `directory`. Those above `record_bytes_max` are refused.
-    pub(crate) fn new(directory: PathBuf, record_bytes_max: usize) -> Self {
+    pub(crate) fn new(directory: DiskPath, record_bytes_max: usize) -> Self {
         Self {
             directory,
             pages_bytes_max: pages_bytes_max(record_bytes_max),

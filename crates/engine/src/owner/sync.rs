@@ -8,8 +8,6 @@
 //! - A power loss may keep later frames without their journal entries. The log still has those transactions.
 //! - Damage to a frame ends the WAL early, at a state before the one that the caller recorded. The caller must compare them.
 
-use std::fs::File;
-
 use tidemark_protocol::Position;
 
 use super::Owner;
@@ -30,7 +28,7 @@ impl Owner {
         let directory = self.shared.path.clone();
         for path in [directory.join(WAL), directory.join(POSITIONS), directory] {
             // SQLite locks none of these, so closing them releases no lock.
-            let file = File::open(&path).map_err(at("open", &path))?;
+            let file = path.open().map_err(at("open", &path))?;
             if let Err(error) = write_back(&file).and_then(|()| file.sync_all()) {
                 return Err(self.poison(at("sync", &path)(error)));
             }

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::LocalId;
 use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, ValueForm};
 
@@ -9,7 +10,7 @@ use super::*;
 use crate::database::{Database, Opened};
 use crate::options::Options;
 
-fn open(directory: &std::path::Path) -> (Arc<Database>, Owner) {
+fn open(directory: &DiskPath) -> (Arc<Database>, Owner) {
     let opened = Database::open(directory, LocalId::CATALOGUE, &Options::default());
     let Opened { database, owner } = opened.expect("opened");
     (database, owner)
@@ -47,7 +48,7 @@ fn execute(owner: &mut Owner, sql: &str) -> Result<Option<Transaction>, ExecuteE
 
 #[test]
 fn a_failed_write_closes_the_owner_while_readers_go_on() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = TempDir::new().expect("a directory");
     let (database, mut owner) = open(directory.path());
     let made = execute(&mut owner, "CREATE TABLE t(a)")
         .expect("valid")
@@ -95,7 +96,7 @@ fn a_failed_write_closes_the_owner_while_readers_go_on() {
 /// A panic inside of a callback from C must come out as an error.
 #[test]
 fn a_panic_in_a_callback_is_an_error() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = TempDir::new().expect("a directory");
     let (database, mut owner) = open(directory.path());
     let wal = owner.wal.clone();
     let poisoned = std::thread::spawn(move || {
@@ -112,7 +113,7 @@ fn a_panic_in_a_callback_is_an_error() {
 #[test]
 fn applying_waits_for_a_reader_of_the_header() {
     let scenario = fail::FailScenario::setup();
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = TempDir::new().expect("a directory");
     let (database, mut owner) = open(directory.path());
     let made = execute(&mut owner, "CREATE TABLE t(a)")
         .expect("valid")

@@ -30,10 +30,10 @@
 //! So the old hashes grow by at most one entry for each page of a transaction, until a checkpoint lets the WAL start over.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use parking_lot::{RwLock, RwLockReadGuard};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo};
 
 use crate::error::EngineError;
@@ -62,7 +62,7 @@ impl Version {
 #[derive(Debug)]
 pub(crate) struct KnownHashes {
     database: LocalId,
-    directory: PathBuf,
+    directory: DiskPath,
     table: RwLock<Table>,
     damage: OnceLock<String>,
 }
@@ -79,7 +79,7 @@ pub(crate) struct Table {
 
 impl KnownHashes {
     /// Makes a table that knows no page yet.
-    pub(crate) fn new(database: LocalId, directory: PathBuf) -> Self {
+    pub(crate) fn new(database: LocalId, directory: DiskPath) -> Self {
         Self {
             database,
             directory,
@@ -223,7 +223,7 @@ impl KnownHashes {
             let (database, directory) = (self.database, self.directory.display());
             tracing::error!(%database, %directory, cause, "the files of a database are damaged");
             // The next open then sees the damage. If the file stays, a read finds it again.
-            let _ = std::fs::remove_file(self.directory.join(HASHES));
+            let _ = self.directory.join(HASHES).remove_file();
         }
         Code(Code::DAMAGED)
     }
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn each_version_keeps_its_hashes_until_the_wal_starts_over() {
-        let known = KnownHashes::new(LocalId::CATALOGUE, PathBuf::new());
+        let known = KnownHashes::new(LocalId::CATALOGUE, DiskPath::system(""));
         let state = |version, pages: u32| -> Vec<u64> {
             let hash = |page| known.read().hash_at(Version(version), PageNo(page));
             let one_by_one: Vec<_> = (1..=pages).map(hash).collect();

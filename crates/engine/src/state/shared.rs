@@ -18,17 +18,18 @@
 //! of the previous generation.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
+use tidemark_host::DiskPath;
 use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::{LocalId, Position, Seq};
 
 use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
 use crate::files;
 use crate::files::open_directory::OpenDirectory;
+use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Options;
 use crate::read::branch_view::BranchView;
 use crate::state::dirty_pages::DirtyPages;
@@ -40,14 +41,13 @@ const SNAPSHOTS_KEPT: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) id: LocalId,
-    pub(crate) path: PathBuf,
+    pub(crate) path: DiskPath,
     pub(crate) options: Options,
     pub(crate) known: Arc<KnownHashes>,
     visible: Mutex<Visible>,
     /// Signalled when the owner records a snapshot or ends its change of the WAL.
     recorded: Condvar,
-    /// The database file, once it was copied.
-    pub(crate) main_file: Mutex<Option<Arc<std::fs::File>>>,
+    pub(crate) files: Arc<SqliteFiles>,
     pub(crate) listeners: OnceLock<Arc<Listeners>>,
     /// The owner holds this while it applies, from before it looks for listeners.
     pub(crate) applying: Mutex<()>,
@@ -90,7 +90,7 @@ pub(crate) struct Injecting<'s>(&'s Shared);
 impl Shared {
     pub(crate) fn new(
         id: LocalId,
-        path: PathBuf,
+        path: DiskPath,
         options: Options,
         directory: OpenDirectory,
     ) -> Self {
@@ -99,11 +99,11 @@ impl Shared {
         Self {
             id,
             known: Arc::new(KnownHashes::new(id, path.clone())),
+            files: SqliteFiles::new(files::main_path(&path)),
             path,
             options,
             visible: Mutex::default(),
             recorded: Condvar::new(),
-            main_file: Mutex::default(),
             listeners: OnceLock::new(),
             applying: Mutex::default(),
             _journal,
@@ -118,11 +118,11 @@ impl Shared {
         busy_timeout: Duration,
     ) -> Result<Connection, Code> {
         let setup = Setup {
-            exclusive: self.options.exclusive,
+            files: Some(&self.files),
             limits: &self.options.limits,
             busy_timeout,
         };
-        let connection = Connection::open(&files::main_path(&self.path), wal, &setup)?;
+        let connection = Connection::open(&self.files.main, wal, &setup)?;
         Ok(connection.charged_to(&self.options.budget, Holder::REQUEST.of(self.id)))
     }
 
@@ -273,6 +273,7 @@ impl Drop for Injecting<'_> {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_host::TempDir;
     use tidemark_protocol::{Epoch, Seq, StateChecksum};
 
     use super::*;
@@ -285,7 +286,7 @@ mod tests {
         }
     }
 
-    fn shared(directory: &std::path::Path) -> Shared {
+    fn shared(directory: &DiskPath) -> Shared {
         let claim = OpenDirectory::claim(directory).expect("not open");
         let path = directory.to_owned();
         Shared::new(LocalId::CATALOGUE, path, Options::default(), claim)
@@ -299,7 +300,7 @@ mod tests {
     /// takes to sync them.
     #[test]
     fn a_reader_waits_for_a_record_and_not_for_the_checkpoint_behind_it() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = TempDir::new().expect("a directory");
         let shared = shared(directory.path());
         shared.record(WalKey::at(7, 3), Some(at(1)), 10);
         let injecting = shared.inject();
@@ -335,7 +336,7 @@ mod tests {
     /// The reader must not wait here: its own thread holds the guard.
     #[test]
     fn an_empty_generation_is_the_state_that_the_one_before_ended_in() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = TempDir::new().expect("a directory");
         let shared = shared(directory.path());
         shared.record(WalKey::at(7, 3), Some(at(1)), 10);
         shared.record(WalKey::at(7, 8), Some(at(2)), 11);

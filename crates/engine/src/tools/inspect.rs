@@ -11,11 +11,9 @@
 //! The inspection skips bytes that are never read: pages of the main file that the WAL supersedes, and frames of an earlier
 //! generation behind the WAL's last commit.
 
-use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::ffi;
@@ -55,7 +53,7 @@ pub struct Inspection {
 
 /// Looks at the database in `directory`, which nobody may have open. Reads all of it; needs room for a copy of it there
 /// while its WAL is not empty.
-pub fn inspect(directory: &Path, id: LocalId, depth: Depth) -> Inspection {
+pub fn inspect(directory: &DiskPath, id: LocalId, depth: Depth) -> Inspection {
     let mut seen = Inspection {
         position: None,
         noted: None,
@@ -70,7 +68,7 @@ pub fn inspect(directory: &Path, id: LocalId, depth: Depth) -> Inspection {
     seen
 }
 
-fn look(directory: &Path, id: LocalId, depth: Depth, seen: &mut Inspection) -> io::Result<()> {
+fn look(directory: &DiskPath, id: LocalId, depth: Depth, seen: &mut Inspection) -> io::Result<()> {
     let main_path = directory.join(MAIN);
     let journal_path = directory.join(POSITIONS);
     let wal_path = directory.join(WAL);
@@ -90,7 +88,7 @@ fn look(directory: &Path, id: LocalId, depth: Depth, seen: &mut Inspection) -> i
         seen.findings.extend(survey.findings(&journal_path));
         seen.noted = survey.entries.last().copied();
     }
-    let main = match File::open(&main_path) {
+    let main = match main_path.open() {
         Ok(main) => main,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             if journal.is_some() {
@@ -103,12 +101,12 @@ fn look(directory: &Path, id: LocalId, depth: Depth, seen: &mut Inspection) -> i
         }
         Err(error) => return Err(error),
     };
-    let frames = match File::open(&wal_path) {
+    let frames = match wal_path.open() {
         Ok(file) => Frames::read(&file, &wal_path)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Frames::default(),
         Err(error) => return Err(error),
     };
-    let length = main.metadata()?.len();
+    let length = main.size()?;
     let whole = u32::try_from(length / PAGE_SIZE as u64).unwrap_or(u32::MAX);
     if length % PAGE_SIZE as u64 != 0 {
         let expected = format!("whole pages of {PAGE_SIZE} bytes");
@@ -163,7 +161,7 @@ fn identify(
     survey: Option<&Survey>,
     checksum: StateChecksum,
     frames: &Frames,
-    (main_path, wal_path): (&Path, &Path),
+    (main_path, wal_path): (&DiskPath, &DiskPath),
 ) {
     let genesis = [genesis::position()];
     let entries = survey.map_or(&genesis[..], |survey| &survey.entries);
@@ -209,7 +207,7 @@ fn identify(
     }
 }
 
-fn behind(wal_path: &Path, end: u64, entries: &[Position], at: usize) -> Finding {
+fn behind(wal_path: &DiskPath, end: u64, entries: &[Position], at: usize) -> Finding {
     let last = entries.last().unwrap_or(&entries[at]);
     Finding::damage(
         wal_path,
@@ -222,8 +220,8 @@ fn behind(wal_path: &Path, end: u64, entries: &[Position], at: usize) -> Finding
 /// What SQLite itself says of the content.
 fn structure(
     seen: &mut Inspection,
-    directory: &Path,
-    main_path: &Path,
+    directory: &DiskPath,
+    main_path: &DiskPath,
     content: &Content,
     depth: Depth,
 ) -> io::Result<()> {
@@ -233,7 +231,7 @@ fn structure(
     } else {
         // A file of this name is worthless to everybody else.
         if let Err(error) = content.write(&beside) {
-            let _ = std::fs::remove_file(&beside); // it may be that there is no room
+            let _ = beside.remove_file(); // it may be that there is no room
             let found = format!("no room or no way for a copy that SQLite could look at: {error}");
             seen.findings.push(Finding {
                 found,
@@ -245,7 +243,7 @@ fn structure(
     };
     let complaints = ffi::check(checked, depth == Depth::Full);
     if !content.frames.newest.is_empty() {
-        std::fs::remove_file(&beside)?;
+        beside.remove_file()?;
     }
     let complaints = match complaints {
         Ok(complaints) => complaints,
@@ -260,7 +258,7 @@ fn structure(
 
 /// The pages of the state that the files hold.
 struct Content {
-    main: File,
+    main: DiskFile,
     frames: Frames,
     pages: u32,
 }
@@ -303,17 +301,17 @@ impl Content {
         Ok(sum)
     }
 
-    fn write(&self, path: &Path) -> io::Result<()> {
+    fn write(&self, path: &DiskPath) -> io::Result<()> {
         use std::io::Write;
 
-        let mut file = io::BufWriter::new(File::create(path)?);
+        let mut file = io::BufWriter::new(path.create()?);
         self.each(|_, image| file.write_all(image))?;
         file.flush()
     }
 }
 
-fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let mut file = match File::open(path) {
+fn read_if_there(path: &DiskPath) -> io::Result<Option<Vec<u8>>> {
+    let mut file = match path.open() {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),

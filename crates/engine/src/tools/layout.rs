@@ -27,7 +27,7 @@ pub fn table_layout(name: &str, sql: &str) -> Result<Layout, String> {
         ..Limits::default()
     };
     let setup = Setup {
-        exclusive: false,
+        files: None,
         limits: &limits,
         busy_timeout: Duration::ZERO,
     };

@@ -134,6 +134,7 @@ fn pause(time: Duration) {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::TempDir;
     use tidemark_protocol::render::{AnswerBounds, Renderer, RowShape, ServedBy, ValueForm};
     use tidemark_protocol::{Seq, Statement};
 
@@ -142,7 +143,7 @@ mod tests {
 
     #[test]
     fn what_would_take_too_long_at_the_rate_is_broken_off_and_all_else_is_read() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let id = LocalId::from_bytes([7; 16]);
         let mut opened = Database::open(directory.path(), id, &Options::default()).unwrap();
         let sql = "CREATE TABLE t(a); INSERT INTO t VALUES(zeroblob(9000000))".to_owned();

@@ -3,11 +3,11 @@
 //! At stake: a moment in each second in which nobody can write; and pages that are lost because somebody could.
 
 use std::fs;
-use std::path::Path;
 use std::sync::{Arc, Barrier};
 use std::thread::{self, JoinHandle};
 
 use tidemark_engine::{CheckpointMode, Copied, Copier};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{PAGE_SIZE, Transaction};
 
 use crate::crash::{
@@ -36,7 +36,7 @@ fn run_with_stops(copier: Copier, stop: &Arc<Barrier>) -> JoinHandle<Copied> {
 }
 
 /// What is left of the database file when the power fails: of each page what was `synced` or what was written since.
-fn lose_pages(file: &Path, synced: &[u8], random: &mut Random) {
+fn lose_pages(file: &DiskPath, synced: &[u8], random: &mut Random) {
     let mut bytes = fs::read(file).unwrap();
     for (now, before) in bytes
         .chunks_mut(PAGE_SIZE)

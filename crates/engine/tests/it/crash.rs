@@ -3,10 +3,9 @@
 //! At stake: serving a state that is none, or losing the way back to one.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
-use tempfile::TempDir;
 use tidemark_engine::{CheckpointMode, Database, OpenError, Options};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{Position, Transaction};
 
 use crate::support::{Node, Random, id, statement};
@@ -18,8 +17,8 @@ pub(crate) const WAL_FRAME_BYTES: u64 = 24 + 4096;
 pub(crate) const JOURNAL_BYTES_MIN: u64 = 48;
 
 /// A copy of a database's files as they are now: what a process killed at this moment leaves.
-pub(crate) fn killed(path: &Path) -> (TempDir, PathBuf) {
-    let directory = tempfile::tempdir().unwrap();
+pub(crate) fn killed(path: &DiskPath) -> (TempDir, DiskPath) {
+    let directory = TempDir::new().unwrap();
     let copy = directory.path().join("copy");
     fs::create_dir(&copy).unwrap();
     for file in FILES {
@@ -35,14 +34,14 @@ pub(crate) fn killed(path: &Path) -> (TempDir, PathBuf) {
     (directory, copy)
 }
 
-pub(crate) fn cut(path: &Path, bytes: u64) {
+pub(crate) fn cut(path: &DiskPath, bytes: u64) {
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
     if file.metadata().unwrap().len() > bytes {
         file.set_len(bytes).unwrap();
     }
 }
 
-fn flip(path: &Path, offset: usize) {
+fn flip(path: &DiskPath, offset: usize) {
     let mut bytes = fs::read(path).unwrap();
     bytes[offset] ^= 0x40;
     fs::write(path, bytes).unwrap();
@@ -106,7 +105,7 @@ fn a_killed_process_loses_no_acknowledged_transaction() {
 
 /// Where the copy stands, and that replaying the log from its durable position leads to `want`.
 pub(crate) fn recover(
-    copy: &Path,
+    copy: &DiskPath,
     log: &[Transaction],
     want: Position,
 ) -> (Option<Position>, Vec<u8>) {

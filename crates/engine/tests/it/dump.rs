@@ -5,13 +5,13 @@ pub(crate) mod random;
 
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tidemark_engine::{Database, ExportError, ReadError};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::{Position, Rights, Rules, Value};
 
@@ -234,7 +234,7 @@ fn has_shell() -> bool {
 }
 
 /// Runs SQL in the `sqlite3` program, which must like all of it.
-fn shell(file: &Path, sql: &str) -> String {
+fn shell(file: &DiskPath, sql: &str) -> String {
     let mut process = Command::new("sqlite3")
         .args(["-batch", "-bail"])
         .arg(file)
@@ -362,7 +362,7 @@ fn an_export_makes_the_same_database_in_the_shell() {
     }
     let node = with_everything();
     let questions = questions(&node);
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let file = directory.path().join("copy.db");
     shell(&file, &export(&node));
     let got: Vec<_> = questions

@@ -2,9 +2,9 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use tidemark_engine::{CheckpointMode, EngineError, claimed_position};
+use tidemark_host::DiskPath;
 use tidemark_protocol::Position;
 
 use crate::crash::{WAL_FRAME_BYTES, WAL_HEADER_BYTES, cut, killed};
@@ -32,7 +32,7 @@ fn change(node: &mut Node, row: u32) {
 }
 
 /// Changes `main.db` as a failing disk does: its time stays.
-fn silently(directory: &Path, damage: impl FnOnce(&File)) {
+fn silently(directory: &DiskPath, damage: impl FnOnce(&File)) {
     let main = File::options()
         .write(true)
         .open(directory.join("main.db"))
@@ -42,7 +42,7 @@ fn silently(directory: &Path, damage: impl FnOnce(&File)) {
     main.set_modified(modified).unwrap();
 }
 
-fn rot(directory: &Path, offset: u64) {
+fn rot(directory: &DiskPath, offset: u64) {
     silently(directory, |main| main.write_all_at(b"rot", offset).unwrap());
 }
 
@@ -58,7 +58,7 @@ fn check_opens_unread(node: &Node) {
 
 /// After a kill and `fault`, the node opens as it would without stored hashes. Returns its position.
 #[track_caller]
-fn check_opens_truly(node: &Node, fault: impl FnOnce(&Path)) -> Option<Position> {
+fn check_opens_truly(node: &Node, fault: impl FnOnce(&DiskPath)) -> Option<Position> {
     let (_home, with) = killed(&node.path);
     fault(&with);
     let (_home, without) = killed(&with);
@@ -113,7 +113,7 @@ fn files_without_hashes_are_read_once() {
 fn hashes_do_not_count_without_the_frames_that_were_copied() {
     let mut node = large();
     let cut_wal = |frames| {
-        move |copy: &Path| {
+        move |copy: &DiskPath| {
             cut(
                 &copy.join("main.db-wal"),
                 WAL_HEADER_BYTES + frames * WAL_FRAME_BYTES,
@@ -143,7 +143,8 @@ fn hashes_do_not_count_for_a_file_that_another_program_changed() {
     change(&mut node, 1);
     let (_home, between) = killed(&node.path);
     node.bytes();
-    let take = |from: &Path, name, to: &Path| fs::copy(from.join(name), to.join(name)).unwrap();
+    let take =
+        |from: &DiskPath, name, to: &DiskPath| fs::copy(from.join(name), to.join(name)).unwrap();
     // An older program was killed before it rewrote the journal.
     let found = check_opens_truly(&node, |copy| {
         take(&before, "hashes", copy);

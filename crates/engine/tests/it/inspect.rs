@@ -1,9 +1,8 @@
 //! Files that are looked at while nobody has them open: whatever byte of them changes is found, and what a crash
 //! leaves is not taken for damage.
 
-use std::path::Path;
-
 use tidemark_engine::{CheckpointMode, Depth, Inspection, Severity, inspect};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::PAGE_SIZE;
 
 use crate::support::{Node, Random, id};
@@ -11,14 +10,14 @@ use crate::support::{Node, Random, id};
 const FILES: [&str; 3] = ["main.db", "main.db-wal", "positions"];
 const FRAME: usize = 24 + PAGE_SIZE;
 
-fn look(directory: &Path) -> Inspection {
+fn look(directory: &DiskPath) -> Inspection {
     inspect(directory, id(), Depth::Full)
 }
 
-fn damage(seen: &Inspection) -> Vec<&Path> {
+fn damage(seen: &Inspection) -> Vec<&DiskPath> {
     let findings = seen.findings.iter();
     let damage = findings.filter(|finding| finding.severity == Severity::Damage);
-    damage.map(|finding| &*finding.path).collect()
+    damage.map(|finding| &finding.path).collect()
 }
 
 /// Rows, some of them in the WAL alone; an index, to be compared with its table.
@@ -37,8 +36,8 @@ fn filled() -> Node {
 }
 
 /// Copies the files as a kill leaves them.
-fn killed(node: &Node) -> tempfile::TempDir {
-    let directory = tempfile::tempdir().unwrap();
+fn killed(node: &Node) -> TempDir {
+    let directory = TempDir::new().unwrap();
     for name in FILES {
         let from = node.path.join(name);
         if from.exists() {
@@ -89,13 +88,17 @@ fn a_last_transaction_that_is_cut_anywhere_is_unfinished_and_an_earlier_one_is_d
             whole + 1 + usize::try_from(random.below((bytes.len() - whole - 1) as u64)).unwrap();
         std::fs::write(&wal, &bytes[..cut]).unwrap();
         let seen = look(files.path());
-        assert_eq!(damage(&seen), [] as [&Path; 0], "cut at {cut}: {seen:?}");
+        assert_eq!(
+            damage(&seen),
+            [] as [&DiskPath; 0],
+            "cut at {cut}: {seen:?}"
+        );
         assert_eq!(seen.findings.len(), 1, "cut at {cut}: {seen:?}");
         assert_eq!(seen.position, before);
     }
     std::fs::write(&wal, &bytes[..whole - 100]).unwrap();
     let seen = look(files.path());
-    assert!(damage(&seen).contains(&&*wal), "{seen:?}");
+    assert!(damage(&seen).contains(&&wal), "{seen:?}");
 }
 
 /// A transaction that was killed midway, and a shorter one written over its beginning after the next start: the rest of
@@ -125,7 +128,7 @@ fn rows_that_break_a_check_are_content_and_a_marked_copy_is_damage() {
 
     tidemark_engine::mark_damaged(files.path(), "a test").unwrap();
     let seen = look(files.path());
-    assert_eq!(damage(&seen), [files.path().join("damaged")], "{seen:?}");
+    assert_eq!(damage(&seen), [&files.path().join("damaged")], "{seen:?}");
     assert_eq!(seen.position, None);
     for name in FILES {
         assert!(!files.path().join(name).exists(), "{name}");
@@ -186,7 +189,7 @@ fn any_byte_that_changes_is_found_in_its_file() {
                     good.len()
                 );
                 if name != "main.db" {
-                    assert!(found.contains(&&*path), "{name} at {offset}: {seen:?}");
+                    assert!(found.contains(&&path), "{name} at {offset}: {seen:?}");
                 }
             }
             std::fs::write(&path, &good).unwrap();
@@ -208,6 +211,6 @@ fn a_file_that_is_not_there_and_another_database_s_journal_are_damage() {
     assert!(!damage(&other).is_empty(), "{other:?}");
     std::fs::remove_file(files.path().join("main.db")).unwrap();
     assert!(!damage(&look(files.path())).is_empty());
-    let empty = tempfile::tempdir().unwrap();
+    let empty = TempDir::new().unwrap();
     assert_eq!(look(empty.path()).findings, [], "not made yet");
 }

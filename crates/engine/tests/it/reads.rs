@@ -220,17 +220,6 @@ fn a_directory_is_opened_once() {
 }
 
 #[test]
-fn the_default_vfs_works_as_well() {
-    let mut node = Node::with(&Options {
-        exclusive: false,
-        ..Options::default()
-    });
-    node.commit("CREATE TABLE t(a); INSERT INTO t VALUES(1)");
-    assert_eq!(node.read("SELECT a FROM t").1.integer(), 1);
-    node.bytes();
-}
-
-#[test]
 fn stamps_become_part_of_the_record() {
     let mut node = Node::new();
     let request = RequestId::new(uuid::Uuid::from_u128(99));

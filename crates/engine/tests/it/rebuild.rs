@@ -7,6 +7,7 @@ use tidemark_engine::{
     Database, Image, ImageReceiver, OldPages, Options, PageError, PageSource, Rebuild,
     RebuildError, Snapshot,
 };
+use tidemark_host::TempDir;
 use tidemark_protocol::{PAGE_SIZE, PageNo, StateChecksum};
 
 use crate::support::{Node, id, statement};
@@ -105,7 +106,7 @@ fn a_rebuild_of_an_open_database_is_refused() {
 fn a_rebuild_needs_no_old_database() {
     let source = filled();
     let mut snapshot = source.database.snapshot().unwrap();
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let path = directory.path().join("new");
     let mut rebuild =
         Rebuild::begin(&path, id(), snapshot.position(), snapshot.page_count()).unwrap();
@@ -166,7 +167,7 @@ fn old_pages_are_copied_when_the_peer_has_sent_everything() {
     let (target, count) = (sent.position(), sent.page_count());
     let read = Arc::new(AtomicU64::new(0));
     let old = OldPages::new(Counted(old, Arc::clone(&read)), sent.hashes().unwrap());
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let mut assembly = ImageReceiver::open(directory.path(), id()).unwrap();
     assembly.offer(old);
     assembly.begin(target, count).unwrap();

@@ -1,13 +1,12 @@
 //! A database in a temporary directory, a sink that keeps rows, and a seeded random source.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tempfile::TempDir;
 use tidemark_engine::{
     CheckpointMode, Control, Database, ExecuteError, Opened, Options, Owner, ReadError, Stamp,
 };
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::{
     ConnectionState, LocalId, Position, Seq, Statement, Transaction, Value, ValueRef,
@@ -139,7 +138,7 @@ pub(crate) fn id() -> LocalId {
 pub(crate) struct Node {
     pub(crate) database: Arc<Database>,
     pub(crate) owner: Owner,
-    pub(crate) path: PathBuf,
+    pub(crate) path: DiskPath,
     _directory: Option<TempDir>,
 }
 
@@ -149,7 +148,7 @@ impl Node {
     }
 
     pub(crate) fn with(options: &Options) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let path = directory.path().join("database");
         let Opened { database, owner } = Database::open(&path, id(), options).unwrap();
         Self {
@@ -160,7 +159,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn open(path: &Path) -> Self {
+    pub(crate) fn open(path: &DiskPath) -> Self {
         let Opened { database, owner } = Database::open(path, id(), &Options::default()).unwrap();
         Self {
             database,
@@ -240,7 +239,7 @@ impl Node {
 }
 
 pub(crate) struct Closed {
-    path: PathBuf,
+    path: DiskPath,
     _directory: Option<TempDir>,
 }
 

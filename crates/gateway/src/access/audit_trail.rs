@@ -9,18 +9,15 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
-use tidemark_host::panic_text;
+use tidemark_host::{DiskFile, DiskPath, Mode, panic_text};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 use tokio::sync::oneshot;
 use tracing::warn;
@@ -95,8 +92,8 @@ enum Command {
 
 impl AuditTrail {
     /// Opens the trail in this folder, and creates the folder if it is missing.
-    pub fn open(folder: &Path) -> io::Result<Self> {
-        fs::create_dir_all(folder)?;
+    pub fn open(folder: &DiskPath) -> io::Result<Self> {
+        folder.create_dir_all()?;
         let mut writer = Writer {
             actions: RotatingFile::open(folder.join(ACTIONS))?,
             refusals: RotatingFile::open(folder.join(REFUSALS))?,
@@ -218,13 +215,13 @@ impl Writer {
 
 /// A file that grows, and its predecessor.
 struct RotatingFile {
-    path: PathBuf,
-    file: File,
+    path: DiskPath,
+    file: DiskFile,
     bytes: u64,
 }
 
 impl RotatingFile {
-    fn open(path: PathBuf) -> io::Result<Self> {
+    fn open(path: DiskPath) -> io::Result<Self> {
         let mut file = open_to_append(&path)?;
         let mut bytes = file.seek(SeekFrom::End(0))?;
         if bytes > 0 {
@@ -240,13 +237,13 @@ impl RotatingFile {
         Ok(Self { path, file, bytes })
     }
 
-    fn former(&self) -> PathBuf {
+    fn former(&self) -> DiskPath {
         self.path.with_extension("former")
     }
 
     fn add(&mut self, line: &[u8]) -> io::Result<()> {
         if self.bytes >= FILE_BYTES_MAX {
-            fs::rename(&self.path, self.former())?;
+            self.path.rename(&self.former())?;
             self.file = open_to_append(&self.path)?;
             self.bytes = 0;
         }
@@ -260,7 +257,7 @@ impl RotatingFile {
         let (since, until) = (date(filter.since), date(filter.until));
         let mut found = VecDeque::new();
         for path in [&self.former(), &self.path] {
-            let text = match fs::read(path) {
+            let text = match path.read() {
                 Ok(text) => text,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
@@ -291,10 +288,8 @@ impl AuditEntry {
     }
 }
 
-fn open_to_append(path: &Path) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.read(true).append(true).create(true).mode(0o600);
-    options.open(path)
+fn open_to_append(path: &DiskPath) -> io::Result<DiskFile> {
+    path.open_with(Mode::APPEND.or_create().private())
 }
 
 /// Formats a time in RFC 3339, always with the same length.
@@ -308,6 +303,8 @@ fn date(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use tidemark_host::TempDir;
 
     use super::*;
 
@@ -334,7 +331,7 @@ mod tests {
 
     #[tokio::test]
     async fn newest_entries_are_found_after_a_restart_and_a_cut_line() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let trail = AuditTrail::open(home.path()).unwrap();
         trail.append(1000, entry("a", Some("done")));
         trail.append(1000, entry("b", None));
@@ -351,9 +348,9 @@ mod tests {
 
         drop(trail);
         let path = home.path().join(ACTIONS);
-        let mut text = fs::read(&path).unwrap();
+        let mut text = path.read().unwrap();
         text.truncate(text.len() - 5);
-        fs::write(&path, text).unwrap();
+        path.write(text).unwrap();
         let trail = AuditTrail::open(home.path()).unwrap();
         trail.append(7000, entry("e", Some("done")));
         assert_eq!(objects(&trail, ALL).await, ["e", "c", "b"]);
@@ -361,7 +358,7 @@ mod tests {
 
     #[tokio::test]
     async fn files_are_bounded_and_refusals_push_out_no_action() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let mut writer = Writer {
             actions: RotatingFile::open(home.path().join(ACTIONS)).unwrap(),
             refusals: RotatingFile::open(home.path().join(REFUSALS)).unwrap(),
@@ -377,8 +374,8 @@ mod tests {
         for number in 1..=200 {
             append(&mut writer, number, entry(&long, None));
         }
-        let files = fs::read_dir(home.path()).unwrap();
-        let bytes = files.map(|file| file.unwrap().metadata().unwrap().len());
+        let files = home.path().list().unwrap().into_iter();
+        let bytes = files.map(|file| file.size().unwrap());
         let bytes: u64 = bytes.sum();
         assert!(bytes <= 2 * (FILE_BYTES_MAX + (65 << 10)), "{bytes}");
         let all = AuditFilter { count: 1000, ..ALL };

@@ -9,7 +9,6 @@
 //! one the text ends with `ROLLBACK` and the connection breaks, for clients that look at neither the status nor the text.
 
 use std::io;
-use std::path::Path as FilePath;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use tidemark_host::Deadline;
+use tidemark_host::{Deadline, DiskFile, DiskPath};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput, TRANSACTION_BEGIN, TRANSACTION_END};
 use tidemark_protocol::{
@@ -30,8 +29,6 @@ use tidemark_protocol::{
     ReadContract, headers,
 };
 use tidemark_router::forwarder::{Effect, is_outage};
-use tokio::fs::File;
-use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::task::yield_now;
 use tracing::warn;
@@ -48,6 +45,7 @@ use crate::http::paths::{PathParts, invalid_property, variables};
 use crate::metrics::Route;
 
 use crate::sql_request::{Probed, probe};
+use crate::transfer::spool;
 use crate::transfer::spool::{SpoolFile, SpoolWriter};
 
 /// The answer begins when the export has ended or has written this much.
@@ -282,7 +280,7 @@ impl Writer {
 
 /// The client's side of the file.
 struct Reader {
-    file: File,
+    file: DiskFile,
     sent_bytes: u64,
     /// Whether what was sent ends between two statements.
     is_between_statements: bool,
@@ -290,9 +288,11 @@ struct Reader {
 }
 
 impl Reader {
-    async fn open(path: &FilePath, progress: watch::Receiver<Progress>) -> Result<Self, Failure> {
+    async fn open(path: &DiskPath, progress: watch::Receiver<Progress>) -> Result<Self, Failure> {
         Ok(Self {
-            file: File::open(path).await.map_err(|error| unreadable(&error))?,
+            file: spool::open(path)
+                .await
+                .map_err(|error| unreadable(&error))?,
             sent_bytes: 0,
             is_between_statements: true,
             progress,
@@ -347,9 +347,8 @@ impl Reader {
             return end.map(|()| None);
         }
         let length = PIECE_BYTES.min(bytes - self.sent_bytes);
-        let mut piece = vec![0; usize::try_from(length).expect("a piece is small")];
-        let read = self.file.read_exact(&mut piece).await;
-        read.map_err(|error| unreadable(&error))?;
+        let piece = spool::read(&self.file, self.sent_bytes, length).await;
+        let piece = piece.map_err(|error| unreadable(&error))?;
         self.sent_bytes += length;
         self.is_between_statements = self.sent_bytes == bytes;
         Ok(Some(piece.into()))

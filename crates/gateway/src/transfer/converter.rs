@@ -7,7 +7,7 @@ use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tempfile::TempDir;
+use tidemark_host::TempDir;
 use tidemark_protocol::convert::{Conversion, Converted, INPUT, JOB, Job, OUTPUT};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::process::Command;
@@ -82,8 +82,8 @@ fn prepare(
     };
     let made =
         TempDir::with_prefix_in(CONVERSION_PREFIX, &spool.config().directory).and_then(|folder| {
-            std::fs::write(folder.path().join(JOB), serde_json::to_vec(&job)?)?;
-            std::fs::hard_link(file.path(), folder.path().join(INPUT))?;
+            folder.path().join(JOB).write(serde_json::to_vec(&job)?)?;
+            file.path().hard_link(&folder.path().join(INPUT))?;
             Ok((folder, file_bytes_max))
         });
     made.map_err(io_at("convert"))

@@ -4,10 +4,8 @@
 //! a total limit, and leave the last of the disk's space to the log, because a node that cannot write its log must
 //! stop.
 
-use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,10 +14,11 @@ use axum::body::Body;
 use axum::http::HeaderValue;
 use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH};
 use axum::response::Response;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, stream};
+use tidemark_host::{DiskFile, DiskPath, Mode};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::runtime::Handle;
-use tokio_util::io::ReaderStream;
+use tokio::task::spawn_blocking;
 use tracing::warn;
 
 /// The free space is checked each time that a file has grown by this much.
@@ -38,7 +37,7 @@ pub(super) const CONVERSION_PREFIX: &str = "converting-";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SpoolConfig {
     /// The directory. It is created if it is missing, and emptied.
-    pub directory: PathBuf,
+    pub directory: DiskPath,
     /// Bytes of all files, each counted as at least 4 KiB. Over it: 429. 16 GiB.
     pub bytes_max: u64,
     /// The number of files. Over it: 429. 1,000.
@@ -55,7 +54,7 @@ pub struct SpoolConfig {
 
 impl SpoolConfig {
     /// Returns the default limits.
-    pub fn new(directory: PathBuf) -> Self {
+    pub fn new(directory: DiskPath) -> Self {
         Self {
             directory,
             bytes_max: 16 << 30,
@@ -113,14 +112,13 @@ pub struct Spool {
 impl Spool {
     /// Creates the directory, or removes the files that an earlier process left in it.
     pub fn open(config: SpoolConfig) -> io::Result<Arc<Self>> {
-        std::fs::create_dir_all(&config.directory)?;
-        for entry in std::fs::read_dir(&config.directory)? {
-            let path = entry?.path();
+        config.directory.create_dir_all()?;
+        for path in config.directory.list()? {
             if is_ours(&path) && path.is_file() {
-                std::fs::remove_file(path)?;
+                path.remove_file()?;
             } else if is_conversion_folder(&path) {
                 // A converter that outlived its node may still write there: then the next start removes it.
-                let _ = std::fs::remove_dir_all(path);
+                let _ = path.remove_dir_all();
             }
         }
         Ok(Arc::new(Self {
@@ -140,9 +138,9 @@ impl Spool {
         let counted = self.count()?;
         let number = self.made.fetch_add(1, Ordering::Relaxed);
         let path = self.config.directory.join(format!("{number}.sql"));
-        let mut options = File::options();
-        let options = options.write(true).create_new(true).mode(0o600);
-        let file = options.open(&path).map_err(io_at("make"))?;
+        let file = path
+            .open_with(Mode::CREATE_NEW.private())
+            .map_err(io_at("make"))?;
         Ok(SpoolWriter {
             file,
             looked_at: None,
@@ -192,11 +190,11 @@ impl Spool {
     }
 
     /// Takes over a file on the same disk.
-    pub(super) fn adopt(self: &Arc<Self>, path: &Path) -> Result<Arc<SpoolFile>, SpoolError> {
+    pub(super) fn adopt(self: &Arc<Self>, path: &DiskPath) -> Result<Arc<SpoolFile>, SpoolError> {
         let mut spooled = self.create()?.spooled;
-        spooled.bytes = path.metadata().map_err(io_at("find"))?.len();
+        spooled.bytes = path.size().map_err(io_at("find"))?;
         spooled.counted.grow_to(spooled.bytes)?;
-        std::fs::rename(path, &spooled.path).map_err(io_at("move"))?;
+        path.rename(&spooled.path).map_err(io_at("move"))?;
         Ok(Arc::new(spooled))
     }
 
@@ -216,9 +214,8 @@ impl Spool {
     }
 
     fn free_bytes(&self) -> Result<u64, SpoolError> {
-        let disk = rustix::fs::statvfs(&self.config.directory)
-            .map_err(|error| io_at("look for room for")(error.into()))?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+        let space = self.config.directory.space();
+        Ok(space.map_err(io_at("look for room for"))?.free)
     }
 
     fn check_disk(&self) -> Result<(), SpoolError> {
@@ -230,7 +227,7 @@ impl Spool {
     }
 }
 
-fn is_conversion_folder(path: &Path) -> bool {
+fn is_conversion_folder(path: &DiskPath) -> bool {
     let name = path.file_name().unwrap_or_default();
     name.to_string_lossy().starts_with(CONVERSION_PREFIX)
 }
@@ -242,7 +239,7 @@ pub(super) fn io_at(doing: &'static str) -> impl Fn(io::Error) -> SpoolError {
 /// A file that is being written. Dropping it deletes the file.
 #[derive(Debug)]
 pub(crate) struct SpoolWriter {
-    file: File,
+    file: DiskFile,
     /// The size of the file when the free space was last checked.
     looked_at: Option<u64>,
     spooled: SpoolFile,
@@ -266,7 +263,7 @@ impl SpoolWriter {
         self.spooled.bytes
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &DiskPath {
         &self.spooled.path
     }
 
@@ -278,7 +275,7 @@ impl SpoolWriter {
 /// A finished file. Dropping it deletes the file.
 #[derive(Debug)]
 pub(crate) struct SpoolFile {
-    path: PathBuf,
+    path: DiskPath,
     bytes: u64,
     counted: Counted,
 }
@@ -311,19 +308,24 @@ impl SpoolFile {
         self.bytes
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &DiskPath {
         &self.path
     }
 
     /// Returns a response with the file, which counts against the limits until the download ends.
     pub(crate) async fn sent(self: Arc<Self>) -> Result<Response, Failure> {
-        let opened = tokio::fs::File::open(&self.path).await.map_err(|error| {
+        let opened = open(&self.path).await.map_err(|error| {
             let text = format!("this node cannot read the file: {error}");
             Failure::new(FailureKind::Internal, text)
         })?;
         let bytes = self.bytes;
-        let held = ReaderStream::with_capacity(opened, CHUNK_BYTES).inspect_ok(move |_| {
-            let _ = &self;
+        let held = stream::iter((0..bytes).step_by(CHUNK_BYTES)).then(move |offset| {
+            // The file stays in the spool as long as its answer is sent.
+            let (opened, length) = (
+                opened.clone(),
+                (self.bytes - offset).min(CHUNK_BYTES as u64),
+            );
+            async move { read(&opened, offset, length).await }
         });
         let mut response = Response::new(Body::from_stream(held));
         let headers = response.headers_mut();
@@ -335,9 +337,9 @@ impl SpoolFile {
 
 impl Drop for SpoolFile {
     fn drop(&mut self) {
-        let path = std::mem::take(&mut self.path);
+        let path = self.path.clone();
         let remove = move || {
-            if let Err(error) = std::fs::remove_file(&path) {
+            if let Err(error) = path.remove_file() {
                 warn!(path = %path.display(), %error, "a file in transit stays");
             }
         };
@@ -349,8 +351,21 @@ impl Drop for SpoolFile {
     }
 }
 
+/// Opens a file on a thread that may block.
+pub(crate) async fn open(path: &DiskPath) -> io::Result<DiskFile> {
+    let path = path.clone();
+    spawn_blocking(move || path.open()).await?
+}
+
+/// Reads exactly `length` bytes on a thread that may block.
+pub(crate) async fn read(file: &DiskFile, offset: u64, length: u64) -> io::Result<Vec<u8>> {
+    let file = file.clone();
+    let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+    spawn_blocking(move || file.read_exact_at(&mut bytes, offset).map(|()| bytes)).await?
+}
+
 /// Whether a file is named as those made here.
-fn is_ours(path: &Path) -> bool {
+fn is_ours(path: &DiskPath) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
     name.and_then(|name| name.strip_suffix(".sql"))
         .is_some_and(|number| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))

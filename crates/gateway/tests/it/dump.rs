@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tidemark_gateway::{GatewayConfig, Spool, SpoolConfig};
+use tidemark_host::TempDir;
 use tidemark_protocol::{Failure, FailureKind, ReadContract};
 
 use crate::double::{Double, Reply, bookmark};
@@ -11,8 +12,8 @@ const TABLE: Bytes = Bytes::from_static(b"CREATE TABLE t(a);\n");
 const WHOLE: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t(a);\nCOMMIT;\n";
 
 /// A server whose spool holds `bytes_max`.
-async fn start(node: Double, bytes_max: u64) -> (Server, tempfile::TempDir) {
-    let directory = tempfile::tempdir().unwrap();
+async fn start(node: Double, bytes_max: u64) -> (Server, TempDir) {
+    let directory = TempDir::new().unwrap();
     let config = SpoolConfig {
         bytes_max,
         ..SpoolConfig::new(directory.path().join("spool"))

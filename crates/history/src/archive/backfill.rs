@@ -13,8 +13,7 @@
 //! have answered, the file `fetched` records that, and the next start asks no member.
 
 use std::collections::HashSet;
-use std::io::{self, Write as _};
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -25,7 +24,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, FileInfo, History, Link, Merge, MissingRange, MissingTail};
-use tidemark_host::Backoff;
+use tidemark_host::{Backoff, DiskPath, Mode};
 use tidemark_protocol::{Failure, Incarnation, LocalId, Position, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -63,13 +62,13 @@ pub(super) struct BackfillState {
 impl BackfillState {
     /// `is_new` means that the log has everything from the beginning of the cell, so no member can have more.
     pub(super) fn open(
-        root: &Path,
+        root: &DiskPath,
         shared: &Arc<Shared>,
         is_new: bool,
         registry: &mut Registry,
     ) -> Arc<Self> {
         let since_ms = shared.coverage.lock().since_ms;
-        let noted = std::fs::read_to_string(root.join(FETCHED)).ok();
+        let noted = root.join(FETCHED).read_to_string().ok();
         let is_done = is_new || noted.is_some_and(|text| text.trim().parse() == Ok(since_ms));
         let state = Arc::new(Self {
             tried: AtomicUsize::new(if is_done { 0 } else { NEVER }),
@@ -200,9 +199,9 @@ impl Archive {
 
     async fn note_fetched(&self, since_ms: u64) {
         let (path, text) = (self.root.join(FETCHED), since_ms.to_string());
-        let noted = self.on_thread(move || match std::fs::read_to_string(&path) {
+        let noted = self.on_thread(move || match path.read_to_string() {
             Ok(noted) if noted == text => Ok(()),
-            Ok(_) | Err(_) => tidemark_host::replace_file(&path, text.as_bytes()),
+            Ok(_) | Err(_) => path.replace(text.as_bytes()),
         });
         if let Ok(Err(error)) = noted.await {
             // The next start asks the members again.
@@ -360,7 +359,7 @@ impl Archive {
         peer: &Peer,
         (database, listing, segments): (LocalId, &Listing, Vec<FileInfo>),
         (own, missing_ranges): (History, Vec<MissingRange>),
-        scratch: &Path,
+        scratch: &DiskPath,
     ) -> Result<Merge, FetchError> {
         let (theirs, staging) = (scratch.to_owned(), scratch.join("staging"));
         self.download(peer, database, segments, &theirs).await?;
@@ -402,7 +401,7 @@ impl Archive {
         peer: &Peer,
         database: LocalId,
         parts: Vec<FileInfo>,
-        folder: &Path,
+        folder: &DiskPath,
     ) -> Result<(), FetchError> {
         // The bytes are on disk twice: as downloaded and as merged.
         let bytes = parts.iter().map(|part| part.bytes.saturating_mul(2));
@@ -475,16 +474,11 @@ fn end(history: &History) -> Option<Position> {
 }
 
 /// Whether the history in this folder is about to restart with an image. Nothing may be added to its end then.
-fn is_beginning(directory: &Path) -> Result<bool, ArchiveError> {
+fn is_beginning(directory: &DiskPath) -> Result<bool, ArchiveError> {
     Ok(directory.exists() && !markers(directory)?.is_empty())
 }
 
-fn append(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    path.parent().map(std::fs::create_dir_all).transpose()?;
-    let mut options = std::fs::OpenOptions::new();
-    options
-        .create(true)
-        .append(true)
-        .open(path)?
-        .write_all(bytes)
+fn append(path: &DiskPath, bytes: &[u8]) -> io::Result<()> {
+    path.parent().map(|it| it.create_dir_all()).transpose()?;
+    path.open_with(Mode::APPEND.or_create())?.append(bytes)
 }

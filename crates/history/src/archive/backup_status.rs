@@ -131,10 +131,10 @@ impl Archive {
     pub(crate) async fn backup_name(&self) -> Result<String, HistoryError> {
         let path = self.root.join(NAME_FILE);
         let new = format!("{:032x}", u128::from_be_bytes(self.random_bytes()));
-        let name = self.on_thread(move || match std::fs::read_to_string(&path) {
+        let name = self.on_thread(move || match path.read_to_string() {
             Ok(name) => Ok(name.trim().to_owned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let written = tidemark_host::replace_file(&path, format!("{new}\n").as_bytes());
+                let written = path.replace(format!("{new}\n").as_bytes());
                 written
                     .map(|()| new)
                     .map_err(|error| failed("write", &path, error))
@@ -146,7 +146,7 @@ impl Archive {
 
     /// Whether this node has started with these stores before. Call it at the start.
     pub(crate) fn has_used_stores(&self, stores: &str) -> io::Result<bool> {
-        match std::fs::read(self.root.join(STORES_FILE)) {
+        match self.root.join(STORES_FILE).read() {
             Ok(noted) => Ok(noted == stores.as_bytes()),
             // Version 0.1.0 did not note them.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -158,7 +158,7 @@ impl Archive {
 
     /// Notes that this node starts with these stores.
     pub(crate) fn note_stores(&self, stores: &str) -> io::Result<()> {
-        tidemark_host::replace_file(&self.root.join(STORES_FILE), stores.as_bytes())
+        self.root.join(STORES_FILE).replace(stores.as_bytes())
     }
 
     /// Notes the time up to which everything is uploaded. Before the first pass has ended, that is when the first try began.
@@ -198,7 +198,7 @@ impl Archive {
     /// Returns the databases whose backup failed its last restore test, with the reasons.
     pub(crate) async fn failed_backups(&self) -> Result<BTreeMap<String, String>, HistoryError> {
         let path = self.root.join(FAILED_FILE);
-        let read = self.on_thread(move || match std::fs::read_to_string(&path) {
+        let read = self.on_thread(move || match path.read_to_string() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
             read => read.map_err(|error| failed("read", &path, error)),
         });
@@ -226,7 +226,7 @@ impl Archive {
             let noted = if text.is_empty() {
                 remove_if_present(&path)
             } else {
-                tidemark_host::replace_file(&path, text.as_bytes())
+                path.replace(text.as_bytes())
             };
             noted.map_err(|error| failed("write", &path, error))
         });

@@ -4,8 +4,6 @@
 //! Until the image is in place, the folder has a marker file. If a crash leaves the marker, the history restarts. The empty
 //! database needs no image.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, Start};
 use tidemark_engine::{OpenDatabase, Snapshot, genesis_position};
-use tidemark_host::sync_directory;
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, Position};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -163,7 +161,7 @@ impl Archive {
         &self,
         open: Arc<dyn OpenDatabase>,
         mut of: Snapshot,
-        marker: PathBuf,
+        marker: DiskPath,
         permit: Option<OwnedSemaphorePermit>,
     ) -> impl FnOnce() + Send + use<> {
         let database = open.database().id();
@@ -208,7 +206,7 @@ impl Archive {
 /// Compares a transaction with the end of a history. All that led to `base` was synced before the log was purged, or was
 /// written by this process.
 pub(super) fn continuity(
-    directory: &Path,
+    directory: &DiskPath,
     base: Position,
     next: Position,
 ) -> Result<Continuity, ArchiveError> {
@@ -230,38 +228,33 @@ pub(super) fn continuity(
 
 /// Leaves a durable marker for the history that begins at `base`. Removes the markers of earlier tries, whose histories have
 /// ended.
-fn mark(directory: &Path, base: Position) -> Result<PathBuf, ArchiveError> {
-    std::fs::create_dir_all(directory).map_err(|error| failed("create", directory, error))?;
+fn mark(directory: &DiskPath, base: Position) -> Result<DiskPath, ArchiveError> {
+    directory
+        .create_dir_all()
+        .map_err(|error| failed("create", directory, error))?;
     let marker = directory.join(format!("{}.{MARKER}", base.seq));
-    let made = File::create(&marker).and_then(|file| file.sync_all());
+    let made = marker.create().and_then(|file| file.sync_all());
     made.map_err(|error| failed("create", &marker, error))?;
     for old in markers(directory)?.iter().filter(|old| **old != marker) {
         unmark(old)?;
     }
-    sync_directory(directory).map_err(|error| failed("sync", directory, error))?;
+    directory
+        .sync()
+        .map_err(|error| failed("sync", directory, error))?;
     Ok(marker)
 }
 
 /// Removes a marker, if it is still there. After a gap two images may be written at once: then both the earlier image and
 /// the later [`mark`] remove the older marker.
-fn unmark(marker: &Path) -> Result<(), ArchiveError> {
+fn unmark(marker: &DiskPath) -> Result<(), ArchiveError> {
     remove_if_present(marker).map_err(|error| failed("remove", marker, error))
 }
 
-pub(super) fn markers(directory: &Path) -> Result<Vec<PathBuf>, ArchiveError> {
-    let mut found = Vec::new();
-    let entries = std::fs::read_dir(directory).map_err(|error| failed("list", directory, error))?;
-    for entry in entries {
-        let path = entry
-            .map_err(|error| failed("list", directory, error))?
-            .path();
-        if path
-            .extension()
-            .is_some_and(|extension| extension == MARKER)
-        {
-            found.push(path);
-        }
-    }
+pub(super) fn markers(directory: &DiskPath) -> Result<Vec<DiskPath>, ArchiveError> {
+    let mut found = directory
+        .list()
+        .map_err(|error| failed("list", directory, error))?;
+    found.retain(|path| path.extension().is_some_and(|it| it == MARKER));
     Ok(found)
 }
 
@@ -269,13 +262,15 @@ pub(super) fn markers(directory: &Path) -> Result<Vec<PathBuf>, ArchiveError> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::TempDir;
+
     use super::*;
     use crate::test_voter::{INSERT, TABLE, Voter};
 
     /// At stake: the end of each image would start another one, for as long as the database is written to.
     #[tokio::test(flavor = "multi_thread")]
     async fn an_image_that_ends_leaves_a_later_beginning_alone() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let voter = Voter::start(home.path()).await;
         let orders = voter.create(None).await;
         let (archive, id) = (&voter.archive, orders.id());

@@ -3,7 +3,6 @@
 //! Blocks travel as they are stored, with their CRCs. A *piece* has whole blocks, or a part of one large block. If two voters
 //! send parts of different blocks, the CRC fails, and the caller tries again.
 
-use std::fs::File;
 use std::io::Write;
 
 use bytes::Bytes;
@@ -62,8 +61,11 @@ impl Archive {
         let name = path.clone();
         let created = self.on_thread(move || {
             disk_space::check(&root, first_bytes)?;
-            let file = File::create_new(&name).map_err(|error| failed("create", &name, error))?;
-            std::fs::remove_file(&name).map_err(|error| failed("remove", &name, error))?;
+            let file = name
+                .create_new()
+                .map_err(|error| failed("create", &name, error))?;
+            name.remove_file()
+                .map_err(|error| failed("remove", &name, error))?;
             Ok::<_, ArchiveError>(file)
         });
         let (mut file, mut length) = (created.await??, 0);

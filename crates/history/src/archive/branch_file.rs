@@ -1,12 +1,11 @@
 //! Writes the database file of a new branch, from the parent's file or else from its history.
 
-use std::fs::File;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidemark_archive::{Link, State};
 use tidemark_engine::{Database, Prepared, write_back};
+use tidemark_host::DiskPath;
 use tidemark_protocol::PAGE_SIZE;
 
 use super::files::failed;
@@ -25,7 +24,7 @@ impl Archive {
             pages,
         }: Link,
         parent: Option<Arc<Database>>,
-        folder: PathBuf,
+        folder: DiskPath,
         guard: G,
         step: impl Fn() -> io::Result<()> + Send + 'static,
     ) -> Result<(Prepared, G), HistoryError> {
@@ -61,8 +60,9 @@ impl Archive {
         let built = self.read(origin.database, move |history| {
             let state =
                 State::build_watched(history, origin.position, &path, PAGES, &|| drop(step()))?;
-            let synced =
-                File::open(&path).and_then(|file| write_back(&file).and_then(|()| file.sync_all()));
+            let synced = path
+                .open()
+                .and_then(|file| write_back(&file).and_then(|()| file.sync_all()));
             Ok(finish(synced, state.hashes()))
         });
         built.await?

@@ -6,9 +6,9 @@
 //! voter's manifest has a later index, the log was purged while no history was recorded.
 
 use std::io;
-use std::path::Path;
 
 use bytes::{Buf, BufMut};
+use tidemark_host::DiskPath;
 
 pub(super) const FILE: &str = "reach";
 const MAGIC: &[u8; 8] = b"TMRCH\0\0\x01";
@@ -26,8 +26,8 @@ pub(super) struct Coverage {
 
 /// Whether the history in this folder has every database, so that one which it lacks is empty. Without a readable file
 /// `reach`, the answer is no.
-pub fn history_is_whole(directory: &Path) -> io::Result<bool> {
-    let bytes = match std::fs::read(directory.join(FILE)) {
+pub fn history_is_whole(directory: &DiskPath) -> io::Result<bool> {
+    let bytes = match directory.join(FILE).read() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         read => read?,
     };
@@ -37,8 +37,8 @@ pub fn history_is_whole(directory: &Path) -> io::Result<bool> {
 impl Coverage {
     /// Reads the file, if it covers all entries up to `index`, after which the log begins. Otherwise the coverage begins
     /// now.
-    pub(super) fn open(directory: &Path, index: Option<u64>, now_ms: u64) -> io::Result<Self> {
-        let found = match std::fs::read(directory.join(FILE)) {
+    pub(super) fn open(directory: &DiskPath, index: Option<u64>, now_ms: u64) -> io::Result<Self> {
+        let found = match directory.join(FILE).read() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             found => found.ok().and_then(|bytes| Self::decode(&bytes)),
         };
@@ -59,8 +59,8 @@ impl Coverage {
     }
 
     /// Replaces the file durably.
-    pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
-        tidemark_host::replace_file(&directory.join(FILE), &self.encode())
+    pub(super) fn save(&self, directory: &DiskPath) -> io::Result<()> {
+        directory.join(FILE).replace(&self.encode())
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -95,12 +95,14 @@ impl Coverage {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::TempDir;
+
     use super::*;
 
     /// At stake: a history that was off while the log was cut must not pass for one that has everything.
     #[test]
     fn coverage_is_kept_unless_the_log_was_cut_behind_it() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let open = |index, now| Coverage::open(directory.path(), Some(index), now).unwrap();
         assert_eq!(open(5, 100).since_ms, 100);
         assert_eq!(open(5, 200).since_ms, 100);

@@ -1,9 +1,10 @@
 //! The history leaves space on its disk, because the log and the databases need it more.
 
 use std::io;
-use std::path::Path;
 
 use tidemark_archive::ArchiveError;
+use tidemark_host::DiskPath;
+use tidemark_host::Space;
 
 use super::files::failed;
 
@@ -21,7 +22,7 @@ struct Room {
 }
 
 /// Fails unless this folder has space for `bytes` more.
-pub(crate) fn check(folder: &Path, bytes: u64) -> Result<(), ArchiveError> {
+pub(crate) fn check(folder: &DiskPath, bytes: u64) -> Result<(), ArchiveError> {
     let Room { free, reserved } = look(folder)?;
     let wanted = bytes.saturating_add(reserved);
     if free >= wanted {
@@ -35,21 +36,22 @@ pub(crate) fn check(folder: &Path, bytes: u64) -> Result<(), ArchiveError> {
 }
 
 /// Like [`check`], but also fails if old history would have to be removed afterwards to make space.
-pub(super) fn check_spare(folder: &Path, bytes: u64) -> Result<(), ArchiveError> {
+pub(super) fn check_spare(folder: &DiskPath, bytes: u64) -> Result<(), ArchiveError> {
     check(folder, bytes.saturating_add(look(folder)?.reserved))
 }
 
 /// Whether so little is free that old history must be removed, so that recording can continue.
-pub(crate) fn is_scarce(folder: &Path) -> Result<bool, ArchiveError> {
+pub(crate) fn is_scarce(folder: &DiskPath) -> Result<bool, ArchiveError> {
     let Room { free, reserved } = look(folder)?;
     Ok(free < 2 * reserved)
 }
 
-fn look(folder: &Path) -> Result<Room, ArchiveError> {
-    let disk = rustix::fs::statvfs(folder).map_err(|error| failed(DOING, folder, error.into()))?;
-    let all = disk.f_blocks.saturating_mul(disk.f_frsize);
+fn look(folder: &DiskPath) -> Result<Room, ArchiveError> {
+    let Space { free, all } = folder
+        .space()
+        .map_err(|error| failed(DOING, folder, error))?;
     Ok(Room {
-        free: disk.f_bavail.saturating_mul(disk.f_frsize),
+        free,
         reserved: FREE_BYTES_MIN.min(all / FREE_PART_MIN),
     })
 }

@@ -4,11 +4,10 @@
 //! on the number of idle databases. It may lag behind the histories, and never names a position that they did not have.
 
 use std::collections::BTreeSet;
-use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
 
 use tidemark_archive::Ends;
+use tidemark_host::{DiskPath, Mode};
 use tidemark_protocol::LocalId;
 
 use super::files::folders;
@@ -19,7 +18,7 @@ const APPENDED_MIN: usize = 4096;
 /// The file, and its content.
 #[derive(Debug)]
 pub(super) struct EndsFile {
-    path: PathBuf,
+    path: DiskPath,
     ends: Ends,
     /// Counts the changes after the first record. It is `None` if the next update must write the file anew.
     appended: Option<usize>,
@@ -28,10 +27,10 @@ pub(super) struct EndsFile {
 
 impl EndsFile {
     /// Reads the file in `root`. Also returns the histories that it may not know. The first update must have their ends.
-    pub(super) fn open(root: &Path) -> io::Result<(Self, BTreeSet<LocalId>)> {
+    pub(super) fn open(root: &DiskPath) -> io::Result<(Self, BTreeSet<LocalId>)> {
         let (path, mut ends) = (root.join(Ends::FILE), Ends::default());
         // What cannot be read is found again in the histories.
-        let is_sound = std::fs::read(&path).is_ok_and(|bytes| ends.read(&bytes).is_ok());
+        let is_sound = path.read().is_ok_and(|bytes| ends.read(&bytes).is_ok());
         let mut unknown = folders(root)?;
         unknown.retain(|database| !is_sound || !ends.positions.contains_key(database));
         ends.is_whole = true;
@@ -46,7 +45,7 @@ impl EndsFile {
     }
 
     /// Writes the file for histories that no voter has opened yet.
-    pub(super) fn create(root: &Path, now_ms: u64) -> io::Result<()> {
+    pub(super) fn create(root: &DiskPath, now_ms: u64) -> io::Result<()> {
         let (mut file, unknown) = Self::open(root)?;
         let mut changes = Ends {
             complete_ms: now_ms,
@@ -70,12 +69,12 @@ impl EndsFile {
         let most = APPENDED_MIN.max(self.ends.positions.len());
         match self.appended.take().filter(|before| before + count <= most) {
             Some(before) => {
-                let mut file = OpenOptions::new().append(true).open(&self.path)?;
+                let mut file = self.path.open_with(Mode::APPEND)?;
                 file.write_all(&record)?;
                 (self.appended, self.is_synced) = (Some(before + count), false);
             }
             None => {
-                tidemark_host::replace_file(&self.path, &self.ends.encode())?;
+                self.path.replace(&self.ends.encode())?;
                 (self.appended, self.is_synced) = (Some(0), true);
             }
         }
@@ -84,7 +83,7 @@ impl EndsFile {
 
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if !self.is_synced {
-            File::open(&self.path)?.sync_all()?;
+            self.path.sync()?;
             self.is_synced = true;
         }
         Ok(())

@@ -1,10 +1,10 @@
 //! Lists the folders and files of the archive, and removes scratch folders.
 
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use tidemark_archive::{ArchiveError, Ends};
+use tidemark_host::DiskPath;
 use tidemark_protocol::LocalId;
 
 use super::{Archive, HistoryError, SyncedFiles};
@@ -44,15 +44,15 @@ impl Archive {
 
 /// A folder that is removed when this value is dropped.
 #[derive(Debug)]
-pub(crate) struct ScratchFolder(PathBuf);
+pub(crate) struct ScratchFolder(DiskPath);
 
 impl ScratchFolder {
     /// The folder need not exist yet.
-    pub(crate) fn new(path: PathBuf) -> Self {
+    pub(crate) fn new(path: DiskPath) -> Self {
         Self(path)
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &DiskPath {
         &self.0
     }
 }
@@ -60,24 +60,20 @@ impl ScratchFolder {
 impl Drop for ScratchFolder {
     fn drop(&mut self) {
         // The next start removes what is left.
-        let _ = std::fs::remove_dir_all(&self.0);
+        let _ = self.0.remove_dir_all();
     }
 }
 
 /// Returns the databases that have a folder in `root`.
-pub(super) fn folders(root: &Path) -> io::Result<Vec<LocalId>> {
-    let mut found: Vec<LocalId> = Vec::new();
-    for entry in std::fs::read_dir(root)? {
-        if let Some(Ok(database)) = entry?.file_name().to_str().map(str::parse) {
-            found.push(database);
-        }
-    }
+pub(super) fn folders(root: &DiskPath) -> io::Result<Vec<LocalId>> {
+    let paths = root.list()?.into_iter();
+    let mut found: Vec<LocalId> = paths.filter_map(|it| it.name().parse().ok()).collect();
     // The order must not depend on the file system.
     found.sort_unstable_by_key(|database| database.to_bytes());
     Ok(found)
 }
 
-pub(super) fn failed(doing: &'static str, path: &Path, source: io::Error) -> ArchiveError {
+pub(super) fn failed(doing: &'static str, path: &DiskPath, source: io::Error) -> ArchiveError {
     ArchiveError::Io {
         doing,
         path: path.to_owned(),
@@ -85,8 +81,8 @@ pub(super) fn failed(doing: &'static str, path: &Path, source: io::Error) -> Arc
     }
 }
 
-pub(crate) fn remove_if_present(path: &Path) -> io::Result<()> {
-    match std::fs::remove_file(path) {
+pub(crate) fn remove_if_present(path: &DiskPath) -> io::Result<()> {
+    match path.remove_file() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }

@@ -9,12 +9,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
-use std::path::{Path, PathBuf};
 
 use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, Ends, History, Merge, MissingTail, Start};
 use tidemark_engine::{Database, Options, genesis_position};
-use tidemark_host::sync_directory;
+use tidemark_host::DiskPath;
+use tidemark_host::data_directory::copy_in;
 use tidemark_protocol::{Catalogue, LocalId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
 
 use super::coverage::{self, Coverage};
@@ -26,7 +26,7 @@ use super::{EndsFile, FOLDER, HistoryError, OWNER, PAGES, SCRATCH, ScratchFolder
 #[derive(Debug)]
 pub struct RestoredCell<'a> {
     /// The data directory.
-    pub data: &'a Path,
+    pub data: &'a DiskPath,
     /// The restored catalogue.
     pub catalogue: &'a Catalogue,
     /// The position that each database had in the lost cell, the catalogue included.
@@ -43,7 +43,7 @@ pub struct RestoredCell<'a> {
 /// depend on these parts.
 pub fn inherit_history(
     cell: &RestoredCell<'_>,
-    sources: &[PathBuf],
+    sources: &[DiskPath],
     now_ms: u64,
 ) -> io::Result<Vec<String>> {
     let &RestoredCell {
@@ -54,8 +54,8 @@ pub fn inherit_history(
         index,
     } = cell;
     let root = data.join(FOLDER);
-    std::fs::create_dir_all(&root)?;
-    let files_of = |database: LocalId| data.join("databases").join(database.to_string());
+    root.create_dir_all()?;
+    let files_of = |database: LocalId| copy_in(data, database);
 
     let mut positions = old_positions.clone();
     positions.retain(|_, at| at.seq != Seq::ZERO);
@@ -126,15 +126,15 @@ pub fn inherit_history(
     };
     // This syncs the folder too, with the names of all histories.
     coverage.save(&root)?;
-    sync_directory(data)?;
+    data.sync()?;
     Ok(left_out)
 }
 
 /// Adds to the history in `directory` what those in `from` have. Sources that have `old_position` go first, so another line
 /// cannot take its place. Returns why some states are missing.
 fn merge_histories(
-    from: &[PathBuf],
-    directory: &Path,
+    from: &[DiskPath],
+    directory: &DiskPath,
     old_position: Option<Position>,
     later: MissingTail,
 ) -> Result<Vec<ArchiveError>, ArchiveError> {
@@ -165,8 +165,8 @@ fn merge_histories(
 
 /// Begins the new epoch of a history with the database whose files are in `files`.
 fn begin_restored(
-    directory: &Path,
-    (database, files): (LocalId, &Path),
+    directory: &DiskPath,
+    (database, files): (LocalId, &DiskPath),
     old_position: Position,
     now_ms: u64,
 ) -> Result<(), HistoryError> {
@@ -187,7 +187,7 @@ fn begin_restored(
 
 /// Begins the new epoch of a history with an image. The database had that content at `old_position` in the lost cell.
 fn begin_epoch(
-    directory: &Path,
+    directory: &DiskPath,
     header: ImageHeader,
     old_position: Position,
     now_ms: u64,
@@ -209,14 +209,16 @@ fn begin_epoch(
             clock_ms,
         };
         let end = Appender::begin(directory, start)?;
-        let synced = std::fs::File::open(end.path()).and_then(|file| file.sync_all());
+        let synced = end.path().sync();
         synced.map_err(|error| failed("sync", end.path(), error))?;
     }
-    Ok(sync_directory(directory).map_err(|error| failed("sync", directory, error))?)
+    Ok(directory
+        .sync()
+        .map_err(|error| failed("sync", directory, error))?)
 }
 
 /// Keeps the time at which a database was deleted, so that its history expires when it would have in the lost cell.
-fn copy_deletion_mark(from: &[PathBuf], directory: &Path) -> io::Result<()> {
+fn copy_deletion_mark(from: &[DiskPath], directory: &DiskPath) -> io::Result<()> {
     // Without a readable note the history stays longer.
     let noted = from.iter().filter_map(|from| noted_deleted(from).ok()?);
     match noted.min() {
@@ -227,7 +229,7 @@ fn copy_deletion_mark(from: &[PathBuf], directory: &Path) -> io::Result<()> {
 
 /// Moves a history that a restore left in the data directory to `root`, which this node has claimed. Each history is durable
 /// in `root` before it is removed, so the next start continues after a crash.
-pub(super) fn move_inherited(data: &Path, root: &Path) -> io::Result<()> {
+pub(super) fn move_inherited(data: &DiskPath, root: &DiskPath) -> io::Result<()> {
     let inherited = data.join(FOLDER);
     // If `root` is that folder, it has an owner by now.
     if !inherited.join(coverage::FILE).try_exists()? || inherited.join(OWNER).try_exists()? {
@@ -243,16 +245,16 @@ pub(super) fn move_inherited(data: &Path, root: &Path) -> io::Result<()> {
             return Err(io::Error::other(error));
         }
         copy_deletion_mark(&from, &directory)?;
-        std::fs::remove_dir_all(&from[0])?;
+        from[0].remove_dir_all()?;
     }
     // The archive finds the ends of the histories that it does not know.
     remove_if_present(&inherited.join(Ends::FILE))?;
-    let coverage = std::fs::read(inherited.join(coverage::FILE))?;
-    tidemark_host::replace_file(&root.join(coverage::FILE), &coverage)?;
+    let coverage = inherited.join(coverage::FILE).read()?;
+    root.join(coverage::FILE).replace(&coverage)?;
     // The removal must be durable: a later start must not put this `reach` over a newer one.
-    std::fs::remove_file(inherited.join(coverage::FILE))?;
-    sync_directory(&inherited)?;
+    inherited.join(coverage::FILE).remove_file()?;
+    inherited.sync()?;
     // `root` may lie inside it.
-    let _ = std::fs::remove_dir(&inherited);
+    let _ = inherited.remove_dir();
     Ok(())
 }

@@ -43,7 +43,6 @@ mod tests;
 mod writer;
 
 use std::io;
-use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -53,7 +52,7 @@ use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, History, PageFormat};
 use tidemark_engine::{OpenDatabase, Owner, page_hash};
-use tidemark_host::{Environment, Strand, on_thread};
+use tidemark_host::{DiskPath, Environment, Strand, on_thread};
 use tidemark_protocol::{Incarnation, LocalId, Transaction};
 use tokio::sync::{OwnedMutexGuard, RwLock, Semaphore, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
@@ -88,7 +87,7 @@ pub const PAGES: PageFormat = PageFormat {
 };
 
 /// The name of the archive's folder in a data directory.
-pub const FOLDER: &str = "archive";
+pub const FOLDER: &str = tidemark_host::data_directory::ARCHIVE;
 /// This file names the incarnation that owns the folder.
 const OWNER: &str = "owner";
 /// The extension of temporary files and folders. A start removes them.
@@ -102,9 +101,9 @@ const QUEUED_BYTES_MAX: usize = 256 << 20;
 #[derive(Clone, Debug)]
 pub struct ArchiveConfig {
     /// The voter's data directory.
-    pub directory: PathBuf,
+    pub directory: DiskPath,
     /// The folder of the history. The default is [`FOLDER`] in the data directory.
-    pub folder: Option<PathBuf>,
+    pub folder: Option<DiskPath>,
     /// The incarnation of the data directory. No other incarnation may use the folder.
     pub incarnation: Incarnation,
     /// How long past states are kept.
@@ -113,7 +112,7 @@ pub struct ArchiveConfig {
 
 /// The histories of all databases of a voter.
 pub struct Archive {
-    root: PathBuf,
+    root: DiskPath,
     retention: Duration,
     environment: Environment,
     writer: Strand<Writer>,
@@ -156,18 +155,17 @@ impl Archive {
     ) -> io::Result<Arc<Self>> {
         let own = || config.directory.join(FOLDER);
         let root = config.folder.clone().unwrap_or_else(own);
-        std::fs::create_dir_all(&root)?;
+        root.create_dir_all()?;
         claim(&root, config.incarnation)?;
-        for entry in std::fs::read_dir(&root)? {
-            let path = entry?.path();
+        for path in root.list()? {
             if path
                 .extension()
                 .is_some_and(|extension| extension == SCRATCH)
             {
                 if path.is_dir() {
-                    std::fs::remove_dir_all(path)?;
+                    path.remove_dir_all()?;
                 } else {
-                    std::fs::remove_file(path)?;
+                    path.remove_file()?;
                 }
             }
         }
@@ -340,17 +338,17 @@ impl Archive {
 
     /// Returns a new path for a temporary file or folder. It is never reused, because the thread of a caller that gave up
     /// may still use the last one.
-    pub(crate) fn scratch(&self, database: LocalId) -> PathBuf {
+    pub(crate) fn scratch(&self, database: LocalId) -> DiskPath {
         let number = self.scratches.fetch_add(1, Ordering::Relaxed);
         self.root.join(format!("{database}-{number}.{SCRATCH}"))
     }
 
     /// Returns the folder of all histories.
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn folder(&self) -> &DiskPath {
         &self.root
     }
 
-    fn directory(&self, database: LocalId) -> PathBuf {
+    fn directory(&self, database: LocalId) -> DiskPath {
         self.root.join(database.to_string())
     }
 
@@ -461,12 +459,12 @@ impl Archive {
 }
 
 /// Claims the folder for this incarnation. Two nodes that wrote to it would destroy each other's history.
-fn claim(root: &Path, own: Incarnation) -> io::Result<()> {
+fn claim(root: &DiskPath, own: Incarnation) -> io::Result<()> {
     let path = root.join(OWNER);
-    let read = std::fs::read(&path);
+    let read = path.read();
     match read.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            tidemark_host::replace_file(&path, format!("{own}\n").as_bytes())
+            path.replace(format!("{own}\n").as_bytes())
         }
         Ok(owner) if owner.trim() != own.to_string() => {
             let text = format!(

@@ -8,7 +8,6 @@ mod remote;
 mod tests;
 
 use std::ops::ControlFlow::{Break, Continue};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -16,6 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, State};
 use tidemark_engine::{Database, Opened, Options, Owner, Prepared};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, Position};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -208,7 +208,7 @@ impl Archive {
         &self,
         database: LocalId,
         position: Position,
-        folder: PathBuf,
+        folder: DiskPath,
         guard: G,
     ) -> Result<Option<G>, HistoryError> {
         let permit = self.rebuild_permit().await;

@@ -13,7 +13,6 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,7 +21,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, History, RestoreTest, Target};
-use tidemark_host::timestamp;
+use tidemark_host::{DiskPath, timestamp};
 use tidemark_protocol::{LocalId, Position, Seq};
 use tokio::time::{Instant, sleep};
 
@@ -400,17 +399,17 @@ fn log_failure(database: LocalId, finding: &Finding) {
 }
 
 /// Whether the history in this folder failed its last test.
-pub(super) fn has_failed_test(directory: &Path) -> io::Result<bool> {
+pub(super) fn has_failed_test(directory: &DiskPath) -> io::Result<bool> {
     directory.join(FAILED_FILE).try_exists()
 }
 
 /// Records the result of the last test.
-fn note_result(directory: &Path, why_not: Option<&str>) -> io::Result<()> {
+fn note_result(directory: &DiskPath, why_not: Option<&str>) -> io::Result<()> {
     let path = directory.join(FAILED_FILE);
     match why_not {
         Some(why) => {
-            std::fs::create_dir_all(directory)?;
-            tidemark_host::replace_file(&path, format!("{why}\n").as_bytes())
+            directory.create_dir_all()?;
+            path.replace(format!("{why}\n").as_bytes())
         }
         None => remove_if_present(&path),
     }

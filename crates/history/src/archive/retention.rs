@@ -5,13 +5,12 @@
 //! halves the period until there is space: the history may only take what the log and the databases do not need.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidemark_archive::History;
-use tidemark_host::rename_durably;
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, Position};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -151,8 +150,8 @@ struct Moment {
 /// Prunes one history, and returns its new first position if that changed. A folder that has expired as a whole is moved to
 /// `scratch`.
 fn sweep_folder(
-    directory: &Path,
-    scratch: &Path,
+    directory: &DiskPath,
+    scratch: &DiskPath,
     is_listed: bool,
     pinned: Option<Position>,
     Moment { now_ms, horizon_ms }: Moment,
@@ -162,7 +161,7 @@ fn sweep_folder(
         remove_if_present(&directory.join(DELETED)).map_err(io)?;
     } else if deleted_ms(directory, now_ms).map_err(io)? <= horizon_ms && pinned.is_none() {
         // Move it atomically: a part of the files would pass for the whole history of a database that ended earlier.
-        rename_durably(directory, scratch).map_err(io)?;
+        directory.rename_durably(scratch).map_err(io)?;
         return Ok(None);
     }
     if has_failed_test(directory).map_err(io)? || !History::is_due(directory, horizon_ms)? {
@@ -176,7 +175,7 @@ fn sweep_folder(
 }
 
 /// Returns when the voter noticed that the database is deleted. If it had not yet, this notes the present time.
-fn deleted_ms(directory: &Path, now_ms: u64) -> io::Result<u64> {
+fn deleted_ms(directory: &DiskPath, now_ms: u64) -> io::Result<u64> {
     let noted = noted_deleted(directory)?;
     if noted.is_none() {
         note_deleted(directory, now_ms)?;
@@ -185,8 +184,8 @@ fn deleted_ms(directory: &Path, now_ms: u64) -> io::Result<u64> {
 }
 
 /// When the database of this history was found to be deleted, if it was.
-pub(super) fn noted_deleted(directory: &Path) -> io::Result<Option<u64>> {
-    match std::fs::read_to_string(directory.join(DELETED)) {
+pub(super) fn noted_deleted(directory: &DiskPath) -> io::Result<Option<u64>> {
+    match directory.join(DELETED).read_to_string() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         // A kill may have left the file empty. It is then written again, so the history stays longer, but not for ever.
         text => Ok(text?.trim().parse().ok()),
@@ -194,24 +193,28 @@ pub(super) fn noted_deleted(directory: &Path) -> io::Result<Option<u64>> {
 }
 
 /// Whether a voter has marked the history in this folder as that of a deleted database.
-pub fn history_is_of_deleted(directory: &Path) -> bool {
+pub fn history_is_of_deleted(directory: &DiskPath) -> bool {
     directory.join(DELETED).exists()
 }
 
-pub(super) fn note_deleted(directory: &Path, deleted_ms: u64) -> io::Result<()> {
-    tidemark_host::replace_file(&directory.join(DELETED), deleted_ms.to_string().as_bytes())
+pub(super) fn note_deleted(directory: &DiskPath, deleted_ms: u64) -> io::Result<()> {
+    directory
+        .join(DELETED)
+        .replace(deleted_ms.to_string().as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::TempDir;
+
     use super::*;
 
     /// At stake: the history is all that is left of a database that was deleted by mistake.
     #[test]
     fn folder_of_a_deleted_database_stays_for_as_long_as_others_keep_theirs() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let directory = home.path().join("database");
         std::fs::create_dir(&directory).unwrap();
         let scratch = home.path().join("scratch");
@@ -235,7 +238,7 @@ mod tests {
     /// state.
     #[test]
     fn folder_of_a_deleted_database_goes_in_one_step_though_a_kill_left_its_marker_empty() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let directory = home.path().join("database");
         std::fs::create_dir(&directory).unwrap();
         let names = [DELETED, "first.log", "second.log"];

@@ -163,7 +163,7 @@ impl Archive {
         let path = self.directory(database).join(file);
         let read = self.on_thread(move || {
             let mut piece = Vec::new();
-            let read = std::fs::File::open(&path).and_then(|mut file| {
+            let read = path.open().and_then(|mut file| {
                 file.seek(SeekFrom::Start(from))?;
                 file.take(PIECE_BYTES_MAX).read_to_end(&mut piece)
             });

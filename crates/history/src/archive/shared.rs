@@ -1,13 +1,13 @@
 //! The state that the archive shares with its writer and with the threads that write images.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, Position};
 use tokio::sync::Notify;
 
@@ -65,16 +65,16 @@ impl Shared {
     }
 
     /// Reports a file that was written and synced to the writer and to the uploader.
-    pub(super) fn report_synced(&self, path: &Path) {
-        let name = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
-        let database = path.parent().and_then(name);
+    pub(super) fn report_synced(&self, path: &DiskPath) {
+        let name = |path: &DiskPath| Some(path.file_name()?.to_str()?.to_owned());
+        let database = path.parent().as_ref().and_then(name);
         let database: Option<LocalId> = database.and_then(|name| name.parse().ok());
         self.grown.lock().extend(database);
         let Some(fresh) = self.synced_files.get() else {
             return;
         };
         // Retention may have removed the file.
-        let length = std::fs::metadata(path).ok().map(|file| file.len());
+        let length = path.size().ok();
         if let (Some(database), Some(name), Some(length)) = (database, name(path), length) {
             let mut fresh = fresh.lock();
             fresh.insert((database, name), length);

@@ -4,6 +4,7 @@
 
 use futures_util::FutureExt;
 use tidemark_engine::Options;
+use tidemark_host::TempDir;
 use tidemark_protocol::Incarnation;
 
 use super::{FOLDER, history_is_whole};
@@ -12,7 +13,7 @@ use crate::test_voter::{INSERT, TABLE, Voter, open_archive};
 /// At stake: when all nodes are lost, an image is all that is left of an idle database.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_database_is_in_the_history_as_well() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let folder = home.path().join(FOLDER);
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
@@ -31,7 +32,7 @@ async fn idle_database_is_in_the_history_as_well() {
 /// At stake: an undeletion takes the end of the history for the last state.
 #[tokio::test(flavor = "multi_thread")]
 async fn replay_after_an_unfinished_image_continues_at_the_end() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let (archive, orders) = (&voter.archive, voter.create(None).await);
     let first = voter.write(&orders, TABLE).await;
@@ -49,7 +50,7 @@ async fn replay_after_an_unfinished_image_continues_at_the_end() {
 /// At stake: a state that takes longer to make than a query may wait could never be read.
 #[tokio::test(flavor = "multi_thread")]
 async fn past_state_is_rebuilt_once_although_its_first_reader_gave_up() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
     let past = voter.write(&orders, TABLE).await;
@@ -64,7 +65,7 @@ async fn past_state_is_rebuilt_once_although_its_first_reader_gave_up() {
 
 #[test]
 fn folder_of_another_node_is_refused_and_left_alone() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     super::claim(home.path(), Incarnation(1)).unwrap();
     super::claim(home.path(), Incarnation(1)).unwrap();
     let refused = super::claim(home.path(), Incarnation(2)).unwrap_err();

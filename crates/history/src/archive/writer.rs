@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use tidemark_archive::{Appender, ArchiveError, Ends};
+use tidemark_host::DiskPath;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Epoch, LocalId, Seq, Transaction};
 
@@ -37,20 +37,20 @@ struct Tail {
 
 /// The writer of all histories. It runs in a strand.
 pub(super) struct Writer {
-    root: PathBuf,
+    root: DiskPath,
     clock: Arc<dyn Clock>,
     shared: Arc<Shared>,
     tails: HashMap<LocalId, Tail, foldhash::fast::FixedState>,
     waiting_bytes: usize,
 
     /// These files were written since the last sync.
-    unsynced: HashSet<PathBuf>,
+    unsynced: HashSet<DiskPath>,
     ends: EndsFile,
 }
 
 impl Writer {
     pub(super) fn new(
-        root: PathBuf,
+        root: DiskPath,
         clock: Arc<dyn Clock>,
         shared: Arc<Shared>,
         ends: EndsFile,
@@ -269,12 +269,12 @@ impl Writer {
     pub(super) fn sync_database(&mut self, database: LocalId) {
         self.write(database);
         let directory = self.root.join(database.to_string());
-        let is_own = |path: &PathBuf| path.parent() == Some(directory.as_path());
+        let is_own = |path: &DiskPath| path.parent().as_ref() == Some(&directory);
         let own = self.unsynced.extract_if(is_own).collect();
         self.sync_or_interrupt(&own);
     }
 
-    fn sync_or_interrupt(&mut self, unsynced: &HashSet<PathBuf>) {
+    fn sync_or_interrupt(&mut self, unsynced: &HashSet<DiskPath>) {
         if let Err(error) = self.sync_files(unsynced) {
             tracing::error!(%error, "the history cannot be synced");
             // The content of the files is unknown now. A state that depends on lost bytes fails its checksum.
@@ -300,10 +300,13 @@ impl Writer {
         }
     }
 
-    fn sync_files(&self, unsynced: &HashSet<PathBuf>) -> Result<(), ArchiveError> {
-        let failed = |path, error| failed("sync", path, error);
+    fn sync_files(&self, unsynced: &HashSet<DiskPath>) -> Result<(), ArchiveError> {
+        let failed = |path: &DiskPath, error| failed("sync", path, error);
         if unsynced.len() > SYNCED_ALONE_MAX
-            && tidemark_host::os::try_sync_file_system(&self.root)
+            && self
+                .root
+                .disk()
+                .try_sync_file_system(&self.root)
                 .map_err(|error| failed(&self.root, error))?
         {
             unsynced
@@ -311,8 +314,8 @@ impl Writer {
                 .for_each(|path| self.shared.report_synced(path));
             return Ok(());
         }
-        let sync = |path| {
-            let file = std::fs::File::open(path)?;
+        let sync = |path: &DiskPath| {
+            let file = path.open()?;
             tidemark_engine::write_back(&file)?;
             file.sync_all()
         };
@@ -326,10 +329,10 @@ impl Writer {
             directories.extend(path.parent());
         }
         if !directories.is_empty() {
-            directories.insert(&self.root);
+            directories.insert(self.root.clone());
         }
-        for directory in directories {
-            tidemark_host::sync_directory(directory).map_err(|error| failed(directory, error))?;
+        for directory in &directories {
+            directory.sync().map_err(|error| failed(directory, error))?;
         }
         unsynced
             .iter()
@@ -342,13 +345,12 @@ impl Writer {
         let directory = self.root.join(database.to_string());
         let list = || {
             let mut found = Vec::new();
-            for entry in std::fs::read_dir(&directory)? {
-                let path = entry?.path();
+            for path in directory.list()? {
                 let kind = path.extension().and_then(|kind| kind.to_str());
                 if !matches!(kind, Some("image" | "origin" | "log")) {
                     continue;
                 }
-                let file = match std::fs::File::open(&path) {
+                let file = match path.open() {
                     // Retention has removed the file.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     opened => opened?,
@@ -358,7 +360,7 @@ impl Writer {
                     file.sync_all()?;
                 }
                 let name = path.file_name().and_then(|name| name.to_str());
-                found.extend(name.map(str::to_owned).zip(Some(file.metadata()?.len())));
+                found.extend(name.map(str::to_owned).zip(Some(file.size()?)));
             }
             found.sort_unstable();
             Ok::<_, io::Error>(found)

@@ -4,18 +4,15 @@
 //! positions in them.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::fs::{File, OpenOptions};
 use std::iter::{once, repeat_with};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_archive::Ends;
-use tidemark_host::Backoff;
+use tidemark_host::{Backoff, DiskPath, Mode};
 use tidemark_protocol::{Epoch, LocalId};
 use tokio::sync::RwLock;
 use tokio::time::sleep;
@@ -42,7 +39,7 @@ const FILLER: [u8; 4096] = [0xff; 4096];
 #[derive(Debug)]
 pub struct Download {
     backup: Arc<ObjectReader>,
-    folder: PathBuf,
+    folder: DiskPath,
     /// For each file, these are the ranges in the store, and those that came in batches and are in the folder already.
     files: BTreeMap<String, Ranges>,
     /// Jurisdictions whose databases are in stores that are not given.
@@ -167,7 +164,10 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, Listed)>, Back
 impl Download {
     /// Opens every backup in a store. Each gets a folder below `folder`, with the content of its batches.
     /// [`Download::database`] gets the rest. A backup is not read at all unless all of its keys are given.
-    pub async fn all(store: &BackupStore, folder: &Path) -> Result<Vec<FoundBackup>, BackupError> {
+    pub async fn all(
+        store: &BackupStore,
+        folder: &DiskPath,
+    ) -> Result<Vec<FoundBackup>, BackupError> {
         let mut found = Vec::new();
         for (name, listed) in list_backups(store).await? {
             let (epoch, folder) = (Epoch(listed.epoch), folder.join(found.len().to_string()));
@@ -186,14 +186,14 @@ impl Download {
 
     /// Opens the backup in a store that has only one.
     #[cfg(test)]
-    pub(crate) async fn begin(store: &BackupStore, folder: &Path) -> Result<Self, BackupError> {
+    pub(crate) async fn begin(store: &BackupStore, folder: &DiskPath) -> Result<Self, BackupError> {
         Self::open_only(store, folder, None).await
     }
 
     /// Opens the backup in a store that has only one, for the `wanted` files if they are given.
     pub(crate) async fn open_only(
         store: &BackupStore,
-        folder: &Path,
+        folder: &DiskPath,
         wanted: Option<&HashSet<String>>,
     ) -> Result<Self, BackupError> {
         let Some((name, listed)) = list_backups(store).await?.pop() else {
@@ -207,7 +207,7 @@ impl Download {
         store: &BackupStore,
         name: &str,
         listed: Listed,
-        folder: &Path,
+        folder: &DiskPath,
         wanted: Option<&HashSet<String>>,
     ) -> Result<Self, BackupError> {
         let backup = if name.is_empty() {
@@ -238,7 +238,7 @@ impl Download {
     }
 
     /// Returns the folder that receives the files.
-    pub fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &DiskPath {
         &self.folder
     }
 
@@ -317,7 +317,7 @@ impl Download {
     }
 
     /// Gets only the last segment of a database, which tells how far the backup goes. Returns its path, if there is one.
-    pub async fn last_segment(&self, database: LocalId) -> Result<Option<PathBuf>, BackupError> {
+    pub async fn last_segment(&self, database: LocalId) -> Result<Option<DiskPath>, BackupError> {
         let mut files = self.files_of(database).into_iter();
         let Some((file, ranges)) = files.rfind(|(file, _)| !is_image(file)) else {
             return Ok(None);
@@ -382,7 +382,7 @@ impl Download {
 }
 
 /// Marks bytes that the backup lacks. What follows them may still help another source.
-fn fill(path: &Path, hole: Range<u64>) -> Result<(), BackupError> {
+fn fill(path: &DiskPath, hole: Range<u64>) -> Result<(), BackupError> {
     let end = hole.end.min(hole.start.saturating_add(OBJECT_BYTES_MAX));
     for from in (hole.start..end).step_by(FILLER.len()) {
         let length = usize::try_from(end - from).unwrap_or(usize::MAX);
@@ -402,15 +402,11 @@ fn epoch_of(file: &str) -> u32 {
         .unwrap_or(0)
 }
 
-fn write(path: &Path, from: u64, bytes: &[u8]) -> Result<(), BackupError> {
+fn write(path: &DiskPath, from: u64, bytes: &[u8]) -> Result<(), BackupError> {
     if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).map_err(io("make", folder))?;
+        folder.create_dir_all().map_err(io("make", &folder))?;
     }
-    let file: std::io::Result<File> = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(path);
+    let file = path.open_with(Mode::WRITE.or_create());
     file.and_then(|file| file.write_all_at(bytes, from))
         .map_err(io("write", path))
 }

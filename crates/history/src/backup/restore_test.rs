@@ -15,11 +15,11 @@
 //! While a test fails, the uploader removes nothing from the backup ([`Archive::failed_backups`]).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, History, Link};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -301,7 +301,7 @@ impl RestoreTester {
         &self,
         download: &Download,
         mut needed: Needed,
-        directory: PathBuf,
+        directory: DiskPath,
     ) -> Result<(), TestError> {
         for (database, _) in &needed {
             if let Some(lacking) = download.database(*database).await?.first() {

@@ -10,7 +10,7 @@ mod restore_test;
 mod store;
 mod upload;
 
-use std::path::{Path as Folder, PathBuf};
+use std::path::Path as Folder;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,6 +21,7 @@ use object_store::memory::InMemory;
 use object_store::path::Path;
 use parking_lot::Mutex;
 use tidemark_archive::{Ends, History};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::LocalId;
 use tokio_util::sync::CancellationToken;
 
@@ -46,8 +47,8 @@ fn key_of(digit: &str) -> EncryptionKeys {
 }
 
 /// Downloads the backup, and compares it with the local folder.
-async fn assert_backup_matches(store: &BackupStore, voter: &Voter, here: &Folder) {
-    let there = tempfile::tempdir().unwrap();
+async fn assert_backup_matches(store: &BackupStore, voter: &Voter, here: &DiskPath) {
+    let there = TempDir::new().unwrap();
     let download = Download::begin(store, there.path()).await.unwrap();
     let archive = &voter.archive;
     let mut files = vec!["reach".to_owned()];
@@ -66,7 +67,7 @@ async fn assert_backup_matches(store: &BackupStore, voter: &Voter, here: &Folder
 
 /// Downloads the backup. Returns the databases whose files do not go as far as its ends say.
 async fn behind_their_ends(store: &BackupStore) -> Vec<LocalId> {
-    let there = tempfile::tempdir().unwrap();
+    let there = TempDir::new().unwrap();
     let download = Download::begin(store, there.path()).await.unwrap();
     let (ends, damage) = download.ends().await.unwrap();
     assert!(ends.is_whole && damage.is_empty(), "{damage:?}");

@@ -12,7 +12,6 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -523,7 +522,8 @@ impl Uploader {
         let read = self.archive.on_thread(move || {
             let length = usize::try_from(range.end - range.start).expect("bounded by a part");
             let mut bytes = vec![0; length];
-            let read = std::fs::File::open(&path)
+            let read = path
+                .open()
                 .and_then(|file| file.read_exact_at(&mut bytes, range.start));
             match read {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -535,7 +535,7 @@ impl Uploader {
 
     async fn read_all(&self, file: &str) -> Result<Option<Bytes>, TaskError> {
         let path = self.archive.folder().join(file);
-        let read = self.archive.on_thread(move || match std::fs::read(&path) {
+        let read = self.archive.on_thread(move || match path.read() {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             read => read
                 .map_err(io("read", &path))

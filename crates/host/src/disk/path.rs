@@ -3,7 +3,8 @@
 use std::cmp::Ordering;
 use std::ffi::OsStr;
 use std::fmt;
-use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::hash::{Hash, Hasher};
+use std::io::{self, BufReader, ErrorKind, Write};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -138,10 +139,11 @@ impl DiskPath {
     }
 
     pub fn read(&self) -> io::Result<Vec<u8>> {
-        let mut file = self.open()?;
-        let mut bytes = Vec::new();
-        bytes.try_reserve_exact(usize::try_from(file.size()?).unwrap_or(usize::MAX))?;
-        file.read_to_end(&mut bytes)?;
+        let file = self.open()?;
+        let size = usize::try_from(file.size()?).map_err(io::Error::other)?;
+        let mut bytes = vec![0; size];
+        let read = file.fill_at(&mut bytes, 0)?;
+        bytes.truncate(read);
         Ok(bytes)
     }
 
@@ -262,6 +264,12 @@ impl PartialEq for DiskPath {
 
 impl Eq for DiskPath {}
 
+impl Hash for DiskPath {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.path.hash(state);
+    }
+}
+
 impl PartialOrd for DiskPath {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
@@ -274,9 +282,15 @@ impl Ord for DiskPath {
     }
 }
 
+impl fmt::Display for DiskPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.path.display(), f)
+    }
+}
+
 impl fmt::Debug for DiskPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.path.fmt(f)
+        fmt::Debug::fmt(&self.path, f)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Cells of one voter without a log or a network. Their catalogues and databases are real, and a commit takes no time.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -10,11 +9,10 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use tempfile::TempDir;
 use tidemark_cells::{Voter, Written, moves_table, set_setting, statement};
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Control, Database, Opened, Options, Stamp};
-use tidemark_host::{Deadline, Environment, SystemDisk, TcpConnector, Threads};
+use tidemark_host::{Deadline, DiskPath, Environment, SystemDisk, TcpConnector, TempDir, Threads};
 use tidemark_protocol::catalogue::{
     CELL, CHANGES_SCHEMA, CatalogueReading, PLACEMENT_SCHEMA, SCHEMA,
 };
@@ -158,7 +156,7 @@ impl Cell {
             term: watch::Sender::new(Some(Term(1))),
             faults: Mutex::default(),
             writer: Arc::default(),
-            directory: tempfile::tempdir().unwrap(),
+            directory: TempDir::new().unwrap(),
         });
         let settings = format!(
             "INSERT INTO settings VALUES ('bookmark_key', zeroblob(16)), ('primary_region', 'WEUR'), ('cell', {own})"
@@ -357,7 +355,7 @@ impl MovableCopies for Cell {
         Ok(self.with(id, |opened, _| Arc::clone(&opened.database)))
     }
 
-    fn directory(&self, id: LocalId) -> PathBuf {
+    fn directory(&self, id: LocalId) -> DiskPath {
         self.directory.path().join(id.to_string())
     }
 

@@ -2,6 +2,7 @@
 
 use tidemark_cells::GenerationRange;
 use tidemark_engine::Owner;
+use tidemark_host::DiskPath;
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::{
     Epoch, PageNo, Position, Seq, Term, TransactionBuilder, TransactionHeader,
@@ -348,7 +349,7 @@ async fn pages_travel_once_while_the_log_refuses_them_and_then_the_move_ends() {
 
 #[test]
 fn round_that_would_fill_the_disk_is_too_large() {
-    let folder = std::env::temp_dir();
+    let folder = DiskPath::system(std::env::temp_dir());
     assert_eq!(check_room(&folder, 3 * LAST_BYTES_MAX), Ok(()));
     assert_eq!(
         check_room(&folder, usize::MAX / 4).unwrap_err().kind,

@@ -1,20 +1,19 @@
 //! Explains the folders of a stopped node that are not named by a UUID which clients know.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use tidemark_engine::{Control, Database, Options};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading, Hidden};
 use tidemark_protocol::{CatalogueEntry, LocalId};
 
 const READ_WAIT: Duration = Duration::from_secs(60);
 
 /// Returns a line for each moved or hidden database. It reads a temporary copy of the catalogue, because opening writes.
-pub(super) fn explain(databases: &Path) -> anyhow::Result<Vec<String>> {
-    let copy = tempfile::tempdir()?;
-    for file in std::fs::read_dir(databases.join(LocalId::CATALOGUE.to_string()))? {
-        let file = file?;
-        std::fs::copy(file.path(), copy.path().join(file.file_name()))?;
+pub(super) fn explain(databases: &DiskPath) -> anyhow::Result<Vec<String>> {
+    let copy = TempDir::new()?;
+    for file in databases.join(LocalId::CATALOGUE.to_string()).list()? {
+        file.copy(&copy.path().join(file.name()))?;
     }
     let opened = Database::open(copy.path(), LocalId::CATALOGUE, &Options::default())?;
     let (mut reader, control) = (

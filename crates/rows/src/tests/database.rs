@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use tempfile::TempDir;
 use tidemark_engine::{Control, ExecuteError, Opened, Owner, Stamp, page_hash, table_layout};
+use tidemark_host::TempDir;
 use tidemark_protocol::layout::Layout;
 use tidemark_protocol::render::{Discard, RowCollector};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Seq, Statement, Transaction, Value, ValueRef};
@@ -42,7 +42,7 @@ pub(super) struct Content {
 
 impl Database {
     pub(super) fn new(sql: &str) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let id = LocalId::from_bytes([7; 16]);
         let opened = tidemark_engine::Database::open(directory.path(), id, &Default::default());
         let mut database = Self {

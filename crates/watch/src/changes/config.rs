@@ -1,13 +1,14 @@
 //! The limits of a node's streams of changes.
 
-use std::path::PathBuf;
 use std::time::Duration;
+
+use tidemark_host::DiskPath;
 
 /// The limits of a node's streams of changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangesConfig {
     /// The folder for temporary files, which have no names.
-    pub folder: PathBuf,
+    pub folder: DiskPath,
     /// The size of a message, unless one row is larger. A larger transaction comes in parts, from a file.
     pub part_bytes: usize,
     /// The recent changes that one decoder keeps.
@@ -45,9 +46,9 @@ pub struct ChangesConfig {
 
 impl ChangesConfig {
     /// Returns the defaults.
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
+    pub fn new(folder: DiskPath) -> Self {
         Self {
-            folder: folder.into(),
+            folder,
             part_bytes: 1 << 20,
             buffer_bytes: 8 << 20,
             buffers_bytes: 64 << 20,

@@ -6,6 +6,7 @@ use std::{fmt, io};
 
 use prometheus_client::metrics::gauge::Gauge;
 use tidemark_engine::View;
+use tidemark_host::Space;
 use tidemark_host::{Threads, on_thread};
 use tidemark_protocol::changes::Forward;
 use tidemark_protocol::env::Clock;
@@ -96,10 +97,11 @@ impl Context {
     /// Makes the folder of temporary files, and fails unless its disk has so many times the reserve free. It blocks.
     pub(super) fn check_disk(&self, reserves: u64) -> Result<(), Failure> {
         let config = &self.config;
-        let disk = std::fs::create_dir_all(&config.folder)
-            .and_then(|()| Ok(rustix::fs::statvfs(&config.folder)?))
+        let Space { free, all } = config
+            .folder
+            .create_dir_all()
+            .and_then(|()| config.folder.space())
             .map_err(|error| unwritable(&error))?;
-        let [free, all] = [disk.f_bavail, disk.f_blocks].map(|it| it.saturating_mul(disk.f_frsize));
         let reserved = reserves * config.free_bytes_min.min(all / config.free_part_min);
         if free > reserved {
             return Ok(());

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{HashMap, HashSet};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use axum::response::IntoResponse;
 use prometheus_client::registry::Registry;
 use tidemark_consensus::{LogIndex, Manifest, keep_fetched};
 use tidemark_engine::{ImageReceiver, Options, Prepared, Rebuild};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Seq};
 
 use super::serve::DELETED;
@@ -35,7 +35,7 @@ struct Receiver {
 }
 
 impl Receiver {
-    fn new(directory: &Path) -> Self {
+    fn new(directory: &DiskPath) -> Self {
         let gate = Gate::new();
         let config = test_config(directory);
         let environment = test_environment(Arc::clone(&gate) as _, Arc::new(Fixed::default()));
@@ -120,7 +120,7 @@ async fn peer(status: StatusCode, named: Option<LocalId>) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn database_of_a_broken_off_try_outlives_an_older_manifest() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let receiver = Receiver::new(directory.path());
     receiver.hold(DATABASE, 3).await;
     let (older, before) = (manifest(800, &[]), manifest(500, &[]));
@@ -136,7 +136,7 @@ async fn database_of_a_broken_off_try_outlives_an_older_manifest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn database_that_only_the_old_manifest_has_is_removed() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let receiver = Receiver::new(directory.path());
     let position = receiver.hold(DATABASE, 3).await;
     let (newer, before) = (manifest(800, &[]), manifest(500, &[(DATABASE, position)]));
@@ -149,7 +149,7 @@ async fn database_that_only_the_old_manifest_has_is_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_peer_that_names_the_database_says_that_it_was_deleted() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let receiver = Receiver::new(directory.path());
     for database in [DATABASE, LocalId::CATALOGUE] {
         let held = receiver.hold(database, 3).await;
@@ -177,7 +177,7 @@ async fn only_a_peer_that_names_the_database_says_that_it_was_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn database_deleted_while_it_is_replaced_does_not_come_back() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let receiver = Receiver::new(directory.path());
     let (databases, gate) = (&receiver.databases, &receiver.gate);
     let copy = receiver.copy(DATABASE, 3).await;
@@ -213,7 +213,7 @@ async fn database_deleted_while_it_is_replaced_does_not_come_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_and_another_try_wait_for_a_replacement_that_its_caller_left() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let receiver = Receiver::new(directory.path());
     let (databases, gate) = (&receiver.databases, &receiver.gate);
     let copy = receiver.copy(DATABASE, 3).await;
@@ -249,7 +249,7 @@ async fn log_and_another_try_wait_for_a_replacement_that_its_caller_left() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn notes_of_two_states_are_both_kept_for_the_catalogue() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let databases = Receiver::new(directory.path()).databases;
     databases.note_installed(HashSet::from([DATABASE]));
     databases.note_installed(HashSet::from([OTHER]));
@@ -259,7 +259,7 @@ async fn notes_of_two_states_are_both_kept_for_the_catalogue() {
 /// After a kill, only the log may have the last requests, and an install drops that log.
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_that_is_ahead_of_the_log_still_needs_the_peers_requests() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let receiver = Receiver::new(directory.path());
     let held = receiver.hold(DATABASE, 3).await;
     let url = peer(StatusCode::SERVICE_UNAVAILABLE, None).await;
@@ -277,7 +277,7 @@ async fn copy_that_is_ahead_of_the_log_still_needs_the_peers_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_images_of_closed_databases_are_removed_unless_they_are_being_fetched() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let receiver = Receiver::new(directory.path());
     let databases = &receiver.databases;
     let begin_image = |database| {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tidemark_archive::{History, State};
 use tidemark_engine::Prepared;
 use tidemark_history::{FOLDER, PAGES};
+use tidemark_host::TempDir;
 use tidemark_protocol::{Epoch, LocalId, Position};
 
 use super::archive;
@@ -17,7 +18,7 @@ async fn history_of_two_epochs_is_proved_and_its_old_epoch_is_removed_in_time() 
     let epoch = Epoch(9);
     // The database is restored with its content, or as it was before its first write.
     for has_content in [true, false] {
-        let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (old, new) = (TempDir::new().unwrap(), TempDir::new().unwrap());
         let primary = start(old.path()).await;
         let handle = database(&primary).await;
         let term = serving_after(&primary, Default::default()).await;

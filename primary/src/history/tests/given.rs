@@ -13,7 +13,7 @@ use crate::testing::{DEADLINE, Ticking, start_by};
 /// At stake: a second owner by an undeletion, and the last state given out for a time whose history has expired.
 #[tokio::test(flavor = "multi_thread")]
 async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed() {
-    let (home, clock) = (tempfile::tempdir().unwrap(), Arc::new(Ticking::default()));
+    let (home, clock) = (TempDir::new().unwrap(), Arc::new(Ticking::default()));
     let primary = start_by(home.path(), Arc::clone(&clock)).await;
     let term = serving_after(&primary, Default::default()).await;
     let handle = database_in(&primary, "shop", Some("us")).await;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_host::TempDir;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::node::Moment;
 use tidemark_protocol::{Bookmark, Execute, Executed, Failure, Freshness, LocalId, Sql};
@@ -43,7 +44,7 @@ async fn restore(primary: &Primary, database: LocalId, to: Bookmark) -> Bookmark
 /// Retention must not remove what a state of the window needs, on either side of a branch or a deletion.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_bookmark_of_the_window_restores_to_its_checksum() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let clock = Arc::new(Ticking::default());
     let primary = start_by(home.path(), Arc::clone(&clock)).await;
     let mut random = fastrand::Rng::with_seed(17);

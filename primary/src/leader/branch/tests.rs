@@ -2,13 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use tidemark_archive::Link;
 use tidemark_history::FOLDER;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::node::{HistoryQuery, Moment};
 use tidemark_protocol::{
     Bookmark, Call, Execute, Executed, FailureKind, Freshness, LocalId, Names, Position,
@@ -28,7 +28,7 @@ const LARGE: &str = "CREATE TABLE t(v); INSERT INTO t VALUES ('first'); \
 const ALL: &str = "SELECT group_concat(v), (SELECT length(content) FROM large) FROM t";
 
 /// A cell of one with a large database, which stands at this position.
-async fn large(home: &Path, clock: Arc<Ticking>) -> (Arc<Primary>, LocalId, Position) {
+async fn large(home: &DiskPath, clock: Arc<Ticking>) -> (Arc<Primary>, LocalId, Position) {
     let primary = start_by(home, clock).await;
     let handle = database(&primary).await;
     let term = serving_after(&primary, Term(0)).await;
@@ -87,7 +87,7 @@ async fn check(primary: &Primary, database: LocalId, values: &str) {
 /// A branch must not show later writes to its parent, and its first bookmarks must stay valid.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let (primary, parent, stood) = large(home.path(), Arc::default()).await;
     let id = Some(RequestId::from_bytes([9; 16]));
     let (present, creation) = held_back(&primary, parent, "present", None, id).await;
@@ -164,7 +164,7 @@ async fn pending_branch_is_never_read_empty_and_its_bookmarks_stay_valid() {
 /// The content of an acknowledged branch may exist only in the history of a deleted database.
 #[tokio::test(flavor = "multi_thread")]
 async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let clock = Arc::new(Ticking::default());
     let (primary, parent, _) = large(home.path(), Arc::clone(&clock)).await;
     let folder = home.path().join(FOLDER).join(parent.to_string());
@@ -202,7 +202,7 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
 /// At stake: the content is written more than once, or the past of a branch goes with its parent's.
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_stay_out_of_log_and_history_and_their_past_outlives_the_parent() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let clock = Arc::new(Ticking::default());
     let (primary, parent, _) = large(home.path(), Arc::clone(&clock)).await;
     let folder = |database: LocalId| home.path().join(FOLDER).join(database.to_string());

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use tidemark_host::TempDir;
 use tidemark_protocol::{Names, Term};
 
 use super::*;
@@ -77,7 +78,7 @@ async fn client_that_goes_away_and_a_name_that_is_taken_meanwhile_leave_nothing(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn next_leader_removes_what_the_last_one_left_unfinished() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let source = {
         let primary = start(home.path()).await;
         let handle = database(&primary).await;

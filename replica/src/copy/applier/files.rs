@@ -1,9 +1,9 @@
 //! The files of a copy: opened, closed once the reads of them have ended, checkpointed, deleted.
 
 use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use tidemark_engine::{
     CheckpointMode, Database, EngineError, OpenError, Opened, claimed_position, is_open,
@@ -92,7 +92,9 @@ impl Applier {
         copy: &Arc<DatabaseCopy>,
     ) -> Result<Option<Position>, OpenFailure> {
         let directory = copy.directory();
-        fs::create_dir_all(&directory).map_err(|error| OpenFailure::Storage(error.to_string()))?;
+        directory
+            .create_dir_all()
+            .map_err(|error| OpenFailure::Storage(error.to_string()))?;
         let opened = Database::open(&directory, self.id, &self.resources.options);
         let Opened { database, owner } = opened.map_err(|error| {
             let reason = with_causes(&error);
@@ -270,11 +272,11 @@ impl Applier {
         self.ended = true;
         // The directory is renamed first, so that a crash cannot leave half a copy.
         let deleted = copy.directory().with_extension("deleted");
-        let rest = match fs::remove_dir_all(&deleted) {
+        let rest = match deleted.remove_dir_all() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => fs::rename(copy.directory(), &deleted),
+            _ => copy.directory().rename(&deleted),
         };
-        match rest.and_then(|()| fs::remove_dir_all(&deleted)) {
+        match rest.and_then(|()| deleted.remove_dir_all()) {
             Ok(()) => tracing::info!(db = %self.id, "a copy was removed"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {

@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 use reqwest::Method;
 use serde_json::json;
 use tidemark_engine::{Depth, inspect};
+use tidemark_host::DiskPath;
 use tidemark_protocol::LocalId;
 use tidemark_tests::{Cell, Layout, Node, Reply, wait};
 
@@ -287,7 +288,7 @@ async fn restore_sets_newer_copies_aside_and_calls_their_bookmarks_lost() {
         if uuid.to_string() == quiet {
             assert!(!files.exists(), "the new cell has all of it");
         } else {
-            let found = inspect(&files, LocalId::first(uuid), Depth::Full);
+            let found = inspect(&DiskPath::system(&files), LocalId::first(uuid), Depth::Full);
             assert_eq!(
                 found.position,
                 Some(database.position),
@@ -352,7 +353,11 @@ async fn restore_of_another_line_sets_the_copy_aside_and_calls_its_bookmarks_los
     assert_eq!(set_aside.len(), 1);
     let databases = set_aside[0].join("databases");
     let files = databases.join(shop.uuid.to_string());
-    let found = inspect(&files, LocalId::first(shop.uuid), Depth::Full);
+    let found = inspect(
+        &DiskPath::system(&files),
+        LocalId::first(shop.uuid),
+        Depth::Full,
+    );
     assert_eq!(found.position, Some(shop.position));
     assert!(!databases.join(lagging).exists(), "the history proves it");
 

@@ -1,11 +1,10 @@
-use std::path::Path;
 use std::sync::mpsc;
 
 use openraft::EntryPayload;
 use openraft::type_config::TypeConfigExt;
 use tidemark_host::budget::Pool;
 use tidemark_host::eager::eager;
-use tidemark_host::{Flush, ThreadPool, Threads};
+use tidemark_host::{DiskPath, Flush, TempDir, ThreadPool, Threads};
 use tidemark_protocol::NodeId;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -16,7 +15,7 @@ use crate::types::CommittedLeaderId;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-fn options(directory: &Path) -> LogOptions {
+fn options(directory: &DiskPath) -> LogOptions {
     LogOptions {
         directory: directory.join("log"),
         node: NodeId(1),
@@ -67,7 +66,7 @@ fn by_hand(options: &LogOptions, failure: Failure) -> (LogStore, impl Fn() + use
 /// A disk that has failed once may have lost what it was given: nothing after that can be trusted.
 #[tokio::test]
 async fn a_failed_flush_is_reported_to_its_waiters_and_is_final() {
-    let directory = tempfile::tempdir().expect("temporary directory");
+    let directory = TempDir::new().expect("temporary directory");
     let options = options(directory.path());
     let failure = Failure::default();
     let (mut log, flush) = by_hand(&options, failure.clone());
@@ -98,7 +97,7 @@ async fn a_failed_flush_is_reported_to_its_waiters_and_is_final() {
 
 #[tokio::test]
 async fn appending_waits_for_room_until_it_is_flushed_or_will_never_be() {
-    let directory = tempfile::tempdir().expect("temporary directory");
+    let directory = TempDir::new().expect("temporary directory");
     let (log, flush) = by_hand(&options(directory.path()), Failure::default());
     for (index, is_closed) in [(0, false), (1, true)] {
         let appended = append(&log, index..index + 1).await;
@@ -120,7 +119,7 @@ async fn appending_waits_for_room_until_it_is_flushed_or_will_never_be() {
 /// openraft's core has heartbeats to answer meanwhile.
 #[tokio::test]
 async fn while_the_disk_is_busy_writers_and_readers_go_on_in_the_next_segment() {
-    let directory = tempfile::tempdir().expect("temporary directory");
+    let directory = TempDir::new().expect("temporary directory");
     let options = options(directory.path());
     let (mut log, flush) = by_hand(&options, Failure::default());
     let count = SEGMENT_BYTES_MIN / 32;
@@ -145,7 +144,7 @@ async fn while_the_disk_is_busy_writers_and_readers_go_on_in_the_next_segment() 
 /// The task may be openraft's core under a flood of reads, and the job a client's SQL.
 #[tokio::test(flavor = "multi_thread")]
 async fn neither_a_busy_task_nor_a_blocked_job_that_a_flush_starts_stops_later_flushes() {
-    let directory = tempfile::tempdir().expect("temporary directory");
+    let directory = TempDir::new().expect("temporary directory");
     let options = options(directory.path());
     let log = LogStore::open(&options, None, Fence::default(), Failure::default()).expect("opens");
     let (release, held) = mpsc::channel::<()>();
@@ -185,7 +184,7 @@ async fn neither_a_busy_task_nor_a_blocked_job_that_a_flush_starts_stops_later_f
 /// Small writes and large ones fill segments, read while they are written.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn segments_follow_each_other_while_others_read() {
-    let directory = tempfile::tempdir().expect("temporary directory");
+    let directory = TempDir::new().expect("temporary directory");
     let options = options(directory.path());
     let open =
         || LogStore::open(&options, None, Fence::default(), Failure::default()).expect("opens");
@@ -226,7 +225,7 @@ async fn segments_follow_each_other_while_others_read() {
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "finer than the runtime's timer")]
 async fn idle_log_has_no_bytes_that_wait_for_the_disk() {
-    let directory = tempfile::tempdir().expect("temporary directory");
+    let directory = TempDir::new().expect("temporary directory");
     let options = options(directory.path());
     let mut log =
         LogStore::open(&options, None, Fence::default(), Failure::default()).expect("opens");

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use openraft::EntryPayload;
-use tempfile::TempDir;
+use tidemark_host::TempDir;
 use tidemark_protocol::NodeId;
 
 use super::*;
@@ -29,7 +29,7 @@ fn write(term: u32, index: u64, seq: u64) -> Record {
 
 /// A data directory whose manifest has the database at sequence number 1, behind entry 0.
 fn voter(records: &[Record]) -> TempDir {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let chain = Manifest {
         index: Some(LogIndex(0)),
         positions: [(LocalId::CATALOGUE, transaction(1, 1).header().base)].into(),

@@ -4,11 +4,9 @@
 //! sent for another state then differs from the peer's, and is sent again. The file is removed if a write or a sync fails,
 //! because the kernel may then show pages that the disk lacks.
 
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 
+use tidemark_host::{DiskFile, DiskPath, Mode};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::PAGES_MAX;
@@ -21,9 +19,9 @@ const NAME: &str = "main.db.part";
 
 #[derive(Debug)]
 pub(crate) struct PartialFile {
-    path: PathBuf,
+    path: DiskPath,
     /// It is opened, or created, at its first use.
-    file: Option<File>,
+    file: Option<DiskFile>,
     /// The hash of each page, page 1 first. Zero stands for a hole.
     hashes: Vec<u64>,
     /// Bytes written since the last sync.
@@ -31,12 +29,12 @@ pub(crate) struct PartialFile {
 }
 
 impl PartialFile {
-    pub(super) fn path_in(directory: &Path) -> PathBuf {
+    pub(super) fn path_in(directory: &DiskPath) -> DiskPath {
         directory.join(NAME)
     }
 
     /// Hashes what an earlier try has left, if anything.
-    pub(super) fn open(directory: &Path) -> Result<Self, EngineError> {
+    pub(super) fn open(directory: &DiskPath) -> Result<Self, EngineError> {
         let mut partial = Self {
             path: Self::path_in(directory),
             file: None,
@@ -50,7 +48,7 @@ impl PartialFile {
     }
 
     /// Removes the file of this directory, if there is one.
-    pub(crate) fn discard(directory: &Path) {
+    pub(crate) fn discard(directory: &DiskPath) {
         remove(&Self::path_in(directory));
     }
 
@@ -76,7 +74,7 @@ impl PartialFile {
         // The log on the same disk never waits for more than these.
         if self.unsynced >= STEP_BYTES {
             self.unsynced = 0;
-            self.with_file("sync", File::sync_data)?;
+            self.with_file("sync", |file| file.sync_data())?;
         }
         Ok(())
     }
@@ -100,17 +98,17 @@ impl PartialFile {
     /// Closes the file until its next use. It syncs first, or a failed write could go unnoticed.
     pub(super) fn close(&mut self) -> Result<(), EngineError> {
         if std::mem::take(&mut self.unsynced) > 0 {
-            self.with_file("sync", File::sync_data)?;
+            self.with_file("sync", |file| file.sync_data())?;
         }
         self.file = None;
         Ok(())
     }
 
     /// Gives the file its final size, and makes it durable.
-    pub(super) fn seal(mut self, page_count: u32) -> Result<PathBuf, EngineError> {
+    pub(super) fn seal(mut self, page_count: u32) -> Result<DiskPath, EngineError> {
         let bytes = u64::from(page_count) * PAGE_SIZE as u64;
         self.with_file("size", |file| file.set_len(bytes))?;
-        self.with_file("sync", File::sync_all)?;
+        self.with_file("sync", |file| file.sync_all())?;
         Ok(self.path)
     }
 
@@ -123,7 +121,7 @@ impl PartialFile {
     fn with_file<T>(
         &mut self,
         doing: &'static str,
-        work: impl FnOnce(&File) -> io::Result<T>,
+        work: impl FnOnce(&DiskFile) -> io::Result<T>,
     ) -> Result<T, EngineError> {
         let file = self.file.take().map_or_else(|| self.open_file(), Ok);
         file.and_then(|file| work(self.file.insert(file)))
@@ -133,22 +131,21 @@ impl PartialFile {
             })
     }
 
-    fn open_file(&self) -> io::Result<File> {
+    fn open_file(&self) -> io::Result<DiskFile> {
         // A file that has vanished with its pages must not come back empty.
         let is_new = self.hashes.is_empty();
         if let Some(directory) = self.path.parent().filter(|_| is_new) {
-            fs::create_dir_all(directory)?;
+            directory.create_dir_all()?;
         }
-        File::options()
-            .read(true)
-            .write(true)
-            .create(is_new)
-            .open(&self.path)
+        self.path.open_with(Mode {
+            creates: is_new,
+            ..Mode::WRITE
+        })
     }
 }
 
-fn hash_pages(file: &File) -> io::Result<Vec<u64>> {
-    let pages = file.metadata()?.len() / PAGE_SIZE as u64;
+fn hash_pages(file: &DiskFile) -> io::Result<Vec<u64>> {
+    let pages = file.size()? / PAGE_SIZE as u64;
     let pages = u32::try_from(pages).unwrap_or(PAGES_MAX).min(PAGES_MAX);
     let mut hashes = vec![0; pages as usize];
     let mut image = [0; PAGE_SIZE];
@@ -161,9 +158,9 @@ fn hash_pages(file: &File) -> io::Result<Vec<u64>> {
     Ok(hashes)
 }
 
-fn remove(path: &Path) {
-    let is_large = |file: &File| file.metadata().is_ok_and(|it| it.len() > STEP_BYTES as u64);
-    let large = File::open(path).ok().filter(is_large);
+fn remove(path: &DiskPath) {
+    let is_large = |file: &DiskFile| file.size().is_ok_and(|size| size > STEP_BYTES as u64);
+    let large = path.open().ok().filter(is_large);
     if let Err(error) = files::remove(path) {
         tracing::warn!(%error, "an unfinished image remains");
     }

@@ -12,9 +12,9 @@
 //! Connections outlive a delta, and keep their schema while its version in page 1 is the same. Positions do not prove that the
 //! image descends from the copy. So a delta must raise that version, or keep both it and the schema's pages.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::{
     LocalId, PAGE_SIZE, PageNo, Position, StateChecksum, Transaction, TransactionBuilder,
     TransactionHeader,
@@ -38,7 +38,7 @@ const FILE_HEADER_BYTES: usize = 100;
 #[derive(Debug)]
 pub struct ImageReceiver {
     database: LocalId,
-    directory: PathBuf,
+    directory: DiskPath,
     partial: PartialFile,
     old: OldPages,
     /// The position and page count of the image, once the peer has named them.
@@ -69,7 +69,7 @@ pub enum Image {
 
 impl ImageReceiver {
     /// Continues with what earlier receivers have left in the database's directory, and reads all of that.
-    pub fn open(directory: &Path, database: LocalId) -> Result<Self, AssemblyError> {
+    pub fn open(directory: &DiskPath, database: LocalId) -> Result<Self, AssemblyError> {
         Ok(Self {
             database,
             directory: directory.to_owned(),
@@ -81,12 +81,12 @@ impl ImageReceiver {
     }
 
     /// Returns where the pages of an unfinished image lie.
-    pub fn path_in(directory: &Path) -> PathBuf {
+    pub fn path_in(directory: &DiskPath) -> DiskPath {
         PartialFile::path_in(directory)
     }
 
     /// Removes an unfinished image that is no longer needed. The directory must have no receiver.
-    pub fn discard(directory: &Path) {
+    pub fn discard(directory: &DiskPath) {
         PartialFile::discard(directory);
     }
 

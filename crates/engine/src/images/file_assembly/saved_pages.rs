@@ -1,9 +1,8 @@
 //! Pages that a sender has copied out of a snapshot, so that the snapshot need not wait for the receiver.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::PAGE_SIZE;
 
 use crate::database::Database;
@@ -19,7 +18,8 @@ const OPEN: &str = "open until it is dropped";
 /// A queue of pages in a file without a name.
 #[derive(Debug)]
 pub struct SavedPages {
-    file: Option<File>,
+    directory: DiskPath,
+    file: Option<DiskFile>,
     expected: u64,
     pushed: u64,
     popped: u64,
@@ -29,7 +29,8 @@ impl SavedPages {
     /// Makes a queue for so many pages on the disk of the database.
     pub fn new(database: &Database, expected: usize) -> io::Result<Self> {
         Ok(Self {
-            file: Some(tempfile::tempfile_in(&database.shared().path)?),
+            directory: database.shared().path.clone(),
+            file: Some(database.shared().path.temporary_file()?),
             expected: expected as u64,
             pushed: 0,
             popped: 0,
@@ -40,8 +41,7 @@ impl SavedPages {
     pub fn push(&mut self, image: &[u8; PAGE_SIZE]) -> io::Result<()> {
         let file = self.file.as_ref().expect(OPEN);
         if self.pushed.is_multiple_of(LOOK_EVERY_PAGES) {
-            let disk = rustix::fs::fstatvfs(file)?;
-            let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+            let free = self.directory.space()?.free;
             let need =
                 self.expected.saturating_sub(self.pushed) * PAGE_SIZE as u64 + FREE_BYTES_MIN;
             if free < need {

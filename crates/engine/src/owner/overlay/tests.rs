@@ -1,17 +1,18 @@
 //! The overlay against plain SQLite: the same statements on both, savepoints and spills included, which
 //! clients cannot send but SQLite itself uses. At stake: a page of a rolled-back savepoint that survives.
 
-use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tidemark_host::TempDir;
 use tidemark_protocol::transaction::TransactionHeader;
 use tidemark_protocol::{Epoch, LocalId, Position, StateChecksum};
 
 use super::*;
 use crate::ffi::{Connection, Prepared, Setup, Step};
 use crate::files::genesis;
+use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Limits;
 
 /// Of a transaction, in these tests.
@@ -25,11 +26,16 @@ struct Side {
 }
 
 impl Side {
-    fn open(path: &Path) -> Self {
-        let wal = Arc::new(Mutex::new(Overlay::new(std::env::temp_dir(), BYTES_MAX)));
+    /// Opens these files, or a database in memory.
+    fn open(files: Option<&Arc<SqliteFiles>>) -> Self {
+        let path = files.map_or(Path::new(":memory:"), |files| &files.main);
+        let wal = Arc::new(Mutex::new(Overlay::new(
+            DiskPath::system(std::env::temp_dir()),
+            BYTES_MAX,
+        )));
         let limits = Limits::default();
         let setup = Setup {
-            exclusive: true,
+            files,
             limits: &limits,
             busy_timeout: Duration::from_secs(1),
         };
@@ -113,11 +119,11 @@ impl Random {
 #[allow(clippy::print_stdout)]
 fn check(seed: u64) {
     println!("seed {seed}");
-    let directory = tempfile::tempdir().expect("a directory");
-    let path = directory.path().join("main.db");
-    fs::write(&path, genesis::PAGE).expect("written");
-    let mut real = Side::open(&path);
-    let plain = Side::open(Path::new(":memory:"));
+    let directory = TempDir::new().expect("a directory");
+    let files = SqliteFiles::new(directory.path().join("main.db"));
+    files.main.write(genesis::PAGE).expect("written");
+    let mut real = Side::open(Some(&files));
+    let plain = Side::open(None);
     let mut random = Random(seed);
     real.run("PRAGMA cache_size=6"); // pages: nearly every statement spills
     let both = |real: &Side, sql: &str| {
@@ -196,7 +202,7 @@ fn check(seed: u64) {
     }
     assert_eq!(real.lock().bytes, 0);
     assert!(real.lock().latest.is_empty());
-    let other = Side::open(&path);
+    let other = Side::open(Some(&files));
     assert_eq!(other.content(), plain.content());
     assert_eq!(other.text(c"PRAGMA integrity_check"), "ok");
 }
@@ -212,10 +218,10 @@ fn spills_and_savepoints_come_out_as_in_plain_sqlite() {
 /// Has a transaction fail by its size that inserts so many rows of 10 kB, and looks at what is left of it: nothing.
 #[track_caller]
 fn refuses(rows: u32, in_the_end: bool) {
-    let directory = tempfile::tempdir().expect("a directory");
-    let path = directory.path().join("main.db");
-    fs::write(&path, genesis::PAGE).expect("written");
-    let mut side = Side::open(&path);
+    let directory = TempDir::new().expect("a directory");
+    let files = SqliteFiles::new(directory.path().join("main.db"));
+    files.main.write(genesis::PAGE).expect("written");
+    let mut side = Side::open(Some(&files));
     side.run("PRAGMA cache_size=100"); // pages
     side.run("CREATE TABLE t(a INTEGER PRIMARY KEY, b)");
     side.seal();

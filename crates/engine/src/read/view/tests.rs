@@ -3,6 +3,7 @@
 
 use std::time::Instant;
 
+use tidemark_host::TempDir;
 use tidemark_protocol::render::Discard;
 use tidemark_protocol::{LocalId, Seq};
 
@@ -25,7 +26,7 @@ const SEARCH: &str = "SELECT rowid FROM f('tide')";
 
 /// Whether the write that adds a match touches a page that `track` reports for the search.
 fn notices_a_match(track: impl FnOnce(&View) -> Vec<PageNo>) -> bool {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let opened = Database::open(directory.path(), LocalId::CATALOGUE, &Options::default());
     let Opened {
         database,

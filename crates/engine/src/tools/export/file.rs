@@ -92,7 +92,7 @@ impl SqliteFile {
             ..Limits::default()
         };
         let setup = Setup {
-            exclusive: false,
+            files: None,
             limits: &limits,
             busy_timeout: LOCKED_MAX,
         };

@@ -38,7 +38,7 @@ impl SchemaCopy {
         let statements = read_schema(&mut original)?;
         original.sql.connection().bound(deadline, None);
         let setup = Setup {
-            exclusive: false,
+            files: None,
             limits,
             busy_timeout: Duration::ZERO,
         };

@@ -1,9 +1,8 @@
 //! The pages and positions in the files of a database, read without writing anything.
 
-use std::fs::File;
 use std::io;
-use std::path::Path;
 
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use super::wal::Frames;
@@ -24,7 +23,7 @@ pub struct Stored {
 impl Stored {
     /// Reads the journal and the WAL in `directory`. Of a database that is marked as damaged it reads the files that were set
     /// aside. `None`: the database has no files.
-    pub fn open(directory: &Path, id: LocalId) -> Option<Self> {
+    pub fn open(directory: &DiskPath, id: LocalId) -> Option<Self> {
         let path = |name| match set_aside(directory, name) {
             aside if is_marked(directory) && aside.exists() => aside,
             _ => directory.join(name),
@@ -46,8 +45,8 @@ impl Stored {
     }
 
     /// The size of the database file and the WAL in `directory`, without reading them.
-    pub fn bytes(directory: &Path) -> u64 {
-        let bytes = |name| directory.join(name).metadata().map_or(0, |file| file.len());
+    pub fn bytes(directory: &DiskPath) -> u64 {
+        let bytes = |name| directory.join(name).size().unwrap_or(0);
         bytes(MAIN) + bytes(WAL)
     }
 
@@ -85,14 +84,14 @@ impl std::fmt::Debug for Stored {
     }
 }
 
-fn content(main: &Path, wal: &Path) -> io::Result<Content> {
-    let main = File::open(main)?;
-    let frames = match File::open(wal) {
+fn content(main: &DiskPath, wal: &DiskPath) -> io::Result<Content> {
+    let main = main.open()?;
+    let frames = match wal.open() {
         Ok(file) => Frames::read(&file, wal)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Frames::default(),
         Err(error) => return Err(error),
     };
-    let whole = main.metadata()?.len() / PAGE_SIZE as u64;
+    let whole = main.size()? / PAGE_SIZE as u64;
     let whole = u32::try_from(whole).map_err(io::Error::other)?;
     Ok(Content {
         pages: frames.pages.unwrap_or(whole),

@@ -14,11 +14,9 @@
 //! over, or was never finished.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::hex;
@@ -31,7 +29,7 @@ const VERSION: u32 = 3_007_000;
 /// The committed frames.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
-    file: Option<File>,
+    file: Option<DiskFile>,
     /// Where the newest image of each page is.
     pub(super) newest: HashMap<PageNo, u64>,
     /// Pages after the last commit, if there is one.
@@ -85,10 +83,10 @@ fn be(bytes: &[u8]) -> u32 {
 
 impl Frames {
     /// Reads all of a WAL.
-    pub(super) fn read(file: &File, path: &Path) -> io::Result<Self> {
-        let length = file.metadata()?.len();
+    pub(super) fn read(file: &DiskFile, path: &DiskPath) -> io::Result<Self> {
+        let length = file.size()?;
         let mut frames = Self {
-            file: Some(file.try_clone()?),
+            file: Some(file.clone()),
             ..Self::default()
         };
         let mut header = [0; HEADER_BYTES];
@@ -122,7 +120,13 @@ impl Frames {
     }
 
     /// Goes through the frames that fit, then looks at what comes behind them.
-    fn follow(&mut self, path: &Path, length: u64, salt: &[u8], mut sum: Sum) -> io::Result<()> {
+    fn follow(
+        &mut self,
+        path: &DiskPath,
+        length: u64,
+        salt: &[u8],
+        mut sum: Sum,
+    ) -> io::Result<()> {
         self.end = HEADER_BYTES as u64;
         let mut offset = self.end;
         let mut frame = vec![0; FRAME_BYTES];
@@ -150,7 +154,7 @@ impl Frames {
     /// What is at `offset`, where the frames stopped to fit.
     fn look_behind(
         &self,
-        path: &Path,
+        path: &DiskPath,
         length: u64,
         salt: &[u8],
         offset: u64,

@@ -1,6 +1,7 @@
 //! What a database of an application has besides tables: views and triggers that cannot run here, and numbers in its header.
 
 use tidemark_engine::SqliteFile;
+use tidemark_host::TempDir;
 use tidemark_protocol::dump::DumpOptions;
 
 use super::{export, export_with, has_shell, import, shell};
@@ -44,7 +45,7 @@ fn views_and_triggers_that_cannot_run_are_exported_and_imported() {
     assert_eq!(export(&copy), text);
     assert_eq!(copy.read("SELECT a FROM kept").1.text(), "row");
 
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let file = SqliteFile::create(&directory.path().join("made.db"), &text, usize::MAX).unwrap();
     file.check_modules().unwrap();
     if has_shell() {
@@ -75,7 +76,7 @@ fn a_file_with_an_unsupported_module_is_refused_by_table_and_module() {
     if !has_shell() {
         return;
     }
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     // libSQL has the first one compiled in, and has never heard of the second.
     for module in ["fts4", "vec0"] {
         let path = directory.path().join(module);
@@ -104,7 +105,7 @@ fn user_version_and_application_id_travel_with_the_whole_schema() {
     let text = export(&node);
     assert_eq!(text, super::framed(&format!("{plain}{numbers}")));
 
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let path = directory.path().join("made.db");
     drop(SqliteFile::create(&path, &text, usize::MAX).unwrap());
     if has_shell() {

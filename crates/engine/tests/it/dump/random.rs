@@ -1,5 +1,7 @@
 //! Databases made at random, exported and read back: random questions are answered alike, before and after more writes.
 
+use tidemark_host::TempDir;
+
 use super::{answers, assert_same, export, has_shell, import, shell};
 use crate::support::{Node, Random};
 
@@ -290,7 +292,7 @@ fn random_databases_answer_alike_in_the_shell_and_back_from_there() {
     if !has_shell() {
         return;
     }
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     for seed in 1000..1000 + SEEDS / 4 {
         let recipe = Recipe::new(seed, false);
         let mut node = Node::new();

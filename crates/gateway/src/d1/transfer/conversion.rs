@@ -15,11 +15,11 @@ use tidemark_protocol::{
     DatabaseId, Execute, Executed, Failure, FailureKind, Right, Statement, Value,
 };
 use tidemark_router::outcome::await_outcome;
-use tokio::io::AsyncReadExt;
 
 use super::encoding::unreadable;
 use crate::access::Caller;
 use crate::gateway::Gateway;
+use crate::transfer::spool;
 use crate::transfer::spool::SpoolFile;
 
 /// Largest text that is converted. The converter holds it in memory, beside the node.
@@ -89,10 +89,8 @@ pub(super) async fn implied_source(gateway: &Gateway, file: &SpoolFile) -> Optio
 }
 
 async fn head(file: &SpoolFile) -> std::io::Result<Vec<u8>> {
-    let mut head = Vec::new();
-    let file = tokio::fs::File::open(file.path()).await?;
-    file.take(HEAD_BYTES).read_to_end(&mut head).await?;
-    Ok(head)
+    let opened = spool::open(file.path()).await?;
+    spool::read(&opened, 0, HEAD_BYTES.min(file.bytes())).await
 }
 
 /// The answer to [`COLUMNS`].

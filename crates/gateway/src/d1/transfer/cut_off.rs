@@ -1,9 +1,8 @@
 //! Looks for signs that an uploaded file of SQL, in UTF-8, was cut off.
 
-use std::fs::File;
-use std::io::{self, BufReader, Seek as _};
-use std::os::unix::fs::FileExt as _;
+use std::io::{self, BufReader};
 
+use tidemark_host::DiskFile;
 use tidemark_protocol::Failure;
 use tidemark_protocol::dump::{
     EndCheck, FIRST_LINE, TRANSACTION_BEGIN, TRANSACTION_END, cut_off_warning,
@@ -15,14 +14,13 @@ use super::encoding::{refused, unreadable};
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Fails if the file, of this length, is a part of one of our exports. Returns a warning if it may be a part of another file.
-pub(super) fn check(mut file: &File, bytes: u64) -> Result<Option<&'static str>, Failure> {
+pub(super) fn check(file: &DiskFile, bytes: u64) -> Result<Option<&'static str>, Failure> {
     let unreadable = |error| unreadable(&error);
     if lacks_commit(file, bytes).map_err(unreadable)? {
         let text = "the file is a dump that broke off before its COMMIT: make the dump again";
         return Err(refused(text.to_owned()));
     }
-    let checked = EndCheck::file(BufReader::with_capacity(BUFFER_BYTES, file));
-    let checked = checked.and_then(|checked| file.rewind().map(|()| checked));
+    let checked = EndCheck::file(BufReader::with_capacity(BUFFER_BYTES, file.at(0)));
     checked
         .map_err(unreadable)?
         .map_err(|cut| refused(cut.to_string()))?;
@@ -39,7 +37,7 @@ pub(super) fn check(mut file: &File, bytes: u64) -> Result<Option<&'static str>,
 }
 
 /// Whether the file begins as an answer to `GET dump` does, and lacks the line that ends a whole one.
-fn lacks_commit(file: &File, bytes: u64) -> io::Result<bool> {
+fn lacks_commit(file: &DiskFile, bytes: u64) -> io::Result<bool> {
     let head = [TRANSACTION_BEGIN, FIRST_LINE].concat();
     if read(file, bytes, 0, head.len())? != head.as_bytes() {
         return Ok(false);
@@ -60,7 +58,7 @@ fn lacks_commit(file: &File, bytes: u64) -> io::Result<bool> {
 }
 
 /// Reads `length` bytes, or up to the end of a file that has `bytes`.
-fn read(file: &File, bytes: u64, from: u64, length: usize) -> io::Result<Vec<u8>> {
+fn read(file: &DiskFile, bytes: u64, from: u64, length: usize) -> io::Result<Vec<u8>> {
     let length = usize::try_from(bytes - from).map_or(length, |left| left.min(length));
     let mut piece = vec![0; length];
     file.read_exact_at(&mut piece, from).map(|()| piece)

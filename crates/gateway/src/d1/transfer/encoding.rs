@@ -1,12 +1,11 @@
 //! Checks how an uploaded file of SQL is encoded. It may be UTF-8, or UTF-16 with a byte-order mark, as PowerShell
 //! writes it.
 
-use std::fs::File;
-use std::io::{self, Read, Seek};
-use std::os::unix::fs::FileExt;
+use std::io::{self, Read};
 use std::sync::Arc;
 
 use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16LE};
+use tidemark_host::DiskFile;
 use tidemark_protocol::convert::{Content, HEAD_BYTES};
 use tidemark_protocol::{Failure, FailureKind};
 
@@ -22,12 +21,11 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub(super) fn in_utf_8(
     file: Arc<SpoolFile>,
     spool: &Arc<Spool>,
-) -> Result<(Arc<SpoolFile>, File), Failure> {
-    let mut opened = File::open(file.path()).map_err(|error| unreadable(&error))?;
+) -> Result<(Arc<SpoolFile>, DiskFile), Failure> {
+    let opened = file.path().open().map_err(|error| unreadable(&error))?;
     let mut begin = Vec::new();
-    let read = (&mut opened).take(HEAD_BYTES).read_to_end(&mut begin);
-    read.and_then(|_| opened.rewind())
-        .map_err(|error| unreadable(&error))?;
+    let read = opened.at(0).take(HEAD_BYTES).read_to_end(&mut begin);
+    read.map_err(|error| unreadable(&error))?;
     let other = match Content::of(&begin) {
         Content::Text => None,
         Content::Sqlite => Some(
@@ -53,13 +51,13 @@ pub(super) fn in_utf_8(
     let mut to = spool.create()?;
     decode_utf_16(&opened, encoding, |text| Ok(to.write(text.as_bytes())?))?;
     let written = to.finish();
-    let opened = File::open(written.path()).map_err(|error| unreadable(&error))?;
+    let opened = written.path().open().map_err(|error| unreadable(&error))?;
     Ok((written, opened))
 }
 
 /// Decodes a file of an even length that begins with a byte-order mark, and passes the text to `write` piece by piece.
 fn decode_utf_16(
-    file: &File,
+    file: &DiskFile,
     encoding: &'static Encoding,
     mut write: impl FnMut(&str) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
@@ -109,6 +107,8 @@ pub(super) fn unreadable(error: &io::Error) -> Failure {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use tidemark_host::DiskPath;
+
     use super::*;
 
     /// The decoder holds units back between two reads, which must not shift the unit that an error names.
@@ -127,7 +127,9 @@ mod tests {
                 for order in [u16::to_le_bytes, u16::to_be_bytes] {
                     let units = [&[0xfeff][..], &vec![u16::from(b'\n'); lines], tail].concat();
                     let bytes: Vec<u8> = units.iter().copied().flat_map(order).collect();
-                    let file = tempfile::tempfile().unwrap();
+                    let file = DiskPath::system(std::env::temp_dir())
+                        .temporary_file()
+                        .unwrap();
                     file.write_all_at(&bytes, 0).unwrap();
                     let (encoding, _) = Encoding::for_bom(&bytes).unwrap();
                     let mut text = String::new();

@@ -382,7 +382,10 @@ async fn execute(
     let spool = Arc::clone(gateway.transfers.spool()?);
     let read = spawn_blocking(move || {
         let (spooled, file) = encoding::in_utf_8(file, &spool)?;
-        cut_off::check(&file, spooled.bytes()).map(|warning| (spooled, file, warning))
+        let warning = cut_off::check(&file, spooled.bytes())?;
+        let to_map = file.to_map().and_then(|it| it.try_clone_to_owned());
+        let to_map = to_map.map_err(|error| encoding::unreadable(&error))?;
+        Ok::<_, Failure>((spooled, to_map.into(), warning))
     });
     let (spooled, file, warning) = read.await.expect("reading a file does not panic")?;
     if let Some(warning) = warning {

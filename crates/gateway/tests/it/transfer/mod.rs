@@ -14,6 +14,7 @@ use md5::{Digest, Md5};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_gateway::{GatewayConfig, ServeConfig, Spool, SpoolConfig};
+use tidemark_host::TempDir;
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Execute, Failure, FailureKind, RequestId, Rules};
@@ -30,7 +31,7 @@ const NOT_IMPORTING: &str = "Not currently importing anything.";
 /// A server with a spool.
 struct World {
     server: Server,
-    directory: tempfile::TempDir,
+    directory: TempDir,
 }
 
 impl std::ops::Deref for World {
@@ -58,7 +59,7 @@ impl World {
         bounds: impl FnOnce(&mut SpoolConfig),
         change: impl FnOnce(&mut GatewayConfig),
     ) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let mut config = SpoolConfig::new(directory.path().join("spool"));
         bounds(&mut config);
         let spool = Spool::open(config).unwrap();

@@ -53,7 +53,7 @@ async fn last_of_the_disk_is_left_to_the_log() {
 
 #[tokio::test]
 async fn what_an_earlier_process_left_is_emptied() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TempDir::new().unwrap();
     let others = ["precious.sql", ".sql", "7.db"];
     for name in ["7.sql", "18.sql"].iter().chain(&others) {
         std::fs::write(directory.path().join(name), "x").unwrap();

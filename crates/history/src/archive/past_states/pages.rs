@@ -10,16 +10,14 @@
 //! The files here have no names, and nothing of them matters after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, History, State};
 use tidemark_engine::{Database, Snapshot, StatePages, page_hash};
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
 use crate::archive::files::failed;
@@ -71,7 +69,7 @@ struct Base {
 /// Pages from the history. They are only added to.
 #[derive(Debug, Default)]
 struct OldPages {
-    file: Option<File>,
+    file: Option<DiskFile>,
     offsets: BTreeMap<PageNo, u64>,
 }
 
@@ -79,7 +77,7 @@ struct OldPages {
 pub(super) struct Fetcher<'f> {
     pub(super) history: &'f History,
     /// The path for a temporary file.
-    pub(super) scratch: &'f Path,
+    pub(super) scratch: &'f DiskPath,
     /// Counts the pages.
     pub(super) progress: &'f AtomicU64,
 }
@@ -344,7 +342,12 @@ impl Fetcher<'_> {
 }
 
 impl OldPages {
-    fn add(&mut self, page: PageNo, content: &[u8; PAGE_SIZE], scratch: &Path) -> io::Result<()> {
+    fn add(
+        &mut self,
+        page: PageNo,
+        content: &[u8; PAGE_SIZE],
+        scratch: &DiskPath,
+    ) -> io::Result<()> {
         // Two users may have fetched it at once.
         if self.offsets.contains_key(&page) {
             return Ok(());
@@ -352,8 +355,8 @@ impl OldPages {
         let file = match &mut self.file {
             Some(file) => file,
             none @ None => {
-                let file = File::create_new(scratch)?;
-                std::fs::remove_file(scratch)?;
+                let file = scratch.create_new()?;
+                scratch.remove_file()?;
                 none.insert(file)
             }
         };

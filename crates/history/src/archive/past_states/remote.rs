@@ -3,15 +3,13 @@
 //! Only the pages that differ from the present travel. The hashes must give the checksum of the position, and each page must
 //! have its hash. So neither the other cell nor the network can yield another state.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use tidemark_archive::State;
 use tidemark_engine::{Database, Options, page_hash};
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position};
 
 use super::pages::snapshot_of;
@@ -105,16 +103,19 @@ impl Archive {
 
 /// The file of a state that is being downloaded. It has no name.
 struct Draft {
-    path: PathBuf,
-    file: File,
+    path: DiskPath,
+    file: DiskFile,
     hashes: Vec<u64>,
 }
 
 impl Draft {
-    fn create(root: &Path, path: PathBuf, hashes: Vec<u64>) -> Result<Self, HistoryError> {
+    fn create(root: &DiskPath, path: DiskPath, hashes: Vec<u64>) -> Result<Self, HistoryError> {
         disk_space::check(root, hashes.len() as u64 * PAGE_SIZE as u64)?;
-        let file = File::create_new(&path).map_err(|error| failed("create", &path, error))?;
-        std::fs::remove_file(&path).map_err(|error| failed("remove", &path, error))?;
+        let file = path
+            .create_new()
+            .map_err(|error| failed("create", &path, error))?;
+        path.remove_file()
+            .map_err(|error| failed("remove", &path, error))?;
         Ok(Self { path, file, hashes })
     }
 
@@ -169,6 +170,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use parking_lot::Mutex;
+    use tidemark_host::TempDir;
 
     use tidemark_engine::OpenDatabase;
 
@@ -211,7 +213,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn only_pages_that_differ_travel_and_damage_is_refused() {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let voter = Voter::start(home.path()).await;
         let (archive, open) = (&voter.archive, voter.create(None).await);
         voter.write(&open, TABLE).await;

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use tidemark_engine::OpenDatabase;
+use tidemark_host::TempDir;
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
@@ -52,7 +53,7 @@ async fn past_states_equal_the_whole_rebuild_whatever_happened_since() {
     for seed in 0..3 {
         eprintln!("seed {seed}");
         let mut random = fastrand::Rng::with_seed(seed);
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let voter = Voter::start(home.path()).await;
         let (archive, open) = (&voter.archive, voter.create(None).await);
         let id = open.id();
@@ -113,7 +114,7 @@ async fn past_states_equal_the_whole_rebuild_whatever_happened_since() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_and_undo_fetch_only_the_pages_that_differ() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let open = voter.create(None).await;
     voter.write(&open, TABLE).await;
@@ -133,7 +134,7 @@ async fn restore_and_undo_fetch_only_the_pages_that_differ() {
 /// At stake: a client that keeps reading the past lets the WAL grow, or keeps a deleted database's files open.
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_state_follows_the_present_and_holds_it_only_while_it_is_read() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let (archive, open) = (&voter.archive, voter.create(None).await);
     voter.write(&open, TABLE).await;
@@ -156,7 +157,7 @@ async fn cached_state_follows_the_present_and_holds_it_only_while_it_is_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_pages_hold_no_snapshot_and_resume_after_later_writes() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let (archive, open) = (&voter.archive, voter.create(None).await);
     voter.write(&open, TABLE).await;

@@ -7,7 +7,7 @@ use crate::test_voter::open_archive;
 /// At stake: a backup that has lost its last batch or a database's folder passes for complete.
 #[tokio::test(flavor = "multi_thread")]
 async fn encrypted_stores_name_the_database_whose_last_batch_or_folder_is_gone() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let (free, bound) = (voter.create(None).await, voter.create(Some("us")).await);
     let idle = voter.create(None).await;
@@ -57,7 +57,7 @@ async fn encrypted_stores_name_the_database_whose_last_batch_or_folder_is_gone()
 /// At stake: the list lacks the idle databases of an earlier release, forgets a folder that was lost, or keeps an expired one.
 #[tokio::test(flavor = "multi_thread")]
 async fn list_of_ends_is_made_anew_and_forgets_only_what_has_expired() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let (kept, deleted) = (voter.create(None).await, voter.create(None).await);
     voter.write(&deleted, TABLE).await;
@@ -91,7 +91,7 @@ async fn list_of_ends_is_made_anew_and_forgets_only_what_has_expired() {
 /// At stake: a backup claims to be complete up to a time at which its history did not record.
 #[tokio::test(flavor = "multi_thread")]
 async fn time_of_the_ends_stands_still_while_writes_are_not_recorded() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let (archive, orders) = (&voter.archive, voter.create(None).await);
     let time = async || archive.take_synced_files(true).await.unwrap().1.complete_ms;

@@ -25,7 +25,7 @@ async fn branch(voter: &Voter, origin: Origin) -> Origin {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chain_of_branches_outlives_the_pruning_of_its_live_parent() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let (archive, parent) = (&voter.archive, voter.create(Some("us")).await);
     let oldest = voter.write(&parent, TABLE).await;
@@ -63,7 +63,7 @@ async fn chain_of_branches_outlives_the_pruning_of_its_live_parent() {
                 assert_eq!(backup.remove(&[name]).await.count, 0);
             }
         }
-        let there = tempfile::tempdir().unwrap();
+        let there = TempDir::new().unwrap();
         let download = Download::begin(&store, there.path()).await.unwrap();
         for database in download.databases() {
             assert_eq!(download.database(database).await.unwrap(), [""; 0]);
@@ -97,8 +97,8 @@ async fn chain_of_branches_outlives_the_pruning_of_its_live_parent() {
 
 /// Rebuilds the first state of a branch from the histories in `root`. With `recovers`, it first copies the branch's history to
 /// a folder without any other, as a recovery does.
-fn assert_rebuilds(root: &Folder, first: Origin, recovers: bool, story: &str) {
-    let (scratch, name) = (tempfile::tempdir().unwrap(), first.database.to_string());
+fn assert_rebuilds(root: &DiskPath, first: Origin, recovers: bool, story: &str) {
+    let (scratch, name) = (TempDir::new().unwrap(), first.database.to_string());
     let mut history = History::open(&root.join(&name)).unwrap();
     if recovers {
         let (own, staging) = (scratch.path().join(name), scratch.path().join("staging"));
@@ -126,7 +126,7 @@ fn assert_rebuilds(root: &Folder, first: Origin, recovers: bool, story: &str) {
 async fn branches_outlive_any_order_of_deletion_undeletion_and_expiry() {
     let (mut detached, mut undeleted) = (0, 0);
     for seed in 0..4 {
-        let (home, mut random) = (tempfile::tempdir().unwrap(), fastrand::Rng::with_seed(seed));
+        let (home, mut random) = (TempDir::new().unwrap(), fastrand::Rng::with_seed(seed));
         let voter = Voter::start(home.path()).await;
         let (archive, parent) = (&voter.archive, voter.create(Some("us")).await);
         let root = archive.folder();
@@ -187,7 +187,7 @@ async fn branches_outlive_any_order_of_deletion_undeletion_and_expiry() {
                 }
             }
             assert_eq!(behind_their_ends(&store).await, [], "{story}");
-            let there = tempfile::tempdir().unwrap();
+            let there = TempDir::new().unwrap();
             let download = Download::begin(&store, there.path()).await.unwrap();
             for database in download.databases() {
                 download.database(database).await.unwrap();

@@ -5,7 +5,7 @@ use super::*;
 /// At stake: the backup loses what is still needed, has a part of a history that passes for the whole, or keeps the rest for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_whole_after_a_kill_at_any_removal() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let here = home.path().join("archive");
     let voter = Voter::start(home.path()).await;
     let archive = &voter.archive;
@@ -49,7 +49,7 @@ async fn backup_is_whole_after_a_kill_at_any_removal() {
         let was_killed = is_killed(removals).await;
         let sound = sound(&memory, None);
         assert_backup_matches(&sound, &voter, &here).await;
-        let there = tempfile::tempdir().unwrap();
+        let there = TempDir::new().unwrap();
         let download = Download::begin(&sound, there.path()).await.unwrap();
         download.database(id).await.unwrap();
         let left = History::open(&there.path().join(id.to_string())).unwrap();
@@ -71,7 +71,7 @@ async fn backup_is_whole_after_a_kill_at_any_removal() {
 /// At stake: a lock against ransomware ends the backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_continues_and_removes_what_it_can_while_the_store_locks_objects() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
     voter.write(&orders, TABLE).await;

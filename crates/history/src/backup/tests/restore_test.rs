@@ -1,6 +1,7 @@
 //! Restore tests find damage in the backup, within their allowance of downloads.
 
 use tidemark_archive::Link;
+use tidemark_host::DiskPath;
 use tidemark_protocol::catalogue::Origin;
 
 use super::*;
@@ -19,20 +20,19 @@ async fn test_round(tester: &mut RestoreTester, uploader: &mut Uploader) {
 }
 
 /// Returns the first entry of a folder.
-fn first(folder: &Folder) -> PathBuf {
-    let mut entries = std::fs::read_dir(folder).unwrap();
-    entries.next().unwrap().unwrap().path()
+fn first(folder: &DiskPath) -> DiskPath {
+    folder.list().unwrap().remove(0)
 }
 
 /// At stake: a backup that turns out to be worthless when it is all that is left, and the old objects that would have helped.
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_backup_is_found_and_keeps_everything_until_it_is_repaired() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
     voter.write(&orders, TABLE).await;
     let archive = &voter.archive;
-    let there = tempfile::tempdir().unwrap();
+    let there = TempDir::new().unwrap();
     let url = format!("file://{}", there.path().display());
     let store = BackupStore::open(Folder::new(&url), [], None, None).unwrap();
     let backup = there.path().join(archive.backup_name().await.unwrap());
@@ -78,7 +78,7 @@ async fn damaged_backup_is_found_and_keeps_everything_until_it_is_repaired() {
 /// At stake: the bill for downloads. A bucket that removes nothing has all batches that there ever were.
 #[tokio::test(flavor = "multi_thread")]
 async fn tests_of_the_backup_download_what_is_allowed_and_no_old_batch() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
     voter.write(&orders, TABLE).await;
@@ -117,7 +117,7 @@ async fn tests_of_the_backup_download_what_is_allowed_and_no_old_batch() {
 /// At stake: the backup has a branch's first state only among the files of its parent.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_a_branch_needs_its_parent_until_the_origin_expires() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let (parent, branch) = (voter.create(None).await, voter.create(None).await.id());
     let origin = Origin {

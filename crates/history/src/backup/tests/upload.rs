@@ -6,7 +6,7 @@ use super::*;
 /// key, and continues what the first one left.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_the_history_however_the_store_behaves() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
     voter.write(&orders, TABLE).await;
@@ -40,7 +40,7 @@ async fn backup_is_the_history_however_the_store_behaves() {
     }
     for (key, said) in [(None, "is not given"), (Some("b"), "--archive-key has")] {
         let store = sound(&memory, key);
-        let there = tempfile::tempdir().unwrap();
+        let there = TempDir::new().unwrap();
         let restored = Download::begin(&store, there.path()).await.map(drop);
         for refused in [restored, store.admit([4; 16]).await] {
             let refused = refused.unwrap_err().to_string();
@@ -59,7 +59,7 @@ async fn backup_is_the_history_however_the_store_behaves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_completed_after_a_kill_at_any_upload() {
     for uploads in 0.. {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let voter = Voter::start(home.path()).await;
         let orders = voter.create(None).await;
         voter.write(&orders, TABLE).await;
@@ -94,7 +94,7 @@ async fn backup_is_completed_after_a_kill_at_any_upload() {
 /// At stake: writes wait for the store, or the backup lacks what was written while it was full.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_continue_while_the_store_is_full_and_are_uploaded_afterwards() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
     voter.write(&orders, TABLE).await;
@@ -126,7 +126,7 @@ async fn writes_continue_while_the_store_is_full_and_are_uploaded_afterwards() {
 /// lacks for empty.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_whose_first_upload_is_unfinished_does_not_pass_for_whole() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let orders = voter.create(None).await;
     voter.write(&orders, TABLE).await;
@@ -139,7 +139,7 @@ async fn backup_whose_first_upload_is_unfinished_does_not_pass_for_whole() {
     };
     let sound = sound(&memory, Some("a"));
     let is_whole = async |name: &str| {
-        let there = tempfile::tempdir().unwrap();
+        let there = TempDir::new().unwrap();
         let copies = Download::all(&sound, there.path()).await.unwrap();
         let backup = copies
             .into_iter()
@@ -169,7 +169,7 @@ async fn backup_whose_first_upload_is_unfinished_does_not_pass_for_whole() {
 async fn requests_to_the_store_are_as_many_however_many_databases_are_idle() {
     let mut of_a_day = Vec::new();
     for idle in [0, 50] {
-        let home = tempfile::tempdir().unwrap();
+        let home = TempDir::new().unwrap();
         let voter = Voter::start(home.path()).await;
         let written = voter.create(None).await;
         voter.write(&written, TABLE).await;
@@ -198,7 +198,7 @@ async fn requests_to_the_store_are_as_many_however_many_databases_are_idle() {
 /// At stake: data leaves the jurisdiction in which the law keeps it.
 #[tokio::test(flavor = "multi_thread")]
 async fn database_of_a_jurisdiction_is_uploaded_to_its_store_alone() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let free = voter.create(None).await;
     let bound = voter.create(Some("us")).await;
@@ -241,7 +241,7 @@ async fn database_of_a_jurisdiction_is_uploaded_to_its_store_alone() {
         let is_of_us = there == bound.id();
         assert_eq!(has, [true, false, is_of_us]);
     }
-    let there = tempfile::tempdir().unwrap();
+    let there = TempDir::new().unwrap();
     let download = Download::begin(&sound(&memory, None), there.path()).await;
     assert_eq!(download.unwrap().elsewhere(), ["us"]);
 }
@@ -249,7 +249,7 @@ async fn database_of_a_jurisdiction_is_uploaded_to_its_store_alone() {
 /// At stake: the metric calls a backup current that lacks a database.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_not_current_while_a_database_is_left_out() {
-    let home = tempfile::tempdir().unwrap();
+    let home = TempDir::new().unwrap();
     let voter = Voter::start(home.path()).await;
     let bound = voter.create(None).await;
     voter.write(&bound, TABLE).await;

@@ -6,11 +6,11 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tempfile::TempDir;
 use tidemark_engine::{
     AssemblyError, Batch, CheckpointMode, Control, Image, ImageReceiver, Listener, Listeners,
     OldPages, Opened, Options, Stamp,
 };
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::render::Discard;
 use tidemark_protocol::{Position, Seq, Statement};
 
@@ -32,7 +32,7 @@ struct Node {
 impl Node {
     /// Each row fills a page. Equal arguments give equal states.
     fn with_rows(rows: u32) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let files = Database::open(directory.path(), ID, &Options::default()).unwrap();
         let mut node = Self { files, directory };
         node.write(&format!(
@@ -138,7 +138,7 @@ impl Transfer {
     }
 }
 
-fn overwrite(path: &std::path::Path, page: u64, bytes: &[u8]) {
+fn overwrite(path: &DiskPath, page: u64, bytes: &[u8]) {
     let file = std::fs::File::options().write(true).open(path).unwrap();
     file.write_all_at(bytes, (page - 1) * PAGE_SIZE as u64)
         .unwrap();

@@ -14,10 +14,10 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidemark_engine::{Owner, Spill, genesis_position, page_hash};
+use tidemark_host::DiskPath;
 use tidemark_protocol::transaction::Backing;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, PAGE_SIZE, PageNo, Position};
 
@@ -83,7 +83,7 @@ struct Undo {
 #[derive(Debug)]
 struct PageStore {
     first: Box<dyn PastState>,
-    folder: PathBuf,
+    folder: DiskPath,
     file: Option<Spill>,
     free_slots: Vec<u32>,
 }
@@ -94,7 +94,7 @@ impl Replay {
         past: Arc<dyn Past>,
         database: DatabaseId,
         at: Position,
-        folder: &Path,
+        folder: &DiskPath,
     ) -> Result<Self, Failure> {
         let first = past.state(database, at).await?;
         Ok(Self {
@@ -277,7 +277,7 @@ impl PageStore {
         let file = match &mut self.file {
             Some(file) => file,
             none @ None => {
-                std::fs::create_dir_all(&self.folder)?;
+                self.folder.create_dir_all()?;
                 none.insert(Spill::new(&self.folder)?)
             }
         };

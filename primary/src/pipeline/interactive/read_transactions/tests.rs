@@ -5,8 +5,8 @@
 use std::sync::Weak;
 use std::time::{Duration, Instant as RealTime};
 
-use tempfile::TempDir;
 use tidemark_engine::{Control, Opened, Options, Owner, Stamp};
+use tidemark_host::TempDir;
 use tidemark_protocol::render::{
     AnswerBounds, AnswerShape, Renderer, RowShape, ServedBy, ValueForm,
 };
@@ -47,7 +47,7 @@ fn sink() -> Renderer {
 
 impl World {
     fn new() -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = TempDir::new().unwrap();
         let path = directory.path().join("database");
         let id = LocalId::CATALOGUE;
         let Opened { database, owner } = Database::open(&path, id, &Options::default()).unwrap();

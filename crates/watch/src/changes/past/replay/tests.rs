@@ -1,5 +1,6 @@
 use std::sync::atomic::Ordering;
 
+use tidemark_host::TempDir;
 use tidemark_protocol::{LocalId, Seq, StateChecksum, TransactionBuilder, TransactionHeader};
 
 use super::*;
@@ -64,7 +65,7 @@ fn read(state: &dyn Pages) -> Vec<[u8; PAGE_SIZE]> {
 
 #[tokio::test]
 async fn each_step_shows_both_states_and_a_pause_holds_no_snapshot() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = TempDir::new().expect("a folder");
     for (first, refuses_resume) in [(0, false), (20, false), (21, true), (80, false)] {
         let (past, states) = history(80, false);
         past.refuses_resume.store(refuses_resume, Ordering::Relaxed);
@@ -97,7 +98,7 @@ async fn each_step_shows_both_states_and_a_pause_holds_no_snapshot() {
 
 #[tokio::test]
 async fn a_transaction_that_misses_its_checksum_is_not_shown() {
-    let ((past, states), folder) = (history(2, true), tempfile::tempdir().expect("a folder"));
+    let ((past, states), folder) = (history(2, true), TempDir::new().expect("a folder"));
     let begun = Replay::begin(past, DATABASE, states[1].0, folder.path());
     let mut replay = begun.await.expect("a kept state");
     assert_eq!(replay.load().await, Ok(true));

@@ -1,0 +1,249 @@
+//! The VFS through which SQLite reaches the files of a database on its [`Disk`](tidemark_host::Disk).
+//!
+//! Each connection has its own, because that is all that SQLite passes when it opens a temporary file. Time, sleep and
+//! randomness are those of SQLite's default VFS.
+
+mod file;
+
+use std::cell::UnsafeCell;
+use std::ffi::{CStr, CString, OsStr, c_char, c_int};
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::ptr;
+use std::sync::Arc;
+
+use libsql_ffi as c;
+use tidemark_host::{DiskPath, Mode};
+
+use self::file::VfsFile;
+pub(super) use self::file::open_again;
+use super::connection::initialize;
+use super::result_code::Code;
+use crate::files::sqlite_files::SqliteFiles;
+
+/// The VFS of one connection. It must outlive that connection.
+#[derive(Debug)]
+pub(super) struct Vfs {
+    raw: Box<UnsafeCell<c::sqlite3_vfs>>,
+    name: CString,
+    /// `raw` points to them.
+    _files: Arc<SqliteFiles>,
+}
+
+// SAFETY: `raw` changes only in `named`, under SQLite's lock. It points to `name` and the files, which any thread may use.
+unsafe impl Send for Vfs {}
+
+impl Vfs {
+    pub(super) fn new(files: &Arc<SqliteFiles>) -> Result<Self, Code> {
+        initialize()?;
+        // SAFETY: SQLite is initialised, so it has a default VFS, which is a static. Only its link to the next one changes,
+        // and that is not read.
+        let raw = unsafe {
+            let default = c::sqlite3_vfs_find(ptr::null());
+            c::sqlite3_vfs {
+                iVersion: 2,
+                szOsFile: c_int::try_from(size_of::<VfsFile>()).expect("it is small"),
+                mxPathname: (*default).mxPathname,
+                pNext: ptr::null_mut(),
+                zName: ptr::null(),
+                pAppData: Arc::as_ptr(files).cast_mut().cast(),
+                xOpen: Some(x_open),
+                xDelete: Some(x_delete),
+                xAccess: Some(x_access),
+                xFullPathname: Some(x_full_pathname),
+                xDlOpen: (*default).xDlOpen,
+                xDlError: (*default).xDlError,
+                xDlSym: (*default).xDlSym,
+                xDlClose: (*default).xDlClose,
+                xRandomness: (*default).xRandomness,
+                xSleep: (*default).xSleep,
+                xCurrentTime: (*default).xCurrentTime,
+                xGetLastError: (*default).xGetLastError,
+                xCurrentTimeInt64: (*default).xCurrentTimeInt64,
+                xSetSystemCall: None,
+                xGetSystemCall: None,
+                xNextSystemCall: None,
+            }
+        };
+        let mut raw = Box::new(UnsafeCell::new(raw));
+        // No other that is alive has this address.
+        let name = CString::new(format!("disk-{raw:p}")).expect("it has no zero");
+        raw.get_mut().zName = name.as_ptr();
+        Ok(Self {
+            raw,
+            name,
+            _files: Arc::clone(files),
+        })
+    }
+
+    /// Runs `work`, during which SQLite finds this VFS by the name that `work` is given. Opening and attaching need that.
+    ///
+    /// SQLite searches a list, so a node with thousands of connections must not keep them all in it.
+    pub(super) fn named<R>(&self, work: impl FnOnce(*const c_char) -> R) -> R {
+        struct Listed(*mut c::sqlite3_vfs);
+
+        impl Drop for Listed {
+            fn drop(&mut self) {
+                // SAFETY: it is still borrowed. A connection keeps its pointer, and does not need the list.
+                unsafe { c::sqlite3_vfs_unregister(self.0) };
+            }
+        }
+
+        let listed = Listed(self.raw.get());
+        // SAFETY: it stays in place, and is taken out of the list before the borrow ends.
+        unsafe { c::sqlite3_vfs_register(listed.0, 0) };
+        work(self.name.as_ptr())
+    }
+}
+
+/// Turns the outcome of a callback into SQLite's code.
+fn answer(work: impl FnOnce() -> Result<(), c_int>) -> c_int {
+    match catch_unwind(AssertUnwindSafe(work)) {
+        Ok(outcome) => outcome.err().unwrap_or(c::SQLITE_OK),
+        Err(_panic) => c::SQLITE_IOERR,
+    }
+}
+
+/// # Safety
+/// `vfs` is that of a living [`Vfs`], and `name` ends with a zero.
+unsafe fn path(vfs: *mut c::sqlite3_vfs, name: *const c_char) -> DiskPath {
+    // SAFETY: by this function's contract.
+    let (files, name) = unsafe {
+        (
+            &*(*vfs).pAppData.cast::<SqliteFiles>(),
+            CStr::from_ptr(name),
+        )
+    };
+    files.main.with_path(OsStr::from_bytes(name.to_bytes()))
+}
+
+unsafe extern "C" fn x_open(
+    vfs: *mut c::sqlite3_vfs,
+    name: *const c_char,
+    file: *mut c::sqlite3_file,
+    flags: c_int,
+    flags_out: *mut c_int,
+) -> c_int {
+    let has = |flag| flags & flag != 0;
+    let mode = Mode {
+        writes: has(c::SQLITE_OPEN_READWRITE),
+        creates: has(c::SQLITE_OPEN_CREATE),
+        ..Mode::READ
+    };
+    // SAFETY: SQLite passes our VFS, a name or null, and `szOsFile` bytes, aligned to eight. It closes a file only if that
+    // has methods, and before its connection is gone.
+    answer(|| unsafe {
+        (*file).pMethods = ptr::null();
+        let files = (*vfs).pAppData.cast::<SqliteFiles>().cast_const();
+        let path = (!name.is_null()).then(|| path(vfs, name));
+        let opened = match &path {
+            None => (*files).temporary_file(),
+            Some(_) if has(c::SQLITE_OPEN_MAIN_DB) => (*files).main_file(mode),
+            Some(path) => path.open_with(mode),
+        };
+        let opened = opened.map_err(|_| c::SQLITE_CANTOPEN)?;
+        (file.cast::<VfsFile>()).write(VfsFile::new(files, opened, path, mode.creates));
+        if !flags_out.is_null() {
+            *flags_out = flags;
+        }
+        Ok(())
+    })
+}
+
+unsafe extern "C" fn x_delete(vfs: *mut c::sqlite3_vfs, name: *const c_char, sync: c_int) -> c_int {
+    answer(|| {
+        // SAFETY: SQLite passes our VFS and a name.
+        let path = unsafe { path(vfs, name) };
+        match path.remove_file() {
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(c::SQLITE_IOERR_DELETE_NOENT),
+            removed => removed.map_err(|_| c::SQLITE_IOERR_DELETE),
+        }?;
+        let synced = path.parent().filter(|_| sync != 0).map(|it| it.sync());
+        synced
+            .unwrap_or(Ok(()))
+            .map_err(|_| c::SQLITE_IOERR_DIR_FSYNC)
+    })
+}
+
+/// SQLite asks only whether a journal or a WAL exists. An empty one counts as missing.
+unsafe extern "C" fn x_access(
+    vfs: *mut c::sqlite3_vfs,
+    name: *const c_char,
+    _question: c_int,
+    exists: *mut c_int,
+) -> c_int {
+    answer(|| {
+        // SAFETY: SQLite passes our VFS, a name, and a place for the answer.
+        unsafe { *exists = c_int::from(path(vfs, name).size().is_ok_and(|size| size > 0)) };
+        Ok(())
+    })
+}
+
+/// Keeps the name as it is. The process never changes its directory.
+unsafe extern "C" fn x_full_pathname(
+    _vfs: *mut c::sqlite3_vfs,
+    name: *const c_char,
+    room: c_int,
+    into: *mut c_char,
+) -> c_int {
+    // SAFETY: SQLite passes a name, and `room` bytes apart from it.
+    unsafe {
+        let length = CStr::from_ptr(name).count_bytes() + 1;
+        if !usize::try_from(room).is_ok_and(|room| length <= room) {
+            return c::SQLITE_CANTOPEN;
+        }
+        ptr::copy_nonoverlapping(name, into, length);
+    }
+    c::SQLITE_OK
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::path::{Path, PathBuf};
+    use std::sync::Mutex;
+    use std::time::Duration;
+
+    use tidemark_host::{Disk, OpenFile, SystemDisk, TempDir};
+
+    use super::*;
+    use crate::ffi::{Connection, Setup, Step};
+    use crate::files::genesis;
+    use crate::options::Limits;
+
+    /// Notes the directories of its temporary files.
+    #[derive(Default)]
+    struct Noting(Mutex<Vec<PathBuf>>);
+
+    impl Disk for Noting {
+        fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
+            self.0.lock().expect("no panic").push(directory.to_owned());
+            SystemDisk.temporary_file(directory)
+        }
+    }
+
+    /// In a container `/tmp` may be in memory: a sort would take there what it must not take of the heap.
+    #[test]
+    fn a_large_sort_spills_onto_the_disk_beside_the_directory_of_its_database() {
+        let (home, disk) = (TempDir::new().expect("made"), Arc::new(Noting::default()));
+        let directory = DiskPath::new(disk.clone(), home.path().join("database").to_path_buf());
+        directory.create_dir().expect("made");
+        let files = SqliteFiles::new(crate::files::main_path(&directory));
+        files.main.write(genesis::PAGE).expect("written");
+        let setup = Setup {
+            files: Some(&files),
+            limits: &Limits::default(),
+            busy_timeout: Duration::from_secs(1),
+        };
+        let connection = Connection::open_plain(&files.main, &setup).expect("opened");
+        let sort =
+            c"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40000)
+                     SELECT randomblob(500) AS b FROM n ORDER BY b";
+        let mut sort = connection.prepare_internal(sort).expect("valid");
+        assert_eq!(connection.internally(|| sort.step()), Ok(Step::Row));
+        let named = std::env::var_os("SQLITE_TMPDIR").map(PathBuf::from);
+        let expected = named.unwrap_or_else(|| home.path().to_path_buf());
+        assert_eq!(disk.0.lock().expect("no panic").first(), Some(&expected));
+    }
+}

@@ -1,0 +1,299 @@
+//! A file that SQLite has opened through our VFS. Its errors have the codes that SQLite's own VFS gives them.
+
+use std::ffi::{c_int, c_void};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::atomic::{Ordering, fence};
+use std::{mem, ptr, slice};
+
+use libsql_ffi as c;
+use rustix::io::Errno;
+use tidemark_host::{DiskFile, DiskPath};
+
+use super::answer;
+use crate::files::sqlite_files::{FILE_LOCK, Held, INDEX_LOCKS, SqliteFiles};
+
+/// This and the characteristics are what SQLite's own VFS says. They decide what it writes into the WAL.
+const SECTOR_BYTES: c_int = 4096;
+
+static METHODS: c::sqlite3_io_methods = c::sqlite3_io_methods {
+    iVersion: 2,
+    xClose: Some(x_close),
+    xRead: Some(x_read),
+    xWrite: Some(x_write),
+    xTruncate: Some(x_truncate),
+    xSync: Some(x_sync),
+    xFileSize: Some(x_file_size),
+    xLock: Some(x_lock),
+    xUnlock: Some(x_unlock),
+    xCheckReservedLock: Some(x_check_reserved_lock),
+    xFileControl: Some(x_file_control),
+    xSectorSize: Some(x_sector_size),
+    xDeviceCharacteristics: Some(x_device_characteristics),
+    xShmMap: Some(x_shm_map),
+    xShmLock: Some(x_shm_lock),
+    xShmBarrier: Some(x_shm_barrier),
+    xShmUnmap: Some(x_shm_unmap),
+    xFetch: None,
+    xUnfetch: None,
+};
+
+/// SQLite sees the first field.
+#[repr(C)]
+pub(super) struct VfsFile {
+    base: c::sqlite3_file,
+    /// Those of its VFS, which outlives it.
+    files: *const SqliteFiles,
+    file: DiskFile,
+    /// A temporary file has none.
+    path: Option<DiskPath>,
+    /// Opening may have made the file, so its first sync includes its name.
+    may_be_new: bool,
+    held: Held,
+}
+
+impl VfsFile {
+    pub(super) fn new(
+        files: *const SqliteFiles,
+        file: DiskFile,
+        path: Option<DiskPath>,
+        may_be_new: bool,
+    ) -> Self {
+        Self {
+            base: c::sqlite3_file {
+                pMethods: &raw const METHODS,
+            },
+            files,
+            file,
+            path,
+            may_be_new,
+            held: Held::default(),
+        }
+    }
+
+    fn files<'f>(&self) -> &'f SqliteFiles {
+        // SAFETY: see the field. The callers use them only during one call of SQLite's.
+        unsafe { &*self.files }
+    }
+
+    fn take(&mut self, locks: Range<usize>, exclusive: bool) -> Result<(), c_int> {
+        let mut all = self.files().locks.lock();
+        let is_taken = all.take(&mut self.held, locks, exclusive);
+        is_taken.then_some(()).ok_or(c::SQLITE_BUSY)
+    }
+
+    fn release(&mut self, locks: Range<usize>) -> Result<(), c_int> {
+        self.files().locks.lock().release(&mut self.held, locks);
+        Ok(())
+    }
+}
+
+/// Opens a file of SQLite's once more. A failure of the disk that this handle hears of is still reported to SQLite's.
+///
+/// # Safety
+/// `file` is open, and nobody else uses it.
+pub(in crate::ffi) unsafe fn open_again(file: *mut c::sqlite3_file) -> Option<DiskFile> {
+    // SAFETY: by this function's contract. Only our files have these methods.
+    unsafe {
+        let ours = ptr::eq((*file).pMethods, &raw const METHODS).then(|| &*file.cast::<VfsFile>());
+        ours?.path.as_ref()?.open().ok()
+    }
+}
+
+/// Runs a callback.
+///
+/// # Safety
+/// SQLite has passed `file` to one of [`METHODS`]. It then is ours and open, and one thread has its connection.
+unsafe fn with(
+    file: *mut c::sqlite3_file,
+    work: impl FnOnce(&mut VfsFile) -> Result<(), c_int>,
+) -> c_int {
+    // SAFETY: by this function's contract.
+    answer(|| work(unsafe { &mut *file.cast() }))
+}
+
+fn count(number: c_int) -> Result<usize, c_int> {
+    usize::try_from(number).map_err(|_| c::SQLITE_MISUSE)
+}
+
+fn is(error: &io::Error, any_of: &[Errno]) -> bool {
+    Errno::from_io_error(error).is_some_and(|errno| any_of.contains(&errno))
+}
+
+unsafe extern "C" fn x_close(file: *mut c::sqlite3_file) -> c_int {
+    answer(|| {
+        // SAFETY: the file is ours, and SQLite does not use it again.
+        let mut file = unsafe { file.cast::<VfsFile>().read() };
+        file.release(INDEX_LOCKS.start..FILE_LOCK.end)
+    })
+}
+
+unsafe extern "C" fn x_read(
+    file: *mut c::sqlite3_file,
+    into: *mut c_void,
+    length: c_int,
+    offset: i64,
+) -> c_int {
+    // SAFETY: see `with`. SQLite lends `length` bytes, which are only written.
+    unsafe {
+        with(file, |it| {
+            let into = slice::from_raw_parts_mut(into.cast::<u8>(), count(length)?);
+            match it.file.fill_at(into, offset.cast_unsigned()) {
+                Ok(read) if read == into.len() => Ok(()),
+                Ok(read) => {
+                    into[read..].fill(0);
+                    Err(c::SQLITE_IOERR_SHORT_READ)
+                }
+                Err(error) if is(&error, &[Errno::IO, Errno::NXIO, Errno::RANGE]) => {
+                    Err(c::SQLITE_IOERR_CORRUPTFS)
+                }
+                Err(_) => Err(c::SQLITE_IOERR_READ),
+            }
+        })
+    }
+}
+
+unsafe extern "C" fn x_write(
+    file: *mut c::sqlite3_file,
+    from: *const c_void,
+    length: c_int,
+    offset: i64,
+) -> c_int {
+    // SAFETY: see `with`. SQLite lends `length` bytes.
+    unsafe {
+        with(file, |it| {
+            let bytes = slice::from_raw_parts(from.cast(), count(length)?);
+            match it.file.write_all_at(bytes, offset.cast_unsigned()) {
+                Err(error) if error.kind() == ErrorKind::StorageFull => Err(c::SQLITE_FULL),
+                written => written.map_err(|_| c::SQLITE_IOERR_WRITE),
+            }
+        })
+    }
+}
+
+unsafe extern "C" fn x_truncate(file: *mut c::sqlite3_file, size: i64) -> c_int {
+    let truncate = |it: &mut VfsFile| it.file.set_len(size.cast_unsigned());
+    // SAFETY: see `with`.
+    unsafe {
+        with(file, |it| {
+            truncate(it).map_err(|_| c::SQLITE_IOERR_TRUNCATE)
+        })
+    }
+}
+
+unsafe extern "C" fn x_sync(file: *mut c::sqlite3_file, _flags: c_int) -> c_int {
+    let sync = |it: &mut VfsFile| {
+        it.file.sync_all().map_err(|_| c::SQLITE_IOERR_FSYNC)?;
+        if mem::take(&mut it.may_be_new)
+            && let Some(directory) = it.path.as_ref().and_then(DiskPath::parent)
+        {
+            // SQLite's own VFS ignores this failure too.
+            let _ = directory.sync();
+        }
+        Ok(())
+    };
+    // SAFETY: see `with`.
+    unsafe { with(file, sync) }
+}
+
+unsafe extern "C" fn x_file_size(file: *mut c::sqlite3_file, size: *mut i64) -> c_int {
+    // SAFETY: see `with`. SQLite passes a place for the answer.
+    unsafe {
+        with(file, |it| {
+            let bytes = it.file.size().map_err(|_| c::SQLITE_IOERR_FSTAT)?;
+            *size = bytes.cast_signed();
+            Ok(())
+        })
+    }
+}
+
+/// With a WAL, a connection takes the shared lock once and keeps it. So every higher level may as well be exclusive.
+unsafe extern "C" fn x_lock(file: *mut c::sqlite3_file, level: c_int) -> c_int {
+    let lock = |it: &mut VfsFile| {
+        if it.path.is_none() {
+            return Ok(());
+        }
+        match it.files().keep_other_processes_out() {
+            Ok(()) => it.take(FILE_LOCK, level > c::SQLITE_LOCK_SHARED),
+            Err(error) if is(&error, &[Errno::AGAIN, Errno::ACCESS]) => Err(c::SQLITE_BUSY),
+            Err(_) => Err(c::SQLITE_IOERR_LOCK),
+        }
+    };
+    // SAFETY: see `with`.
+    unsafe { with(file, lock) }
+}
+
+unsafe extern "C" fn x_unlock(file: *mut c::sqlite3_file, level: c_int) -> c_int {
+    let unlock = |it: &mut VfsFile| {
+        let mut all = it.files().locks.lock();
+        all.release(&mut it.held, FILE_LOCK);
+        if level == c::SQLITE_LOCK_SHARED && it.path.is_some() {
+            all.take(&mut it.held, FILE_LOCK, false);
+        }
+        Ok(())
+    };
+    // SAFETY: see `with`.
+    unsafe { with(file, unlock) }
+}
+
+/// SQLite asks this under the shared lock, beside which nobody has a higher one.
+unsafe extern "C" fn x_check_reserved_lock(_: *mut c::sqlite3_file, is_held: *mut c_int) -> c_int {
+    // SAFETY: SQLite passes a place for the answer.
+    unsafe { *is_held = 0 };
+    c::SQLITE_OK
+}
+
+extern "C" fn x_file_control(_: *mut c::sqlite3_file, _: c_int, _: *mut c_void) -> c_int {
+    c::SQLITE_NOTFOUND
+}
+
+extern "C" fn x_sector_size(_: *mut c::sqlite3_file) -> c_int {
+    SECTOR_BYTES
+}
+
+extern "C" fn x_device_characteristics(_: *mut c::sqlite3_file) -> c_int {
+    c::SQLITE_IOCAP_POWERSAFE_OVERWRITE
+}
+
+unsafe extern "C" fn x_shm_map(
+    file: *mut c::sqlite3_file,
+    number: c_int,
+    bytes: c_int,
+    _extend: c_int,
+    region: *mut *mut c_void,
+) -> c_int {
+    // SAFETY: see `with`. SQLite passes a place for the answer. The region consists of atomics, so SQLite may write to it.
+    unsafe {
+        with(file, |it| {
+            let found = it.files().index_region(count(number)?, count(bytes)?);
+            *region = found.cast_mut().cast();
+            Ok(())
+        })
+    }
+}
+
+unsafe extern "C" fn x_shm_lock(
+    file: *mut c::sqlite3_file,
+    first: c_int,
+    number: c_int,
+    flags: c_int,
+) -> c_int {
+    let change = |it: &mut VfsFile| {
+        let locks = count(first)?..count(first + number)?;
+        if flags & c::SQLITE_SHM_UNLOCK != 0 {
+            return it.release(locks);
+        }
+        it.take(locks, flags & c::SQLITE_SHM_EXCLUSIVE != 0)
+    };
+    // SAFETY: see `with`.
+    unsafe { with(file, change) }
+}
+
+extern "C" fn x_shm_barrier(_: *mut c::sqlite3_file) {
+    fence(Ordering::SeqCst);
+}
+
+unsafe extern "C" fn x_shm_unmap(file: *mut c::sqlite3_file, _delete: c_int) -> c_int {
+    // SAFETY: see `with`.
+    unsafe { with(file, |it| it.release(INDEX_LOCKS)) }
+}

@@ -1,0 +1,152 @@
+//! What SQLite's connections to one database have in common: the database file, its locks, and the index of the WAL.
+//!
+//! Only this process may use the files, so the locks and the index are in memory, and taking a lock is no system call.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use parking_lot::Mutex;
+use rustix::fs::{FlockOperation, fcntl_lock};
+use tidemark_host::{DiskFile, DiskPath, Mode};
+
+/// The locks of the WAL's index, as SQLite numbers them.
+pub(crate) const INDEX_LOCKS: Range<usize> = 0..8;
+/// The lock of the database file.
+pub(crate) const FILE_LOCK: Range<usize> = 8..9;
+/// Names a directory for SQLite's temporary files.
+const TEMPORARY_VARIABLE: &str = "SQLITE_TMPDIR";
+
+#[derive(Debug)]
+pub(crate) struct SqliteFiles {
+    pub(crate) main: DiskPath,
+    main_file: Mutex<Option<DiskFile>>,
+    pub(crate) locks: Mutex<Locks>,
+    index: Mutex<Vec<Vec<AtomicU64>>>,
+}
+
+impl SqliteFiles {
+    pub(crate) fn new(main: DiskPath) -> Arc<Self> {
+        Arc::new(Self {
+            main,
+            main_file: Mutex::default(),
+            locks: Mutex::default(),
+            index: Mutex::default(),
+        })
+    }
+
+    /// Returns the database file. Closing any handle of it would let other processes in, so only the first call opens it.
+    pub(crate) fn main_file(&self, mode: Mode) -> io::Result<DiskFile> {
+        let mut kept = self.main_file.lock();
+        let file = kept.take().map_or_else(|| self.main.open_with(mode), Ok)?;
+        Ok(kept.insert(file).clone())
+    }
+
+    /// Takes the kind of lock that SQLite in another process respects. It lasts until the file is closed.
+    pub(crate) fn keep_other_processes_out(&self) -> io::Result<()> {
+        let file = self.main_file(Mode::WRITE)?;
+        let operation = FlockOperation::NonBlockingLockExclusive;
+        Ok(fcntl_lock(file.system_file(), operation)?)
+    }
+
+    /// Makes a file for what SQLite cannot keep in memory, such as a large sort.
+    ///
+    /// It lies beside the database's directory. `/tmp` is often in memory, and would count against the node's.
+    pub(crate) fn temporary_file(&self) -> io::Result<DiskFile> {
+        let named = std::env::var_os(TEMPORARY_VARIABLE).map(|it| self.main.with_path(it));
+        let directory = named.filter(DiskPath::is_dir);
+        let directory = directory.or_else(|| self.main.parent()?.parent());
+        directory.ok_or(io::ErrorKind::NotFound)?.temporary_file()
+    }
+
+    /// Returns a region of the WAL's index. It begins as zeros, and stays in place as long as this lives.
+    pub(crate) fn index_region(&self, number: usize, bytes: usize) -> *const AtomicU64 {
+        let mut index = self.index.lock();
+        while index.len() <= number {
+            index.push((0..bytes.div_ceil(8)).map(|_| AtomicU64::new(0)).collect());
+        }
+        index[number].as_ptr()
+    }
+}
+
+/// The locks of all connections.
+#[derive(Debug, Default)]
+pub(crate) struct Locks {
+    /// How many connections share each lock.
+    sharers: [u32; FILE_LOCK.end],
+    /// A bit for each lock that one connection has alone.
+    exclusive: u16,
+}
+
+/// The locks of one connection, a bit for each.
+#[derive(Debug, Default)]
+pub(crate) struct Held {
+    shared: u16,
+    exclusive: u16,
+}
+
+impl Locks {
+    /// Takes all of these locks, or none if another connection is in the way.
+    pub(crate) fn take(&mut self, held: &mut Held, locks: Range<usize>, exclusive: bool) -> bool {
+        let bits = bits(&locks);
+        if self.exclusive & !held.exclusive & bits != 0 {
+            return false;
+        }
+        if exclusive {
+            if locks
+                .clone()
+                .any(|lock| self.sharers[lock] > held.shares(lock))
+            {
+                return false;
+            }
+            self.exclusive |= bits;
+            held.exclusive |= bits;
+        } else {
+            locks.for_each(|lock| self.sharers[lock] += 1 - held.shares(lock));
+            held.shared |= bits;
+        }
+        true
+    }
+
+    pub(crate) fn release(&mut self, held: &mut Held, locks: Range<usize>) {
+        let bits = bits(&locks);
+        locks.for_each(|lock| self.sharers[lock] -= held.shares(lock));
+        self.exclusive &= !(held.exclusive & bits);
+        held.shared &= !bits;
+        held.exclusive &= !bits;
+    }
+}
+
+impl Held {
+    fn shares(&self, lock: usize) -> u32 {
+        u32::from((self.shared >> lock) & 1)
+    }
+}
+
+fn bits(locks: &Range<usize>) -> u16 {
+    (1 << locks.end) - (1 << locks.start)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_is_shared_by_many_or_held_by_one_and_a_refusal_takes_nothing() {
+        let mut locks = Locks::default();
+        let [mut one, mut other] = <[Held; 2]>::default();
+        assert!(locks.take(&mut one, 4..5, false) && locks.take(&mut one, 4..5, false));
+        assert!(locks.take(&mut other, 4..5, false));
+        assert!(!locks.take(&mut other, 3..8, true));
+        assert!(locks.take(&mut one, 3..4, true), "the refusal left it free");
+        assert!(!locks.take(&mut other, 3..4, false));
+        locks.release(&mut other, 3..4);
+        assert!(!locks.take(&mut other, 3..4, true), "it was not the holder");
+        locks.release(&mut one, INDEX_LOCKS);
+        assert!(
+            locks.take(&mut other, 3..8, true),
+            "its own share is no obstacle"
+        );
+    }
+}

@@ -1,0 +1,27 @@
+//! The names in a node's data directory that several crates use. `docs/internals/formats/files.md` describes the files.
+
+use tidemark_protocol::LocalId;
+
+use crate::DiskPath;
+
+/// The node's identity.
+pub const IDENTITY: &str = "node.toml";
+/// Is locked while a process uses the directory.
+pub const LOCK: &str = "node.lock";
+/// Has a directory for each copy of a database.
+pub const DATABASES: &str = "databases";
+/// A voter's log.
+pub const LOG: &str = "log";
+/// How far a voter has applied its log.
+pub const APPLIED: &str = "applied";
+/// A voter's manifest.
+pub const MANIFEST: &str = "chain";
+/// A voter's history.
+pub const ARCHIVE: &str = "archive";
+/// The copies that a replica kept when its source was restored.
+pub const SET_ASIDE: &str = "set-aside";
+
+/// Returns the directory of a database's copy in the data directory `data`.
+pub fn copy_in(data: &DiskPath, database: LocalId) -> DiskPath {
+    data.join(DATABASES).join(database.to_string())
+}
