@@ -15,6 +15,8 @@ use turmoil::Sim;
 use crate::layout::{Tuning, cell_of};
 use crate::machines::{Machines, Power};
 use crate::node::Site;
+use crate::world::disk::{Trouble, lock};
+use crate::world::folders::End;
 use crate::world::scheduler::Scheduler;
 
 /// Time between two faults.
@@ -27,6 +29,20 @@ const SLOW_LINK: Duration = Duration::from_millis(700);
 const SLOW_FLUSH: Duration = Duration::from_millis(1500);
 /// How far a clock is wrong, in milliseconds.
 const SKEW_MAX_MS: i64 = 3_600_000;
+
+/// A disk in trouble takes up to this many more changes. So the trouble begins anywhere in a piece of work.
+const CHANGES_MAX: u32 = 60;
+
+/// What may happen to a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum DiskFault {
+    /// What is not synced is lost or torn when the power fails
+    Power,
+    /// Nothing can grow for a while, and then the node is killed
+    Full,
+    /// Every change fails, and then the power does
+    Broken,
+}
 
 /// Kinds of faults, as they are counted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -45,6 +61,9 @@ enum Kind {
     CutCell,
     CutParent,
     BrokenConnections,
+    PowerLoss,
+    FullDisk,
+    BrokenDisk,
 }
 
 /// Every kind, as often as it is to come.
@@ -81,6 +100,9 @@ const CELL_KINDS: &[Kind] = &[
 #[derive(Debug)]
 enum Undo {
     Start(usize),
+    MakeRoom(usize),
+    /// Ends the trouble of a disk, and restarts its node.
+    Restart(usize, End),
     Repair(Vec<(usize, usize)>),
     RepairOneWay(usize, usize),
     Release(Vec<(usize, usize)>),
@@ -95,6 +117,9 @@ pub(crate) struct Faults {
     tuning: Tuning,
     scheduler: Arc<Scheduler>,
     random: fastrand::Rng,
+    /// Decides what happens to disks. The other faults of a seed do not depend on which of these are allowed.
+    disk_random: fastrand::Rng,
+    disk_faults: Vec<DiskFault>,
     next_ms: u64,
     active: Vec<(u64, Undo)>,
     counts: BTreeMap<Kind, u64>,
@@ -106,11 +131,14 @@ impl Faults {
         tuning: Tuning,
         scheduler: Arc<Scheduler>,
         random: fastrand::Rng,
+        disk_faults: &[DiskFault],
     ) -> Self {
         Self {
             sites,
             tuning,
             scheduler,
+            disk_random: random.clone().fork(),
+            disk_faults: disk_faults.to_vec(),
             random,
             next_ms: 0,
             active: Vec::new(),
@@ -152,7 +180,7 @@ impl Faults {
             .partition(|(until, _)| *until <= now_ms);
         self.active = active;
         for (_, undo) in over {
-            self.undo(sim, &undo);
+            self.undo(sim, undo);
         }
         if now_ms >= self.next_ms {
             self.next_ms = now_ms + self.random.u64(PAUSE_MS);
@@ -172,7 +200,7 @@ impl Faults {
         }
         for (at, site) in self.sites.iter().enumerate() {
             if *site.power.borrow() == Power::Stopped {
-                self.crash(sim, at);
+                self.crash(sim, at, End::Stop);
                 site.power.send_replace(Power::Off);
                 sim.bounce(self.name(at));
             }
@@ -182,14 +210,25 @@ impl Faults {
     /// Undoes everything.
     pub(crate) fn heal(&mut self, sim: &mut Sim<'_>) {
         for (_, undo) in std::mem::take(&mut self.active) {
-            self.undo(sim, &undo);
+            self.undo(sim, undo);
         }
     }
 
     fn strike(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
         let has_cells = self.sites[0].layout.cells > 1;
         let kinds = [KINDS, if has_cells { CELL_KINDS } else { &[] }].concat();
-        let kind = kinds[self.random.usize(..kinds.len())];
+        let mut kind = kinds[self.random.usize(..kinds.len())];
+        if kind == Kind::Crash {
+            kind = match self
+                .disk_faults
+                .get(self.disk_random.usize(..=self.disk_faults.len()))
+            {
+                Some(DiskFault::Power) => Kind::PowerLoss,
+                Some(DiskFault::Full) => Kind::FullDisk,
+                Some(DiskFault::Broken) => Kind::BrokenDisk,
+                None => Kind::Crash,
+            };
+        }
         let until = now_ms + self.random.u64(LASTS_MS);
         let at = self.victim();
         let is_network = matches!(
@@ -209,13 +248,32 @@ impl Faults {
         let mut to = self.random.usize(..self.sites.len().max(2) - 1);
         to += usize::from(to >= at);
         match kind {
-            Kind::Crash => {
-                if !self.may_crash(at) {
-                    return;
-                }
-                self.note(&format!("crash {}", self.name(at)));
-                self.crash(sim, at);
+            Kind::Crash | Kind::PowerLoss | Kind::FullDisk | Kind::BrokenDisk
+                if !self.may_crash(at) =>
+            {
+                return;
+            }
+            Kind::Crash | Kind::PowerLoss => {
+                self.note(&format!("{kind:?} of {}", self.name(at)));
+                let end = if kind == Kind::Crash {
+                    End::Kill
+                } else {
+                    self.power_loss()
+                };
+                self.crash(sim, at, end);
                 self.active.push((until, Undo::Start(at)));
+            }
+            Kind::FullDisk => {
+                self.trouble(at, Trouble::Full);
+                // A node that has not stopped continues for a while with room.
+                self.active
+                    .push((now_ms.midpoint(until), Undo::MakeRoom(at)));
+                self.active.push((until, Undo::Restart(at, End::Kill)));
+            }
+            Kind::BrokenDisk => {
+                self.trouble(at, Trouble::Broken);
+                let end = self.power_loss();
+                self.active.push((until, Undo::Restart(at, end)));
             }
             Kind::PowerFailure => self.fail_power(sim, None, now_ms),
             Kind::CellFailure => self.fail_power(sim, Some(cell_of(self.sites[at].node)), now_ms),
@@ -272,7 +330,7 @@ impl Faults {
             }
             Kind::SlowDisk => {
                 self.note(&format!("slow disk {}", self.name(at)));
-                self.sites[at].speed.set_flush_max(SLOW_FLUSH);
+                lock(&self.sites[at].health).flush_max = SLOW_FLUSH;
                 self.active.push((until, Undo::SpeedUp(at)));
             }
             Kind::ClockJump => {
@@ -284,12 +342,29 @@ impl Faults {
         *self.counts.entry(kind).or_default() += 1;
     }
 
+    fn trouble(&mut self, at: usize, trouble: Trouble) {
+        let changes = self.disk_random.u32(..=CHANGES_MAX);
+        self.note(&format!(
+            "disk of {}: {trouble:?} after {changes} changes",
+            self.name(at)
+        ));
+        lock(&self.sites[at].health).trouble = Some((trouble, changes));
+    }
+
+    fn power_loss(&mut self) -> End {
+        match self.disk_faults.contains(&DiskFault::Power) {
+            true => End::Power(self.disk_random.fork()),
+            false => End::Kill,
+        }
+    }
+
     /// Crashes all nodes, or all voters of one cell.
     fn fail_power(&mut self, sim: &mut Sim<'_>, cell: Option<CellId>, now_ms: u64) {
         self.note(&format!("the power fails: {cell:?}"));
         for at in 0..self.sites.len() {
             if !self.is_down(at) && (cell.is_none() || self.sites[at].votes_in() == cell) {
-                self.crash(sim, at);
+                let end = self.power_loss();
+                self.crash(sim, at, end);
                 let until = now_ms + self.random.u64(LASTS_MS);
                 self.active.push((until, Undo::Start(at)));
             }
@@ -322,31 +397,39 @@ impl Faults {
         }
     }
 
-    fn undo(&self, sim: &mut Sim<'_>, undo: &Undo) {
+    fn undo(&self, sim: &mut Sim<'_>, undo: Undo) {
         match undo {
+            Undo::MakeRoom(at) => {
+                self.note(&format!("room on {}", self.name(at)));
+                lock(&self.sites[at].health).trouble = None;
+            }
+            Undo::Restart(at, end) => {
+                self.crash(sim, at, end);
+                self.undo(sim, Undo::Start(at));
+            }
             Undo::Start(at) => {
-                self.note(&format!("start {}", self.name(*at)));
-                sim.bounce(self.name(*at));
+                self.note(&format!("start {}", self.name(at)));
+                sim.bounce(self.name(at));
             }
             Undo::Repair(links) => {
                 self.note("repair");
                 for (a, b) in links {
-                    sim.repair(self.name(*a), self.name(*b));
+                    sim.repair(self.name(a), self.name(b));
                 }
             }
             Undo::RepairOneWay(from, to) => {
                 self.note("repair");
-                sim.repair_oneway(self.name(*from), self.name(*to));
+                sim.repair_oneway(self.name(from), self.name(to));
             }
             Undo::Release(links) => {
                 self.note("release");
                 for (a, b) in links {
-                    sim.release(self.name(*a), self.name(*b));
+                    sim.release(self.name(a), self.name(b));
                 }
             }
             Undo::Shorten(a, b) => {
                 self.note("short way");
-                self.set_latency(sim, *a, *b);
+                self.set_latency(sim, a, b);
             }
             Undo::KeepConnections => {
                 self.note("new connections last");
@@ -356,25 +439,24 @@ impl Faults {
             }
             Undo::SpeedUp(at) => {
                 self.note("quick disk");
-                self.sites[*at].speed.set_flush_max(self.tuning.flush_max);
+                lock(&self.sites[at].health).flush_max = self.tuning.flush_max;
             }
         }
     }
 
-    /// As when the machine loses its power: what the process does while it is taken down is not on the disk.
-    fn crash(&self, sim: &mut Sim<'_>, at: usize) {
+    /// What the process does while it is taken down is not on the disk.
+    fn crash(&self, sim: &mut Sim<'_>, at: usize, end: End) {
         let site = &self.sites[at];
-        let mut folders = site
-            .folders
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        folders.crash().expect("a folder that can be copied");
+        let mut folders = lock(&site.folders);
+        folders.crash(end).expect("a folder that can be copied");
         sim.crash(self.name(at));
         self.scheduler.settle();
         folders
             .forget_former()
             .expect("a folder that can be removed");
         site.monitor.crashed(&site.name);
+        let mut health = lock(&site.health);
+        (health.trouble, health.has_refused) = (None, false);
     }
 
     fn may_crash(&self, at: usize) -> bool {
@@ -388,7 +470,9 @@ impl Faults {
 
     fn is_down(&self, at: usize) -> bool {
         let mut undos = self.active.iter();
-        undos.any(|(_, undo)| matches!(undo, Undo::Start(down) if *down == at))
+        undos.any(
+            |(_, undo)| matches!(undo, Undo::Start(down) | Undo::Restart(down, _) if *down == at),
+        )
     }
 
     fn touches_network(&self) -> bool {
@@ -396,7 +480,11 @@ impl Faults {
         undos.any(|(_, undo)| {
             !matches!(
                 undo,
-                Undo::Start(_) | Undo::SpeedUp(_) | Undo::KeepConnections
+                Undo::Start(_)
+                    | Undo::MakeRoom(_)
+                    | Undo::Restart(..)
+                    | Undo::SpeedUp(_)
+                    | Undo::KeepConnections
             )
         })
     }

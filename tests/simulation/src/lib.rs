@@ -23,5 +23,6 @@ mod node;
 mod run;
 mod world;
 
+pub use faults::DiskFault;
 pub use layout::{Layout, Tuning};
 pub use run::{Options, Outcome, run};

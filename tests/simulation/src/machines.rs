@@ -14,7 +14,7 @@ use tidemark_protocol::{CellId, Epoch, LocalId, PageNo, Position, Seq};
 
 use crate::layout::cell_of;
 use crate::node::Site;
-use crate::world::disk::copy;
+use crate::world::folders::copy;
 
 /// Whether a node runs. A node that has stopped is taken down by the main loop, and is then off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tidemark_host::{Disk, DiskPath, Environment, SystemDisk};
+use tidemark_host::{DiskPath, Environment};
 use tidemark_net::Listen;
 use tidemark_primary::Primary;
 use tidemark_protocol::node::Role;
@@ -12,7 +12,6 @@ use tidemark_protocol::{CellId, Incarnation, Node, NodeId, Region};
 use tidemark_server::config::{Config, Copies, LogBounds, Voter};
 use tidemark_server::{Identity, Secrets, Server, Setup};
 use tidemark_watch::{ChangesConfig, QueriesConfig};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +19,8 @@ use tokio_util::sync::CancellationToken;
 use crate::layout::{Layout, Tuning, cell_of};
 use crate::machines::Power;
 use crate::monitor::Monitor;
-use crate::world::disk::{Folders, SimDisk, Speed};
+use crate::world::disk::{Health, lock};
+use crate::world::folders::Folders;
 use crate::world::net::{PORT, SimConnector, SimListener};
 use crate::world::scheduler::{Scheduler, SimThreads};
 use crate::world::time::{SeededRandom, SkewedClock, Time};
@@ -42,7 +42,7 @@ pub(crate) struct Site {
     pub(crate) folders: Mutex<Folders>,
     pub(crate) power: watch::Sender<Power>,
     pub(crate) connector: SimConnector,
-    pub(crate) speed: Arc<Speed>,
+    pub(crate) health: Arc<Mutex<Health>>,
     pub(crate) ahead_ms: Arc<AtomicI64>,
     /// Longest wait of a job for a thread.
     pub(crate) pause_max: Duration,
@@ -84,8 +84,8 @@ impl Site {
         while !self.monitor.may_join(cell_of(self.node)) {
             sleep(LOOK_EVERY).await;
         }
-        let config = self.config()?;
-        std::fs::create_dir_all(&config.data)?;
+        let environment = self.environment()?;
+        let config = self.config(&environment)?;
         let identity = Identity {
             node: self.node,
             incarnation: self.incarnation,
@@ -93,7 +93,6 @@ impl Site {
             cluster: config.cluster.clone(),
         };
         let secrets = Secrets::open(&config)?;
-        let environment = self.environment();
         let listener = SimListener::bind().await?;
         let setup = Setup {
             config: &config,
@@ -146,16 +145,16 @@ impl Site {
     }
 
     /// The tuning lies below the ranges that the program accepts, so this configuration is not validated.
-    fn config(&self) -> anyhow::Result<Config> {
-        let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
+    fn config(&self, environment: &Environment) -> anyhow::Result<Config> {
+        let data = DiskPath::new(Arc::clone(&environment.disk), self.disk());
         let mut config = Config {
-            data: folders.now(),
+            data: self.disk(),
             region: self.region.clone(),
             cluster_secret: Some(SECRET.parse()?),
             checkpoint_every_bytes: self.tuning.persist_every_bytes,
             idle_wait: self.tuning.idle_wait,
             audit_every: 10 * self.tuning.idle_wait,
-            watch_bounds: Some(self.watch_bounds(DiskPath::system(folders.now()))),
+            watch_bounds: Some(self.watch_bounds(data)),
             log_bounds: Some(LogBounds {
                 segment_bytes: 1 << 20,
                 entries_kept: self.tuning.log_entries_kept,
@@ -195,30 +194,21 @@ impl Site {
         Ok(config)
     }
 
-    fn environment(&self) -> Environment {
+    fn environment(&self) -> std::io::Result<Environment> {
         let threads = SimThreads::new(Arc::clone(&self.scheduler), self.draw(), self.pause_max);
-        let disk = || -> Arc<dyn Disk> {
-            Arc::new(SimDisk {
-                runtime: Handle::current(),
-                speed: Arc::clone(&self.speed),
-                random: Mutex::new(self.draw()),
-            })
-        };
-        Environment {
+        let random = SeededRandom(Mutex::new(self.draw()));
+        let flushes = (self.role == Role::Primary).then(|| self.draw());
+        Ok(Environment {
             budget: Arc::default(),
             threads: Arc::new(threads),
             clock: Arc::new(SkewedClock {
                 time: Arc::clone(&self.time),
                 ahead_ms: Arc::clone(&self.ahead_ms),
             }),
-            random: Arc::new(SeededRandom(Mutex::new(self.draw()))),
+            random: Arc::new(random),
             connector: Arc::new(self.connector.clone()),
-            disk: if self.role == Role::Primary {
-                disk()
-            } else {
-                Arc::new(SystemDisk)
-            },
-        }
+            disk: Arc::new(lock(&self.folders).begin(&self.health, flushes)?),
+        })
     }
 
     /// Reports the node's status to the monitor at regular times.

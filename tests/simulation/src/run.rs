@@ -14,12 +14,13 @@ use tokio::sync::watch;
 use turmoil::{Builder, Sim};
 
 use crate::clients::{Phase, Table};
-use crate::faults::Faults;
+use crate::faults::{DiskFault, Faults};
 use crate::layout::{Layout, Tuning, cell_of};
 use crate::machines::{Machines, Power};
 use crate::monitor::Monitor;
 use crate::node::Site;
-use crate::world::disk::{Folders, Speed};
+use crate::world::disk::{Health, lock};
+use crate::world::folders::Folders;
 use crate::world::net::SimConnector;
 use crate::world::scheduler::Scheduler;
 use crate::world::time::Time;
@@ -48,6 +49,8 @@ pub struct Options {
     pub changes: bool,
     /// Points of the product that break it on purpose.
     pub broken: Vec<String>,
+    /// What may happen to disks, besides being slow.
+    pub disk_faults: Vec<DiskFault>,
     /// Time under faults. `None`: of the seed.
     pub work: Option<Duration>,
     /// Clients that begin to write and forget to commit: instead of faults, it is looked at what they cost.
@@ -127,6 +130,11 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
             let site = Arc::clone(&site);
             async move {
                 let ended = Arc::clone(&site).live().await;
+                if lock(&site.health).has_refused {
+                    // It is started again when the fault ends.
+                    site.monitor.crashed(&site.name);
+                    return Ok(());
+                }
                 let how =
                     ended.map_or_else(|error| format!("{error:#}"), |()| "it stopped".to_owned());
                 site.monitor
@@ -164,7 +172,13 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
             Ok(())
         }
     });
-    let faults = Faults::new(sites, tuning, Arc::clone(&scheduler), random.fork());
+    let faults = Faults::new(
+        sites,
+        tuning,
+        Arc::clone(&scheduler),
+        random.fork(),
+        &options.disk_faults,
+    );
     let mut runner = Runner {
         sim,
         faults,
@@ -269,8 +283,10 @@ fn sites(
     let all = voters.chain(replicas).chain(spare.map(voter));
     let site = |(role, node, name, region): (Role, NodeId, String, &str)| {
         let region: Region = region.parse().expect("a region");
-        let speed = Arc::new(Speed::default());
-        speed.set_flush_max(tuning.flush_max);
+        let health = Health {
+            flush_max: tuning.flush_max,
+            ..Health::default()
+        };
         Arc::new(Site {
             role,
             node,
@@ -280,7 +296,7 @@ fn sites(
             incarnation: Incarnation(random.u128(..)),
             power: watch::Sender::new(Power::On),
             connector: SimConnector::default(),
-            speed,
+            health: Arc::new(Mutex::new(health)),
             ahead_ms: Arc::new(AtomicI64::new(0)),
             pause_max: tuning.pause_max,
             random: Mutex::new(random.fork()),
@@ -296,15 +312,11 @@ fn sites(
 
 /// A folder for all disks, in memory if there is a file system there.
 fn root() -> tempfile::TempDir {
-    let memory = PathBuf::from("/dev/shm");
+    // The engine resolves links, and a simulated disk must still know its own paths.
+    let places = [PathBuf::from("/dev/shm"), std::env::temp_dir()];
+    let place = places.iter().find_map(|it| it.canonicalize().ok());
     let prefix = format!("tidemark-sim-{}-", std::process::id());
-    let mut builder = tempfile::Builder::new();
-    let builder = builder.prefix(&prefix);
-    let made = if memory.is_dir() {
-        builder.tempdir_in(memory)
-    } else {
-        builder.tempdir()
-    };
+    let made = tempfile::TempDir::with_prefix_in(prefix, place.unwrap_or_default());
     made.expect("a temporary folder")
 }
 

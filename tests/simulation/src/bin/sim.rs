@@ -6,10 +6,10 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use tidemark_simulation::{Options, Outcome, run};
+use tidemark_simulation::{DiskFault, Options, Outcome, run};
 use tracing_subscriber::EnvFilter;
 
 /// Lines of a run's log that are shown when it fails.
@@ -37,6 +37,9 @@ struct Args {
     /// Add consumers of changes, live queries and cached reads
     #[arg(long)]
     changes: bool,
+    /// What may happen to disks, besides being slow
+    #[arg(long, value_name = "FAULT", value_delimiter = ',', num_args = 0..)]
+    disk_faults: Vec<DiskFault>,
     /// Go on after a violation
     #[arg(long)]
     keep_going: bool,
@@ -79,6 +82,7 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         cells: args.cells,
         changes: args.changes,
         broken: args.broken.clone(),
+        disk_faults: args.disk_faults.clone(),
         work: args.work.map(Duration::from_secs),
         forgetful: args.forgetful,
     };
@@ -102,6 +106,11 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
     let program = std::env::current_exe()?;
     let mut out = std::io::stdout();
     writeln!(out, "seeds from {first}")?;
+    let disk_faults = args
+        .disk_faults
+        .iter()
+        .filter_map(ValueEnum::to_possible_value);
+    let disk_faults = Vec::from_iter(disk_faults.map(|it| it.get_name().to_owned()));
     let mut total = Total::default();
     let enough_ms = args.minutes * 60_000;
     for seed in first.. {
@@ -112,6 +121,7 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         command.args(["--once", "--seed", &seed.to_string()]);
         command.args(args.cells.then_some("--cells"));
         command.args(args.changes.then_some("--changes"));
+        command.arg("--disk-faults").args(&disk_faults);
         for point in &args.broken {
             command.args(["--break", point]);
         }
@@ -141,7 +151,8 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
             let changes = if args.changes { " --changes" } else { "" };
             writeln!(
                 out,
-                "replay: tidemark-sim --once --seed {seed}{cells}{changes}"
+                "replay: tidemark-sim --once --seed {seed}{cells}{changes} --disk-faults {}",
+                disk_faults.join(",")
             )?;
             if !args.keep_going {
                 writeln!(out, "{total}")?;

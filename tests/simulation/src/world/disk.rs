@@ -1,40 +1,217 @@
-//! A node's disk: its folder, the duration of a flush, and what a crash leaves.
+//! A node's disk: how long a flush takes, and when it fills or fails.
 //!
-//! Files are real, and in memory if the machine has such a file system. A crash copies the node's folder, and the restarted
-//! node uses the copy. So whatever the old node does to its files while it is dropped is lost, as if it had been killed.
+//! Files are real, and in memory if the machine has such a file system. Each change is also told to [`Durable`].
+//!
+//! Three sabotage points lie here. Each makes one kind of sync do nothing, as if the product lacked that call.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidemark_host::{Disk, Flush, SlowDisk};
+use tidemark_host::data_directory::LOG;
+use tidemark_host::{Disk, Flush, Mode, OpenFile, SlowDisk, Space, SystemDisk};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-/// How slow the disk of one node is now.
+use super::durable::{Change, Durable, Id};
+
+/// The size of every disk. The machine's own must not count.
+const DISK_BYTES: u64 = 1 << 40;
+
+/// How well the disk of one node works now.
 #[derive(Debug, Default)]
-pub(crate) struct Speed {
-    /// Longest flush, in microseconds.
-    flush_max_us: AtomicU64,
+pub(crate) struct Health {
+    /// The longest flush of the log.
+    pub(crate) flush_max: Duration,
+    /// What goes wrong, and how many more changes succeed before it does.
+    pub(crate) trouble: Option<(Trouble, u32)>,
+    /// The disk has refused a change in this life of the node, which therefore may stop.
+    pub(crate) has_refused: bool,
 }
 
-impl Speed {
-    pub(crate) fn set_flush_max(&self, flush_max: Duration) {
-        let us = u64::try_from(flush_max.as_micros()).unwrap_or(u64::MAX);
-        self.flush_max_us.store(us, Ordering::Relaxed);
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Trouble {
+    /// Nothing can be made or grow.
+    Full,
+    /// Nothing can be changed or synced.
+    Broken,
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The disk in one life of a node.
+#[derive(Clone)]
+pub(crate) struct SimDisk(pub(crate) Arc<Life>);
+
+#[derive(Debug)]
+pub(crate) struct Life {
+    /// The node's folder.
+    pub(crate) root: PathBuf,
+    /// It is taken away when the node crashes.
+    pub(crate) durable: Mutex<Option<Durable>>,
+    pub(crate) health: Arc<Mutex<Health>>,
+    /// What times the flushes of a voter's log.
+    pub(crate) flushes: Option<(Handle, Mutex<fastrand::Rng>)>,
+}
+
+impl Life {
+    /// Fails if the disk refuses a change now.
+    fn admit(&self, takes_space: bool) -> io::Result<()> {
+        if lock(&self.durable).is_none() {
+            return Ok(());
+        }
+        let mut health = lock(&self.health);
+        let error = match &mut health.trouble {
+            None => return Ok(()),
+            Some((Trouble::Full, _)) if !takes_space => return Ok(()),
+            Some((_, left @ 1..)) => {
+                *left -= 1;
+                return Ok(());
+            }
+            Some((Trouble::Full, 0)) => ErrorKind::StorageFull.into(),
+            Some((Trouble::Broken, 0)) => io::Error::other("the disk is broken"),
+        };
+        health.has_refused = true;
+        Err(error)
+    }
+
+    fn note<R>(&self, change: impl FnOnce(&mut Durable) -> R) -> Option<R> {
+        lock(&self.durable).as_mut().map(change)
+    }
+
+    fn inside<'p>(&self, path: &'p Path) -> &'p Path {
+        let inside = path.strip_prefix(&self.root);
+        inside.expect("a node stays in its folder")
+    }
+
+    fn remove(&self, path: &Path, remove: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.admit(false)?;
+        remove()?;
+        self.note(|durable| durable.name(&[(self.inside(path), None)]));
+        Ok(())
     }
 }
 
-/// Lets each flush take its time. What the log had not flushed when its node crashed is lost.
-pub(crate) struct SimDisk {
-    pub(crate) runtime: Handle,
-    pub(crate) speed: Arc<Speed>,
-    pub(crate) random: Mutex<fastrand::Rng>,
-}
-
 impl Disk for SimDisk {
+    fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
+        let life = &self.0;
+        let is_new = mode.creates && !path.exists();
+        if is_new || mode.truncates {
+            life.admit(is_new)?;
+        }
+        let file = SystemDisk.open(path, mode)?;
+        // A node may sync the folder that holds its own.
+        let Ok(inside) = path.strip_prefix(&life.root) else {
+            return Ok(file);
+        };
+        let id = life.note(|durable| {
+            let known = durable.find(inside);
+            let id = known.or_else(|| is_new.then(|| durable.create(inside, false)));
+            let id = id.expect("it was made through the disk");
+            if mode.truncates {
+                durable.change(id, Change::Resize(0));
+            }
+            id
+        });
+        let sabotage = match inside.file_name() {
+            _ if inside == Path::new(LOG) => Some("sabotage::folder_sync"),
+            _ if inside.starts_with(LOG) => Some("sabotage::log_sync"),
+            Some(name) if name == "main.db" => Some("sabotage::checkpoint_sync"),
+            _ => None,
+        };
+        Ok(Arc::new(SimFile {
+            life: Arc::clone(life),
+            file,
+            id: id.unwrap_or_default(),
+            forgets_syncs: sabotage.is_some_and(|point| fail::eval(point, drop).is_some()),
+        }))
+    }
+
+    fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        self.0.admit(true)?;
+        SystemDisk.temporary_file(directory)
+    }
+
+    fn temporary_dir(&self, directory: &Path, prefix: &str) -> io::Result<PathBuf> {
+        self.0.admit(true)?;
+        let made = SystemDisk.temporary_dir(directory, prefix)?;
+        self.0.note(|it| it.create(self.0.inside(&made), true));
+        Ok(made)
+    }
+
+    /// The order of the machine's file system must not count.
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        let mut paths = SystemDisk.list(directory)?;
+        paths.sort_unstable();
+        Ok(paths)
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.0.admit(true)?;
+        SystemDisk.create_dir(path)?;
+        self.0.note(|it| it.create(self.0.inside(path), true));
+        Ok(())
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        let missing = Vec::from_iter(path.ancestors().take_while(|above| !above.is_dir()));
+        missing.iter().rev().try_for_each(|it| self.create_dir(it))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.0.admit(false)?;
+        SystemDisk.rename(from, to)?;
+        let (from, to) = (self.0.inside(from), self.0.inside(to));
+        self.0
+            .note(|it| it.name(&[(from, None), (to, it.find(from))]));
+        Ok(())
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.0.admit(true)?;
+        SystemDisk.hard_link(from, to)?;
+        let (from, to) = (self.0.inside(from), self.0.inside(to));
+        self.0.note(|it| it.name(&[(to, it.find(from))]));
+        Ok(())
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.0.remove(path, || SystemDisk.remove_file(path))
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.0.remove(path, || SystemDisk.remove_dir(path))
+    }
+
+    /// Removes one name after the other, so that a power failure can leave some.
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        for inner in self.list(path)? {
+            match inner.is_dir() {
+                true => self.remove_dir_all(&inner)?,
+                false => self.remove_file(&inner)?,
+            }
+        }
+        self.remove_dir(path)
+    }
+
+    fn space(&self, _path: &Path) -> io::Result<Space> {
+        let is_full = lock(&self.0.health).trouble == Some((Trouble::Full, 0));
+        Ok(Space {
+            free: if is_full { 0 } else { DISK_BYTES },
+            all: DISK_BYTES,
+        })
+    }
+
+    fn try_sync_file_system(&self, _path: &Path) -> io::Result<bool> {
+        self.0.admit(false)?;
+        self.0.note(Durable::sync_all);
+        Ok(true)
+    }
+
     fn slow(self: Arc<Self>) -> Option<Arc<dyn SlowDisk>> {
         Some(self)
     }
@@ -42,13 +219,13 @@ impl Disk for SimDisk {
 
 impl SlowDisk for SimDisk {
     fn flush(&self, flush: Flush) {
+        let (runtime, random) = self.0.flushes.as_ref().expect("only a voter has a log");
         let (part, is_early) = {
-            let mut random = self.random.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut random = lock(random);
             (random.f64(), random.bool())
         };
-        let longest = Duration::from_micros(self.speed.flush_max_us.load(Ordering::Relaxed));
-        let wait = longest.mul_f64(part);
-        self.runtime.spawn(async move {
+        let wait = lock(&self.0.health).flush_max.mul_f64(part);
+        runtime.spawn(async move {
             // In a crash meanwhile everything is there, or nothing, and nobody was told either way.
             if is_early {
                 let tell = flush();
@@ -62,58 +239,67 @@ impl SlowDisk for SimDisk {
     }
 }
 
-/// The folders of one node, of which the newest is its disk.
-#[derive(Debug)]
-pub(crate) struct Folders {
-    root: PathBuf,
-    lives: u32,
+struct SimFile {
+    life: Arc<Life>,
+    file: Arc<dyn OpenFile>,
+    id: Id,
+    forgets_syncs: bool,
 }
 
-impl Folders {
-    pub(crate) fn new(root: PathBuf) -> Self {
-        Self { root, lives: 0 }
-    }
-
-    pub(crate) fn now(&self) -> PathBuf {
-        self.root.join(self.lives.to_string())
-    }
-
-    /// The node crashes: its next life begins on a copy.
-    pub(crate) fn crash(&mut self) -> io::Result<()> {
-        let before = self.now();
-        self.lives += 1;
-        copy(&before, &self.now())
-    }
-
-    /// Removes what the former life has left behind, which is taken down.
-    pub(crate) fn forget_former(&self) -> io::Result<()> {
-        let Some(former) = self.lives.checked_sub(1) else {
-            return Ok(());
-        };
-        match std::fs::remove_dir_all(self.root.join(former.to_string())) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+impl SimFile {
+    fn write(
+        &self,
+        bytes: &[u8],
+        offset: u64,
+        write: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        (self.life).admit(offset + bytes.len() as u64 > self.metadata()?.size)?;
+        write()?;
+        let (offset, bytes) = (in_memory(offset), bytes.to_vec());
+        (self.life).note(|durable| durable.change(self.id, Change::Write { offset, bytes }));
+        Ok(())
     }
 }
 
-/// Copies a folder, if it exists.
-pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(to)?;
-    let entries = match std::fs::read_dir(from) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy(&entry.path(), &target)?;
-        } else {
-            std::fs::copy(entry.path(), &target)?;
-            // Stored hashes count only for a file that has kept its time.
-            std::fs::File::open(target)?.set_modified(entry.metadata()?.modified()?)?;
-        }
+fn in_memory(bytes: u64) -> usize {
+    usize::try_from(bytes).expect("the files are small")
+}
+
+impl OpenFile for SimFile {
+    fn system_file(&self) -> &File {
+        self.file.system_file()
     }
-    Ok(())
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write(bytes, offset, || self.file.write_all_at(bytes, offset))
+    }
+
+    fn append(&self, bytes: &[u8]) -> io::Result<()> {
+        self.write(bytes, self.metadata()?.size, || self.file.append(bytes))
+    }
+
+    fn set_len(&self, size: u64) -> io::Result<()> {
+        // A thread outside the simulation shrinks removed files, and must not decide when the disk fails.
+        if self.metadata()?.links > 0 {
+            self.life.admit(false)?;
+            (self.life).note(|durable| durable.change(self.id, Change::Resize(in_memory(size))));
+        }
+        self.file.set_len(size)
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.life.admit(false)?;
+        if !self.forgets_syncs {
+            self.life.note(|durable| durable.sync(self.id));
+        }
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.sync_all()
+    }
+
+    fn try_share_blocks(&self, _from: &dyn OpenFile) -> bool {
+        false
+    }
 }

@@ -1,6 +1,8 @@
 //! The simulated environment of a node.
 
 pub(crate) mod disk;
+pub(crate) mod durable;
+pub(crate) mod folders;
 pub(crate) mod net;
 pub(crate) mod scheduler;
 pub(crate) mod time;

@@ -1,0 +1,117 @@
+//! The folders of a node, and what a crash leaves in them.
+//!
+//! A crash makes a new folder, which the restarted node uses. So whatever the old node does to its files while it is dropped
+//! is lost.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use tokio::runtime::Handle;
+
+use super::disk::{Health, Life, SimDisk, lock};
+use super::durable::Durable;
+
+/// How a life of a node ends.
+#[derive(Debug)]
+pub(crate) enum End {
+    /// It has stopped, and all that it wrote has reached the disk.
+    Stop,
+    /// The process is killed. What it has not synced stays, but the next power failure may still take it.
+    Kill,
+    /// The machine loses its power. This decides what is left of all that is not synced.
+    Power(fastrand::Rng),
+}
+
+/// The folders of one node, of which the newest is its disk.
+#[derive(Debug)]
+pub(crate) struct Folders {
+    root: PathBuf,
+    lives: u32,
+    life: Option<Arc<Life>>,
+    /// What a killed process has left.
+    durable: Option<Durable>,
+}
+
+impl Folders {
+    pub(crate) fn new(root: PathBuf) -> Self {
+        Self {
+            root,
+            lives: 0,
+            life: None,
+            durable: None,
+        }
+    }
+
+    pub(crate) fn now(&self) -> PathBuf {
+        self.root.join(self.lives.to_string())
+    }
+
+    /// Returns the disk for a life that begins. A voter passes what times its flushes.
+    pub(crate) fn begin(
+        &mut self,
+        health: &Arc<Mutex<Health>>,
+        flushes: Option<fastrand::Rng>,
+    ) -> io::Result<SimDisk> {
+        let root = self.now();
+        std::fs::create_dir_all(&root)?;
+        let durable = self
+            .durable
+            .take()
+            .map_or_else(|| Durable::read(&root), Ok)?;
+        let life = Life {
+            root,
+            durable: Mutex::new(Some(durable)),
+            health: Arc::clone(health),
+            flushes: flushes.map(|random| (Handle::current(), Mutex::new(random))),
+        };
+        Ok(SimDisk(Arc::clone(self.life.insert(Arc::new(life)))))
+    }
+
+    /// Ends a life. The next one begins in a new folder.
+    pub(crate) fn crash(&mut self, end: End) -> io::Result<()> {
+        let before = self.now();
+        self.lives += 1;
+        let of_life = self.life.take().and_then(|life| lock(&life.durable).take());
+        match (end, of_life.or(self.durable.take())) {
+            (End::Power(mut random), Some(durable)) => {
+                return durable.lose_power(&self.now(), &mut random);
+            }
+            (End::Kill, durable) => self.durable = durable,
+            (End::Stop | End::Power(_), _) => {}
+        }
+        copy(&before, &self.now())
+    }
+
+    /// Removes what the former life has left behind, which is taken down.
+    pub(crate) fn forget_former(&self) -> io::Result<()> {
+        let Some(former) = self.lives.checked_sub(1) else {
+            return Ok(());
+        };
+        match std::fs::remove_dir_all(self.root.join(former.to_string())) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Copies a folder, if it exists.
+pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(to)?;
+    let entries = match std::fs::read_dir(from) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy(&entry.path(), &target)?;
+        } else {
+            std::fs::copy(entry.path(), &target)?;
+            // Stored hashes count only for a file that has kept its time.
+            std::fs::File::open(target)?.set_modified(entry.metadata()?.modified()?)?;
+        }
+    }
+    Ok(())
+}
