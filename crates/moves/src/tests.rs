@@ -1,5 +1,6 @@
 //! Moves between [cells in memory](cell), on a clock that jumps to the next timer.
 
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 mod cell;

@@ -49,6 +49,10 @@ pub async fn follow(
     }
 }
 
+#[allow(
+    clippy::disallowed_methods,
+    reason = "settings are not on the node's disk"
+)]
 async fn read<'p>(paths: &[&'p Path]) -> Result<Content, (&'p Path, std::io::Error)> {
     let mut content = Vec::with_capacity(paths.len());
     for path in paths {

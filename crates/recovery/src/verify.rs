@@ -368,6 +368,8 @@ fn covers(position: Position, least: Option<Position>) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
+
     use tidemark_host::TempDir;
     use tidemark_protocol::{Epoch, StateChecksum};
 

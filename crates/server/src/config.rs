@@ -439,6 +439,10 @@ impl Config {
     }
 }
 
+#[allow(
+    clippy::disallowed_methods,
+    reason = "settings are not on the node's disk"
+)]
 fn read_file(path: &Path) -> Result<Settings, ConfigError> {
     let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
         path: path.to_owned(),

@@ -307,6 +307,7 @@ mod node_id_as_hex {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
     #![allow(clippy::unwrap_used)]
 
     use tidemark_host::TempDir;

@@ -42,6 +42,10 @@ struct File {
 
 impl Secrets {
     /// Reads the files of a validated configuration.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "secrets are not on the node's disk"
+    )]
     pub fn open(config: &Config) -> anyhow::Result<Self> {
         let open = |kind: Kind, path: &Option<PathBuf>| {
             let file = path.clone().map(|path| {
@@ -150,6 +154,7 @@ impl Kind {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
     #![allow(clippy::unwrap_used)]
 
     use super::*;

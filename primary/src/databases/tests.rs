@@ -1,5 +1,6 @@
 //! Databases put to sleep, and deleted, at the worst moments.
 
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! The history of a whole voter: gaps, damage, restores and retention.
 
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 mod epochs;

@@ -125,6 +125,7 @@ impl Leader<'_> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
     #![allow(clippy::unwrap_used)]
 
     use std::time::Duration;

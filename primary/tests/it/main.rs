@@ -1,4 +1,5 @@
 //! Voters in process, on real files and sockets: what they promise through the `Node` trait.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 mod availability;

@@ -1,4 +1,5 @@
 //! What was kept comes back as it was, or is refused: never anything else.
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 mod block_reader;

@@ -87,6 +87,8 @@ fn decode(bytes: &[u8]) -> io::Result<Option<u64>> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
+
     use tidemark_host::TempDir;
 
     use super::*;

@@ -115,6 +115,8 @@ fn rewrite(segment: &DiskPath, bytes: &[u8], mut offset: u64) -> io::Result<()> 
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
+
     use openraft::EntryPayload;
     use tidemark_host::TempDir;
 

@@ -1,5 +1,6 @@
 //! Files that are reused hold old records with good CRCs. No crash may bring one of them back.
 
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;

@@ -103,6 +103,7 @@ pub(crate) fn inspect_file<T, E: std::fmt::Display>(
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
     #![allow(clippy::unwrap_used)]
 
     use tidemark_host::TempDir;

@@ -369,6 +369,7 @@ pub fn inspect_requests(directory: &DiskPath) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
     #![allow(clippy::unwrap_used)]
 
     use tidemark_host::TempDir;

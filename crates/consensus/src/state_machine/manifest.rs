@@ -170,6 +170,7 @@ fn decode(bytes: &[u8]) -> Option<Manifest> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
     #![allow(clippy::unwrap_used)]
 
     use tidemark_host::TempDir;

@@ -282,6 +282,8 @@ fn decode_entry(entry: &[u8]) -> Option<Position> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
+
     use tidemark_host::TempDir;
 
     use super::*;

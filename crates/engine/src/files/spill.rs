@@ -134,6 +134,8 @@ impl AsRef<[u8]> for Frozen {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
+
     use tidemark_host::TempDir;
 
     use super::*;

@@ -1,4 +1,5 @@
 //! The engine through its public interface, on real files.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // Tests reach files directly.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,

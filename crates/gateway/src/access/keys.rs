@@ -227,6 +227,7 @@ impl fmt::Debug for SigningKey {
     }
 }
 
+#[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
 fn read(path: &Path) -> Result<String, KeyError> {
     std::fs::read_to_string(path).map_err(|source| KeyError::Read {
         path: path.to_owned(),
@@ -293,6 +294,7 @@ impl JwtVerifier for Verifying {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
     #![allow(clippy::unwrap_used)]
 
     use super::*;

@@ -1,5 +1,6 @@
 //! Tests the gateway over real sockets, in front of a scripted node.
 
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 mod binding;

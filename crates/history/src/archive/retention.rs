@@ -205,6 +205,7 @@ pub(super) fn note_deleted(directory: &DiskPath, deleted_ms: u64) -> io::Result<
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
     #![allow(clippy::unwrap_used)]
 
     use tidemark_host::TempDir;

@@ -1,5 +1,6 @@
 //! The archive beside databases of the engine. Tests that need a whole voter are in `tidemark-primary`.
 
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 use futures_util::FutureExt;

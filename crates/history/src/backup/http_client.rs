@@ -30,6 +30,10 @@ pub(super) struct Authorities {
 
 impl Authorities {
     /// Adds the file that this setting names. The error says what is wrong with it.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "certificates are not on the node's disk"
+    )]
     pub(super) fn add(&mut self, setting: &str, path: PathBuf) -> Result<(), String> {
         let unusable = |why: String| format!("{setting}: cannot use '{}': {why}", path.display());
         let pem = std::fs::read(&path).map_err(|error| unusable(error.to_string()))?;
@@ -82,6 +86,10 @@ impl HttpService for Https {
 
 impl Https {
     /// The client that trusts what the files contain now. While they are unusable, it is the former one.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "certificates are not on the node's disk"
+    )]
     async fn client(&self) -> HttpClient {
         let files = self.paths.iter().map(tokio::fs::read);
         let content = futures_util::future::try_join_all(files).await;

@@ -111,6 +111,10 @@ impl BackupStore {
         })
     }
 
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "backups are not on the node's disk"
+    )]
     pub(super) fn locate(
         url: &std::path::Path,
         variables: &Variables,

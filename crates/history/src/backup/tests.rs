@@ -1,5 +1,6 @@
 //! Tests of the backup, and the helpers that they share.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 mod ends;

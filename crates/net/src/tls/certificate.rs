@@ -105,6 +105,10 @@ impl Certificate {
     }
 
     /// Reads it: the certificate first and then those between it and the authority, as PEM, and its key.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "certificates are not on the node's disk"
+    )]
     pub fn open(certificate: PathBuf, key: PathBuf) -> Result<Self, CertificateError> {
         let files = Files { certificate, key };
         let read = |path: &Path| {

@@ -1,5 +1,6 @@
 //! Certificates of an authority of our own, shown and refused over loopback.
 
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 use std::path::PathBuf;

@@ -47,6 +47,10 @@ impl Trust {
     }
 
     /// Trusts only the authorities in this file.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "certificates are not on the node's disk"
+    )]
     pub fn file(path: PathBuf) -> Result<Self, TrustError> {
         let content = std::fs::read(&path).map_err(|source| TrustError::Read {
             path: path.clone(),

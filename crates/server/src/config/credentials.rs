@@ -16,6 +16,10 @@ pub const CLUSTER_SECRET: &str = "cluster-secret";
 pub const REPLICA_SECRET: &str = "replica-secret";
 
 /// Uses the files of this folder for the settings that are not set individually.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "secrets are not on the node's disk"
+)]
 pub(super) fn fill_in(config: &mut Config, folder: &Path) {
     let file = |name| Some(folder.join(name));
     if config.tls_cert.is_none() && config.tls_key.is_none() {

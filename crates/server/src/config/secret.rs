@@ -48,6 +48,10 @@ impl Secret {
     }
 
     /// Reads a file with one secret a line. Empty lines and lines that start with `#` are skipped.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "secrets are not on the node's disk"
+    )]
     pub fn read_file(path: &Path) -> Result<Vec<Self>, SecretFileError> {
         let text = std::fs::read_to_string(path).map_err(|source| SecretFileError::Read {
             path: path.to_owned(),
@@ -105,6 +109,7 @@ impl fmt::Debug for Secret {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
     #![allow(clippy::unwrap_used)]
 
     use super::*;

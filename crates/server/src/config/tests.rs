@@ -1,4 +1,5 @@
 //! Where settings come from, which wins, and what is refused.
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 use clap::Parser;

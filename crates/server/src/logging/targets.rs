@@ -135,6 +135,8 @@ pub(super) fn with_moved_modules(filter: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
+
     use std::path::Path;
 
     use super::*;

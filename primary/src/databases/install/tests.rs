@@ -1,5 +1,6 @@
 //! What may be deleted while a peer's state is installed, and what must not be.
 
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{HashMap, HashSet};

@@ -1,3 +1,5 @@
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
+
 use std::sync::mpsc;
 
 use openraft::EntryPayload;

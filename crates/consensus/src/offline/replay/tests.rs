@@ -1,5 +1,6 @@
 //! What is at stake: a recovery that drops an acknowledged entry, or prefers one that a later leader replaced.
 
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 use openraft::EntryPayload;

@@ -2,6 +2,8 @@
 //!
 //! An existing file is never written. It is read under SQLite's own locks, so other programs may use it meanwhile.
 
+#![allow(clippy::disallowed_types)] // These files are a command's input and output, which other programs may have open.
+
 use std::ffi::CStr;
 use std::fs::OpenOptions;
 use std::io::{self, Read as _};
@@ -199,6 +201,7 @@ fn describe(error: RunError) -> EngineError {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
     #![allow(clippy::unwrap_used)]
 
     use std::sync::{Arc, Mutex};

@@ -1,5 +1,6 @@
 //! The sender and the engine's receiver, between real databases.
 
+#![allow(clippy::disallowed_types)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
 use std::os::unix::fs::FileExt;
