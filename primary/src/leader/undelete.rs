@@ -44,7 +44,6 @@ impl Leader<'_> {
         let catalogue = self.catalogue_without(uuid)?;
         let deleted = self.history.deleted_as(uuid).await?;
         let (database, entry) = (deleted.entry.id, deleted.entry);
-
         let name = name.unwrap_or_else(|| entry.final_name().to_owned());
         if let Some(created) = self.created_before(&name, request).await? {
             return Ok(Plan::Done(created));

@@ -25,7 +25,6 @@ impl Primary {
     /// Work that changes nothing ends at the deadline. A change is never given up halfway, so it minds the deadline itself.
     fn work(&self, call: Call, operation: Operation) -> Work<'_> {
         let (deadline, request) = (Deadline::of(&call), call.request);
-
         let leader = move || self.leader_within(deadline);
         match operation {
             Operation::Create(create) => {
@@ -72,11 +71,10 @@ impl Primary {
             Operation::History(id, query) => boxed(async move {
                 within(deadline, leader().await?.list_history(id, query, deadline)).await?
             }),
-            Operation::Preview(id, to) => {
-                boxed(
-                    async move { within(deadline, leader().await?.preview(id, to, deadline)).await? },
-                )
-            }
+            Operation::Preview(id, to) => boxed(async move {
+                let leader = leader().await?;
+                within(deadline, leader.preview(id, to, deadline)).await?
+            }),
             Operation::Restore(id, to) => boxed(async move {
                 let restored = leader().await?.restore(id, to, call).await?;
                 self.acknowledge(restored).await

@@ -122,7 +122,6 @@ pub(crate) fn request(database: DatabaseId, sql: &str, params: &[Value]) -> Exec
             sql: sql.to_owned(),
             params: params.to_vec(),
         }],
-
         read: ReadContract::Primary,
         freshness: Freshness::Any,
         call: call(Duration::from_secs(10)),
@@ -130,7 +129,6 @@ pub(crate) fn request(database: DatabaseId, sql: &str, params: &[Value]) -> Exec
         shape: RowShape::Arrays.into(),
         form: ValueForm::Exact,
         rules: Rules::Request,
-
         run_max: None,
         connection: None,
     }

@@ -83,7 +83,6 @@ async fn create_repeated_under_its_request_id_finds_the_database() {
         primary.create(create.clone(), id).await.unwrap().uuid,
         first.uuid
     );
-
     let failure = primary.create(create, None).await.unwrap_err();
     assert_eq!(failure.kind, FailureKind::DatabaseExists);
     assert_eq!(failure.message, "Database with name 'shop' already exists");

@@ -36,14 +36,12 @@ use tracing::warn;
 use super::address::{addressed, database};
 use super::refusal;
 use crate::access::Caller;
-
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::header::BOOKMARK;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{PathParts, invalid_property, variables};
 use crate::metrics::Route;
-
 use crate::sql_request::{Probed, probe};
 use crate::transfer::spool;
 use crate::transfer::spool::{SpoolFile, SpoolWriter};

@@ -10,7 +10,6 @@ use tidemark_protocol::contract::DEADLINE_DEFAULT;
 use tidemark_protocol::convert::{
     Allowed, COLUMNS, ColumnRow, Content, Conversion, Converted, HEAD_BYTES, SourceFile, table_for,
 };
-
 use tidemark_protocol::{
     DatabaseId, Execute, Executed, Failure, FailureKind, Right, Statement, Value,
 };

@@ -35,10 +35,8 @@ use crate::access::Caller;
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
-
 use crate::http::paths::{DatabasePath, invalid_property, malformed};
 use crate::metrics::Route;
-
 use crate::transfer::jobs::{JobId, Stage};
 use crate::transfer::links::{Upload, UploadLink};
 use crate::transfer::spool::SpoolFile;
