@@ -32,7 +32,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal as _, Write};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tidemark_convert::{has_lone_cr, with_line_feeds};
+use tidemark_convert::{has_lone_cr, line_end_warning, with_line_feeds};
 use tidemark_protocol::dump::{EndCheck, cut_off_warning};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -189,6 +189,7 @@ async fn run_script(interpreter: &mut Interpreter, commands: &[String]) -> anyho
     for command in commands {
         let command = &*with_line_feeds(command);
         EndCheck::text(command)?;
+        line_end_warning(command).inspect(|warning| note!("{warning}"));
         if interpreter.submit(command, &mut out).await? == Flow::Quit {
             break;
         }
@@ -240,6 +241,7 @@ async fn read_pipe(
                 // The text before them may have begun a string.
                 let all = format!("{text}{line}");
                 lines = with_line_feeds(&all)[text.len()..].to_owned().into();
+                line_end_warning(&lines).inspect(|warning| note!("{warning}"));
             }
             for line in lines.split_inclusive('\n') {
                 if take_line(interpreter, &mut text, line, out).await? == Flow::Quit {

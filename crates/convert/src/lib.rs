@@ -30,7 +30,7 @@ pub use self::from_sql::from_sql;
 pub use self::row_writer::{RowFormat, RowWriter};
 pub use self::script::ScriptFile;
 pub use self::source::{Source, to_sql};
-pub use self::sql::{has_lone_cr, with_line_feeds};
+pub use self::sql::{has_lone_cr, line_end_warning, with_line_feeds};
 pub use self::table::Table;
 
 /// What a file holds.

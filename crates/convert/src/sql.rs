@@ -19,7 +19,10 @@ const OTHER_DUMPS: [&str; 4] = [
 pub(super) fn write(script: &mut Script, text: &str) -> anyhow::Result<()> {
     EndCheck::text(text)?;
     let text = &*with_line_feeds(text);
-    if let Some(warning) = cut_off_warning(text) {
+    for warning in cut_off_warning(text)
+        .into_iter()
+        .chain(line_end_warning(text))
+    {
         script.note(warning.to_owned());
     }
     let mut comments = text
@@ -65,6 +68,22 @@ pub fn with_line_feeds(text: &str) -> Cow<'_, str> {
     }
 }
 
+/// Warns if a comment goes on with a statement after a CR. An editor shows a new line there, and SQLite sees none.
+pub fn line_end_warning(text: &str) -> Option<&'static str> {
+    let mut rest = Some(text).filter(|it| has_lone_cr(it))?;
+    while let Some((_, bytes)) = first_token(rest.as_bytes()) {
+        let (token, after) = rest.split_at(bytes);
+        if token.starts_with("--") && token.split_once('\r').is_some_and(|it| it.1.contains(';')) {
+            return Some(
+                "warning: the SQL after a carriage return in a `--` comment does not run, because other lines end in a \
+                 line feed. If it should, save the file with one kind of line end",
+            );
+        }
+        rest = after;
+    }
+    None
+}
+
 /// Whether the text has a CR that no LF follows.
 pub fn has_lone_cr(text: &str) -> bool {
     let mut after_each = text.split('\r').skip(1);
@@ -82,6 +101,7 @@ mod tests {
         let export = format!("{FIRST_LINE}SELECT 1 -- was\r+1\r+2\r+3\n;");
         for text in ["A;\r\n-- old:\rB;\r\n", "-- old:\rB;\n", &export] {
             assert_eq!(with_line_feeds(text), text);
+            assert_eq!(line_end_warning(text).is_some(), text.contains("B;"));
         }
     }
 }

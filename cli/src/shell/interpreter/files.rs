@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use clap::error::ErrorKind;
 use tidemark_client::SessionStart;
-use tidemark_convert::{Source, with_line_feeds};
+use tidemark_convert::{Source, line_end_warning, with_line_feeds};
 use tidemark_protocol::dump::{EndCheck, cut_off_warning};
 
 use super::{Form, Interpreter};
@@ -48,7 +48,10 @@ impl Interpreter {
         let sql = text_of(path)?;
         let sql = with_line_feeds(&sql);
         EndCheck::text(&sql).with_context(|| format!("read '{}'", path.display()))?;
-        if let Some(warning) = cut_off_warning(&sql) {
+        for warning in cut_off_warning(&sql)
+            .into_iter()
+            .chain(line_end_warning(&sql))
+        {
             note!("{warning}");
         }
         let was_in_transaction = self.in_transaction();

@@ -57,6 +57,12 @@ fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
     let header = rows().next().map_or(0, |(_, line)| bars(line));
     let doubt = if let Some((number, _)) = rows().find(|(_, line)| bars(line) > header) {
         format!("a cell on line {number} has a bar")
+    } else if is_table
+        && filled(text)
+            .last()
+            .is_some_and(|(_, line)| line.starts_with('|'))
+    {
+        "it has no bottom border, so it seems to be cut off".to_owned()
     } else if is_table && rules.nth(3).is_some() {
         // sqlite3 draws a rule below each row once any of them has several lines.
         let mut pairs = rows().zip(rows().skip(1));

@@ -550,6 +550,7 @@ fn tables_that_sqlite3_draws_are_read_or_refused_by_name() {
             "table",
         ),
         (table("| 1 | a   |\n|   | b   |\n"), "table"),
+        (format!("{rule}| n |  v  |\n{rule}| 1 | a   |\n"), "table"),
         (markdown("| 1 | a|b |\n"), "markdown"),
         (markdown("| a | 1   |\n| b |     |\n"), "markdown"),
         (markdown("| 1 | a   |\n|   | b   |\n"), "markdown"),
