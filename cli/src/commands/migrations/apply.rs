@@ -7,7 +7,7 @@ use std::io::Write as _;
 
 use anyhow::{Context as _, anyhow, bail};
 use serde_json::json;
-use tidemark_protocol::sql::skip_to_statement;
+use tidemark_protocol::sql::{skip_to_statement, tokens};
 
 use super::file_name::Kind;
 use super::layout::Member;
@@ -114,9 +114,16 @@ pub(super) async fn pending(
         if let Some(objection) = &migration.objection {
             bail!("{objection}");
         }
-        let body = script::prepare(&sections::up(&plan.folder.read(&migration.file.path)?)?)?;
+        let path = &migration.file.path;
+        let text = plan.folder.read(path)?;
+        let up = sections::up(&text)?;
+        let length = |sql| tokens(sql).filter(|token| !token.is(";")).count();
+        // Unlike a tool's own mark, `-- Down` may be an ordinary comment.
+        if length(&up) < length(&text) && !sections::are_marked(&text) {
+            note!("left out (it undoes a migration): the SQL below `-- Down` in {path}");
+        }
+        let body = script::prepare(&up)?;
         if skip_to_statement(&body).is_empty() {
-            let path = &migration.file.path;
             note!("warning: {path} is empty: it has no statement to run");
         }
         let is_checked = script::drops_table(&body) && !unchecked.contains(&&migration.name);

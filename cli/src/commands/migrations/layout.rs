@@ -169,6 +169,25 @@ impl<'a> Survey<'a> {
         self.files.iter().filter(move |it| copy.is_copy_of(it))
     }
 
+    /// Finds a baseline before this file that is left out, though nothing else leads to its version.
+    fn skipped_baseline(&self, file: &FileName) -> Option<&str> {
+        let recorded = self.recorded.iter().copied().filter_map(FileName::of);
+        let reached = recorded.chain(self.baseline.clone());
+        let reached = reached.filter(|it| matches!(it.kind, Kind::Flyway('V' | 'B')));
+        let reached = reached.map(|it| it.version).max().unwrap_or_default();
+        let of_kind = |letter| {
+            self.files
+                .iter()
+                .filter(move |it| it.kind == Kind::Flyway(letter))
+        };
+        let first = &of_kind('V')
+            .next()
+            .filter(|it| it.path == file.path)?
+            .version;
+        let skipped = of_kind('B').find(|it| reached < it.version && it.version < *first);
+        skipped.map(|it| it.path.as_str())
+    }
+
     /// Flyway reads the settings for `V1__name.sql` from `V1__name.sql.conf`.
     fn check_flyway_settings(&self, file: &FileName) -> anyhow::Result<()> {
         let name = format!("{}.conf", file.path);
@@ -253,6 +272,12 @@ impl<'a> Survey<'a> {
         }
         if let Err(error) = self.check_flyway_settings(file) {
             return Some(format!("{error:#}"));
+        }
+        if let Some(baseline) = self.skipped_baseline(file) {
+            return Some(format!(
+                "it builds on {baseline}, which only a new database runs, and this one has not reached that version: put the \
+                 migrations up to it back, or remove {baseline} if the database has all that is in it"
+            ));
         }
         let others = || all.iter().filter(|it| it.path != file.path);
         let mut peers = others().filter(|it| !it.version.is_empty() && it.version == file.version);
@@ -535,6 +560,10 @@ mod tests {
         check_after(&["V1__a.sql"], &files, "V1__a.sql V2__b.sql V3__c.sql");
         let files = ["V1__a.sql", "V2__b.sql", "B3__all.sql", "V3__c.sql"];
         check_after(&["B2__gone.sql"], &files, "V3__c.sql");
+        check_after(&["V2__b.sql"], &["B2__all.sql", "V3__c.sql"], "V3__c.sql");
+        for recorded in ["V1__a.sql", "9_seed.sql"] {
+            check_after(&[recorded], &["B2__all.sql", "V3__c.sql"], "!V3__c.sql");
+        }
     }
 
     #[test]

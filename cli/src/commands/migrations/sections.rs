@@ -2,7 +2,7 @@
 
 use anyhow::{bail, ensure};
 use tidemark_convert::with_line_feeds;
-use tidemark_protocol::sql::{TokenKind, comment_closer, first_token, tokens};
+use tidemark_protocol::sql::{TokenKind, comment_closer, first_token, is_complete, tokens};
 
 /// A heading of only these words announces SQL that undoes the migration. It may have those of `FILLERS` too.
 const UNDO: [&str; 6] = ["down", "downgrade", "reverse", "revert", "rollback", "undo"];
@@ -32,7 +32,8 @@ const FILLERS: [&str; 21] = [
 /// With a description after them, these words may as well say what the migration itself does.
 const AMBIGUOUS: [&str; 3] = ["downgrade", "reverse", "revert"];
 /// A heading with only this description says that there is no SQL that undoes.
-const DENIALS: [&str; 6] = [
+const DENIALS: [&str; 7] = [
+    "irreversible",
     "n/a",
     "none",
     "not needed",
@@ -119,7 +120,8 @@ pub(super) fn up(text: &str) -> anyhow::Result<String> {
                 (is_up, has_begun) = (true, true);
             }
             Some(Mark::PlainDown | Mark::DescribedDown) if has_begun && has_sql => is_up = false,
-            Some(Mark::DescribedDown | Mark::Rollback) if !has_sql => {}
+            Some(Mark::DescribedDown | Mark::Rollback)
+                if !may_have_changed(&sql) || !is_complete(&format!("{sql};")) => {}
             Some(mark @ (Mark::PlainDown | Mark::DescribedDown | Mark::Rollback)) => ensure!(
                 !is_up || !heads_sql(mark, rest),
                 "the SQL below line {line} seems to undo the migration: mark the parts with `-- migrate:up` and \
@@ -163,6 +165,15 @@ pub(super) fn has_placeholder(text: &str) -> bool {
     let text = with_line_feeds(text);
     let mut sql = pieces(&text).into_iter().filter(|piece| !piece.is_comment);
     sql.any(|piece| piece.text.contains("${"))
+}
+
+/// Whether the SQL has a statement other than BEGIN and PRAGMA.
+fn may_have_changed(sql: &str) -> bool {
+    let mut is_first = true;
+    tokens(sql).any(|token| {
+        std::mem::replace(&mut is_first, token.ends_statement)
+            && !token.is_any(&["begin", "pragma"])
+    })
 }
 
 /// Whether statements follow a heading. SQL that is commented out ends the part below any heading but `-- Down`.
@@ -316,7 +327,9 @@ fn announces_undoing(text: &str) -> bool {
 
 fn denies(text: &str) -> bool {
     let description = text.split_once(':').map_or("", |(_, rest)| rest);
-    DENIALS.contains(&description.trim_matches([' ', '.']))
+    let description = description.trim_matches([' ', '.']);
+    DENIALS.contains(&description)
+        || (description.starts_with("restore") && description.ends_with("backup"))
 }
 
 /// Whether a comment is a heading such as `Down: drop it`, and not a sentence that begins with that word.
@@ -375,6 +388,8 @@ mod tests {
             "-- Revert: the default was wrong",
             "-- Rollback: not needed",
             "-- Down: none",
+            "-- Down: irreversible",
+            "-- Rollback: restore from backup",
             "-- Rollback: DROP TABLE a;",
             "-- Up: raise the prices",
             "-- To roll back:\n/* DROP TABLE a; */",
@@ -396,6 +411,9 @@ mod tests {
         ] {
             assert_eq!(statements(text), "A;B;", "{text}");
         }
+        assert_eq!(statements("BEGIN;\n-- Rollback: see a\nA;"), "BEGIN;A;");
+        let trigger = "A; CREATE TRIGGER t BEGIN\n-- Rollback\nB; END;";
+        assert_eq!(up(trigger).unwrap(), trigger);
         assert_eq!(statements("A, -- down\nB;"), "A,B;");
         assert_eq!(statements("(\n-- up\nA,\n-- down\nB);"), "(A,B);");
         assert_eq!(statements("VALUES\n-- up\nA,\n-- down\nB;"), "VALUESA,B;");
