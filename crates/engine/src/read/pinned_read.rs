@@ -7,8 +7,11 @@
 //! were set here ([`Pinned::savepoints`]).
 
 use std::sync::Arc;
+use std::time::Instant;
 
+use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::sql::tokens;
 use tidemark_protocol::{Position, Statement};
 
 use crate::database::{Database, read_error, run_on};
@@ -97,6 +100,14 @@ impl Pinned {
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(ReadError::NotReadOnly { statement: 0 });
         }
+        // SQLite can report an interruption after such a statement has taken effect, and the caller would then repeat it.
+        let patient;
+        let (permit, control) = if statements.iter().all(is_about_savepoint) {
+            patient = Control::until(Instant::now() + DEADLINE_MAX);
+            (None, &patient)
+        } else {
+            (permit, control)
+        };
         let ran = run_on(reader, shared, permit, statements, (control, true), sink);
         let has_set = reader.sql.take_savepoint();
         match ran {
@@ -116,6 +127,14 @@ impl Pinned {
             }
         }
     }
+}
+
+/// Whether the text is one statement that sets a savepoint, releases one or goes back to one.
+fn is_about_savepoint(statement: &Statement) -> bool {
+    let mut tokens = tokens(&statement.sql);
+    let verb = tokens.next();
+    verb.is_some_and(|it| it.is_any(&["SAVEPOINT", "RELEASE", "ROLLBACK"]))
+        && tokens.skip_while(|it| !it.ends_statement).nth(1).is_none()
 }
 
 impl Drop for Pinned {

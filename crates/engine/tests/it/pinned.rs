@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemark_engine::{CheckpointMode, Pinned, ReadError};
+use tidemark_engine::{CheckpointMode, Control, Pinned, ReadError};
 
 use crate::support::{Node, Rows, TRANSACTION, soon, statement};
 
@@ -45,6 +45,21 @@ fn one_state_is_seen_until_it_is_dropped() {
 
 /// The owner goes on with what it began, so it has to know what was set up; and whoever has seen nothing may go on upon any
 /// state.
+#[test]
+fn a_savepoint_is_never_interrupted_after_it_took_effect() {
+    let node = Node::new();
+    let mut pinned = Pinned::begin(&node.database).unwrap();
+    let spent = Control {
+        deadline: std::time::Instant::now(),
+        steps_max: Some(0),
+    };
+    for sql in ["SAVEPOINT a", "ROLLBACK TO a;", "RELEASE a"].repeat(100) {
+        let read = pinned.read(&[statement(sql)], &spent, &mut Rows::default());
+        assert!(read.is_ok(), "{sql}: {read:?}");
+    }
+    assert_eq!(pinned.savepoints().len(), 300);
+}
+
 #[test]
 fn what_writes_is_for_the_owner_which_can_repeat_the_savepoints() {
     let mut node = Node::new();
