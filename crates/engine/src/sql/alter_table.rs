@@ -162,10 +162,12 @@ impl Alteration {
         enforces_keys: bool,
     ) -> Result<bool, RunError> {
         let before = &self.before;
-        let Some((at, effect)) = self.effect(after) else {
+        let effect = self.effect(after);
+        let Some((at, effect)) = effect.filter(|(at, _)| after.has_other_parts_of(before, *at))
+        else {
             let message = format!(
-                "the statement would change other columns of {}, because libSQL misreads a comment or a string in the \
-                 column's old or new definition; leave it out, or copy the rows into a new table",
+                "the statement would change other columns of {} or its constraints, because libSQL misreads a comment or a \
+                 string in the column's old or new definition; leave it out, or copy the rows into a new table",
                 table.name
             );
             return Err(coded(message, Code(Code::ERROR), table.statement));

@@ -108,6 +108,11 @@ fn what_would_break_a_constraint_is_refused_and_changes_nothing() {
             "TEXT",
             "would change other columns of t",
         ),
+        (
+            "(n, a TEXT, CHECK (n > 0)\n)",
+            "TEXT -- note",
+            "or its constraints",
+        ),
     ] {
         let mut node = with(&format!(
             "CREATE TABLE t{schema}; INSERT INTO t VALUES (1, '1'), (2, '01'), (3, 'x'), (4, NULL)"

@@ -161,6 +161,18 @@ impl Definition {
         self.has_option("STRICT")
     }
 
+    /// Whether all columns and table constraints other than the column `at` are written as they were. That column may be new.
+    pub(super) fn has_other_parts_of(&self, before: &Self, at: usize) -> bool {
+        let [own, earlier] = [self, before].map(|definition| {
+            let mut parts = parts(&definition.sql);
+            if at < definition.columns.len().min(parts.len()) {
+                parts.remove(at);
+            }
+            parts
+        });
+        own == earlier
+    }
+
     /// By SQLite's rules for a declared type.
     pub(super) fn affinity(&self, at: usize) -> Affinity {
         match affinity(&self.columns[at].declared, self.is_strict()) {
