@@ -128,6 +128,25 @@ impl FileName {
         !self.version.is_empty() && self.version == other.version && own.eq(others)
     }
 
+    /// Whether the other name has the same number or the same description. The number may follow a letter, as in `v1_name.sql`.
+    pub(super) fn may_have_become(&self, other: &Self) -> bool {
+        let has_digit = |word: &&String| word.contains(|it: char| it.is_ascii_digit());
+        let [own, others] = [self, other].map(|name| {
+            let label = name
+                .words
+                .first()
+                .filter(|it| name.version.is_empty() && has_digit(it));
+            let numbers = name.words.iter().map_while(|it| number(it)).count();
+            (
+                label,
+                name.words[numbers.max(label.iter().len())..].concat(),
+            )
+        });
+        self.has_number_of(other)
+            || (own.0.is_some() && own.0 == others.0)
+            || (!own.1.is_empty() && own.1 == others.1)
+    }
+
     /// Whether the name is one that a copy of `original`, or of its folder, would get.
     pub(super) fn is_copy_of(&self, original: &Self) -> bool {
         // No other migration's name goes on after a whole `1_name.up` or `1_name.down`.

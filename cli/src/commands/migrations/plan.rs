@@ -96,19 +96,11 @@ impl Plan {
         // A folder of seeds may share the table with that of the schema, and count for itself.
         let others = LazyCell::new(|| self.folder.counterparts());
         let is_gone = |old: &&FileName| !others.iter().any(|it| it.join(&old.path).is_file());
+        let mut suspects = Vec::new();
         for (index, Member { file, name, .. }) in self.pending().enumerate() {
-            let has_words = |old: &&FileName| {
-                file.words == old.words && (!old.words.is_empty() || file.version == old.version)
-            };
-            let by_number = missing
-                .iter()
-                .filter(|old| old.has_number_of(file))
-                .find(is_gone);
-            let by_words = missing.iter().filter(has_words).find(is_gone);
-            let (old, part) = match (by_number, by_words) {
-                (Some(old), _) => (&old.path, "number"),
-                (None, Some(old)) => (&old.path, "description"),
-                (None, None) => continue,
+            let mut alike = missing.iter().filter(|old| old.may_have_become(file));
+            let Some(FileName { path: old, .. }) = alike.find(is_gone) else {
+                continue;
             };
             // `baseline` would also record the pending migrations before this one.
             let remedy = match index {
@@ -118,11 +110,15 @@ impl Plan {
                 ),
                 _ => format!("change the name in the table {table}"),
             };
-            bail!(
-                "{name} seems to be {old}, which is applied already. If it is, {remedy}; if not, give the new file \
-                 another {part}, or give --ignore-missing"
-            );
+            suspects.push(format!(
+                "{name} seems to be {old}, which is applied already. If it is, {remedy}. "
+            ));
         }
+        ensure!(
+            suspects.is_empty(),
+            "{}Give a new migration a number and a description of its own, or run all of these with --ignore-missing",
+            suspects.concat()
+        );
         Ok(())
     }
 
@@ -182,13 +178,13 @@ mod tests {
                 "V1__better.sql",
                 "baseline --to V1__better.sql",
             ),
-            ("1_a.up.sql", "1_b.up.sql", "another number"),
-            ("1_caf\u{e9}.sql", "1_cafe\u{301}.sql", "another number"),
-            ("1_a.sql", "1_create_a.sql", "another number"),
-            ("1_a.sql 2_b.sql", "1_a.sql 2_seed_b.sql", "another number"),
+            ("1_a.up.sql", "1_b.up.sql", "seems to be"),
+            ("1_caf\u{e9}.sql", "1_cafe\u{301}.sql", "seems to be"),
+            ("1_a.sql", "1_create_a.sql", "seems to be"),
+            ("1_a.sql 2_b.sql", "1_a.sql 2_seed_b.sql", "seems to be"),
             ("20240101_a.sql", "20240101_b.sql", "--ignore-missing"),
-            ("0_wild_hulk.sql", "0_init.sql", "another number"),
-            ("2_seed_users.sql", "2_data.sql", "another number"),
+            ("0_wild_hulk.sql", "0_init.sql", "seems to be"),
+            ("2_seed_users.sql", "2_data.sql", "seems to be"),
             (
                 "1_a.sql 2_b.sql 1_s.sql 2_t.sql",
                 "1_a.sql 2_x.sql ../seeds/1_s.sql ../seeds/2_t.sql",
@@ -201,8 +197,13 @@ mod tests {
                 "1_a.sql 2_c.sql ../dist/1_a.sql ../dist/2_b.sql",
                 "seems to be 2_b.sql",
             ),
-            ("1_a.sql 2_b.sql", "1_a.sql 2_c.sql", "another number"),
-            ("1_a.sql", "2_a.sql", "another description"),
+            ("1_a.sql 2_b.sql", "1_a.sql 2_c.sql", "seems to be"),
+            ("20240101_001_a.sql", "20240101_002_a.sql", "seems to be"),
+            ("m1_a.sql", "m2_a.sql", "seems to be"),
+            ("v1_a.sql", "v1_b.sql", "seems to be"),
+            ("2_AddUsers.sql", "3_add_users.sql", "seems to be"),
+            ("2_a.sql 3_b.sql", "3_c.sql 4_a.sql", "4_a.sql seems to be"),
+            ("1_a.sql", "2_a.sql", "seems to be 1_a.sql"),
             ("2_a.sql", "1_new.sql 2_a_b.sql", "the name in the table t"),
         ] {
             let refusal = refusal(recorded, files).unwrap();
@@ -216,6 +217,8 @@ mod tests {
             ("3_users.sql", "3_users.sql 3_posts.sql"),
             ("1_a.sql", "2_b.sql"),
             ("a.sql", "b.sql"),
+            ("1_prices_2025.sql", "2_prices_2026.sql"),
+            ("v1.sql", "v2.sql"),
             (
                 "0_init.sql 1_demo.sql",
                 "0_init.sql 1_more.sql seeds/1_demo.sql",
