@@ -22,6 +22,9 @@ const STORES_FILE: &str = "copy-places";
 /// This file lists the databases that could not be restored from the backup. A line has a UUID, a space, and the reason.
 const FAILED_FILE: &str = "copy-unproved";
 
+/// This file holds a time up to which everything was uploaded, in seconds since 1970.
+const UNTIL_FILE: &str = "copy-until";
+
 /// The state of the backup.
 #[derive(Debug, Default)]
 pub(super) struct BackupStatus {
@@ -161,11 +164,27 @@ impl Archive {
         self.root.join(STORES_FILE).replace(stores.as_bytes())
     }
 
-    /// Notes the time up to which everything is uploaded. Before the first pass has ended, that is when the first try began.
-    pub(crate) fn note_uploaded(&self, now_ms: u64, is_complete: bool) {
-        if is_complete || self.backup.until.get() == 0 {
-            self.backup.until.set(seconds(now_ms));
+    /// Takes over how current the backup was before this start. The first backup counts from now.
+    pub(crate) async fn resume_uploading(&self, now_ms: u64) -> Result<(), HistoryError> {
+        let path = self.root.join(UNTIL_FILE);
+        let noted = self.on_thread(move || path.read_to_string().ok()?.trim().parse().ok());
+        let Some(until) = noted.await? else {
+            return self.note_uploaded(now_ms).await;
+        };
+        self.backup.until.set(seconds(now_ms).min(until));
+        Ok(())
+    }
+
+    /// Notes the time up to which everything is uploaded. Once a minute it goes to the disk, so that a restart does not make a
+    /// stalled backup look current.
+    pub(crate) async fn note_uploaded(&self, now_ms: u64) -> Result<(), HistoryError> {
+        let (until, path) = (seconds(now_ms), self.root.join(UNTIL_FILE));
+        if self.backup.until.set(until) / 60 != until / 60 {
+            // After a failure, the next start takes the backup for older than it is.
+            let write = move || path.replace(format!("{until}\n").as_bytes());
+            let _ = self.on_thread(write).await?;
         }
+        Ok(())
     }
 
     /// Notes that a round has uploaded all that can be uploaded.

@@ -153,7 +153,7 @@ impl Uploader {
         let unique = u32::from_be_bytes([a, b, c, d]);
         // From now on the archive reports synced files. The first pass finds the earlier ones.
         archive.take_synced_files(false).await?;
-        archive.note_uploaded(began_ms, false);
+        archive.resume_uploading(began_ms).await?;
         Ok(Self {
             databases,
             store: store.within(&name),
@@ -403,7 +403,9 @@ impl Uploader {
         self.send("", own).await?;
         self.send_ends(ends).await?;
         if is_complete {
-            self.archive.note_uploaded(now_ms, self.left_out.is_empty());
+            if self.left_out.is_empty() {
+                self.archive.note_uploaded(now_ms).await?;
+            }
             self.archive.note_round();
             self.archive.upload_status().stopped.set(0);
         }

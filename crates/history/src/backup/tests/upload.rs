@@ -259,9 +259,11 @@ async fn backup_is_not_current_while_a_database_is_left_out() {
         ..sound(&Arc::default(), None)
     };
     let archive = &voter.archive;
+    // The last run came this far.
+    let noted = archive.folder().join("copy-until");
+    noted.write(b"1\n").unwrap();
     let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store);
     let mut uploader = uploader.await.unwrap();
-    archive.note_uploaded(1000, true);
     uploader.pass().await.unwrap();
     uploader.upload_changes().await.unwrap();
     assert_eq!(archive.uploaded_until(), 1);
@@ -269,6 +271,9 @@ async fn backup_is_not_current_while_a_database_is_left_out() {
     let us = Some("us".to_owned());
     voter.jurisdictions.lock().insert(bound.id(), us);
     uploader.pass().await.unwrap();
-    assert!(archive.uploaded_until() > 1);
+    let until = archive.uploaded_until();
+    assert!(until > 1);
+    let noted: i64 = noted.read_to_string().unwrap().trim().parse().unwrap();
+    assert_eq!(noted / 60, until / 60);
     assert_backup_matches(&store, &voter, archive.folder()).await;
 }
