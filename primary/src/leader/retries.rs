@@ -21,11 +21,6 @@ impl Leader<'_> {
         row.map_or_else(Vec::new, |row| row.record())
     }
 
-    /// Returns the ids of the last writes to a database that is about to be deleted. No further write may begin.
-    pub(super) async fn last_writes(&self, database: LocalId) -> Vec<RequestId> {
-        self.databases.last_writes(database).await
-    }
-
     /// Refuses a write whose first try went to an earlier database of the same name.
     pub(super) async fn check_not_written_before(
         &self,
