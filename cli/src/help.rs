@@ -6,7 +6,8 @@ use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
 use crate::CommandLine;
 
-/// A group has a heading, and the names of its commands or flags with spaces between them.
+/// A group has a heading, and the names of its commands or flags with spaces between them. `*` stands for the flags that no group
+/// names.
 type Group = (&'static str, &'static str);
 
 const COMMANDS: [Group; 4] = [
@@ -61,7 +62,7 @@ const NODE: [Group; 7] = [
     ),
     (
         "Tuning",
-        "page-cache readers idle-wait open-databases audit-every audit-rate stop-delay stop-deadline",
+        "page-cache readers idle-wait open-databases audit-every audit-rate stop-delay stop-deadline *",
     ),
     ("Logging", "log log-format otlp-endpoint otlp-ratio"),
     ("Help", "help help-all"),
@@ -138,9 +139,16 @@ fn node(command: Command, own: &[Group], of_other_role: &[Group]) -> Command {
 
 /// Puts flags under headings, in the given order. A flag belongs to the first group that names it.
 fn grouped<'g>(mut command: Command, groups: impl IntoIterator<Item = &'g Group>) -> Command {
-    let mut placed = Vec::new();
-    for (heading, names) in groups {
-        for name in names.split(' ') {
+    let (mut placed, groups) = (Vec::new(), Vec::from_iter(groups));
+    let is_named = |flag: &str| {
+        groups
+            .iter()
+            .any(|(_, names)| names.split(' ').any(|name| name == flag))
+    };
+    let flags = command.get_arguments().filter_map(Arg::get_long);
+    let others = Vec::from_iter(flags.filter(|flag| !is_named(flag))).join(" ");
+    for (heading, names) in &groups {
+        for name in names.replace('*', &others).split(' ') {
             if let Some(id) = flag_id(&command, name).filter(|id| !placed.contains(id)) {
                 // This also moves the flag to the end, and headings appear in the order of their flags.
                 let place = |flag: Arg| flag.help_heading(*heading).display_order(placed.len());

@@ -4,13 +4,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use tidemark_consensus::{LOG_BYTES_KEPT, LOG_ENTRIES_KEPT, LOG_SEGMENT_BYTES, Member};
-use tidemark_engine::Options;
 use tidemark_history::backup::BackupStore;
 use tidemark_host::DiskPath;
 use tidemark_net::ClusterSecret;
-use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{Incarnation, NodeId, Region, Regions};
-use tidemark_replication::scrub::{AUDIT_EVERY, AUDIT_RATE};
+use tidemark_replication::DatabaseConfig;
 
 /// Bytes of recent transactions kept in memory for replicas that are a little behind.
 pub const RECENT_BYTES_MAX: usize = 64 << 20;
@@ -22,10 +20,6 @@ pub const HEARTBEAT: Duration = Duration::from_millis(500);
 pub const WRITES_IN_FLIGHT_MAX: usize = 1024;
 /// The most bytes, over all databases, that may be committed and not yet applied. At this bound the log waits.
 pub const COMMITTED_BYTES_MAX: u32 = 512 << 20;
-/// The time after which an unused database closes its files.
-pub const IDLE_WAIT: Duration = Duration::from_secs(30);
-/// Databases that stay open though they are idle; beyond that the least recently used are closed first.
-pub const OPEN_MAX: usize = 1024;
 /// How long past states of databases are kept.
 pub const HISTORY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Bytes a day that a voter downloads to test the copy of its history, on average.
@@ -82,10 +76,7 @@ pub struct PrimaryConfig {
     pub cluster_secret: ClusterSecret,
     /// Whether nodes must also show a certificate from this node's authorities. The listener must then ask for one.
     pub node_certificates: bool,
-    /// How databases are opened.
-    pub engine: Options,
-    /// Bounds of one answer.
-    pub answer: AnswerBounds,
+    pub databases: DatabaseConfig,
     /// See [`RECENT_BYTES_MAX`].
     pub recent_bytes_max: usize,
     /// See [`PERSIST_EVERY_BYTES`].
@@ -106,14 +97,6 @@ pub struct PrimaryConfig {
     pub committed_bytes_max: u32,
     /// See [`INLINE_STEPS_MAX`].
     pub inline_steps_max: u64,
-    /// See [`IDLE_WAIT`]. In whole seconds, at least one.
-    pub idle_wait: Duration,
-    /// See [`OPEN_MAX`].
-    pub open_max: usize,
-    /// See [`AUDIT_EVERY`].
-    pub audit_every: Duration,
-    /// See [`AUDIT_RATE`].
-    pub audit_rate: u64,
     /// See [`HISTORY`]. Zero: none are kept.
     pub history: Duration,
     /// The folder of the history, for this node alone. The default is `archive` in `directory`.
@@ -150,8 +133,7 @@ impl PrimaryConfig {
             regions: Regions::default(),
             cluster_secret: ClusterSecret::default(),
             node_certificates: false,
-            engine: Options::default(),
-            answer: AnswerBounds::default(),
+            databases: DatabaseConfig::default(),
             recent_bytes_max: RECENT_BYTES_MAX,
             persist_every_bytes: PERSIST_EVERY_BYTES,
             log_segment_bytes: LOG_SEGMENT_BYTES,
@@ -161,10 +143,6 @@ impl PrimaryConfig {
             writes_in_flight_max: WRITES_IN_FLIGHT_MAX,
             committed_bytes_max: COMMITTED_BYTES_MAX,
             inline_steps_max: INLINE_STEPS_MAX,
-            idle_wait: IDLE_WAIT,
-            open_max: OPEN_MAX,
-            audit_every: AUDIT_EVERY,
-            audit_rate: AUDIT_RATE,
             history: HISTORY,
             archive: None,
             backup: None,

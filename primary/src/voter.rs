@@ -97,7 +97,8 @@ impl Primary {
     ) -> Result<Self, PrimaryError> {
         let context = PipelineContext::new(&config, environment.clone(), Metrics::new(registry));
         let root = config.directory.join(DATABASES);
-        let databases = Databases::new(root, config.engine.clone(), Arc::clone(&context))?;
+        let databases =
+            Databases::new(root, config.databases.engine.clone(), Arc::clone(&context))?;
         let group = ConsensusConfig {
             log_segment_bytes: config.log_segment_bytes,
             log_entries_kept: config.log_entries_kept,

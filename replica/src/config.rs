@@ -3,12 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use tidemark_engine::Options;
 use tidemark_host::DiskPath;
 use tidemark_net::ClusterSecret;
-use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{NodeId, Region, Regions};
-pub use tidemark_replication::scrub::{AUDIT_EVERY, AUDIT_RATE};
+use tidemark_replication::DatabaseConfig;
 
 /// When this many bytes are received and not yet applied, over all databases, the replica stops reading its socket.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -33,10 +31,6 @@ pub(crate) const WAKE_WAIT: Duration = Duration::from_secs(10);
 /// The time in which a cell should replace a lost leader, and this replica should find the new one.
 pub(crate) const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
 
-/// Time without use after which a database closes its files.
-pub const IDLE_WAIT: Duration = Duration::from_secs(30);
-/// The most idle databases that stay open. Beyond that, the least recently used are closed first.
-pub const OPEN_MAX: usize = 1024;
 /// Time without a read after which a copy on demand is no longer followed.
 pub const COPIES_IDLE: Duration = Duration::from_secs(3600);
 
@@ -60,9 +54,7 @@ pub struct ReplicaConfig {
     pub advertise: Option<String>,
     /// The secret that the source requires.
     pub cluster_secret: ClusterSecret,
-    /// How databases are opened.
-    pub engine: Options,
-    pub answer: AnswerBounds,
+    pub databases: DatabaseConfig,
     /// See [`QUEUE_BYTES_MAX`].
     pub queue_bytes_max: usize,
     /// See [`BACKOFF_MAX`].
@@ -71,14 +63,6 @@ pub struct ReplicaConfig {
     pub silence_slack: Duration,
     /// See [`BEHIND_MAX`].
     pub behind_max: Duration,
-    /// See [`IDLE_WAIT`].
-    pub idle_wait: Duration,
-    /// See [`OPEN_MAX`].
-    pub open_max: usize,
-    /// See [`AUDIT_EVERY`].
-    pub audit_every: Duration,
-    /// See [`AUDIT_RATE`].
-    pub audit_rate: u64,
     /// Whether the source is asked to compress the stream. What that costs is in
     /// `docs/internals/decisions/0007-stream-compression.md`.
     pub compress: bool,
@@ -105,16 +89,11 @@ impl ReplicaConfig {
             via: HashMap::new(),
             advertise: None,
             cluster_secret: ClusterSecret::default(),
-            engine: Options::default(),
-            answer: AnswerBounds::default(),
+            databases: DatabaseConfig::default(),
             queue_bytes_max: QUEUE_BYTES_MAX,
             backoff_max: BACKOFF_MAX,
             silence_slack: SILENCE_SLACK,
             behind_max: BEHIND_MAX,
-            idle_wait: IDLE_WAIT,
-            open_max: OPEN_MAX,
-            audit_every: AUDIT_EVERY,
-            audit_rate: AUDIT_RATE,
             compress: true,
             holds_all: true,
             copies_disk: None,

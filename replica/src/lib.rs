@@ -54,8 +54,8 @@ mod upstream;
 mod watched;
 
 pub use config::{
-    AUDIT_EVERY, AUDIT_RATE, BACKOFF_MAX, BEHIND_MAX, CONNECT_WAIT, COPIES_IDLE, IDLE_WAIT,
-    OPEN_MAX, QUEUE_BYTES_MAX, ReplicaConfig, SILENCE_SLACK,
+    BACKOFF_MAX, BEHIND_MAX, CONNECT_WAIT, COPIES_IDLE, QUEUE_BYTES_MAX, ReplicaConfig,
+    SILENCE_SLACK,
 };
 pub use demand::files::{is_stored_file, stored_listing};
 pub use inspect::inspect;

@@ -88,7 +88,7 @@ async fn answer(state: &ReplicaState, request: &mut Execute) -> Result<Answer, D
     let readers = Readers {
         threads: &*state.resources.threads,
         inline_steps_max: INLINE_STEPS_MAX,
-        bounds: state.config.answer,
+        bounds: state.config.databases.answer,
         served_by: &state.served_by,
     };
     read::by_bookmark(&mut copy, &catalogue, readers, request).await

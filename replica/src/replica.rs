@@ -9,7 +9,6 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_directory::Directory;
-use tidemark_engine::IdleRule;
 use tidemark_engine::Options;
 use tidemark_host::data_directory::DATABASES;
 use tidemark_host::{DiskPath, Environment, TaskFailure, Tasks, on_thread};
@@ -119,7 +118,7 @@ impl Replica {
             directory: databases,
             options: Options {
                 budget: Arc::clone(&environment.budget),
-                ..config.engine.clone()
+                ..config.databases.engine.clone()
             },
             listeners: Arc::default(),
             threads: Arc::clone(&environment.threads),
@@ -229,17 +228,8 @@ impl Replica {
 
 /// Closes the files of idle databases, and of the least recently used ones while too many are open. One timer serves all.
 async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
-    let ReplicaConfig {
-        idle_wait,
-        open_max,
-        ..
-    } = &state.config;
-    let tick = IDLE_TICK.min(*idle_wait);
-    let rule = IdleRule {
-        looks_max: u64::try_from(idle_wait.as_millis() / tick.as_millis().max(1))
-            .unwrap_or(u64::MAX),
-        open_max: *open_max,
-    };
+    let tick = IDLE_TICK.min(state.config.databases.idle_wait);
+    let rule = state.config.databases.idle_rule(tick);
     loop {
         tokio::select! {
             () = tokio::time::sleep(tick) => {}

@@ -23,8 +23,8 @@ const WAKE_WAIT: Duration = Duration::from_secs(10);
 pub(crate) async fn audit(state: Arc<ReplicaState>, age: Arc<Age>, stop: CancellationToken) {
     let scrub = Scrub {
         directory: state.config.directory.clone(),
-        every: state.config.audit_every,
-        rate: state.config.audit_rate,
+        every: state.config.databases.audit_every,
+        rate: state.config.databases.audit_rate,
         threads: Arc::clone(&state.resources.threads),
         intact: state.metrics().audits.clone(),
         damaged: state.metrics().audit_violations.clone(),

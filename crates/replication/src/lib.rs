@@ -13,6 +13,7 @@
 //!
 //! This crate knows neither consensus nor history. It reaches both through [`Source`].
 
+mod config;
 pub mod database_metrics;
 pub mod embedded;
 mod feed;
@@ -22,6 +23,7 @@ mod ship;
 mod source;
 pub mod stream;
 
+pub use config::DatabaseConfig;
 pub use feed::{After, Feed};
 pub use ship::{ImageError, ImageSender, Jurisdictions, Shipper, ShipperConfig, ShipperMetrics};
 pub use source::{Source, Withheld};

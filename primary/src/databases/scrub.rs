@@ -19,8 +19,8 @@ impl Databases {
         let metrics = &self.context.metrics;
         let scrub = Scrub {
             directory: config.directory.clone(),
-            every: config.audit_every,
-            rate: config.audit_rate,
+            every: config.databases.audit_every,
+            rate: config.databases.audit_rate,
             threads: Arc::clone(&self.context.environment.threads),
             intact: metrics.audits.clone(),
             damaged: metrics.audit_violations.clone(),

@@ -18,6 +18,7 @@ use tidemark_engine::{IdleRule, is_open};
 use tidemark_host::budget::{FileHandles, Holder, Reservation};
 use tidemark_host::poll_until;
 use tidemark_protocol::{LocalId, Position};
+use tidemark_replication::DatabaseConfig;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -37,15 +38,10 @@ impl Databases {
     /// while more than `open_max` are open.
     pub(crate) async fn close_idle(
         self: Arc<Self>,
-        idle_wait: Duration,
-        open_max: usize,
+        config: DatabaseConfig,
         stop: CancellationToken,
     ) {
-        let looks_max = (idle_wait.as_millis() / SCAN_EVERY.as_millis()).max(1);
-        let rule = IdleRule {
-            looks_max: u64::try_from(looks_max).unwrap_or(u64::MAX),
-            open_max,
-        };
+        let rule = config.idle_rule(SCAN_EVERY);
         let mut scan = interval(SCAN_EVERY);
         scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -291,7 +291,7 @@ impl PastStates {
         let (archive, present, options) = (
             self.archive()?,
             handle.database(),
-            self.config.engine.clone(),
+            self.config.databases.engine.clone(),
         );
         let state = async {
             if let Some(remote) = Search::new(self, deadline).elsewhere(found)? {

@@ -55,7 +55,7 @@ impl PipelineContext {
                 region: config.region.to_string(),
                 primary: true,
             },
-            answer: config.answer,
+            answer: config.databases.answer,
             writes_in_flight_max: config.writes_in_flight_max,
             inline_steps_max: config.inline_steps_max,
             memory: MemoryBudget::new(config.committed_bytes_max),

@@ -50,7 +50,7 @@ impl Primary {
         let end_overdue = async move { open.end_overdue().await };
         tasks.spawn("end overdue transactions", end_overdue);
         let databases = Arc::clone(&self.databases);
-        let close_idle = databases.close_idle(config.idle_wait, config.open_max, self.stop.clone());
+        let close_idle = databases.close_idle(config.databases.clone(), self.stop.clone());
         tasks.spawn("close idle databases", close_idle);
         tasks.spawn("check the copies", self.databases.scrub(config));
         spawn_history_tasks(&self.history, tasks, &self.stop);

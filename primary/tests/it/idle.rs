@@ -22,16 +22,14 @@ async fn sleepy(directory: &DiskPath) -> Arc<Primary> {
 }
 
 async fn sleepy_with(directory: &DiskPath, tune: impl FnOnce(&mut PrimaryConfig)) -> Arc<Primary> {
-    let mut config = PrimaryConfig {
-        idle_wait: Duration::from_secs(1),
-        ..PrimaryConfig::new(
-            directory.to_owned(),
-            NodeId(1),
-            Incarnation(1),
-            "ENAM".parse().unwrap(),
-            "http://127.0.0.1:1".to_owned(),
-        )
-    };
+    let mut config = PrimaryConfig::new(
+        directory.to_owned(),
+        NodeId(1),
+        Incarnation(1),
+        "ENAM".parse().unwrap(),
+        "http://127.0.0.1:1".to_owned(),
+    );
+    config.databases.idle_wait = Duration::from_secs(1);
     tune(&mut config);
     let primary = start_with(config, 0).await.unwrap();
     let serving = tokio::time::timeout(DEADLINE, primary.wait_until_serving());

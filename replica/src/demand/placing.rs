@@ -179,7 +179,7 @@ fn make_room(state: &ReplicaState, table: &mut Table, bytes: u64) -> bool {
         seen += 1;
         if let Some(held) = table
             .get(*id)
-            .filter(|held| !held.is_used(state.config.idle_wait))
+            .filter(|held| !held.is_used(state.config.databases.idle_wait))
         {
             lacking = lacking.saturating_sub(held.bytes());
             going.push(*id);

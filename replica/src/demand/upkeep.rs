@@ -150,7 +150,7 @@ async fn keep_up(state: &Arc<ReplicaState>) -> Infallible {
             was_over = is_over;
         }
         state.demand.work.notify_one();
-        sleep(TICK.min(state.config.idle_wait)).await;
+        sleep(TICK.min(state.config.databases.idle_wait)).await;
     }
 }
 
@@ -236,7 +236,7 @@ fn keep_budget(state: &ReplicaState, table: &mut Table) -> bool {
     let Some(budget) = state.config.copies_disk else {
         return true;
     };
-    let (now, in_use) = (Instant::now(), state.config.idle_wait);
+    let (now, in_use) = (Instant::now(), state.config.databases.idle_wait);
     let rank = |held: &Held| {
         let paused_ms = held.followed.as_ref().map_or(held.paused_ms, |_| u64::MAX);
         let is_used = held.is_used(in_use);

@@ -101,7 +101,7 @@ impl World {
         config.backoff_max = Duration::from_millis(200);
         // Smaller than some transactions: back-pressure is at work in every test.
         config.queue_bytes_max = 256 << 10;
-        config.idle_wait = self.idle_wait;
+        config.databases.idle_wait = self.idle_wait;
         config.behind_max = BEHIND_MAX;
         config.silence_slack = SILENCE_SLACK;
         let environment = Environment {

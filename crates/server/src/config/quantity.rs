@@ -85,6 +85,12 @@ impl From<Period> for Duration {
     }
 }
 
+impl From<Period> for Option<Duration> {
+    fn from(period: Period) -> Self {
+        Some(period.0)
+    }
+}
+
 impl From<Size> for u64 {
     fn from(size: Size) -> Self {
         size.0

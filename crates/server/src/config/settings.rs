@@ -1,418 +1,425 @@
-//! One layer of settings, from the command line and the environment, or from a file.
+//! The table of all settings, from which [`Settings`] and [`Config`] are made.
 //!
-//! Every setting is declared once, here: the flag `--stop-deadline`, the variable
-//! `TIDEMARK_STOP_DEADLINE` and the key `stop-deadline` of the file are the same field. Flags win over
-//! variables, variables over the file, the file over [`Config::default`](super::Config).
+//! The flag `--stop-deadline`, the variable `TIDEMARK_STOP_DEADLINE` and the key `stop-deadline` of the file are one row. Its
+//! comment is the help. A row reads `setting: type as written => field of Config: type = default`, and may end with the values
+//! that are allowed, as a `number`, in `seconds` or in `milliseconds`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
-use tidemark_gateway::Origin;
-use tidemark_protocol::{Region, Regions};
+use tidemark_engine::Options;
+use tidemark_gateway::{Limits, Origin, SpoolConfig};
+use tidemark_host::DiskPath;
+use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::render::AnswerBounds;
+use tidemark_protocol::{NodeId, Region, Regions};
+use tidemark_replication::DatabaseConfig;
+use tidemark_watch::{ChangesConfig, QueriesConfig};
 
 use super::jurisdiction_store::JurisdictionStore;
 use super::quantity::{Period, Size};
+use super::range::{self, OutOfRange};
 use super::secret::Secret;
 use super::voter::{HexNodeId, Voter};
-use super::{Config, Copies, LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCompression};
+use super::{
+    Copies, LISTEN_DEFAULT, LogBounds, LogFormat, NodeCertificates, PlainHttp, REGION_DEFAULT,
+    SqlLimits, StreamCompression,
+};
 
-/// Settings that one source gives. What it does not give is left to the next.
-#[derive(Clone, Default, Debug, clap::Args, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-pub struct Settings {
+macro_rules! settings {
+    ($(
+        $(#[$attribute:meta])*
+        $setting:ident: $written:ty => $field:ident: $type:ty = $default:expr $(, $unit:ident in $range:expr)?;
+    )*) => {
+        /// Settings that one source gives. What it does not give is left to the next.
+        #[derive(Clone, Default, Debug, clap::Args, Deserialize)]
+        #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+        #[allow(rustdoc::bare_urls, reason = "the comments are the help")]
+        pub struct Settings {
+            $($(#[$attribute])* pub $setting: Option<$written>,)*
+        }
+
+        /// The complete configuration of a node. `tidemark primary --help-all` explains each setting.
+        #[derive(Clone, PartialEq, Debug)]
+        pub struct Config {
+            $(pub $field: $type,)*
+            /// The program that converts files for imports and exports. No setting changes it. `None`: the node converts nothing.
+            pub converter: Option<PathBuf>,
+            /// How many nodes divide the file handles of this process. No setting changes it.
+            pub nodes_in_process: usize,
+            /// Replaces the defaults of a voter's log. No setting changes it.
+            pub log_bounds: Option<LogBounds>,
+            /// Replaces the defaults of change streams and watched queries. No setting changes it.
+            pub watch_bounds: Option<(ChangesConfig, QueriesConfig)>,
+        }
+
+        impl Default for Config {
+            fn default() -> Self {
+                Self { $($field: $default,)* converter: None, nodes_in_process: 1, log_bounds: None, watch_bounds: None }
+            }
+        }
+
+        impl Settings {
+            /// Overwrites the values of `config` that this layer sets.
+            pub(crate) fn apply_to(self, config: &mut Config) {
+                $(overwrite(&mut config.$field, self.$setting);)*
+            }
+        }
+
+        impl Config {
+            pub(super) fn out_of_range(&self) -> impl Iterator<Item = OutOfRange> {
+                [$($(range::$unit(stringify!($setting), self.$field, $range),)?)*].into_iter().flatten()
+            }
+        }
+    };
+}
+
+settings! {
     /// Directory for this node's files [default: data]
     #[arg(long, env = "TIDEMARK_DATA", value_name = "DIR")]
-    pub(crate) data: Option<PathBuf>,
+    data: PathBuf => data: PathBuf = PathBuf::from("data");
 
     /// Address to listen on [default: 127.0.0.1:8787]
     ///
     /// Port 0 takes any free port.
     #[arg(long, env = "TIDEMARK_LISTEN", value_name = "ADDRESS")]
-    pub(crate) listen: Option<SocketAddr>,
+    listen: SocketAddr => listen: SocketAddr = LISTEN_DEFAULT;
 
     /// URL at which others reach this node
     ///
     /// The default is the listen address, with https:// if the node has a certificate.
     #[arg(long, env = "TIDEMARK_ADVERTISE", value_name = "URL")]
-    pub advertise: Option<String>,
+    advertise: String => advertise: Option<String> = None;
 
     /// This node's folder from `tidemark cluster`
     ///
     /// Its files are the defaults of --tls-cert, --tls-key, --tls-ca, --token-key-file and --cluster-secret-file. In a
     /// configuration file, the path is relative to that file.
     #[arg(long, env = "TIDEMARK_CREDENTIALS", value_name = "DIR")]
-    pub(crate) credentials: Option<PathBuf>,
+    credentials: PathBuf => credentials: Option<PathBuf> = None;
 
     /// Certificate chain in PEM; turns on HTTPS
     ///
     /// The node reads the file again when it changes.
     #[arg(long, env = "TIDEMARK_TLS_CERT", value_name = "FILE")]
-    pub(crate) tls_cert: Option<PathBuf>,
+    tls_cert: PathBuf => tls_cert: Option<PathBuf> = None;
 
     /// Private key of that certificate, in PEM
     ///
     /// The node reads the file again when it changes.
     #[arg(long, env = "TIDEMARK_TLS_KEY", value_name = "FILE")]
-    pub(crate) tls_key: Option<PathBuf>,
+    tls_key: PathBuf => tls_key: Option<PathBuf> = None;
 
     /// Authorities to trust, in PEM [default: the system's]
     ///
     /// The node trusts no others, except that the store of --archive may also use one of the system's. It reads the file
     /// again when it changes.
     #[arg(long, env = "TIDEMARK_TLS_CA", value_name = "FILE")]
-    pub(crate) tls_ca: Option<PathBuf>,
+    tls_ca: PathBuf => tls_ca: Option<PathBuf> = None;
 
     /// Who may skip TLS [default: local]
     #[arg(long, env = "TIDEMARK_PLAIN_HTTP", value_enum, value_name = "WHO")]
-    pub(crate) plain_http: Option<PlainHttp>,
+    plain_http: PlainHttp => plain_http: PlainHttp = PlainHttp::default();
 
     /// Mutual TLS between nodes [default: optional]
-    #[arg(
-        long,
-        env = "TIDEMARK_NODE_CERTIFICATES",
-        value_enum,
-        value_name = "WHETHER"
-    )]
-    pub(crate) node_certificates: Option<NodeCertificates>,
+    #[arg(long, env = "TIDEMARK_NODE_CERTIFICATES", value_enum, value_name = "WHETHER")]
+    node_certificates: NodeCertificates => node_certificates: NodeCertificates = NodeCertificates::default();
 
     /// Hexadecimal id of this voter [default: random]
     ///
     /// Give it at the first start, if the cell has several voters.
     #[arg(long, env = "TIDEMARK_NODE_ID", value_name = "ID")]
-    pub(crate) node_id: Option<HexNodeId>,
+    node_id: HexNodeId => node_id: Option<NodeId> = None;
 
     /// All voters of a new cell [default: this node alone]
     ///
     /// Give every voter the same list. Repeat the flag, or separate by commas.
-    #[arg(
-        long,
-        env = "TIDEMARK_VOTER",
-        value_name = "ID=URL",
-        value_delimiter = ','
-    )]
-    pub(crate) voter: Option<Vec<Voter>>,
+    #[arg(long, env = "TIDEMARK_VOTER", value_name = "ID=URL", value_delimiter = ',')]
+    voter: Vec<Voter> => voters: Vec<Voter> = Vec::new();
 
     /// Join the running cell of this member
     ///
     /// The node needs an id that the cell has never used. The flag has no effect once the node votes.
     #[arg(long, env = "TIDEMARK_JOIN", value_name = "URL")]
-    pub(crate) join: Option<String>,
+    join: String => join: Option<String> = None;
 
     /// Voter that this node replaces when it joins
     #[arg(long, env = "TIDEMARK_REPLACE", value_name = "ID")]
-    pub(crate) replace: Option<HexNodeId>,
+    replace: HexNodeId => replace: Option<NodeId> = None;
 
     /// Begin another cell of the cluster whose first cell has this voter
     ///
     /// Give it to every voter of the new cell. They need empty directories, unused ids and the cluster's secret.
     #[arg(long, env = "TIDEMARK_HOME", value_name = "URL")]
-    pub home: Option<String>,
+    home: String => home: Option<String> = None;
 
     /// Preferred region of the leader
     ///
     /// A leader elsewhere hands over to a voter there that has kept up for 30 s. Give all voters the same region.
     #[arg(long, env = "TIDEMARK_LEAD_IN", value_name = "REGION")]
-    pub(crate) lead_in: Option<Region>,
+    lead_in: Region => lead_in: Option<Region> = None;
 
     /// Reach a voter at another URL, such as a tunnel
     ///
     /// Repeat the flag, or separate by commas.
-    #[arg(
-        long,
-        env = "TIDEMARK_VIA",
-        value_name = "ID=URL",
-        value_delimiter = ','
-    )]
-    pub(crate) via: Option<Vec<Voter>>,
+    #[arg(long, env = "TIDEMARK_VIA", value_name = "ID=URL", value_delimiter = ',')]
+    via: Vec<Voter> => via: Vec<Voter> = Vec::new();
 
     /// URL of a primary to follow (required)
     ///
     /// One voter is enough while it runs. For more, repeat the flag, or separate by commas.
-    #[arg(
-        long,
-        env = "TIDEMARK_UPSTREAM",
-        value_name = "URL",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "TIDEMARK_UPSTREAM", value_name = "URL", value_delimiter = ',')]
     #[serde(deserialize_with = "one_or_several")]
-    pub upstream: Option<Vec<String>>,
+    upstream: Vec<String> => upstreams: Vec<String> = Vec::new();
 
     /// URL of a replica to follow instead of the leaders
     ///
     /// For more, repeat the flag, or separate by commas. The first that works is followed.
-    #[arg(
-        long,
-        env = "TIDEMARK_PARENT",
-        value_name = "URL",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "TIDEMARK_PARENT", value_name = "URL", value_delimiter = ',')]
     #[serde(deserialize_with = "one_or_several")]
-    pub(crate) parent: Option<Vec<String>>,
+    parent: Vec<String> => parents: Vec<String> = Vec::new();
 
     /// Region of this node, such as ENAM, WEUR or APAC [default: ENAM]
     #[arg(long, env = "TIDEMARK_REGION", value_name = "REGION")]
-    pub region: Option<Region>,
+    region: Region => region: Region = REGION_DEFAULT.parse().expect("a region name");
 
     /// What is said of each region: see the sample. In the file alone, the same on all nodes.
     #[arg(skip)]
-    pub(crate) regions: Option<Regions>,
+    regions: Regions => regions: Regions = Regions::default();
 
     /// Name of the cluster [default: tidemark]
     ///
     /// The node refuses the data directory of another cluster.
     #[arg(long, env = "TIDEMARK_CLUSTER", value_name = "NAME")]
-    pub(crate) cluster: Option<String>,
+    cluster: String => cluster: String = "tidemark".to_owned();
 
     /// Token that clients must present; prefer --token-file
     ///
     /// Other users of this machine can see the command line.
-    #[arg(
-        long,
-        env = "TIDEMARK_TOKEN",
-        hide_env_values = true,
-        value_name = "TOKEN"
-    )]
-    pub(crate) token: Option<Secret>,
+    #[arg(long, env = "TIDEMARK_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    token: Secret => token: Option<Secret> = None;
 
     /// File of the tokens that clients may present, one per line
     #[arg(long, env = "TIDEMARK_TOKEN_FILE", value_name = "FILE")]
-    pub(crate) token_file: Option<PathBuf>,
+    token_file: PathBuf => token_file: Option<PathBuf> = None;
 
     /// Public keys that verify signed tokens, in PEM
     ///
     /// A signed token names its own rights. See `tidemark token`.
     #[arg(long, env = "TIDEMARK_TOKEN_KEY_FILE", value_name = "FILE")]
-    pub(crate) token_key_file: Option<PathBuf>,
+    token_key_file: PathBuf => token_key_file: Option<PathBuf> = None;
 
     /// Accepted values of a signed token's claim `aud`
     ///
     /// A token that has this claim must name one of them.
-    #[arg(
-        long,
-        env = "TIDEMARK_TOKEN_AUDIENCE",
-        value_name = "AUDIENCE",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "TIDEMARK_TOKEN_AUDIENCE", value_name = "AUDIENCE", value_delimiter = ',')]
     #[serde(deserialize_with = "one_or_several")]
-    pub(crate) token_audience: Option<Vec<String>>,
+    token_audience: Vec<String> => token_audiences: Vec<String> = Vec::new();
 
     /// The secret itself; prefer --cluster-secret-file
-    #[arg(
-        long,
-        env = "TIDEMARK_CLUSTER_SECRET",
-        hide_env_values = true,
-        value_name = "SECRET"
-    )]
-    pub(crate) cluster_secret: Option<Secret>,
+    #[arg(long, env = "TIDEMARK_CLUSTER_SECRET", hide_env_values = true, value_name = "SECRET")]
+    cluster_secret: Secret => cluster_secret: Option<Secret> = None;
 
     /// File of the secret that all nodes share
     #[arg(long, env = "TIDEMARK_CLUSTER_SECRET_FILE", value_name = "FILE")]
-    pub(crate) cluster_secret_file: Option<PathBuf>,
+    cluster_secret_file: PathBuf => cluster_secret_file: Option<PathBuf> = None;
 
     /// Secret that replicas use instead; prefer the file
-    #[arg(
-        long,
-        env = "TIDEMARK_REPLICA_SECRET",
-        hide_env_values = true,
-        value_name = "SECRET"
-    )]
-    pub(crate) replica_secret: Option<Secret>,
+    #[arg(long, env = "TIDEMARK_REPLICA_SECRET", hide_env_values = true, value_name = "SECRET")]
+    replica_secret: Secret => replica_secret: Option<Secret> = None;
 
     /// File of the secret that replicas use instead
     ///
     /// It opens all data, but no route of voters or operators. Voters need both secrets.
     #[arg(long, env = "TIDEMARK_REPLICA_SECRET_FILE", value_name = "FILE")]
-    pub(crate) replica_secret_file: Option<PathBuf>,
+    replica_secret_file: PathBuf => replica_secret_file: Option<PathBuf> = None;
 
     /// Log level, or levels by module [default: RUST_LOG, or info]
     #[arg(long, env = "TIDEMARK_LOG", value_name = "FILTER")]
-    pub(crate) log: Option<String>,
+    log: String => log: Option<String> = None;
 
     /// Format of the log [default: human]
     #[arg(long, env = "TIDEMARK_LOG_FORMAT", value_enum)]
-    pub(crate) log_format: Option<LogFormat>,
+    log_format: LogFormat => log_format: LogFormat = LogFormat::default();
 
     /// Send traces to this OpenTelemetry collector
     ///
     /// Give its base URL, such as http://127.0.0.1:4318.
     #[arg(long, env = "TIDEMARK_OTLP_ENDPOINT", value_name = "URL")]
-    pub(crate) otlp_endpoint: Option<String>,
+    otlp_endpoint: String => otlp_endpoint: Option<String> = None;
 
     /// Share of new traces to keep, 0 to 1 [default: 1]
     ///
     /// A request that belongs to a trace is kept if that trace is.
     #[arg(long, env = "TIDEMARK_OTLP_RATIO", value_name = "SHARE")]
-    pub(crate) otlp_ratio: Option<f64>,
+    otlp_ratio: f64 => otlp_ratio: f64 = 1.0;
 
     /// Time to keep serving after a stop signal [default: 200ms]
     ///
     /// Meanwhile /ready fails, so that load balancers send clients elsewhere.
     #[arg(long, env = "TIDEMARK_STOP_DELAY", value_name = "TIME")]
-    pub(crate) stop_delay: Option<Period>,
+    stop_delay: Period => stop_delay: Duration = Duration::from_millis(200);
 
     /// Time for running requests to end after that [default: 10s]
     #[arg(long, env = "TIDEMARK_STOP_DEADLINE", value_name = "TIME")]
-    pub(crate) stop_deadline: Option<Period>,
+    stop_deadline: Period => stop_deadline: Duration = Duration::from_secs(10);
 
     /// Deadline of SQL requests, up to 2m [default: 30s]
     ///
     /// A request can set its own with the header `tidemark-deadline`.
     #[arg(long, env = "TIDEMARK_STATEMENTS_DEADLINE", value_name = "TIME")]
-    pub(crate) statements_deadline: Option<Period>,
+    statements_deadline: Period => statements_deadline: Duration = Limits::default().statements_deadline,
+        milliseconds in 1..=DEADLINE_MAX.as_secs() * 1000;
 
     /// Largest request body [default: 32MiB]
     #[arg(long, env = "TIDEMARK_BODY_SIZE", value_name = "SIZE")]
-    pub(crate) body_size: Option<Size>,
+    body_size: Size => body_bytes: u64 = Limits::default().body_bytes_max as u64, number in 1 << 10..=1 << 30;
 
     /// Concurrent requests [default: 4096]
     #[arg(long, env = "TIDEMARK_REQUESTS", value_name = "COUNT")]
-    pub(crate) requests: Option<usize>,
+    requests: usize => requests: usize = Limits::default().requests_max, number in 1..=1 << 20;
 
     /// Websites that may use this node (CORS); `*` for all
     ///
     /// Give origins such as `https://app.example`. By default none is allowed.
-    #[arg(
-        long,
-        env = "TIDEMARK_ALLOW_ORIGIN",
-        value_name = "ORIGIN",
-        value_delimiter = ','
-    )]
-    pub(crate) allow_origin: Option<Vec<Origin>>,
+    #[arg(long, env = "TIDEMARK_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
+    allow_origin: Vec<Origin> => origins: Vec<Origin> = Vec::new();
 
     /// Concurrent requests per token [default: no limit]
     #[arg(long, env = "TIDEMARK_TOKEN_REQUESTS", value_name = "COUNT")]
-    pub(crate) token_requests: Option<usize>,
+    token_requests: usize => token_requests: Option<usize> = Limits::default().token_requests_max,
+        number in 1..=1 << 20;
 
     /// Rows read per second and token [default: no limit]
     ///
     /// A client that exceeds the limit waits.
     #[arg(long, env = "TIDEMARK_TOKEN_ROWS", value_name = "COUNT")]
-    pub(crate) token_rows: Option<u64>,
+    token_rows: u64 => token_rows: Option<u64> = Limits::default().token_rows_max, number in 1..=u64::MAX;
 
     /// Rows read per second and database [default: no limit]
     #[arg(long, env = "TIDEMARK_DATABASE_ROWS", value_name = "COUNT")]
-    pub(crate) database_rows: Option<u64>,
+    database_rows: u64 => database_rows: Option<u64> = Limits::default().database_rows_max, number in 1..=u64::MAX;
 
     /// Time in SQLite per request, up to 2m [default: its deadline]
     #[arg(long, env = "TIDEMARK_SQL_TIME", value_name = "TIME")]
-    pub(crate) sql_time: Option<Period>,
+    sql_time: Period => sql_time: Option<Duration> = Limits::default().sql_time_max,
+        milliseconds in 1..=DEADLINE_MAX.as_secs() * 1000;
 
     /// Growth of the log between checkpoints [default: 256MiB]
     #[arg(long, env = "TIDEMARK_CHECKPOINT_EVERY", value_name = "SIZE")]
-    pub(crate) checkpoint_every: Option<Size>,
+    checkpoint_every: Size => checkpoint_every_bytes: u64 = tidemark_primary::PERSIST_EVERY_BYTES,
+        number in 1 << 20..=1 << 40;
 
     /// Page cache per SQLite connection [default: 4MiB]
     #[arg(long, env = "TIDEMARK_PAGE_CACHE", value_name = "SIZE")]
-    pub(crate) page_cache: Option<Size>,
+    page_cache: Size => page_cache_bytes: u64 = u64::from(Options::default().cache_kib) << 10,
+        number in 64 << 10..=64 << 30;
 
     /// Reading connections per database [default: 8]
     #[arg(long, env = "TIDEMARK_READERS", value_name = "COUNT")]
-    pub(crate) readers: Option<usize>,
+    readers: usize => readers: usize = Options::default().readers_max, number in 1..=1024;
 
     /// Idle time before a database closes [default: 30s]
     #[arg(long, env = "TIDEMARK_IDLE_WAIT", value_name = "TIME")]
-    pub(crate) idle_wait: Option<Period>,
+    idle_wait: Period => idle_wait: Duration = DatabaseConfig::default().idle_wait, seconds in 1..=86_400;
 
     /// Idle databases that may stay open [default: 1024]
     #[arg(long, env = "TIDEMARK_OPEN_DATABASES", value_name = "COUNT")]
-    pub(crate) open_databases: Option<usize>,
+    open_databases: usize => open_databases: usize = DatabaseConfig::default().open_max, number in 1..=1 << 20;
 
     /// How long to keep past states [default: 30days]
     ///
     /// With 0s, the voter keeps none.
     #[arg(long, env = "TIDEMARK_HISTORY", value_name = "TIME")]
-    pub(crate) history: Option<Period>,
+    history: Period => history: Duration = tidemark_primary::HISTORY;
 
     /// Folder of the history, or URL of a backup
     ///
     /// A folder must belong to this voter alone; the default is `archive` in the data directory. With s3://BUCKET/PREFIX or
     /// file:///FOLDER, the voter also copies the history there. The variables AWS_… give the endpoint and the keys.
     #[arg(long, env = "TIDEMARK_ARCHIVE", value_name = "DIR")]
-    pub(crate) archive: Option<PathBuf>,
+    archive: PathBuf => archive: Option<PathBuf> = None;
 
     /// Separate backup for a jurisdiction
     ///
     /// An example is eu=s3://BUCKET/PREFIX. The variables AWS_…_EU give its endpoint and keys, if these differ. Repeat the
     /// flag, or separate by commas.
-    #[arg(
-        long,
-        env = "TIDEMARK_ARCHIVE_JURISDICTION",
-        value_name = "NAME=URL",
-        value_delimiter = ','
-    )]
-    pub(crate) archive_jurisdiction: Option<Vec<JurisdictionStore>>,
+    #[arg(long, env = "TIDEMARK_ARCHIVE_JURISDICTION", value_name = "NAME=URL", value_delimiter = ',')]
+    archive_jurisdiction: Vec<JurisdictionStore> => archive_jurisdictions: Vec<JurisdictionStore> = Vec::new();
 
     /// File of keys that encrypt the backup
     ///
     /// Each line has 64 hexadecimal digits. The first key encrypts, and the others read older objects. By default the
     /// backup is not encrypted.
     #[arg(long, env = "TIDEMARK_ARCHIVE_KEY", value_name = "FILE")]
-    pub(crate) archive_key: Option<PathBuf>,
+    archive_key: PathBuf => archive_key: Option<PathBuf> = None;
 
     /// Daily download to test the backup [default: 512MiB]
     ///
     /// This is an average. With 0, the backup is not tested.
     #[arg(long, env = "TIDEMARK_ARCHIVE_TEST_SIZE", value_name = "SIZE")]
-    pub(crate) archive_test_size: Option<Size>,
+    archive_test_size: Size => archive_test_bytes: u64 = tidemark_primary::BACKUP_TEST_BYTES;
 
     /// How often to check all copies for damage [default: 1h]
     #[arg(long, env = "TIDEMARK_AUDIT_EVERY", value_name = "TIME")]
-    pub(crate) audit_every: Option<Period>,
+    audit_every: Period => audit_every: Duration = DatabaseConfig::default().audit_every, seconds in 1..=31 * 86_400;
 
     /// Bytes per second that this check reads [default: 16MiB]
     #[arg(long, env = "TIDEMARK_AUDIT_RATE", value_name = "SIZE")]
-    pub(crate) audit_rate: Option<Size>,
+    audit_rate: Size => audit_bytes_per_second: u64 = DatabaseConfig::default().audit_rate,
+        number in 1 << 16..=1 << 34;
 
     /// Which databases to hold [default: all]
     #[arg(long, env = "TIDEMARK_COPIES", value_name = "WHICH")]
-    pub(crate) copies: Option<Copies>,
+    copies: Copies => copies: Copies = Copies::default();
 
     /// Disk space for copies on demand [default: no limit]
     ///
     /// Above it, the least recently read copies are removed. Pinned ones stay.
     #[arg(long, env = "TIDEMARK_COPIES_DISK", value_name = "SIZE")]
-    pub(crate) copies_disk: Option<Size>,
+    copies_disk: Size => copies_disk: Option<u64> = None;
 
     /// How long an unread copy is followed [default: 1h]
     #[arg(long, env = "TIDEMARK_COPIES_IDLE", value_name = "TIME")]
-    pub(crate) copies_idle: Option<Period>,
+    copies_idle: Period => copies_idle: Duration = tidemark_replica::COPIES_IDLE, seconds in 1..=366 * 86_400;
 
     /// Databases to hold even if nobody reads them
     ///
     /// Each is a name, a UUID, or the beginning of names and `*`. Repeat the flag, or separate by commas.
     #[arg(long, env = "TIDEMARK_PIN", value_name = "NAME", value_delimiter = ',')]
     #[serde(deserialize_with = "one_or_several")]
-    pub(crate) pin: Option<Vec<String>>,
+    pin: Vec<String> => pins: Vec<String> = Vec::new();
 
     /// Compression of replication [default: zstd]
     #[arg(long, env = "TIDEMARK_STREAM_COMPRESSION", value_name = "METHOD")]
-    pub(crate) stream_compression: Option<StreamCompression>,
+    stream_compression: StreamCompression => stream_compression: StreamCompression = StreamCompression::default();
 
     /// Limits on the parameters, columns and length of a statement [default: sqlite]
     #[arg(long, env = "TIDEMARK_SQL_LIMITS", value_name = "PROFILE")]
-    pub(crate) sql_limits: Option<SqlLimits>,
+    sql_limits: SqlLimits => sql_limits: SqlLimits = SqlLimits::default();
 
     /// Most rows in an answer [default: 1000000]
     #[arg(long, env = "TIDEMARK_ANSWER_ROWS", value_name = "COUNT")]
-    pub(crate) answer_rows: Option<u64>,
+    answer_rows: u64 => answer_rows: u64 = AnswerBounds::default().rows_max, number in 1..=u64::MAX;
 
     /// Largest answer [default: 64MiB]
     #[arg(long, env = "TIDEMARK_ANSWER_SIZE", value_name = "SIZE")]
-    pub(crate) answer_size: Option<Size>,
+    answer_size: Size => answer_bytes: u64 = AnswerBounds::default().bytes_max as u64, number in 1 << 10..=1 << 30;
 
     /// Largest SQL file to import [default: 5GiB]
     #[arg(long, env = "TIDEMARK_IMPORT_SIZE", value_name = "SIZE")]
-    pub(crate) import_size: Option<Size>,
+    import_size: Size => import_bytes: u64 = any_spool().import_bytes_max,
+        number in 1 << 10..=1 << 40;
 
     /// Disk space for imported and exported files [default: 16GiB]
     #[arg(long, env = "TIDEMARK_SPOOL_SIZE", value_name = "SIZE")]
-    pub(crate) spool_size: Option<Size>,
+    spool_size: Size => spool_bytes: u64 = any_spool().bytes_max, number in 1 << 20..=1 << 50;
 
     /// How long these files and their links last [default: 1h]
     #[arg(long, env = "TIDEMARK_SPOOL_AGE", value_name = "TIME")]
-    pub(crate) spool_age: Option<Period>,
+    spool_age: Period => spool_age: Duration = any_spool().age_max;
 }
 
 impl Settings {
@@ -421,34 +428,11 @@ impl Settings {
         let folder = variable.filter(|it| it.starts_with('/') || !it.contains(':'));
         self.home.take_if(|home| Some(home.as_str()) == folder);
     }
+}
 
-    /// Overwrites the values of `config` that this layer sets.
-    pub(crate) fn apply_to(self, config: &mut Config) {
-        // The macro destructures the settings, so a new one cannot be forgotten.
-        macro_rules! apply {
-            ($($same:ident),*; $($setting:ident: $field:ident),*) => {
-                let Self { $($same,)* $($setting,)* sql_time: time } = self;
-                $(overwrite(&mut config.$same, $same);)*
-                $(overwrite(&mut config.$field, $setting);)*
-                overwrite(&mut config.sql_time, time.map(Duration::from));
-            };
-        }
-        apply! {
-            data, listen, advertise, credentials, tls_cert, tls_key, tls_ca, plain_http,
-            node_certificates, node_id, join, replace, home, lead_in, via, region, regions, cluster,
-            token, token_file, token_key_file, cluster_secret, cluster_secret_file, log, log_format,
-            replica_secret, replica_secret_file,
-            otlp_endpoint, otlp_ratio, stop_delay, stop_deadline, statements_deadline, requests,
-            token_requests, token_rows, database_rows, readers, idle_wait, audit_every,
-            stream_compression, open_databases, history, archive, archive_key, sql_limits,
-            answer_rows, copies, copies_disk, copies_idle, spool_age;
-            voter: voters, pin: pins, upstream: upstreams, parent: parents, token_audience: token_audiences,
-            body_size: body_bytes, allow_origin: origins, checkpoint_every: checkpoint_every_bytes,
-            page_cache: page_cache_bytes, audit_rate: audit_bytes_per_second,
-            archive_jurisdiction: archive_jurisdictions, archive_test_size: archive_test_bytes,
-            answer_size: answer_bytes, import_size: import_bytes, spool_size: spool_bytes
-        }
-    }
+/// Has the default bounds of a spool.
+fn any_spool() -> SpoolConfig {
+    SpoolConfig::new(DiskPath::system(""))
 }
 
 /// A string, or a list of them.

@@ -2,22 +2,17 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use tidemark_gateway::Origin;
 use tidemark_history::backup::BackupStore;
 use tidemark_protocol::NodeId;
-use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::node::Role;
 
+use super::range::OutOfRange;
 use super::{Config, JurisdictionStore, NodeCertificates, Voter};
 
 /// Longest name of a cluster, in bytes.
 const CLUSTER_LENGTH_MAX: usize = 64;
-/// Least page cache that SQLite can work with reasonably, in bytes.
-const PAGE_CACHE_BYTES_MIN: u64 = 64 << 10;
-/// Most page cache per connection, in bytes.
-const PAGE_CACHE_BYTES_MAX: u64 = 64 << 30;
 
 /// One thing that is wrong with a configuration.
 #[derive(Debug, thiserror::Error)]
@@ -98,13 +93,8 @@ pub(crate) enum Problem {
     Jurisdiction { name: String, known: String },
     #[error("archive-jurisdiction: '{name}' is listed twice")]
     JurisdictionTwice { name: String },
-    #[error("{setting}: is {got}, expected {min} to {max}")]
-    OutOfRange {
-        setting: &'static str,
-        got: u64,
-        min: u64,
-        max: u64,
-    },
+    #[error(transparent)]
+    OutOfRange(OutOfRange),
 }
 
 /// All problems of a configuration.
@@ -245,76 +235,7 @@ impl Config {
             let got = self.otlp_ratio;
             problems.push(Problem::Ratio { got });
         }
-        for (setting, got, min, max) in [
-            ("body-size", self.body_bytes, 1 << 10, 1 << 30),
-            ("requests", self.requests as u64, 1, 1 << 20),
-            (
-                "token-requests",
-                self.token_requests.unwrap_or(1) as u64,
-                1,
-                1 << 20,
-            ),
-            ("token-rows", self.token_rows.unwrap_or(1), 1, u64::MAX),
-            (
-                "database-rows",
-                self.database_rows.unwrap_or(1),
-                1,
-                u64::MAX,
-            ),
-            (
-                "sql-time (milliseconds)",
-                self.sql_time.map_or(1, milliseconds),
-                1,
-                DEADLINE_MAX.as_secs() * 1000,
-            ),
-            (
-                "checkpoint-every",
-                self.checkpoint_every_bytes,
-                1 << 20,
-                1 << 40,
-            ),
-            (
-                "page-cache",
-                self.page_cache_bytes,
-                PAGE_CACHE_BYTES_MIN,
-                PAGE_CACHE_BYTES_MAX,
-            ),
-            ("readers", self.readers as u64, 1, 1024),
-            (
-                "statements-deadline (milliseconds)",
-                milliseconds(self.statements_deadline),
-                1,
-                DEADLINE_MAX.as_secs() * 1000,
-            ),
-            ("idle-wait (seconds)", self.idle_wait.as_secs(), 1, 86_400),
-            (
-                "audit-every (seconds)",
-                self.audit_every.as_secs(),
-                1,
-                31 * 86_400,
-            ),
-            (
-                "copies-idle (seconds)",
-                self.copies_idle.as_secs(),
-                1,
-                366 * 86_400,
-            ),
-            ("audit-rate", self.audit_bytes_per_second, 1 << 16, 1 << 34),
-            ("open-databases", self.open_databases as u64, 1, 1 << 20),
-            ("answer-rows", self.answer_rows, 1, u64::MAX),
-            ("answer-size", self.answer_bytes, 1 << 10, 1 << 30),
-            ("import-size", self.import_bytes, 1 << 10, 1 << 40),
-            ("spool-size", self.spool_bytes, 1 << 20, 1 << 50),
-        ] {
-            if !(min..=max).contains(&got) {
-                problems.push(Problem::OutOfRange {
-                    setting,
-                    got,
-                    min,
-                    max,
-                });
-            }
-        }
+        problems.extend(self.out_of_range().map(Problem::OutOfRange));
         if problems.is_empty() {
             Ok(())
         } else {
@@ -402,10 +323,6 @@ impl Config {
             _ => {}
         }
     }
-}
-
-fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Whether it is `http://HOST` or `http://HOST:PORT`, or the same with `https`, with an optional slash at the end.

@@ -136,7 +136,7 @@ impl CellHistory for PastStates {
     }
 
     async fn rebuild(&self, state: &FoundState) -> Result<PastState, Failure> {
-        let (archive, options) = (self.archive()?, self.config.engine.clone());
+        let (archive, options) = (self.archive()?, self.config.databases.engine.clone());
         let rebuilt = archive.past_state(state.stay.id, state.position, None, options);
         self.explained(state, self.watch(rebuilt).await?)
     }

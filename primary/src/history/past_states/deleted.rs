@@ -339,7 +339,7 @@ impl PastStates {
         });
         let (mut found, mut was_named) = (None, true);
         for state in states.await.map_err(unreadable)? {
-            let options = self.config.engine.clone();
+            let options = self.config.databases.engine.clone();
             let copy = archive.past_state(LocalId::CATALOGUE, state, None, options);
             let copy = match copy.await {
                 Err(HistoryError::Archive(
