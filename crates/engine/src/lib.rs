@@ -68,6 +68,7 @@ pub use read::read_queue::{ReadPermit, thread_time};
 pub use read::snapshot::Snapshot;
 pub use read::view::{Tracked, View};
 pub use sql::cache_metrics::{CacheFigures, cache_figures};
+pub use sql::regexp::pattern::Patterns;
 pub use sql::run_control::{Control, Stamp};
 pub use state::idle::IdleRule;
 pub use state::listeners::{Batch, Listener, Listeners, Listening};

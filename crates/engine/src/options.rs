@@ -6,6 +6,8 @@ use std::time::Duration;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 
+use crate::sql::regexp::pattern::Patterns;
+
 /// A database up to this size is read whole in a few milliseconds.
 pub const SMALL_BYTES_MAX: u64 = 4 << 20;
 
@@ -14,6 +16,8 @@ pub const SMALL_BYTES_MAX: u64 = 4 << 20;
 pub struct Options {
     /// The budget of the node that has the database. The default is a new one.
     pub budget: Arc<Budget>,
+    /// The compiled regular expressions that the node's databases share.
+    pub patterns: Patterns,
     /// Upper bound of the page cache of each connection, in KiB. Taken as it fills, not at once.
     pub cache_kib: u32,
     /// The most reader connections. They open on demand, and further reads wait. With three or more, endless reads always leave
@@ -32,6 +36,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             budget: Arc::default(),
+            patterns: Patterns::default(),
             cache_kib: 4096,
             readers_max: 8,
             statements_cached: 64,

@@ -68,6 +68,8 @@ pools! {
     statement_bytes: Pool = memory / 2,
     /// Answers of more than a mebibyte, until their last byte is sent.
     answer_bytes: Pool = memory / 4,
+    /// Compiled regular expressions that are kept for later statements. The least recently used ones make room.
+    pattern_bytes: Pool = 64 * MIB,
     /// The file handles of databases and connections.
     file_handles: FileHandles = handles,
 

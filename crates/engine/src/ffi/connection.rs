@@ -27,6 +27,7 @@ use super::{function_call, like, math};
 use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Limits;
 use crate::sql::authorizer::{Action, Guards, Policy, Refusal, StatementFacts, Verdict, judge};
+use crate::sql::regexp::pattern::Patterns;
 use crate::sql::{Vacuum, deletes_node};
 
 pub use self::memory::caches_share_a_lock;
@@ -172,8 +173,15 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Counts this connection's files, and from now on the memory of its statements and their answers.
-    pub(crate) fn charged_to(mut self, budget: &Arc<Budget>, holder: Holder) -> Self {
+    /// Counts this connection's files, and from now on the memory of its statements, answers and patterns.
+    pub(crate) fn charged_to(
+        mut self,
+        budget: &Arc<Budget>,
+        patterns: Patterns,
+        holder: Holder,
+    ) -> Self {
+        // SAFETY: the connection is open, and this owns it.
+        unsafe { function_call::attach(self.raw, (patterns, budget.pattern_bytes.clone())) };
         let files = budget.file_handles.databases.reserve_anyway(holder, 2);
         let budget = Arc::clone(budget);
         self.charge = Some(Charge { budget, files });

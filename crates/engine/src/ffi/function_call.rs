@@ -10,6 +10,7 @@ use tidemark_protocol::Value;
 
 use super::result_code::Code;
 
+const ATTACHED: &CStr = c"tidemark";
 const UTF8: u8 = 1;
 const _: () = assert!(c::SQLITE_UTF8 == UTF8 as c_int);
 
@@ -86,7 +87,30 @@ pub(super) unsafe fn add_to(
     Ok(())
 }
 
+/// Leaves something with a connection for its functions, until it closes. If SQLite has no memory for it, it is dropped.
+///
+/// # Safety
+///
+/// `connection` is open, and nobody else uses it.
+pub(super) unsafe fn attach<T: Any + Send>(connection: *mut c::sqlite3, attached: T) {
+    let kept = Box::into_raw(Box::<Kept>::new(Box::new(attached)));
+    // SAFETY: SQLite copies the name, owns the box from here on, and passes it to `x_drop` once.
+    unsafe { c::sqlite3_set_clientdata(connection, ATTACHED.as_ptr(), kept.cast(), Some(x_drop)) };
+}
+
 impl Call<'_> {
+    /// Returns what [`attach`] has left with the connection.
+    pub(super) fn attached<T: Any>(&self) -> Option<&T> {
+        // SAFETY: the pointer is null or comes from `attach`, and the connection outlives the call.
+        let kept = unsafe {
+            let connection = c::sqlite3_context_db_handle(self.context);
+            c::sqlite3_get_clientdata(connection, ATTACHED.as_ptr())
+                .cast::<Kept>()
+                .as_ref()
+        };
+        kept?.downcast_ref()
+    }
+
     /// The class of an argument. Ask before [`Call::bytes`], which may turn a blob into a text.
     pub(super) fn class(&self, index: usize) -> Class {
         let value = self.values[index];
@@ -205,7 +229,7 @@ impl Call<'_> {
 type Kept = Box<dyn Any + Send>;
 
 unsafe extern "C" fn x_drop(kept: *mut c_void) {
-    // SAFETY: `Call::keep` made the box, and SQLite gives it back once.
+    // SAFETY: `Call::keep` or `attach` made the box, and SQLite gives it back once.
     drop(unsafe { Box::from_raw(kept.cast::<Kept>()) });
 }
 

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use tidemark_host::budget::Pool;
 use tidemark_protocol::Value;
 
 use super::function_call::{Call, Class, Failure, Function, Outcome};
-use crate::sql::regexp::pattern::Pattern;
+use crate::sql::regexp::pattern::{Pattern, Patterns};
 use crate::sql::regexp::replacement::Replacement;
 
 pub(super) static FUNCTIONS: [Function; 6] = [
@@ -139,7 +140,10 @@ fn compiled(call: &Call<'_>, index: usize, text: &[u8]) -> Result<Arc<Pattern>, 
     let source = source.ok_or_else(|| failure("missing regexp pattern"))?;
     let source = str::from_utf8(source);
     let source = source.map_err(|_| failure("invalid regexp pattern: it is not UTF-8"))?;
-    let pattern = Pattern::cached(source, ends_in_newline)?;
+    let pattern = match call.attached::<(Patterns, Pool)>() {
+        Some((patterns, memory)) => patterns.get(memory, source, ends_in_newline)?,
+        None => Arc::new(Pattern::compile(source, ends_in_newline)?),
+    };
     call.keep(index, Arc::clone(&pattern));
     Ok(pattern)
 }

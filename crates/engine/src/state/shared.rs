@@ -123,7 +123,10 @@ impl Shared {
             busy_timeout,
         };
         let connection = Connection::open(&self.files.main, wal, &setup)?;
-        Ok(connection.charged_to(&self.options.budget, Holder::REQUEST.of(self.id)))
+        let Options {
+            budget, patterns, ..
+        } = &self.options;
+        Ok(connection.charged_to(budget, patterns.clone(), Holder::REQUEST.of(self.id)))
     }
 
     pub(crate) fn position(&self) -> Option<Position> {

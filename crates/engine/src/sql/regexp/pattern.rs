@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use fancy_regex::{Captures, CompileError, Error, Expr, Regex, RegexBuilder};
 use parking_lot::Mutex;
+use tidemark_host::budget::{Holder, Pool, Reservation};
 
 use super::syntax;
 use crate::ffi::Failure;
@@ -16,14 +17,18 @@ const BYTES_MAX: usize = 50_000;
 const BACKTRACKS_MAX: usize = 10_000_000;
 /// The largest [`size`] of a pattern. It admits `\w{1,1024}`.
 const SIZE_MAX: usize = 64 << 20;
-/// How many patterns the cache holds. Together they may have [`SIZE_MAX`].
+/// How many patterns the cache holds.
 const CACHED_MAX: usize = 64;
 /// Characters of a pattern that an error shows.
 const SHOWN_MAX: usize = 60;
 
-/// Recent patterns, the last used first. SQLite forgets a pattern when its statement ends, and compiling one takes far
+/// A node's recent patterns, the last used first. SQLite forgets a pattern when its statement ends, and compiling one takes far
 /// longer than the `INSERT` whose `CHECK` has it.
-static CACHE: Mutex<VecDeque<Arc<Pattern>>> = Mutex::new(VecDeque::new());
+/// A clone is the same cache.
+#[derive(Clone, Default)]
+pub struct Patterns(Arc<Mutex<VecDeque<Cached>>>);
+
+type Cached = (Arc<Pattern>, Reservation);
 
 pub(crate) struct Pattern {
     source: String,
@@ -33,28 +38,40 @@ pub(crate) struct Pattern {
     for_final_newline: Option<bool>,
 }
 
-impl Pattern {
-    /// Returns the pattern from the cache, or compiles it.
-    pub(crate) fn cached(source: &str, ends_in_newline: bool) -> Result<Arc<Self>, Failure> {
-        let is_it =
-            |pattern: &Arc<Self>| pattern.source == source && pattern.suits(ends_in_newline);
+impl Patterns {
+    /// Returns the pattern from the cache, or compiles it and keeps it within `memory`.
+    pub(crate) fn get(
+        &self,
+        memory: &Pool,
+        source: &str,
+        ends_in_newline: bool,
+    ) -> Result<Arc<Pattern>, Failure> {
+        let is_it = |(it, _): &Cached| it.source == source && it.suits(ends_in_newline);
         {
-            let mut cache = CACHE.lock();
+            let mut cache = self.0.lock();
             if let Some(at) = cache.iter().position(is_it) {
                 cache.make_contiguous()[..=at].rotate_right(1);
-                return Ok(Arc::clone(&cache[0]));
+                return Ok(Arc::clone(&cache[0].0));
             }
         }
-        let pattern = Arc::new(Self::compile(source, ends_in_newline)?);
-        let mut cache = CACHE.lock();
-        cache.push_front(Arc::clone(&pattern));
-        while cache.len() > CACHED_MAX || cache.iter().map(|it| it.size).sum::<usize>() > SIZE_MAX {
-            cache.pop_back();
-        }
+        let pattern = Arc::new(Pattern::compile(source, ends_in_newline)?);
+        let mut cache = self.0.lock();
+        let reserved = memory.reserve_anyway(Holder::REQUEST, pattern.size);
+        cache.push_front((Arc::clone(&pattern), reserved));
+        cache.truncate(CACHED_MAX);
+        while memory.used() > memory.size() && cache.pop_back().is_some() {}
         Ok(pattern)
     }
+}
 
-    fn compile(source: &str, ends_in_newline: bool) -> Result<Self, Failure> {
+impl std::fmt::Debug for Patterns {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Patterns")
+    }
+}
+
+impl Pattern {
+    pub(crate) fn compile(source: &str, ends_in_newline: bool) -> Result<Self, Failure> {
         if source.len() > BYTES_MAX {
             let reason = format!("it has {} bytes, the limit is {BYTES_MAX}", source.len());
             return Err(invalid(source, &reason));

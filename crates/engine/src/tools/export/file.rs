@@ -108,7 +108,10 @@ impl SqliteFile {
             ..Sizes::default()
         });
         let mut file = Self {
-            sql: Sql::new(connection.charged_to(&budget, Holder::REQUEST), 0),
+            sql: Sql::new(
+                connection.charged_to(&budget, Default::default(), Holder::REQUEST),
+                0,
+            ),
             path: path.to_owned(),
         };
         let set = file.sql.set_cache(CACHE_KIB);
