@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidemark_engine::ReadError;
-use tidemark_host::file_handles::Handles;
+use tidemark_host::budget::Holder;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
     Bookmark, BookmarkError, Catalogue, Delivered, Epoch, Execute, Executed, Failure, FailureKind,
@@ -308,7 +308,9 @@ impl ReplicaCopy<'_> {
             match decision {
                 Decision::Wait => {}
                 Decision::Wake => {
-                    files = files.or_else(Handles::try_reserve);
+                    let handles = &self.state.environment.budget.file_handles;
+                    let holder = Holder::REQUEST.of(self.copy.id());
+                    files = files.or_else(|| handles.try_reserve(holder));
                     // While file handles are short, a read that the leader may answer opens no further copy.
                     if files.is_some() || on_miss != OnMiss::Forward {
                         self.copy.send(Command::Wake);

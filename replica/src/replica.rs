@@ -112,7 +112,6 @@ impl Replica {
                 source,
             })?;
 
-        *tidemark_host::file_handles::BUDGET.lock() = Some(Arc::clone(&environment.budget));
         let age = Arc::new(Age::new());
         let resources = Arc::new(Resources {
             directory: databases,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_engine::Listeners;
-use tidemark_host::file_handles::Handles;
+use tidemark_host::budget::Holder;
 use tidemark_protocol::{CatalogueEntry, DatabaseId, Execute, Executed, Failure, Names, Sql};
 use tidemark_watch::{Copies, CopyInfo, OpenCopy};
 use tokio::time::Instant;
@@ -67,7 +67,10 @@ impl Copies for Replica {
         let serving = self.state.serving(database)?;
         let copy = &serving.copy;
         let is_open = || !copy.with_status(Status::asleep);
-        let files = Handles::reserve(is_open).await;
+        let handles = &self.state.environment.budget.file_handles;
+        let files = handles
+            .reserve(Holder::REQUEST.of(copy.id()), is_open)
+            .await;
         if files.is_none() && !is_open() {
             return None;
         }

@@ -22,7 +22,6 @@ mod deadline;
 mod disk;
 pub mod eager;
 mod environment;
-pub mod file_handles;
 mod files;
 pub mod os;
 mod strand;
