@@ -79,7 +79,8 @@ impl Primary {
         registry: &mut Registry,
     ) -> BoxFuture<'_, Result<Arc<Self>, PrimaryError>> {
         Box::pin(async move {
-            let config = confine_rehearsal(config)?;
+            let mut config = confine_rehearsal(config)?;
+            config.databases.engine.budget = Arc::clone(&environment.budget);
             let primary = Arc::new(Self::assemble(Arc::new(config), environment, registry).await?);
             primary.spawn_tasks();
             if let Err(error) = primary.membership.start(&primary.tasks).await {
@@ -100,6 +101,7 @@ impl Primary {
         let databases =
             Databases::new(root, config.databases.engine.clone(), Arc::clone(&context))?;
         let group = ConsensusConfig {
+            budget: Arc::clone(&environment.budget),
             log_segment_bytes: config.log_segment_bytes,
             log_entries_kept: config.log_entries_kept,
             log_bytes_kept: config.log_bytes_kept,
