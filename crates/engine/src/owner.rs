@@ -138,11 +138,17 @@ impl Owner {
             .connect(wal.clone(), options.checkpoint_wait)
             .map_err(|code| failed("open", code.name().to_owned(), code))?;
         // The first transaction opens the WAL and recovers it. This statement needs no schema.
-        connection
-            .run_internal(c"PRAGMA user_version")
-            .map_err(|code| failed("read", connection.message(), code))?;
+        let read = connection.run_internal(c"PRAGMA user_version");
         let hashed = {
             let mut wal = wal.lock().expect("nobody else has this lock yet");
+            // A replay that was interrupted leaves a mix of states, whose first page may count more pages than the last commit
+            // has. SQLite calls that corrupt, but it only fits no position, and the next replay mends it.
+            let has_frames = wal.inner().is_ok_and(|inner| inner.key().frames() > 0);
+            if let Err(code) = read
+                && !(has_frames && code.primary() == Code::CORRUPT)
+            {
+                return Err(failed("read", connection.message(), code));
+            }
             let hashed = find_hashes(&shared, &mut wal);
             hashed.map_err(|code| failed("hash pages", code.name().to_owned(), code))?
         };

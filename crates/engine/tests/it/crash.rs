@@ -231,6 +231,25 @@ fn a_replay_that_is_interrupted_starts_again() {
     assert!(bytes == node.bytes());
 }
 
+/// The replayed transaction has fewer pages than the first page of the later state counts.
+#[test]
+fn a_crash_during_a_replay_leaves_files_that_the_next_replay_repairs() {
+    let (mut node, _) = new_node();
+    node.bytes();
+    let log = [
+        node.commit("UPDATE n SET n = 1"),
+        node.commit("INSERT INTO t(b) VALUES(randomblob(20000))"),
+    ];
+    let (_directory, copy) = killed(&node.path);
+    cut(&copy.join("positions"), JOURNAL_BYTES_MIN);
+    let mut replaying = Node::open(&copy);
+    assert_eq!(replaying.owner.replay(&log[0]).unwrap(), None);
+    let (_directory, copy) = killed(&copy);
+    let (found, bytes) = recover(&copy, &log, node.owner.position().unwrap());
+    assert_eq!(found, None);
+    assert!(bytes == node.bytes());
+}
+
 #[test]
 fn a_lost_journal_needs_the_whole_log() {
     let (mut node, mut log) = new_node();
