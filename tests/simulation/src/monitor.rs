@@ -57,6 +57,8 @@ struct Seen {
     states: HashMap<(Key, Epoch, Seq), StateChecksum>,
     /// What each node said last in this life.
     last: BTreeMap<String, NodeStatus>,
+    /// The hosts whose disk has refused a change in this life.
+    refused: BTreeSet<String>,
     /// Hash of everything that was seen: two runs of a seed have the same.
     trace: u64,
     looks: u64,
@@ -93,6 +95,11 @@ impl Monitor {
         if let Err(violation) = owners.check(last, self.time.ms()) {
             seen.violate(format!("{} ms: {violation}", self.time.ms()));
         }
+    }
+
+    /// Notes that a host's disk has refused a change. Until it restarts, its node may close copies.
+    pub(crate) fn disk_refused(&self, host: &str) {
+        self.lock().refused.insert(host.to_owned());
     }
 
     pub(crate) fn set_old(&self, host: &str, is_old: bool) {
@@ -146,7 +153,9 @@ impl Monitor {
 
     /// A new life of a host begins.
     pub(crate) fn crashed(&self, host: &str) {
-        self.lock().last.remove(host);
+        let mut seen = self.lock();
+        seen.last.remove(host);
+        seen.refused.remove(host);
     }
 
     /// Something is wrong that was found elsewhere.
@@ -251,9 +260,10 @@ impl Seen {
             // A copy begins empty each time that it is fetched. The clients would notice if it were read so.
             let was_dropped =
                 status.role == Role::Replica && self.refetched.contains(&old.uuid.to_string());
-            let is_fetched_anew = |it: &&DatabaseStatus| {
-                (self.has_cells || was_dropped) && it.position.seq == Seq::ZERO
-            };
+            // So does one that is closed because its disk failed.
+            let may_be_empty = self.has_cells || was_dropped || self.refused.contains(host);
+            let is_fetched_anew =
+                |it: &&DatabaseStatus| may_be_empty && it.position.seq == Seq::ZERO;
             if let Some(new) = new.filter(|it| !is_fetched_anew(it))
                 && !new.position.reached(&old.position)
             {

@@ -216,6 +216,9 @@ impl Site {
         loop {
             let status = node.status().await;
             let reports_names = status.leading && self.monitor.is_resting();
+            if lock(&self.health).has_refused {
+                self.monitor.disk_refused(&self.name);
+            }
             self.monitor.saw(&self.name, status);
             if let Some(voter) = &voter {
                 self.monitor.saw_cell(voter.directory().own());

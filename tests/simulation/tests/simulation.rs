@@ -93,6 +93,29 @@ fn transactions_that_write_upon_what_is_no_more_are_found() {
     check_found("sabotage::snapshot", &["overtaken"]);
 }
 
+#[track_caller]
+fn check_found_by_power_loss(point: &str, words: &[&str]) {
+    check_found_with(&["--work", "30", "--disk-faults", "power"], point, words);
+}
+
+#[test]
+fn a_log_that_is_not_synced_is_found() {
+    check_found_by_power_loss("sabotage::log_sync", &["open log", "lost"]);
+}
+
+#[test]
+fn a_folder_that_is_not_synced_is_found() {
+    check_found_by_power_loss("sabotage::folder_sync", &["open log", "lost"]);
+}
+
+#[test]
+fn a_checkpoint_that_is_not_synced_is_found() {
+    check_found_by_power_loss(
+        "sabotage::checkpoint_sync",
+        &[" after 1.", "cannot open database", "lost"],
+    );
+}
+
 /// How it shows that two cells have served one database.
 const TWO_OWNERS: &[&str] = &[
     "lost",

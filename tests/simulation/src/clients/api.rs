@@ -25,6 +25,14 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// Any account is as good as another.
 const DATABASES: &str = "/client/v4/accounts/simulated/d1/database";
 
+/// How a node and SQLite say that a disk is broken or full. A client then knows as little as without an answer.
+const DISK_FAULTS: [&str; 4] = [
+    "the disk is broken",
+    "no storage space",
+    "disk I/O error",
+    "disk is full",
+];
+
 /// Asks nodes. Clones share connections.
 #[derive(Clone, Debug)]
 pub(super) struct Api(HttpClient<Full<Bytes>>);
@@ -113,6 +121,9 @@ impl Api {
         });
         let text = String::from_utf8_lossy(body);
         match kind {
+            Some(FailureKind::Internal) if DISK_FAULTS.iter().any(|it| text.contains(it)) => {
+                Err(Refusal::Silence)
+            }
             Some(kind) => Err(Refusal::Failed(kind, text.into_owned())),
             None if head.status == StatusCode::OK => {
                 let json = serde_json::from_slice(body);
