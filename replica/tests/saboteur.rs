@@ -5,6 +5,7 @@
     reason = "the other tests of this crate need the rest"
 )]
 #![allow(clippy::unwrap_used)]
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 
 use std::time::Duration;
 

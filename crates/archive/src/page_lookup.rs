@@ -139,10 +139,10 @@ fn written_after(
     located: &LocatedBlock,
     at: Position,
 ) -> Result<Vec<PageNo>, BlockError> {
-    if located.header.base.reached(&at) {
-        if let Some(index) = BlockIndex::read(file.at(located.body()))? {
-            return Ok(index.pages().collect());
-        }
+    if located.header.base.reached(&at)
+        && let Some(index) = BlockIndex::read(file.at(located.body()))?
+    {
+        return Ok(index.pages().collect());
     }
     let block = Block::skim(&located.header, file.at(located.body()))?;
     let points = block.points();

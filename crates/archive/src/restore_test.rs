@@ -36,7 +36,7 @@ impl Target {
     pub(crate) fn reads(&self, history: &History, is_meant: impl Fn(&DiskPath) -> bool) -> bool {
         let blocks = self.plan.blocks.iter();
         let segments = blocks.map(|(segment, _)| &history.segments[*segment].path);
-        segments.chain(&self.plan.image).any(|path| is_meant(path))
+        segments.chain(&self.plan.image).any(is_meant)
     }
 }
 

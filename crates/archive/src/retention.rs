@@ -22,7 +22,7 @@ impl History {
     /// Whether [`History::prune_before`] may find something to remove in this folder. It reads only one header.
     pub fn is_due(directory: &DiskPath, horizon_ms: u64) -> Result<bool, ArchiveError> {
         let segments = files::list(directory, SEGMENT)?;
-        let second = segments.get(1).map(|path| segment::start_of(path));
+        let second = segments.get(1).map(segment::start_of);
         match second.transpose() {
             Ok(second) => Ok(second.is_some_and(|start| start.clock_ms <= horizon_ms)),
             // A crash came before its header was on disk. Later segments may be due.
@@ -58,7 +58,7 @@ impl History {
         let old_bytes: u64 = self.segments[..index].iter().map(|old| old.bytes).sum();
         let image = self.images.iter().rev();
         let mut image = image.filter(|(_, image)| begin.reached(&image.position));
-        let image_bytes = image.next().and_then(|(path, _)| Some(path.size().ok()?));
+        let image_bytes = image.next().and_then(|(path, _)| path.size().ok());
         if image_bytes
             .is_some_and(|bytes| bytes > SMALL_BYTES && old_bytes < bytes / REWRITE_DIVISOR)
         {

@@ -134,7 +134,7 @@ impl Source {
         if is_data_directory(given) {
             let mut sources = vec![Self::node(given)];
             let aside = folders(&given.join(SET_ASIDE))?;
-            sources.extend(aside.iter().map(|folder| Self::node(folder)));
+            sources.extend(aside.iter().map(Self::node));
             return Ok(sources);
         }
         if !databases_in(given)?.is_empty() {

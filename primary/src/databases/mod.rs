@@ -422,7 +422,7 @@ impl Databases {
         let open: Vec<_> = open.map(|(id, _)| self.directory(*id)).collect();
         drop(slots);
         let removed = poll_until(limit, || self.removing.lock().is_empty());
-        let closed = poll_until(limit, || !open.iter().any(|it| is_open(it)));
+        let closed = poll_until(limit, || !open.iter().any(is_open));
         let (closed, removed) = tokio::join!(closed, removed);
         closed && removed
     }

@@ -1,5 +1,6 @@
 //! The messages of the stream: bytes that every build must read and write, and damage that it must recognise.
 
+#![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation)]
 
 mod golden;
