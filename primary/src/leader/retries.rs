@@ -3,7 +3,7 @@
 
 use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_protocol::node::Outcome;
-use tidemark_protocol::{CatalogueEntry, Failure, FailureKind, LocalId, RequestId, Statement};
+use tidemark_protocol::{CatalogueEntry, Failure, FailureKind, RequestId, Statement};
 
 use super::Leader;
 use crate::failures::no_database;
