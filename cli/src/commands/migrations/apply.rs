@@ -99,8 +99,8 @@ pub(super) async fn pending(
     if !checks.ignore_other_tools {
         plan.refuse_applied_by_others(ledger).await?;
     }
-    if !checks.ignore_missing {
-        plan.refuse_renamed(&ledger.table)?;
+    if !checks.ignore_missing && plan.missing().next().is_some() {
+        plan.refuse_renamed(&ledger.table, ledger.is_the_only_one().await?)?;
     }
     let mut unchecked = Vec::new();
     for name in &checks.skip_row_check {

@@ -86,7 +86,7 @@ impl Folder {
 
     /// Returns the folders that are named for seeds, or, if this one is, those that are not. It looks below this one's parent,
     /// and below the current directory if this one is there too.
-    pub(super) fn counterparts(&self) -> Vec<PathBuf> {
+    pub(super) fn counterparts(&self) -> Vec<Self> {
         let own = self.path.canonicalize().unwrap_or_default();
         let current = Path::new(".").canonicalize().ok();
         let roots = own.parent().map(Path::to_owned).into_iter();
@@ -104,14 +104,15 @@ impl Folder {
             }
         }
         let has_seeds = |path: &Path| {
-            let is_shared = |it: &Path| it != own && own.starts_with(it);
-            let folders = path.ancestors().take_while(|it| !is_shared(it));
-            let names = folders.filter_map(Path::file_name);
+            let names = path.iter().rev().take(2);
             let mut names = names.map(|name| name.to_string_lossy().to_lowercase());
             names.any(|name| name.contains("seed") || name.contains("fixture"))
         };
         found.retain(|other| has_seeds(other) != has_seeds(&own));
         found
+            .into_iter()
+            .filter_map(|path| Self::new(path, None).ok())
+            .collect()
     }
 
     pub(super) fn read(&self, name: &str) -> anyhow::Result<String> {

@@ -39,6 +39,17 @@ impl Ledger {
         Ok(Some(entries.all().await.with_context(context)?.rows))
     }
 
+    /// Whether no other table was made as this one is, for another folder.
+    pub(super) async fn is_the_only_one(&self) -> anyhow::Result<bool> {
+        let sql = "SELECT 1 FROM sqlite_schema WHERE name <> ? COLLATE NOCASE \
+                   AND sql LIKE '%name TEXT UNIQUE,%applied_at TIMESTAMP DEFAULT CURRENT_TIMESTAMP NOT NULL%'";
+        let other = self.client.database(&self.database.uuid).prepare(sql);
+        let other = other.bind(self.table.as_str()).first::<i64>().await;
+        Ok(other
+            .context("look for other tables of migrations")?
+            .is_none())
+    }
+
     /// Returns the statement that creates the table, on one line.
     pub(super) fn create_statement(&self) -> String {
         format!(

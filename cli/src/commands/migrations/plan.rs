@@ -3,6 +3,7 @@
 use std::cell::LazyCell;
 
 use anyhow::{bail, ensure};
+use tidemark_protocol::sql::tokens;
 
 use super::file_name::{FileName, Kind};
 use super::folder::Folder;
@@ -90,16 +91,27 @@ impl Plan {
     }
 
     /// Fails if a pending migration seems to be one that is recorded under an earlier name.
-    pub(super) fn refuse_renamed(&self, table: &str) -> anyhow::Result<()> {
+    pub(super) fn refuse_renamed(&self, table: &str, may_be_shared: bool) -> anyhow::Result<()> {
         let missing = self.missing().filter_map(FileName::of);
         let missing = Vec::from_iter(missing.filter(|old| old.kind != Kind::Down));
         // A folder of seeds may share the table with that of the schema, and count for itself.
         let others = LazyCell::new(|| self.folder.counterparts());
-        let is_gone = |old: &&FileName| !others.iter().any(|it| it.join(&old.path).is_file());
+        let words = |text: &str| String::from_iter(tokens(text).map(|token| token.text));
+        let is_of_other_folder = |old: &FileName, new: &FileName| {
+            let own = words(&self.folder.read(&new.path).unwrap_or_default());
+            let mut found = others
+                .iter()
+                .filter_map(|it| it.read(&old.path).ok())
+                .peekable();
+            // If the new file has its SQL, what was found is a copy.
+            found.peek().is_some() && found.all(|text| !own.contains(&words(&text)))
+        };
         let mut suspects = Vec::new();
         for (index, Member { file, name, .. }) in self.pending().enumerate() {
             let mut alike = missing.iter().filter(|old| old.may_have_become(file));
-            let Some(FileName { path: old, .. }) = alike.find(is_gone) else {
+            let Some(FileName { path: old, .. }) =
+                alike.find(|old| !may_be_shared || !is_of_other_folder(old, file))
+            else {
                 continue;
             };
             // `baseline` would also record the pending migrations before this one.
@@ -152,9 +164,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (own, files) = files.split_once(": ").unwrap_or(("migrations", files));
         let root = directory.path().join(own);
-        for name in files.split(' ') {
+        for file in files.split(' ') {
+            let (name, text) = file.split_once('=').unwrap_or((file, file));
             std::fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
-            std::fs::write(root.join(name), name).unwrap();
+            std::fs::write(root.join(name), text).unwrap();
         }
         let folder = Folder::new(root, None).unwrap();
         let recorded = Vec::from_iter(recorded.split(' '));
@@ -167,7 +180,9 @@ mod tests {
             folder,
             entries: Some(entries.collect()),
         };
-        plan.refuse_renamed("t").err().map(|it| it.to_string())
+        plan.refuse_renamed("t", true)
+            .err()
+            .map(|it| it.to_string())
     }
 
     #[test]
@@ -199,6 +214,11 @@ mod tests {
             ),
             ("1_a.sql 2_b.sql", "1_a.sql 2_c.sql", "seems to be"),
             ("20240101_001_a.sql", "20240101_002_a.sql", "seems to be"),
+            (
+                "1_a.sql",
+                "seeds: 1_b.sql=A;B; ../old/1_a.sql=A;",
+                "1_a.sql",
+            ),
             ("m1_a.sql", "m2_a.sql", "seems to be"),
             ("v1_a.sql", "v1_b.sql", "seems to be"),
             ("2_AddUsers.sql", "3_add_users.sql", "seems to be"),

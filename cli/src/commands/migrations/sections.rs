@@ -176,11 +176,23 @@ fn may_have_changed(sql: &str) -> bool {
     })
 }
 
-/// Whether statements follow a heading. SQL that is commented out ends the part below any heading but `-- Down`.
+/// Whether statements follow a heading. SQL that is commented out ends its part. Below `-- Down`, an empty line must follow too.
 fn heads_sql(heading: Mark, rest: &[Piece<'_>]) -> bool {
-    let may_end = heading != Mark::PlainDown;
-    let decides = |piece: &&Piece<'_>| piece.has_sql || (may_end && has_statement(piece.text));
-    rest.iter().find(decides).is_some_and(|piece| piece.has_sql)
+    let mut is_commented = false;
+    for piece in rest {
+        is_commented |= !piece.has_sql && has_statement(piece.text);
+        let mut lines = piece.text.split_inclusive('\n').skip(1);
+        let has_gap = lines
+            .next()
+            .is_some_and(|line| line.trim().is_empty() && line.ends_with('\n'));
+        if is_commented && (heading != Mark::PlainDown || has_gap) {
+            return false;
+        }
+        if piece.has_sql {
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether a comment has SQL that is commented out, and not only a sentence with a semicolon.
@@ -389,6 +401,7 @@ mod tests {
             "-- Rollback: not needed",
             "-- Down: none",
             "-- Down: irreversible",
+            "-- Down\n-- DROP TABLE x;\n\n-- Add the index",
             "-- Rollback: restore from backup",
             "-- Rollback: DROP TABLE a;",
             "-- Up: raise the prices",

@@ -201,6 +201,12 @@ async fn only_the_way_up_runs_and_other_files_are_named(project: &Project<'_>) {
         "{text}"
     );
     project.ok("migrations apply --try --ignore-missing").await;
+    // Seeds with a table of their own do not explain the missing file.
+    project.write("seeds/10_more/up.sql", "SELECT 1;");
+    project
+        .ok("migrations apply --dir seeds --table seeds")
+        .await;
+    project.fails("migrations apply").await;
     std::fs::remove_dir_all(folder.join("11_more")).expect("remove");
     let text = project.ok("migrations apply").await;
     let missing = "10_more/up.sql is recorded as applied, but its file is missing";
