@@ -24,18 +24,22 @@ const MOVED: &str = "\
     engine::known_hashes                        engine::state::known_hashes
     engine::overlay                             engine::owner::overlay
     engine::owner::opening                      engine::owner::open
-    engine::pool                                host::pool
+    engine::pool                                host::thread_pool
     engine::probe                               engine::read::reader_wal
     engine::reader_wal                          engine::read::reader_wal
     engine::rebuild                             engine::images::rebuild
     engine::strand                              host::strand
     gateway::access::trail                      gateway::access::audit_trail
-    gateway::forward                            gateway::route::forwarder
-    gateway::forward::reach                     gateway::route::forwarder::unreachable
-    gateway::guard                              gateway::http::crc
-    gateway::handover                           gateway::route::outcome
+    gateway::forward                            router::forwarder
+    gateway::forward::reach                     router::forwarder::unreachable
+    gateway::guard                              router::http::crc
+    gateway::handover                           router::outcome
+    gateway::http::crc                          router::http::crc
     gateway::primary                            gateway::d1::databases
+    gateway::route::forwarder                   router::forwarder
+    gateway::route::outcome                     router::outcome
     gateway::transit::spool                     gateway::transfer::spool
+    host::pool                                  host::thread_pool
     net::files                                  net::file_watch
     primary::append_socket                      consensus::rpc::append_socket
     primary::archive                            history::archive
