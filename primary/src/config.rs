@@ -10,16 +10,12 @@ use tidemark_net::ClusterSecret;
 use tidemark_protocol::{Incarnation, NodeId, Region, Regions};
 use tidemark_replication::DatabaseConfig;
 
-/// Bytes of recent transactions kept in memory for replicas that are a little behind.
-pub const RECENT_BYTES_MAX: usize = 64 << 20;
 /// Log growth after which the databases are checkpointed and the log is purged, in bytes.
 pub const PERSIST_EVERY_BYTES: u64 = 256 << 20;
 /// Time between heartbeats to replicas.
 pub const HEARTBEAT: Duration = Duration::from_millis(500);
 /// Writes of one database that may be in flight at once; more wait, within their deadlines.
 pub const WRITES_IN_FLIGHT_MAX: usize = 1024;
-/// The most bytes, over all databases, that may be committed and not yet applied. At this bound the log waits.
-pub const COMMITTED_BYTES_MAX: u32 = 512 << 20;
 /// How long past states of databases are kept.
 pub const HISTORY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Bytes a day that a voter downloads to test the copy of its history, on average.
@@ -77,8 +73,6 @@ pub struct PrimaryConfig {
     /// Whether nodes must also show a certificate from this node's authorities. The listener must then ask for one.
     pub node_certificates: bool,
     pub databases: DatabaseConfig,
-    /// See [`RECENT_BYTES_MAX`].
-    pub recent_bytes_max: usize,
     /// See [`PERSIST_EVERY_BYTES`].
     pub persist_every_bytes: u64,
     /// Size of a log segment, the unit in which the log is purged, in bytes. Default 64 MiB, at least 1.
@@ -93,8 +87,6 @@ pub struct PrimaryConfig {
     pub heartbeat: Duration,
     /// See [`WRITES_IN_FLIGHT_MAX`].
     pub writes_in_flight_max: usize,
-    /// See [`COMMITTED_BYTES_MAX`].
-    pub committed_bytes_max: u32,
     /// See [`INLINE_STEPS_MAX`].
     pub inline_steps_max: u64,
     /// See [`HISTORY`]. Zero: none are kept.
@@ -134,14 +126,12 @@ impl PrimaryConfig {
             cluster_secret: ClusterSecret::default(),
             node_certificates: false,
             databases: DatabaseConfig::default(),
-            recent_bytes_max: RECENT_BYTES_MAX,
             persist_every_bytes: PERSIST_EVERY_BYTES,
             log_segment_bytes: LOG_SEGMENT_BYTES,
             log_entries_kept: LOG_ENTRIES_KEPT,
             log_bytes_kept: LOG_BYTES_KEPT,
             heartbeat: HEARTBEAT,
             writes_in_flight_max: WRITES_IN_FLIGHT_MAX,
-            committed_bytes_max: COMMITTED_BYTES_MAX,
             inline_steps_max: INLINE_STEPS_MAX,
             history: HISTORY,
             archive: None,

@@ -43,8 +43,8 @@ mod testing;
 mod voter;
 
 pub use config::{
-    BACKUP_TEST_BYTES, COMMITTED_BYTES_MAX, HEARTBEAT, HISTORY, INLINE_STEPS_MAX, Join,
-    PERSIST_EVERY_BYTES, PrimaryConfig, RECENT_BYTES_MAX, Voter, WRITES_IN_FLIGHT_MAX,
+    BACKUP_TEST_BYTES, HEARTBEAT, HISTORY, INLINE_STEPS_MAX, Join, PERSIST_EVERY_BYTES,
+    PrimaryConfig, Voter, WRITES_IN_FLIGHT_MAX,
 };
 pub use databases::DatabasesError;
 pub use error::{MembershipError, PrimaryError};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::{Deadline, DiskPath, Environment, SystemDisk, TcpConnector, TempDir, Threads};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::node::CreateDatabase;
@@ -20,7 +21,7 @@ use tokio::runtime::Handle;
 
 use crate::calls::{Operations, call};
 use crate::catalogue::statement;
-use crate::config::{COMMITTED_BYTES_MAX, PrimaryConfig};
+use crate::config::PrimaryConfig;
 use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;
 use crate::voter::Primary;
@@ -92,32 +93,29 @@ pub(crate) async fn start_in_time(directory: &DiskPath) -> Arc<Primary> {
 /// As [`start`], by this clock.
 pub(crate) async fn start_by(directory: &DiskPath, clock: Arc<Ticking>) -> Arc<Primary> {
     let threads = Arc::new(OnTokio(Handle::current()));
-    start_on(directory, COMMITTED_BYTES_MAX, threads, clock).await
+    start_on(directory, Sizes::default(), threads, clock).await
 }
 
 /// Starts a cell of one voter once the directory is free, and waits until it serves.
 pub(crate) async fn start(directory: &DiskPath) -> Arc<Primary> {
-    start_with_memory(directory, COMMITTED_BYTES_MAX).await
+    start_within(directory, Sizes::default()).await
 }
 
-pub(crate) async fn start_with_memory(
-    directory: &DiskPath,
-    committed_bytes_max: u32,
-) -> Arc<Primary> {
+pub(crate) async fn start_within(directory: &DiskPath, sizes: Sizes) -> Arc<Primary> {
     let threads = Arc::new(OnTokio(Handle::current()));
     let clock = Arc::new(Fixed::default());
-    start_on(directory, committed_bytes_max, threads, clock).await
+    start_on(directory, sizes, threads, clock).await
 }
 
 pub(crate) async fn start_on(
     directory: &DiskPath,
-    committed_bytes_max: u32,
+    sizes: Sizes,
     threads: Arc<dyn Threads>,
     clock: Arc<dyn Clock>,
 ) -> Arc<Primary> {
     let started = async {
         loop {
-            match try_start(directory, committed_bytes_max, &threads, &clock).await {
+            match try_start(directory, sizes, &threads, &clock).await {
                 Ok(primary) => break primary,
                 Err(_held) => tokio::time::sleep(Duration::from_millis(5)).await,
             }
@@ -131,13 +129,15 @@ pub(crate) async fn start_on(
 
 async fn try_start(
     directory: &DiskPath,
-    committed_bytes_max: u32,
+    sizes: Sizes,
     threads: &Arc<dyn Threads>,
     clock: &Arc<dyn Clock>,
 ) -> Result<Arc<Primary>, PrimaryError> {
-    let mut config = test_config(directory);
-    config.committed_bytes_max = committed_bytes_max;
-    let environment = test_environment(Arc::clone(threads), Arc::clone(clock));
+    let config = test_config(directory);
+    let environment = Environment {
+        budget: Budget::new(sizes),
+        ..test_environment(Arc::clone(threads), Arc::clone(clock))
+    };
     let mut registry = Registry::default();
     Primary::start(config, environment, &mut registry).await
 }

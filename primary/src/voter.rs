@@ -5,6 +5,8 @@
 //! 3. The voter begins the cell, finds it or joins it ([`crate::membership`]).
 //! 4. Whenever it wins an election and the first entry of its term is applied, it begins to serve ([`crate::leader`]).
 
+#[cfg(test)]
+mod budget_tests;
 mod copies;
 mod export;
 mod follower_copy;
@@ -151,7 +153,16 @@ impl Primary {
             heartbeat: config.heartbeat,
         };
         let (feed, threads) = (Arc::clone(&context.feed), Arc::clone(&environment.threads));
-        let shipper = Shipper::new(shipping, source, feed, threads, stop.clone(), registry);
+        let orphans = environment.budget.orphans.clone();
+        let shipper = Shipper::new(
+            shipping,
+            source,
+            feed,
+            threads,
+            stop.clone(),
+            orphans,
+            registry,
+        );
         let catalogue = CatalogueView::new(
             Arc::clone(&databases),
             Arc::clone(&tracker),

@@ -21,6 +21,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tidemark_host::budget::Pool;
 use tidemark_protocol::node::ReplicaStatus;
 use tidemark_protocol::placement::CellId;
 use tidemark_replication::{Feed, ShipperMetrics};
@@ -51,7 +52,7 @@ impl Children {
         let mut feeds = self.feeds.lock();
         let known = feeds.entry(stream.cell).or_default();
         known.upgrade().unwrap_or_else(|| {
-            let feed = Arc::new(Feed::new(FEED_BYTES_MAX));
+            let feed = Arc::new(Feed::new(Pool::new(FEED_BYTES_MAX)));
             *known = Arc::downgrade(&feed);
             feed
         })

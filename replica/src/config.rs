@@ -8,12 +8,6 @@ use tidemark_net::ClusterSecret;
 use tidemark_protocol::{NodeId, Region, Regions};
 use tidemark_replication::DatabaseConfig;
 
-/// When this many bytes are received and not yet applied, over all databases, the replica stops reading its socket.
-pub const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Databases that resynchronise at once.
-pub(crate) const RESYNCS_MAX: usize = 4;
-/// Databases with a large image that resynchronise beside those.
-pub(crate) const LARGE_RESYNCS_MAX: usize = 28;
 /// A replica that is behind for longer than this is not ready.
 pub const BEHIND_MAX: Duration = Duration::from_secs(30);
 /// VM steps a read may take on the thread that received it, before it is moved to a SQL thread.
@@ -55,8 +49,6 @@ pub struct ReplicaConfig {
     /// The secret that the source requires.
     pub cluster_secret: ClusterSecret,
     pub databases: DatabaseConfig,
-    /// See [`QUEUE_BYTES_MAX`].
-    pub queue_bytes_max: usize,
     /// See [`BACKOFF_MAX`].
     pub backoff_max: Duration,
     /// See [`SILENCE_SLACK`].
@@ -90,7 +82,6 @@ impl ReplicaConfig {
             advertise: None,
             cluster_secret: ClusterSecret::default(),
             databases: DatabaseConfig::default(),
-            queue_bytes_max: QUEUE_BYTES_MAX,
             backoff_max: BACKOFF_MAX,
             silence_slack: SILENCE_SLACK,
             behind_max: BEHIND_MAX,

@@ -26,10 +26,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tidemark_engine::Database;
+use tidemark_host::budget::Permit;
 use tidemark_host::{DiskPath, Strand};
 use tidemark_protocol::{Catalogue, LocalId, Position, Transaction};
 use tidemark_replication::stream::{Pages, ReplicaMessage};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use self::applier::{Applier, Intake};
@@ -92,11 +93,11 @@ pub(crate) enum Command {
     /// The connection with this number is down.
     Disconnected(u64),
     /// Apply a transaction. The permit is its share of the queue's bytes.
-    Transaction(Transaction, OwnedSemaphorePermit),
+    Transaction(Transaction, Permit),
     /// The source wants page hashes, on this connection.
-    NeedHashes(u64, OwnedSemaphorePermit),
+    NeedHashes(u64, Permit),
     ImageBegin(Position, u32),
-    Pages(Pages, OwnedSemaphorePermit),
+    Pages(Pages, Permit),
     ImageEnd,
     /// The source no longer holds the database.
     Dropped,
@@ -123,7 +124,7 @@ pub(crate) enum Command {
 #[derive(Debug)]
 pub(crate) enum Work {
     /// These transactions arrived one after the other.
-    Transactions(Vec<Transaction>, Vec<OwnedSemaphorePermit>),
+    Transactions(Vec<Transaction>, Vec<Permit>),
     Command(Command),
 }
 

@@ -134,6 +134,8 @@ mod tests {
     use tidemark_replication::Feed;
     use tokio::runtime::Handle;
 
+    use tidemark_host::budget::Pool;
+
     use super::*;
     use crate::children::Children;
     use crate::outbox::Outbox;
@@ -149,7 +151,6 @@ mod tests {
     }
 
     fn busy_set(directory: DiskPath) -> CopySet {
-        let none = || Arc::new(tokio::sync::Semaphore::new(0));
         CopySet::new(Arc::new(Resources {
             listeners: Arc::default(),
             directory,
@@ -159,13 +160,9 @@ mod tests {
             metrics: Default::default(),
             children: Children::new(&mut Registry::default()),
             parents: Vec::new(),
-            queue_bytes: none(),
-            resyncs: none(),
-            large_resyncs: none(),
             catching_up: Mutex::default(),
             idle_ticks: 0.into(),
             commits: 0.into(),
-            exports: none(),
             tasks: Default::default(),
         }))
     }
@@ -188,7 +185,7 @@ mod tests {
         stream.probes.ask();
         stream.probes.answered(1);
 
-        let feed = Arc::new(Feed::new(0));
+        let feed = Arc::new(Feed::new(Pool::new(0)));
         let proves = |it: &DatabaseCopy| (it.freshness().complete.is_some(), it.relay_to(&feed));
         assert_eq!(proves(&kept), (true, true));
         assert_eq!(proves(&removed), (false, false));

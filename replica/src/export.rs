@@ -33,7 +33,7 @@ pub(crate) async fn export(
     if copy.lacks_first_state(&catalogue).is_some() {
         return Err(Failure::unfilled(database));
     }
-    let permit = export_permit(&state.resources.exports, "exports")?;
+    let permit = export_permit(&state.environment.budget, "exports")?;
     let awake = copy.awake(until.min(Instant::now() + WAKE_WAIT)).await;
     let Some(open) = awake else {
         let text = format!("the copy of database {database} cannot be read now");

@@ -54,8 +54,7 @@ mod upstream;
 mod watched;
 
 pub use config::{
-    BACKOFF_MAX, BEHIND_MAX, CONNECT_WAIT, COPIES_IDLE, QUEUE_BYTES_MAX, ReplicaConfig,
-    SILENCE_SLACK,
+    BACKOFF_MAX, BEHIND_MAX, CONNECT_WAIT, COPIES_IDLE, ReplicaConfig, SILENCE_SLACK,
 };
 pub use demand::files::{is_stored_file, stored_listing};
 pub use inspect::inspect;

@@ -15,9 +15,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+use tidemark_host::budget::WaitingPool;
 use tidemark_protocol::{LocalId, Position};
 use tidemark_replication::database_metrics::{DatabaseMetrics, MetricClaim};
-use tokio::sync::Semaphore;
 
 pub(crate) use self::age::Age;
 use crate::demand::metrics::DemandCounters;
@@ -155,9 +155,7 @@ impl DatabaseMeter {
 pub(crate) struct ScrapeCollector {
     pub(crate) heartbeat: Arc<Age>,
     pub(crate) audit: Arc<Age>,
-    /// Its permits are the bytes that may still queue.
-    pub(crate) queue: Arc<Semaphore>,
-    pub(crate) queue_bytes_max: usize,
+    pub(crate) queue: WaitingPool,
 }
 
 impl Collector for ScrapeCollector {
@@ -176,9 +174,7 @@ impl Collector for ScrapeCollector {
             "Seconds since the copy was audited that was audited longest ago",
             self.audit.get().as_secs() as f64,
         )?;
-        let queued = self
-            .queue_bytes_max
-            .saturating_sub(self.queue.available_permits());
+        let queued = self.queue.used();
         let help = "Bytes received and not yet applied";
         gauge("tidemark_replica_queue_bytes", help, queued as f64)
     }

@@ -13,16 +13,15 @@ use tidemark_engine::Options;
 use tidemark_host::data_directory::DATABASES;
 use tidemark_host::{DiskPath, Environment, TaskFailure, Tasks, on_thread};
 use tidemark_protocol::LocalId;
-use tidemark_replication::read::EXPORTS_MAX;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::catalogue_reader::{keep_catalogue, read_catalogue_once};
 use crate::cell_stream::CellStream;
 use crate::children::Children;
-use crate::config::{LARGE_RESYNCS_MAX, RESYNCS_MAX, ReplicaConfig};
+use crate::config::ReplicaConfig;
 use crate::copy::Command;
 use crate::copy_status::{Condition, Status};
 use crate::demand::{self, metrics::DemandCollector};
@@ -125,12 +124,8 @@ impl Replica {
             metrics: Metrics::default(),
             children: Children::new(registry),
             parents,
-            queue_bytes: Arc::new(Semaphore::new(config.queue_bytes_max)),
             commits: 0.into(),
             idle_ticks: AtomicU64::new(0),
-            exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
-            resyncs: Arc::new(Semaphore::new(RESYNCS_MAX)),
-            large_resyncs: Arc::new(Semaphore::new(LARGE_RESYNCS_MAX)),
             catching_up: Mutex::default(),
             tasks: Tasks::default(),
         });
@@ -138,8 +133,7 @@ impl Replica {
         registry.register_collector(Box::new(ScrapeCollector {
             heartbeat: Arc::clone(&own.heartbeat),
             audit: Arc::clone(&age),
-            queue: Arc::clone(&resources.queue_bytes),
-            queue_bytes_max: config.queue_bytes_max,
+            queue: environment.budget.received_bytes.clone(),
         }));
 
         let state = Arc::new(ReplicaState::new(config, environment, resources, own));

@@ -7,10 +7,10 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 use tidemark_engine::{Listeners, Options};
+use tidemark_host::budget::Budget;
 use tidemark_host::{DiskPath, Tasks, Threads};
 use tidemark_protocol::LocalId;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 
 use crate::children::Children;
 use crate::metrics::Metrics;
@@ -27,25 +27,21 @@ pub(crate) struct Resources {
     pub(crate) children: Children,
     /// The replicas that this one follows, the preferred one first.
     pub(crate) parents: Vec<Source>,
-    /// Bytes that may still be received before something is applied.
-    pub(crate) queue_bytes: Arc<Semaphore>,
-    /// Each running resynchronisation holds a permit.
-    pub(crate) resyncs: Arc<Semaphore>,
-    /// One with a large image holds a permit of these instead, if it gets one.
-    pub(crate) large_resyncs: Arc<Semaphore>,
     /// The copies that needed an image, until [`crate::lag`] sees that they have caught up.
     pub(crate) catching_up: Mutex<BTreeSet<LocalId>>,
     /// The number of checks for idle copies so far. Copies record their last use by this clock.
     pub(crate) idle_ticks: AtomicU64,
     /// The sum of the published sequence numbers of all copies. A closed copy has none.
     pub(crate) commits: AtomicU64,
-    /// Each running export holds a permit.
-    pub(crate) exports: Arc<Semaphore>,
     /// The background tasks, and the first failure among them.
     pub(crate) tasks: Tasks,
 }
 
 impl Resources {
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.options.budget
+    }
+
     /// The files of one database.
     pub(crate) fn directory_of(&self, database: LocalId) -> DiskPath {
         self.directory.join(database.to_string())

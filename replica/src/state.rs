@@ -68,6 +68,7 @@ impl ReplicaState {
             &config.cluster_secret,
             &environment.connector,
             config.via.clone(),
+            &environment.budget,
         );
         if !own.holds_catalogue {
             directory.set_without_catalogue();

@@ -31,10 +31,11 @@ use std::time::Duration;
 
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
+use tidemark_host::budget::{Holder, Permit};
 use tidemark_host::{Backoff, Environment, Io};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Term};
 use tidemark_replication::stream::{self, CLOSE_LACKS, Introduction, SourceMessage};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{self, Message};
@@ -350,7 +351,7 @@ impl StreamClient {
             SourceMessage::Transaction { term, transaction } => {
                 observe_term(&self.state, &self.stream, term).await?;
                 let database = transaction.header().database;
-                let permit = self.reserve(transaction.encoded().len()).await;
+                let permit = self.reserve(database, transaction.encoded().len()).await;
                 self.deliver(database, Command::Transaction(transaction, permit));
             }
             SourceMessage::NeedHashes { database } => self.need_hashes(database, outbox),
@@ -364,7 +365,9 @@ impl StreamClient {
                 self.deliver(database, Command::ImageBegin(position, page_count));
             }
             SourceMessage::Pages { database, pages } => {
-                let permit = self.reserve(pages.iter().count() * PAGE_SIZE).await;
+                let permit = self
+                    .reserve(database, pages.iter().count() * PAGE_SIZE)
+                    .await;
                 self.deliver(database, Command::Pages(pages, permit));
             }
             SourceMessage::ImageEnd { database } => self.deliver(database, Command::ImageEnd),
@@ -415,16 +418,16 @@ impl StreamClient {
             return;
         };
         let request = copy.interrupted();
-        let permits = Arc::clone(&self.state.resources.resyncs);
-        if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
+        let permits = self.state.environment.budget.resyncs.clone();
+        let holder = Holder::BACKGROUND.of(database);
+        if let Some(permit) = permits.try_reserve(holder, 1) {
             copy.send(Command::NeedHashes(outbox.number(), permit));
             return;
         }
         let outbox = Arc::clone(outbox);
         tokio::spawn(async move {
             tokio::select! {
-                permit = permits.acquire_owned() => {
-                    let Ok(permit) = permit else { return };
+                permit = permits.reserve(holder, 1) => {
                     // The source may have withdrawn its request meanwhile.
                     if copy.interruptions() == request {
                         copy.send(Command::NeedHashes(outbox.number(), permit));
@@ -436,12 +439,9 @@ impl StreamClient {
     }
 
     /// Waits until so many bytes may queue.
-    async fn reserve(&self, bytes: usize) -> OwnedSemaphorePermit {
-        let bytes = bytes.min(self.state.config.queue_bytes_max);
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let semaphore = Arc::clone(&self.state.resources.queue_bytes);
-        let permit = semaphore.acquire_many_owned(bytes).await;
-        permit.expect("the semaphore is never closed")
+    async fn reserve(&self, database: LocalId, bytes: usize) -> Permit {
+        let memory = &self.state.environment.budget.received_bytes;
+        memory.reserve(Holder::COMMIT.of(database), bytes).await
     }
 }
 

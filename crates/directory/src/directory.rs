@@ -14,11 +14,11 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tidemark_host::budget::{Budget, WaitingPool};
 use tidemark_host::{Backoff, Connector, Deadline};
 use tidemark_net::{Answer, ClusterSecret, PeerClient, check_crc, read_whole};
 use tidemark_protocol::placement::{CellId, CellState, Cells};
 use tidemark_protocol::{Failure, FailureKind, NodeId, headers, with_causes};
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use crate::cache::Cache;
@@ -42,7 +42,7 @@ pub struct Directory {
     cells: RwLock<Option<Arc<Cells>>>,
     hints: Mutex<BTreeMap<CellId, Hints>>,
     cache: Mutex<Cache>,
-    lookups: Semaphore,
+    lookups: WaitingPool,
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +61,7 @@ impl Directory {
         secret: &ClusterSecret,
         connector: &Arc<dyn Connector>,
         via: HashMap<NodeId, String>,
+        budget: &Budget,
     ) -> Arc<Self> {
         Arc::new(Self {
             client: PeerClient::new(secret, connector, IDLE_CONNECTIONS_MAX),
@@ -71,7 +72,7 @@ impl Directory {
             is_needed: AtomicBool::new(false),
             only_url: OnceLock::new(),
             cache: Mutex::default(),
-            lookups: Semaphore::new(lookup::LOOKUPS_MAX),
+            lookups: budget.cell_lookups.clone(),
         })
     }
 

@@ -11,7 +11,6 @@ use tidemark_protocol::{NodeId, Region, Regions};
 
 use crate::access::{AuditTrail, Keyring};
 use crate::http::cors::Origin;
-use crate::http::sockets::FileHandles;
 use crate::limits::Limits;
 use crate::transfer::Spool;
 
@@ -59,8 +58,6 @@ pub struct GatewayConfig {
     pub changes: Option<Arc<dyn ChangeSource>>,
     /// Serves live queries and reads by GET.
     pub queries: Option<Arc<dyn QuerySource>>,
-    /// Without it, only the limits bound sockets and streams.
-    pub file_handles: Option<FileHandles>,
 }
 
 impl GatewayConfig {
@@ -78,7 +75,6 @@ impl GatewayConfig {
             regions: Regions::default(),
             changes: None,
             queries: None,
-            file_handles: None,
         }
     }
 }

@@ -112,30 +112,34 @@ impl Gateway {
             regions,
             changes,
             queries,
-            file_handles,
         } = config;
         let directory = directory.unwrap_or_else(|| {
             Directory::new(
                 &ClusterSecret::default(),
                 &environment.connector,
                 HashMap::new(),
+                &environment.budget,
             )
         });
         let audit = Audit::new(audit, Arc::clone(&environment.clock));
         let metrics = Metrics::register(&mut registry);
+        let budget = Arc::clone(&environment.budget);
         let served_by = HeaderValue::try_from(identity.to_string())
             .expect("regions and identifiers are plain ASCII");
         Self {
             guard: Guard::new(Arc::clone(&node), &limits, audit),
             names: node.clone(),
             health: node.clone(),
-            admission: Admission::new(limits, Arc::clone(&environment.threads)),
+            admission: Admission::new(limits, &environment),
             subscribed: Tokens::default(),
-            backlog: Backlog::new(limits.backlog_bytes_max),
-            sockets: Sockets::new(limits.sockets_max, file_handles, &mut registry),
+            backlog: Backlog::new(budget.backlog_bytes.clone()),
+            sockets: Sockets::new(Arc::clone(&budget), &mut registry),
             changes,
             queries,
-            compressor: Compressor::new(Arc::clone(&environment.threads)),
+            compressor: Compressor::new(
+                Arc::clone(&environment.threads),
+                budget.answer_encoders.clone(),
+            ),
             forwarder: Forwarder::new(
                 node,
                 identity.node,
@@ -154,7 +158,7 @@ impl Gateway {
             metrics,
             registry,
             statistics: Statistics::default(),
-            transfers: Transfers::new(spool),
+            transfers: Transfers::new(spool, budget),
             bookmarks: BookmarkCache::default(),
         }
     }

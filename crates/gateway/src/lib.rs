@@ -55,7 +55,6 @@ pub use admin::openapi::DESCRIPTION;
 pub use config::{GatewayConfig, Identity};
 pub use dispatch::Dispatch;
 pub use http::cors::Origin;
-pub use http::sockets::FileHandles;
 pub use limits::Limits;
 pub use router::{router, routes};
 pub use serve::{ServeConfig, serve};

@@ -38,12 +38,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tidemark_host::Io;
-use tidemark_host::budget::{Budget, Holder};
+use tidemark_host::budget::{Budget, Holder, Permit, WaitingPool};
 use tidemark_host::eager::eager;
 use tidemark_net::{Listen, Transport, Way};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -76,11 +75,9 @@ const LINGER_SILENCE: Duration = Duration::from_secs(5);
 const DISCARDED_BYTES: usize = 16 << 10;
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
-/// Bounds on connections.
+/// How long a connection may wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServeConfig {
-    /// Open connections, without clients' WebSockets and streams. At the bound new ones wait in the kernel's queue. 10,000.
-    pub connections_max: usize,
     /// Longest wait for the head of the next request, idle time included. 75 s.
     pub head_wait: Duration,
     /// Longest wait for a client to take some of its answer. 30 s.
@@ -94,7 +91,6 @@ pub struct ServeConfig {
 impl Default for ServeConfig {
     fn default() -> Self {
         Self {
-            connections_max: 10_000,
             head_wait: Duration::from_secs(75),
             write_wait: Duration::from_secs(30),
             farewell: Duration::from_millis(200),
@@ -110,8 +106,6 @@ pub async fn serve<L: Listen>(
     stop: CancellationToken,
     config: ServeConfig,
 ) {
-    let permits_max = config.connections_max.min(Semaphore::MAX_PERMITS);
-    let permits = Arc::new(Semaphore::new(permits_max));
     let budget = Arc::clone(dispatch.budget());
     let connections = TaskTracker::new();
     let cut = CancellationToken::new();
@@ -122,7 +116,7 @@ pub async fn serve<L: Listen>(
         dispatch,
         way: None,
         leaving: Arc::default(),
-        streams: Arc::new(Semaphore::new(permits_max)),
+        streams: budget.http2_streams.clone(),
         place: Arc::default(),
     };
     let leaving = Arc::clone(&service.leaving);
@@ -136,7 +130,7 @@ pub async fn serve<L: Listen>(
     loop {
         let accepted = if last {
             // Accept what waits in the kernel's queue, or it would be reset.
-            let waiting = accept(&listener, &permits, &budget).now_or_never();
+            let waiting = accept(&listener, &budget).now_or_never();
             let Some(Ok(accepted)) = waiting else { break };
             Ok(accepted)
         } else {
@@ -145,7 +139,7 @@ pub async fn serve<L: Listen>(
                     last = true;
                     continue;
                 }
-                accepted = accept(&listener, &permits, &budget) => accepted,
+                accepted = accept(&listener, &budget) => accepted,
             }
         };
         let (mut stream, permit) = match accepted {
@@ -196,17 +190,8 @@ pub async fn serve<L: Listen>(
     }
 }
 
-type Permit = tokio::sync::OwnedSemaphorePermit;
-
-async fn accept<L: Listen>(
-    listener: &L,
-    permits: &Arc<Semaphore>,
-    budget: &Budget,
-) -> io::Result<(L::Io, Permit)> {
-    let permit = Arc::clone(permits)
-        .acquire_owned()
-        .await
-        .map_err(io::Error::other)?;
+async fn accept<L: Listen>(listener: &L, budget: &Budget) -> io::Result<(L::Io, Permit)> {
+    let permit = budget.connections.reserve(Holder::REQUEST, 1).await;
     budget.file_handles.room_to_accept().await;
     Ok((listener.accept().await?, permit))
 }
@@ -220,7 +205,7 @@ struct Service {
     /// The server is stopping. Checking a cancellation token would take a lock that all connections share.
     leaving: Arc<AtomicBool>,
     /// An HTTP/2 stream takes one of these permits, unless it is the only one of its connection.
-    streams: Arc<Semaphore>,
+    streams: WaitingPool,
     place: Arc<Mutex<Place>>,
 }
 

@@ -24,19 +24,20 @@ pub use self::pool::{Pool, Reservation};
 pub use self::waiting_pool::{Permit, WaitingPool};
 
 const MIB: usize = 1 << 20;
+const GIB: usize = 1 << 30;
 
 /// Declares [`Sizes`] and [`Budget`] from one row for each pool.
 macro_rules! pools {
-    (|$memory:ident, $handles:ident| $($(#[$doc:meta])+ $name:ident: $kind:ident = $size:expr,)+) => {
-        /// The size of each pool. The default is that of a machine without limits.
+    (|$memory:ident, $handles:ident, $cores:ident| $($(#[$doc:meta])+ $name:ident: $kind:ident = $size:expr,)+) => {
+        /// The size of each pool. The default is that of one core, with no limit on memory or handles.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub struct Sizes {
             $($(#[$doc])+ pub $name: usize,)+
         }
 
         impl Sizes {
-            /// Returns the sizes for a node that may use so many bytes of memory and so many file handles.
-            pub fn within($memory: usize, $handles: usize) -> Self {
+            /// Returns the sizes for a node that may use so many bytes of memory, file handles and cores.
+            pub fn within($memory: usize, $handles: usize, $cores: usize) -> Self {
                 Self { $($name: $size,)+ }
             }
         }
@@ -62,7 +63,7 @@ macro_rules! pools {
 }
 
 pools! {
-    |memory, handles|
+    |memory, handles, cores|
 
     /// What SQLite allocates for the statements that run. A statement that needs more fails.
     statement_bytes: Pool = memory / 2,
@@ -70,6 +71,8 @@ pools! {
     answer_bytes: Pool = memory / 4,
     /// Compiled regular expressions that are kept for later statements. The least recently used ones make room.
     pattern_bytes: Pool = 64 * MIB,
+    /// The bodies of requests, unless they are small. A body exists several times while it is parsed.
+    body_bytes: Pool = (memory / 8).min(512 * MIB),
     /// The file handles of databases and connections.
     file_handles: FileHandles = handles,
 
@@ -81,8 +84,14 @@ pools! {
     committed_bytes: WaitingPool = 512 * MIB,
     /// Applied pages that are not written yet. Old images count for as long as a reader keeps them.
     dirty_page_bytes: Pool = 64 * MIB,
+    /// What a replica has received and not yet applied. At this bound it stops reading its socket.
+    received_bytes: WaitingPool = 64 * MIB,
     /// The newest entries of the log. Those that are not durable yet stay even beyond this.
     log_cache_bytes: Pool = 64 * MIB,
+    /// Transactions that wait to be written to the history. Beyond this they are skipped, which leaves a gap.
+    history_queue_bytes: Pool = 256 * MIB,
+    /// The recent transactions that a voter keeps for replicas. Those that it spares for images may take as much again.
+    feed_bytes: Pool = 64 * MIB,
 
     /// The SQL threads. They outnumber the cores, because some wait for a disk, and a read may wait for a connection.
     sql_threads: Pool = 256,
@@ -92,11 +101,86 @@ pools! {
     brief_reads: WaitingPool = 32,
     /// The readers that interactive transactions keep between their requests.
     pinned_readers: Pool = 512,
+
+    /// Exports and other reads of a whole copy. Each holds a thread and a connection, and keeps a WAL from starting over.
+    exports: Pool = 4,
+    /// New databases that all voters copy from another. Each occupies a thread on every member.
+    branch_copies: WaitingPool = 2,
+    /// Replies to embedded replicas that may have all pages of a database.
+    embedded_copies: WaitingPool = 4,
+    /// Images on their way to other voters.
+    voter_images: WaitingPool = 4,
+    /// Children that a leader feeds while their parents are away. Hundreds would take its uplink.
+    orphans: Pool = 32,
+    /// Databases that a cell copies from others.
+    moves: WaitingPool = 2,
+
+    /// Databases that a replica resynchronises.
+    resyncs: WaitingPool = 4,
+    /// Databases with a large image that resynchronise beside those.
+    large_resyncs: WaitingPool = 28,
+
+    /// Images of large databases that are written to the history. Each occupies a thread, and keeps a WAL from starting over.
+    history_images: Pool = 16,
+    /// Histories that are read to look up states from before a restore.
+    history_lookups: WaitingPool = 2,
+    /// Histories that are read to list their transactions.
+    history_listings: WaitingPool = 2,
+    /// Threads that fetch the pages of near states. They do not wait for a rebuild.
+    history_fetches: WaitingPool = 2,
+    /// Past states that are downloaded. They do not take the permit to rebuild, or two cells could wait for each other.
+    history_downloads: WaitingPool = 2,
+
+    /// The recent changes that all decoders keep. Beyond this each shrinks to an equal share.
+    change_buffer_bytes: Pool = 64 * MIB,
+    /// The pages that wait for all decoders. Beyond this a decoder skips them, and its consumers use the history.
+    change_inbox_bytes: Pool = 128 * MIB,
+    /// The files of snapshots and large transactions. Snapshots may take three quarters. A setting changes it.
+    change_spool_bytes: Pool = 16 * GIB,
+    /// Streams of changes that read the history.
+    change_replays: WaitingPool = 2,
+    /// Snapshots of the present that are written for streams of changes.
+    change_snapshots: WaitingPool = 4,
+    /// Live queries. Equal ones count once, unless they have an interval.
+    live_queries: Pool = 100_000,
+    /// The memory of all live queries.
+    live_query_bytes: Pool = 256 * MIB,
+    /// The answers of watched queries that have no subscriber.
+    cached_query_bytes: Pool = 64 * MIB,
+    /// The databases whose rounds run.
+    query_rounds: WaitingPool = (cores / 2).max(1),
+
+    /// Requests, forwarded ones included. A setting changes it.
+    requests: Pool = 4096,
+    /// The long polls among them, which leave half of the places to other requests.
+    long_polls: Pool = 2048,
+    /// Look-ups of the cell that has a database. Further ones wait until their deadlines.
+    cell_lookups: WaitingPool = 128,
+    /// Open connections, without clients' WebSockets and streams. New ones wait in the kernel's queue.
+    connections: WaitingPool = 10_000,
+    /// The streams of all connections with HTTP/2, beyond the first of each.
+    http2_streams: WaitingPool = 10_000,
+    /// WebSockets and streams of clients, and the connections that relay them.
+    sockets: Pool = 100_000,
+    /// The large messages that subscribers have not taken yet. Beyond this the slowest are cut off.
+    backlog_bytes: Pool = 256 * MIB,
+    /// The threads on which compressed bodies take turns. The others are left to SQL.
+    body_decoders: WaitingPool = 8,
+    /// Answers that are being compressed, which takes memory and threads. Further ones go as they are.
+    answer_encoders: Pool = 128,
+    /// Imports and exports that run. Each import has its whole file in memory.
+    transfers: Pool = 4,
+    /// Files that come in. Each has a megabyte in memory.
+    uploads: Pool = 64,
+    /// The files of imports and exports, each counted as at least 4 KiB. A setting changes it.
+    spool_bytes: Pool = 16 * GIB,
+    /// The number of those files.
+    spool_files: Pool = 1000,
 }
 
 impl Default for Sizes {
     fn default() -> Self {
-        Self::within(usize::MAX, usize::MAX)
+        Self::within(usize::MAX, usize::MAX, 1)
     }
 }
 

@@ -16,7 +16,7 @@ use tidemark_protocol::placement::{CellState, Cells};
 use tidemark_protocol::{
     CatalogueEntry, CellId, Failure, FailureKind, LocalId, Position, Regions, Statement, Term,
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::copies::MovableCopies;
@@ -25,8 +25,6 @@ use crate::metrics::Metrics;
 use crate::statements;
 use crate::target::Arrival;
 
-/// How many databases a cell copies from others at a time.
-const COPYING_MAX: usize = 2;
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -45,7 +43,6 @@ pub struct Moves {
     pub(crate) metrics: Metrics,
     /// The attempts on which this node works now.
     pub(crate) progress: watch::Sender<BTreeMap<LocalId, Progress>>,
-    pub(crate) copying: Semaphore,
 }
 
 /// What a leader knows of an attempt beyond its row. No decision depends on it.
@@ -99,7 +96,6 @@ impl Moves {
             regions,
             metrics: Metrics::new(registry),
             progress: watch::Sender::default(),
-            copying: Semaphore::new(COPYING_MAX),
         })
     }
 

@@ -7,12 +7,12 @@ use tidemark_cells::MovedRequests;
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
 use tidemark_engine::genesis_position;
 use tidemark_host::Deadline;
+use tidemark_host::budget::{Holder, Permit};
 use tidemark_protocol::placement::CellState;
 use tidemark_protocol::{
     CatalogueEntry, CellId, Failure, FailureKind, LocalId, Position, RequestId, Statement,
     Transaction,
 };
-use tokio::sync::SemaphorePermit;
 use tokio::time::sleep;
 
 use crate::frame::{Frames, Kind};
@@ -158,7 +158,7 @@ impl Leader {
 /// What one leader remembers of an attempt that it copies. Its successor begins with a new one.
 pub(crate) struct Arrival<'a> {
     leader: &'a Leader,
-    turn: Option<SemaphorePermit<'a>>,
+    turn: Option<Permit>,
     incoming: Option<Incoming>,
     wish: Wish,
     last_round_bytes: usize,
@@ -206,9 +206,10 @@ impl<'a> Arrival<'a> {
             }
             Ok(())
         };
+        let moves = &leader.environment.budget.moves;
         tokio::select! {
             biased;
-            turn = leader.copying.acquire() => self.turn = turn.ok(),
+            turn = moves.reserve(Holder::BACKGROUND.of(row.target), 1) => self.turn = Some(turn),
             decided = decided => return decided,
         }
         Ok(())

@@ -31,7 +31,6 @@ use parking_lot::Mutex;
 use tidemark_engine::LOCK_PAGE;
 use tidemark_protocol::embedded::{Generations, Wanted};
 use tidemark_protocol::{LocalId, PageNo, Position, Term};
-use tokio::sync::Semaphore;
 
 /// A generation ends when it has more frames than this and more than the database has pages. SQLite would checkpoint at about this
 /// size, but clients checkpoint only between generations. Also, a new client is sent the whole log after its file.
@@ -42,24 +41,11 @@ const FIRST: Range<u32> = 1 << 24..1 << 30;
 const LEFT_OUT: Range<u32> = 1 << 22..1 << 26;
 /// A new range has room for at least this many numbers.
 const ROOM_MIN: u32 = 1 << 28;
-/// The most replies of a database's full size that are written at one time. Others wait.
-const COPIES_MAX: usize = 4;
 
 /// The page logs of all databases.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct EmbeddedReplicas {
     logs: Mutex<HashMap<LocalId, Arc<tokio::sync::Mutex<Option<PageLog>>>>>,
-    /// A request that may get all pages holds a permit.
-    pub copies: Semaphore,
-}
-
-impl Default for EmbeddedReplicas {
-    fn default() -> Self {
-        Self {
-            logs: Mutex::default(),
-            copies: Semaphore::new(COPIES_MAX),
-        }
-    }
 }
 
 impl EmbeddedReplicas {

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::node::{DatabaseReplica, ReplicaStatus};
 use tidemark_protocol::{LocalId, NodeId, Position, Region, Transaction};
 use tokio::time::Instant;
@@ -41,12 +42,12 @@ pub struct Feed {
     subscribers: Mutex<Vec<Weak<Subscriber>>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Recent {
     databases: HashMap<LocalId, Tail>,
     /// The database of each transaction that is not spared, oldest first.
     order: VecDeque<LocalId>,
-    bytes: usize,
+    bytes: Reservation,
     held: BTreeMap<LocalId, Held>,
     /// The sum of the newest sequence numbers of all databases.
     commits: u64,
@@ -94,11 +95,17 @@ impl Tail {
 }
 
 impl Feed {
-    /// Creates a feed that holds at most `bytes_max` of transactions.
-    pub fn new(bytes_max: usize) -> Self {
+    /// Creates a feed that holds as many bytes of transactions as `memory` has.
+    pub fn new(memory: Pool) -> Self {
         Self {
-            bytes_max,
-            recent: Mutex::default(),
+            bytes_max: memory.size(),
+            recent: Mutex::new(Recent {
+                databases: HashMap::new(),
+                order: VecDeque::new(),
+                bytes: Reservation::empty(memory, Holder::COMMIT),
+                held: BTreeMap::new(),
+                commits: 0,
+            }),
             subscribers: Mutex::default(),
         }
     }
@@ -155,8 +162,8 @@ impl Feed {
         tail.newest = header.next;
         tail.transactions.push_back(transaction);
         recent.order.push_back(header.database);
-        recent.bytes += bytes;
-        while recent.bytes > self.bytes_max {
+        recent.bytes.grow(bytes);
+        while recent.bytes.amount() > self.bytes_max {
             recent.drop_oldest(self.bytes_max);
         }
     }
@@ -234,7 +241,7 @@ impl Feed {
 
     #[cfg(test)]
     fn bytes(&self) -> usize {
-        self.recent.lock().bytes
+        self.recent.lock().bytes.amount()
     }
 
     /// Adds a subscriber. It stays until the caller drops it.
@@ -311,11 +318,12 @@ impl Recent {
         let tail = self.databases.get_mut(&database);
         let transactions = &mut tail.expect("`order` lists only tails").transactions;
         let Some(held) = self.held.get_mut(&database) else {
-            self.bytes -= transactions.pop_front().map_or(0, |it| it.encoded().len());
+            self.bytes
+                .shrink(transactions.pop_front().map_or(0, |it| it.encoded().len()));
             return;
         };
         let bytes = transactions[held.spared].encoded().len();
-        self.bytes -= bytes;
+        self.bytes.shrink(bytes);
         held.spared += 1;
         held.bytes += bytes;
         while self.held.values().map(|held| held.bytes).sum::<usize>() > spared_bytes_max
@@ -342,7 +350,7 @@ impl Recent {
         if let Some(tail) = self.databases.remove(&database) {
             self.commits -= tail.newest.seq.0;
             let bytes: usize = tail.transactions.iter().map(|t| t.encoded().len()).sum();
-            self.bytes -= bytes;
+            self.bytes.shrink(bytes);
             if bytes > 0 {
                 self.order.retain(|id| *id != database);
             }
@@ -387,7 +395,7 @@ pub(crate) mod tests {
         let a = LocalId::from_bytes([1; 16]);
         let b = LocalId::from_bytes([2; 16]);
         let one = transaction(a, 0, 1).encoded().len();
-        let feed = Feed::new(one * 4);
+        let feed = Feed::new(Pool::new(one * 4));
         feed.begin(a, at(0));
         for base in 0..3 {
             feed.push(transaction(a, base, 1));
@@ -431,7 +439,7 @@ pub(crate) mod tests {
     fn no_other_database_pushes_out_what_is_held_and_holds_have_a_bound() {
         let [quiet, busy] = [1, 2].map(|byte| LocalId::from_bytes([byte; 16]));
         let one = transaction(quiet, 0, 1).encoded().len();
-        let feed = Arc::new(Feed::new(one * 4));
+        let feed = Arc::new(Feed::new(Pool::new(one * 4)));
         let has = |database, seq| feed.after(database, at(seq), one) != After::Gap;
         let [first, second, _busy] = [quiet, quiet, busy].map(|id| feed.hold(id));
         feed.push(transaction(quiet, 0, 1));
@@ -451,7 +459,7 @@ pub(crate) mod tests {
     fn a_transaction_beyond_the_bound_is_a_gap_and_pushes_nothing_out() {
         let a = LocalId::from_bytes([1; 16]);
         let b = LocalId::from_bytes([2; 16]);
-        let feed = Feed::new(transaction(a, 0, 1).encoded().len());
+        let feed = Feed::new(Pool::new(transaction(a, 0, 1).encoded().len()));
         feed.push(transaction(a, 0, 1));
         feed.push(transaction(b, 0, 2));
         assert_eq!(feed.after(b, at(0), 1 << 20), After::Gap);

@@ -38,7 +38,7 @@ use tracing::field::{self, Empty};
 use tracing::{Span, debug_span};
 
 pub use self::readers::{INLINE_WAIT, Readers};
-pub use self::whole_copy::{EXPORTS_MAX, export_failure, export_permit, verify};
+pub use self::whole_copy::{export_failure, export_permit, verify};
 
 /// Why a node does not answer a read from its copy.
 #[derive(Debug)]

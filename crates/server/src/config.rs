@@ -13,10 +13,11 @@ mod voter;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use tidemark_gateway::{Limits, SpoolConfig};
 use tidemark_host::DiskPath;
-use tidemark_host::budget::Sizes;
+use tidemark_host::budget::{Budget, Sizes};
 use tidemark_protocol::NodeId;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::render::AnswerBounds;
@@ -52,8 +53,6 @@ pub struct LogBounds {
     pub entries_kept: u64,
     /// The bytes that are kept for a voter that is further behind.
     pub bytes_kept: u64,
-    /// The bytes of recent transactions that are kept in memory for replicas.
-    pub recent_bytes_max: usize,
 }
 
 /// Why a configuration cannot be loaded.
@@ -120,30 +119,30 @@ impl Config {
     }
 
     /// Applies the settings to the sizes that the machine gives.
-    pub fn sizes(&self, machine: Sizes) -> Sizes {
+    pub(crate) fn sizes(&self, machine: Sizes) -> Sizes {
+        let spool_bytes = usize::try_from(self.spool_bytes).unwrap_or(usize::MAX);
         Sizes {
-            // There is always room for one answer of the greatest length.
+            // There is always room for one answer and one body of the greatest length.
             answer_bytes: machine
                 .answer_bytes
                 .max(self.answer().bytes_max.saturating_mul(2)),
+            change_spool_bytes: spool_bytes,
+            spool_bytes,
+            body_bytes: machine.body_bytes.max(self.limits().body_bytes_max),
+            requests: self.requests,
+            long_polls: self.requests.div_ceil(2),
             ..machine
         }
     }
 
     /// Returns the bounds on requests.
-    pub(crate) fn limits(&self, memory_for_bodies: usize) -> Limits {
+    pub(crate) fn limits(&self) -> Limits {
         let body_bytes_max = usize::try_from(self.body_bytes).expect("validated: at most 1 GiB");
-        let Limits {
-            bodies_bytes_max,
-            mut query,
-            ..
-        } = Limits::default();
+        let mut query = Limits::default().query;
         // A node that takes larger bodies than the default takes more parameters in proportion.
         query.values_max = query.values_max.max(body_bytes_max / 8);
         Limits {
             body_bytes_max,
-            bodies_bytes_max: bodies_bytes_max.min(memory_for_bodies).max(body_bytes_max),
-            requests_max: self.requests,
             token_requests_max: self.token_requests,
             token_rows_max: self.token_rows,
             database_rows_max: self.database_rows,
@@ -182,9 +181,9 @@ impl Config {
     }
 
     /// Returns the folder and the bounds of the spool.
-    pub(crate) fn spool(&self, data: &DiskPath) -> SpoolConfig {
+    pub(crate) fn spool(&self, data: &DiskPath, budget: &Arc<Budget>) -> SpoolConfig {
         SpoolConfig {
-            bytes_max: self.spool_bytes,
+            budget: Arc::clone(budget),
             import_bytes_max: self.import_bytes,
             age_max: self.spool_age,
             converter: self.converter.clone(),
@@ -195,10 +194,7 @@ impl Config {
     /// Returns the bounds of change streams and watched queries.
     pub(crate) fn watch(&self, data: &DiskPath) -> (ChangesConfig, QueriesConfig) {
         self.watch_bounds.clone().unwrap_or_else(|| {
-            let changes = ChangesConfig {
-                spool_bytes: usize::try_from(self.spool_bytes).unwrap_or(usize::MAX),
-                ..ChangesConfig::new(data.join(SPOOL))
-            };
+            let changes = ChangesConfig::new(data.join(SPOOL));
             (changes, QueriesConfig::default())
         })
     }

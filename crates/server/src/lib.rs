@@ -24,6 +24,6 @@ mod tls;
 pub use data_directory::{DataDirectory, DataDirectoryError, Identity, IdleDirectory};
 pub use run::{bind, run, run_in};
 pub use secrets::Secrets;
-pub use server::{Resources, Server, Setup};
+pub use server::{Server, Setup};
 pub use signal::stop_token;
 pub use telemetry::Telemetry;

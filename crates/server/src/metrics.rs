@@ -80,3 +80,26 @@ impl Collector for BudgetCollector {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::encoding::text::encode;
+    use prometheus_client::registry::Registry;
+    use tidemark_host::budget::Holder;
+
+    use super::*;
+
+    #[test]
+    fn each_pool_has_a_line_with_what_is_reserved() {
+        let budget = Arc::new(Budget::default());
+        let _held = budget.answer_bytes.reserve_anyway(Holder::REQUEST, 7);
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        registry.register_collector(Box::new(BudgetCollector(Arc::clone(&budget))));
+        encode(&mut text, &registry).expect("it is written to memory");
+        assert!(
+            text.contains("\ntidemark_budget_used{pool=\"answer_bytes\"} 7\n"),
+            "{text}"
+        );
+        assert_eq!(text.matches("{pool=").count(), budget.used().count());
+    }
+}

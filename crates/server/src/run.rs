@@ -21,7 +21,7 @@ use crate::config::{Config, NodeCertificates};
 use crate::data_directory::DataDirectory;
 use crate::file_handles;
 use crate::secrets::Secrets;
-use crate::server::{Resources, Server, Setup};
+use crate::server::{Server, Setup};
 use crate::tls::Tls;
 
 /// Binds a listener. The error names the address.
@@ -54,7 +54,8 @@ pub fn run_in(
         let secrets = Secrets::open(&config)?;
         let memory = usize::try_from(memory_bytes()).unwrap_or(usize::MAX);
         let handles = file_handles::raise_limit() / config.nodes_in_process;
-        let budget = Budget::new(config.sizes(Sizes::within(memory, handles)));
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let budget = Budget::new(config.sizes(Sizes::within(memory, handles, cores)));
         let setup = Setup {
             config: &config,
             identity: directory.identity(),
@@ -70,9 +71,7 @@ pub fn run_in(
                 ),
                 disk: Arc::clone(directory.path().disk()),
             },
-            resources: Some(Resources {
-                bodies_bytes: memory / 8,
-            }),
+            is_simulated: false,
         };
         tracing::info!(
             node = %setup.identity.node,

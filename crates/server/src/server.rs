@@ -43,16 +43,8 @@ pub struct Setup<'a> {
     pub address: SocketAddr,
     /// The node's threads, clock, randomness and network.
     pub environment: Environment,
-    /// The node's share of a real machine. A simulation passes `None`: the node then has default bounds, and neither a
-    /// spool nor an audit trail, since those work outside the environment.
-    pub resources: Option<Resources>,
-}
-
-/// How much of its machine a node may use.
-#[derive(Clone, Copy, Debug)]
-pub struct Resources {
-    /// The bytes of request bodies that may be in memory.
-    pub(crate) bodies_bytes: usize,
+    /// A simulated node has neither a spool nor an audit trail, since those work outside the environment.
+    pub is_simulated: bool,
 }
 
 /// A node that has recovered from its files and is ready to serve.
@@ -254,7 +246,6 @@ impl Setup<'_> {
             primary.log_segment_bytes = bounds.segment_bytes;
             primary.log_entries_kept = bounds.entries_kept;
             primary.log_bytes_kept = bounds.bytes_kept;
-            primary.recent_bytes_max = bounds.recent_bytes_max;
         }
         Ok(primary)
     }
@@ -317,32 +308,38 @@ impl Setup<'_> {
         );
         registry.register_collector(Box::new(ProcessCollector));
         registry.register_collector(Box::new(BudgetCollector(Arc::clone(&environment.budget))));
-        let bodies_bytes = self
-            .resources
-            .map_or(usize::MAX, |resources| resources.bodies_bytes);
         let (changes, queries) = config.watch(&self.data());
         let threads = || Arc::clone(&environment.threads);
         let clock = Arc::clone(&environment.clock);
-        let changes = Changes::new(node.clone(), past, changes, threads(), clock, &mut registry);
-        let queries = Queries::new(node.clone(), threads(), queries, &mut registry);
+        let changes = Changes::new(
+            node.clone(),
+            past,
+            &environment.budget,
+            changes,
+            threads(),
+            clock,
+            &mut registry,
+        );
+        let queries = Queries::new(
+            node.clone(),
+            threads(),
+            &environment.budget,
+            queries,
+            &mut registry,
+        );
         let mut gateway = GatewayConfig {
             changes: Some(Arc::new(changes)),
             queries: Some(Arc::new(queries)),
             keyring: self.secrets.clients.clone(),
             urls: self.own_urls().collect(),
             origins: config.origins.clone(),
-            limits: config.limits(bodies_bytes),
+            limits: config.limits(),
             directory: Some(directory),
             regions: config.regions.clone(),
-            file_handles: self.resources.map(|_| tidemark_gateway::FileHandles {
-                // The last quarter of the process's handles stays for the log, other nodes and queries.
-                max: environment.budget.file_handles.limit / 4 * 3,
-                of_databases: environment.budget.file_handles.databases.clone(),
-            }),
             ..GatewayConfig::new(identity)
         };
-        if self.resources.is_some() {
-            let spool = Spool::open(config.spool(&self.data()));
+        if !self.is_simulated {
+            let spool = Spool::open(config.spool(&self.data(), &environment.budget));
             gateway.spool = Some(spool.context("empty the folder of files in transit")?);
             let audit = AuditTrail::open(&self.data().join(AUDIT));
             gateway.audit = Some(audit.context("open the audit trail")?);

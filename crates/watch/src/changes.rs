@@ -40,6 +40,7 @@ use async_trait::async_trait;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use prometheus_client::registry::Registry;
 use tidemark_host::Threads;
+use tidemark_host::budget::Budget;
 use tidemark_protocol::changes::{ChangeSource, ChangeStream, ChangesRequest, Item, Opened};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
@@ -61,12 +62,13 @@ impl Changes {
     pub fn new(
         copies: Arc<dyn Copies>,
         past: Option<Arc<dyn Past>>,
+        budget: &Budget,
         config: ChangesConfig,
         threads: Arc<dyn Threads>,
         clock: Arc<dyn Clock>,
         registry: &mut Registry,
     ) -> Self {
-        let context = Arc::new(Context::new(copies, past, config, threads, clock));
+        let context = Arc::new(Context::new(copies, past, budget, config, threads, clock));
         context.metrics.register(registry);
         Self { context }
     }

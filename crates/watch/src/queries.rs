@@ -33,10 +33,10 @@ use async_trait::async_trait;
 use parking_lot::RwLock;
 use prometheus_client::registry::Registry;
 use tidemark_host::Threads;
+use tidemark_host::budget::{Budget, WaitingPool};
 use tidemark_protocol::live::{QuerySource, Read, ReadOutcome, Subscription};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{DatabaseId, Failure, LocalId, Seq, Why};
-use tokio::sync::Semaphore;
 
 use self::database::WatchedDatabase;
 use self::metrics::Metrics;
@@ -53,12 +53,6 @@ pub struct QueriesConfig {
     pub socket_watches_max: usize,
     /// The size of all answers of one socket. One message may have to carry them.
     pub socket_bytes_max: usize,
-    /// The most live queries of the node. Equal ones count once, unless they have an interval.
-    pub live_max: usize,
-    /// The memory of all live queries.
-    pub live_bytes_max: usize,
-    /// The memory of the answers that have no subscriber.
-    pub cached_bytes_max: usize,
     /// An answer without a subscriber is dropped when no request has used it for this long.
     pub cached_idle_max: Duration,
     /// A query that reads more pages depends on every write.
@@ -69,8 +63,6 @@ pub struct QueriesConfig {
     pub live_run_max: Duration,
     /// The shortest interval.
     pub every_min: Duration,
-    /// The number of databases whose rounds may run at once.
-    pub turns: usize,
     /// After this time a round lets other databases run. Zero makes each query a turn.
     pub turn: Duration,
     /// The longest wait of a long poll.
@@ -85,20 +77,15 @@ pub struct QueriesConfig {
 
 impl Default for QueriesConfig {
     fn default() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             answer_bytes_max: 1 << 20,
             socket_watches_max: 256,
             socket_bytes_max: 8 << 20,
-            live_max: 100_000,
-            live_bytes_max: 256 << 20,
-            cached_bytes_max: 64 << 20,
             cached_idle_max: Duration::from_secs(60),
             pages_max: 4096,
             recent_pages_max: 65_536,
             live_run_max: Duration::from_millis(100),
             every_min: Duration::from_millis(100),
-            turns: (cores / 2).max(1),
             turn: Duration::from_millis(10),
             long_poll: Duration::from_secs(20),
             heartbeat: Duration::from_secs(15),
@@ -118,7 +105,7 @@ struct Shared {
     config: QueriesConfig,
     metrics: Arc<Metrics>,
     /// It is fair, so rounds take turns.
-    turns: Semaphore,
+    turns: WaitingPool,
     /// The key is the local id.
     databases: RwLock<BTreeMap<LocalId, Arc<WatchedDatabase>>>,
     heartbeats: Heartbeats,
@@ -128,6 +115,7 @@ impl Queries {
     pub fn new(
         copies: Arc<dyn Copies>,
         threads: Arc<dyn Threads>,
+        budget: &Budget,
         config: QueriesConfig,
         registry: &mut Registry,
     ) -> Self {
@@ -135,8 +123,8 @@ impl Queries {
             copies,
             threads,
             config,
-            metrics: Arc::new(Metrics::new(registry)),
-            turns: Semaphore::new(config.turns),
+            metrics: Arc::new(Metrics::new(budget, registry)),
+            turns: budget.query_rounds.clone(),
             databases: RwLock::default(),
             heartbeats: Heartbeats::every(config.heartbeat),
         }))

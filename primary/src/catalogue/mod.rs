@@ -74,7 +74,12 @@ impl CatalogueView {
     ) -> Arc<Self> {
         let (config, connector) = (&tracker.config, &databases.context.environment.connector);
         Arc::new(Self {
-            directory: Directory::new(&config.cluster_secret, connector, config.via.clone()),
+            directory: Directory::new(
+                &config.cluster_secret,
+                connector,
+                config.via.clone(),
+                &databases.context.environment.budget,
+            ),
             position: watch::Sender::default(),
             databases,
             tracker,

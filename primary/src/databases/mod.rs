@@ -26,11 +26,11 @@ use tidemark_engine::{
     mark_damaged, opens_quickly,
 };
 use tidemark_history::Archive;
-use tidemark_host::budget::Holder;
+use tidemark_host::budget::{Holder, Reservation};
 use tidemark_host::{DiskPath, on_thread, poll_until};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Position, Seq, with_causes};
-use tidemark_replication::read::{EXPORTS_MAX, export_permit};
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tidemark_replication::read::export_permit;
+use tokio::sync::Mutex;
 
 use self::error::io_error;
 use crate::pipeline::{DatabaseHandle, HighestProposed, PipelineContext};
@@ -78,7 +78,6 @@ pub(crate) struct Databases {
     pub(crate) context: Arc<PipelineContext>,
     /// This is set before the log is replayed, if the voter keeps a history.
     pub(crate) archive: OnceLock<Arc<Archive>>,
-    exports: Arc<Semaphore>,
     slots: RwLock<Slots>,
     /// The number of idle scans so far. Handles record their last use by it.
     scans: AtomicU64,
@@ -115,7 +114,6 @@ impl Databases {
             listeners: Arc::default(),
             context,
             archive: OnceLock::new(),
-            exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
             slots: RwLock::default(),
             scans: AtomicU64::new(0),
             gone: RwLock::new(gone),
@@ -443,8 +441,8 @@ impl Databases {
     }
 
     /// Returns the permit that an export or a restore preview holds, because it may read a whole database.
-    pub(crate) fn begin_export(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        export_permit(&self.exports, "exports and previews")
+    pub(crate) fn begin_export(&self) -> Result<Reservation, Failure> {
+        export_permit(&self.context.environment.budget, "exports and previews")
     }
 
     /// Where a database's files are.

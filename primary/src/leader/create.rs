@@ -34,8 +34,6 @@ use crate::catalogue::{describe, set_setting, statement, text};
 use crate::failures::{not_leading, within};
 use crate::standstill::{for_commit, while_moving};
 
-pub(super) use self::copies::COPIES_MAX;
-
 /// How a request for a database with content is carried out.
 pub(crate) enum Plan {
     /// An earlier try of the request created this database.

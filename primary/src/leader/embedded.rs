@@ -16,6 +16,7 @@ use tidemark_archive::History;
 use tidemark_cells::GenerationRange;
 use tidemark_engine::{EngineError, Snapshot};
 use tidemark_host::Deadline;
+use tidemark_host::budget::Holder;
 use tidemark_protocol::catalogue::EMBEDDED;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Generations, Pulled, Wanted};
@@ -86,8 +87,8 @@ impl Leader<'_> {
         }
         let may_be_large = matches!(wanted, Wanted::File { .. } | Wanted::Frames { from: 1, .. });
         let _permit = if may_be_large {
-            // The semaphore is never closed.
-            self.embedded.copies.acquire().await.ok()
+            let copies = &self.context.environment.budget.embedded_copies;
+            Some(copies.reserve(Holder::REQUEST.of(database), 1).await)
         } else {
             None
         };

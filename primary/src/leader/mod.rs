@@ -34,10 +34,9 @@ use tidemark_host::Deadline;
 use tidemark_protocol::{Catalogue, DatabaseId, Failure, LocalId, RequestId, Statement, Term};
 use tidemark_replication::Shipper;
 use tidemark_replication::embedded::EmbeddedReplicas;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use self::create::COPIES_MAX;
 use crate::catalogue::CatalogueView;
 use crate::config::PrimaryConfig;
 use crate::databases::Databases;
@@ -65,7 +64,6 @@ pub(crate) struct LeaderResources {
     pub(crate) cluster: Arc<Cluster>,
     /// The databases that requests are creating now.
     pub(crate) creating: Mutex<HashSet<LocalId>>,
-    copying: Semaphore,
     /// Whether this node began with restored databases, and has not served yet.
     is_restored: AtomicBool,
     /// Notified when the catalogue was read again, or this node has begun to serve.
@@ -93,7 +91,6 @@ impl LeaderResources {
             shipper,
             cluster,
             creating: Mutex::default(),
-            copying: Semaphore::new(COPIES_MAX),
             refreshed: Notify::new(),
             embedded: EmbeddedReplicas::default(),
         }

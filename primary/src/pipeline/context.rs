@@ -12,7 +12,6 @@ use tokio::sync::{Notify, watch};
 
 use super::departure::Departures;
 use super::interactive::OpenTransactions;
-use super::memory_budget::MemoryBudget;
 use crate::config::PrimaryConfig;
 use crate::failures::shut_down;
 use crate::metrics::Metrics;
@@ -33,7 +32,6 @@ pub(crate) struct PipelineContext {
     pub(crate) writes_in_flight_max: usize,
     /// The VM steps that a read may take on the thread that received it.
     pub(crate) inline_steps_max: u64,
-    pub(crate) memory: MemoryBudget,
     pub(crate) open: Arc<OpenTransactions>,
     pub(crate) departures: Departures,
     pub(crate) metrics: Metrics,
@@ -49,7 +47,7 @@ impl PipelineContext {
             consensus: OnceLock::new(),
             catalogue_changed: Notify::new(),
             fatal: watch::Sender::new(None),
-            feed: Arc::new(Feed::new(config.recent_bytes_max)),
+            feed: Arc::new(Feed::new(environment.budget.feed_bytes.clone())),
             environment,
             served_by: ServedBy {
                 region: config.region.to_string(),
@@ -58,7 +56,6 @@ impl PipelineContext {
             answer: config.databases.answer,
             writes_in_flight_max: config.writes_in_flight_max,
             inline_steps_max: config.inline_steps_max,
-            memory: MemoryBudget::new(config.committed_bytes_max),
             open: Arc::default(),
             departures: Departures::default(),
             metrics,

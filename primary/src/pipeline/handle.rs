@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Database, EngineError, Opened, SqlFile};
 use tidemark_history::PastPages;
+use tidemark_host::budget::{Holder, Permit};
 use tidemark_host::{Deadline, DiskPath, PostError, Strand, eager, poll_until};
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
@@ -29,7 +30,6 @@ use super::claim::Claim;
 use super::context::PipelineContext;
 use super::highest_proposed::HighestProposed;
 use super::interactive::ReadTransactions;
-use super::memory_budget::Reservation;
 use super::spans::Spans;
 use super::undecided::Undecided;
 use super::writer::{PendingWrite, Waiter, Writer};
@@ -80,7 +80,7 @@ impl WriteResult {
 pub(crate) struct CommittedWrite {
     pub(crate) transaction: Transaction,
     /// This is `None` if the node has failed.
-    pub(crate) reservation: Option<Reservation>,
+    pub(crate) reservation: Option<Permit>,
 }
 
 /// The position after the last transaction that a handle was given. It can outlive the handle.
@@ -340,11 +340,17 @@ impl DatabaseHandle {
     }
 
     /// Step 4. Passes a committed transaction to the writer, in log order, once there is memory for it. The writer applies
-    /// it on a SQL thread, because a busy disk must not block the threads that serve reads.
+    /// it on a SQL thread, because a busy disk must not block the threads that serve reads. Writers release the memory as they
+    /// apply, and never wait for the state machine, so this cannot deadlock.
     pub(crate) async fn enqueue_committed(&self, transaction: Transaction) {
-        let reservation = match self.context.memory.try_reserve(&transaction) {
+        let memory = &self.context.environment.budget.committed_bytes;
+        let holder = Holder::COMMIT.of(self.id());
+        let reservation = match memory.try_reserve(holder, transaction.memory_bytes()) {
             Some(reservation) => Some(reservation),
-            None => self.wait_for_memory(&transaction).await,
+            None => {
+                self.unless_fatal(memory.reserve(holder, transaction.memory_bytes()))
+                    .await
+            }
         };
         *self.newest.lock() = Some(transaction.header().next);
         let mut inbox = self.inbox.lock();
@@ -363,10 +369,10 @@ impl DatabaseHandle {
     }
 
     /// Returns `None` if the node has failed, because then the memory may never be released.
-    async fn wait_for_memory(&self, transaction: &Transaction) -> Option<Reservation> {
+    async fn unless_fatal(&self, reserve: impl Future<Output = Permit>) -> Option<Permit> {
         let mut fatal = self.context.fatal.subscribe();
         tokio::select! {
-            reservation = self.context.memory.reserve(transaction) => Some(reservation),
+            reservation = reserve => Some(reservation),
             _ = fatal.wait_for(Option::is_some) => None,
         }
     }

@@ -6,7 +6,7 @@
 //! 3. The writer proposes the record in the term that admitted the request, and continues with the next request. Short
 //!    writes that run back to back are proposed together ([`proposal_batch`]).
 //! 4. Consensus commits the record. The state machine checks that its base is the committed position. It then passes the
-//!    record to the archive, to [`DatabaseHandle::enqueue_committed`] within the [`memory_budget`], and to the replicas.
+//!    record to the archive, to [`DatabaseHandle::enqueue_committed`] within the node's budget, and to the replicas.
 //! 5. [`Writer::apply_committed`] applies all records that were committed meanwhile at once. Readers now see them. A
 //!    busy database writes their pages to the WAL later, each page once.
 //! 6. Only then does the writer send the answers.
@@ -28,7 +28,6 @@ mod departure;
 mod handle;
 mod highest_proposed;
 mod interactive;
-mod memory_budget;
 mod proposal_batch;
 
 mod spans;

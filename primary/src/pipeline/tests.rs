@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tidemark_consensus::testing::{close_fence, depose, wait_until};
 use tidemark_consensus::{Command, Proposed};
+use tidemark_host::budget::Sizes;
 use tidemark_host::{Deadline, DiskPath, TempDir, Threads};
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::{
@@ -22,10 +23,9 @@ use tokio::task::JoinHandle;
 use super::handle::DatabaseHandle;
 use super::interactive::{StepOutcome, StepRunner};
 use crate::calls::{Operations, call, sent};
-use crate::config::COMMITTED_BYTES_MAX;
 use crate::testing::{
     DEADLINE, Fixed, Gate, INSERT, TABLE, database, request, serving_after, start, start_on,
-    start_with_database, start_with_memory, write,
+    start_with_database, start_within, write,
 };
 use crate::voter::Primary;
 
@@ -205,7 +205,11 @@ fn refused_transaction_that_the_log_repeats_is_refused_again() {
 async fn log_waits_while_the_memory_budget_is_used_up() {
     let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (transactions, positions) = three_transactions(twin.path()).await;
-    let primary = start_with_memory(directory.path(), 1).await;
+    let sizes = Sizes {
+        committed_bytes: 1,
+        ..Sizes::default()
+    };
+    let primary = start_within(directory.path(), sizes).await;
     let handle = database(&primary).await;
     let term = serving_after(&primary, Term(0)).await;
     let held = handle.hold_writer().await;
@@ -231,7 +235,11 @@ async fn log_waits_while_the_memory_budget_is_used_up() {
 async fn bookmark_of_what_is_committed_and_not_applied_yet_is_not_lost() {
     let (twin, directory) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (transactions, positions) = three_transactions(twin.path()).await;
-    let primary = start_with_memory(directory.path(), 1).await;
+    let sizes = Sizes {
+        committed_bytes: 1,
+        ..Sizes::default()
+    };
+    let primary = start_within(directory.path(), sizes).await;
     let handle = database(&primary).await;
     let term = serving_after(&primary, Term(0)).await;
     let before = primary.consensus.metrics().appended.unwrap();
@@ -428,7 +436,7 @@ async fn writes_are_answered_while_a_checkpoint_copies_the_wal() {
     let threads = Arc::clone(&gate) as Arc<dyn Threads>;
     let primary = start_on(
         directory.path(),
-        COMMITTED_BYTES_MAX,
+        Sizes::default(),
         threads,
         Arc::new(Fixed::default()),
     )

@@ -183,7 +183,7 @@ impl Applier {
                 self.on_image_begin(copy, position, page_count);
             }
             Command::Pages(pages, permit) => {
-                let large = &copy.resources.large_resyncs;
+                let large = &copy.resources.budget().large_resyncs;
                 self.on_resync(copy, "pages", |resync| resync.pages(&pages, large));
                 drop(permit);
             }

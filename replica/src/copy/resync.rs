@@ -1,10 +1,8 @@
 //! One try to resynchronise a database: hashes out, the pages that differ in. The engine's [`ImageReceiver`] keeps them.
 
-use std::sync::Arc;
-
 use tidemark_engine::{AssemblyError, ImageReceiver, OldPages};
+use tidemark_host::budget::{Permit, WaitingPool};
 use tidemark_replication::stream::Pages;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// An image counts as large after this many bytes.
 const LARGE_BYTES: usize = 1 << 20;
@@ -18,7 +16,7 @@ pub(crate) struct Resync {
     pub(crate) takes_early_pages: bool,
     pub(crate) received_bytes: usize,
     /// This bounds how many databases resynchronise at once.
-    pub(crate) permit: OwnedSemaphorePermit,
+    pub(crate) permit: Permit,
 }
 
 /// What a broken try leaves, so that the next one need not read any file again.
@@ -34,7 +32,7 @@ impl Resync {
     pub(crate) fn pages(
         &mut self,
         pages: &Pages,
-        large: &Arc<Semaphore>,
+        large: &WaitingPool,
     ) -> Result<(), AssemblyError> {
         if !self.takes_early_pages && !self.receiver.has_begun() {
             return Ok(());
@@ -45,8 +43,8 @@ impl Resync {
         }
         self.received_bytes += pages.bytes();
         if self.received_bytes > LARGE_BYTES
-            && !Arc::ptr_eq(self.permit.semaphore(), large)
-            && let Ok(permit) = Arc::clone(large).try_acquire_owned()
+            && !self.permit.is_of(large)
+            && let Some(permit) = large.try_reserve(self.permit.holder(), 1)
         {
             self.permit = permit;
         }

@@ -71,6 +71,7 @@ pub(super) async fn keep_settings(state: &Arc<ReplicaState>) -> Infallible {
         &config.cluster_secret,
         &state.environment.connector,
         config.via.clone(),
+        &state.environment.budget,
     );
     let mut backoff = Backoff::new(BACKOFF_MIN, config.backoff_max);
     let mut stored = settings.get().map(|it| it.version.clone());

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
+use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::{
     Deadline, DiskPath, Environment, SystemClock, SystemDisk, TcpConnector, TempDir, Threads,
 };
@@ -99,13 +100,15 @@ impl World {
         config.parents = self.parents.clone();
         config.cluster_secret = ClusterSecret::new(&[SECRET]).expect("plain text");
         config.backoff_max = Duration::from_millis(200);
-        // Smaller than some transactions: back-pressure is at work in every test.
-        config.queue_bytes_max = 256 << 10;
         config.databases.idle_wait = self.idle_wait;
         config.behind_max = BEHIND_MAX;
         config.silence_slack = SILENCE_SLACK;
         let environment = Environment {
-            budget: Arc::default(),
+            budget: Budget::new(Sizes {
+                // Smaller than some transactions: back-pressure is at work in every test.
+                received_bytes: 256 << 10,
+                ..Sizes::default()
+            }),
             threads: Arc::new(SpawnedThreads),
             random: Arc::new(Counter(AtomicU64::new(1))),
             connector: Arc::new(TcpConnector),

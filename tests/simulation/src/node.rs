@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::{DiskPath, Environment};
 use tidemark_net::Listen;
 use tidemark_primary::Primary;
@@ -100,7 +101,7 @@ impl Site {
             secrets: &secrets,
             address: listener.local_address()?,
             environment,
-            resources: None,
+            is_simulated: true,
         };
         let server = Server::start(setup).await?;
         let (node, voter) = (server.node(), server.voter());
@@ -132,9 +133,8 @@ impl Site {
             linger: Duration::from_secs(random.u64(..30)),
             ..ChangesConfig::new(folder)
         };
-        // Neither the cores of the machine nor its speed may count.
+        // The speed of the machine must not count.
         let queries = QueriesConfig {
-            turns: 1,
             turn: Duration::ZERO,
             live_run_max: Duration::from_secs(5),
             recent_pages_max: 1 << random.u32(..10),
@@ -159,7 +159,6 @@ impl Site {
                 segment_bytes: 1 << 20,
                 entries_kept: self.tuning.log_entries_kept,
                 bytes_kept: self.tuning.log_bytes_kept,
-                recent_bytes_max: self.tuning.recent_bytes_max,
             }),
             ..Config::default()
         };
@@ -199,7 +198,10 @@ impl Site {
         let random = SeededRandom(Mutex::new(self.draw()));
         let flushes = (self.role == Role::Primary).then(|| self.draw());
         Ok(Environment {
-            budget: Arc::default(),
+            budget: Budget::new(Sizes {
+                feed_bytes: self.tuning.recent_bytes_max,
+                ..Sizes::default()
+            }),
             threads: Arc::new(threads),
             clock: Arc::new(SkewedClock {
                 time: Arc::clone(&self.time),

@@ -10,18 +10,16 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tidemark_host::budget::{Holder, Permit};
 use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
-use tokio::sync::SemaphorePermit;
 use tokio::time::{sleep, timeout};
 
 use super::{Directory, PAUSE_MAX, PAUSE_MIN, unreachable};
 use crate::cache::Names;
 use crate::messages::{Listing, NAMES_PATH, Whereabouts};
 
-/// Look-ups at a time. Further ones wait until their deadlines.
-pub(super) const LOOKUPS_MAX: usize = 128;
 /// An answer is late after a round trip around the world.
 const LATE: Duration = Duration::from_millis(300);
 /// So many pointers are followed without a pause. The cells of a move name each other while the target elects a leader.
@@ -109,10 +107,13 @@ impl Directory {
         format!("{NAMES_PATH}/{name_or_id}?cells={}", self.has_cells())
     }
 
-    async fn admit(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, Failure> {
-        let permit = deadline.timeout(self.lookups.acquire()).await;
-        permit.ok().and_then(Result::ok).ok_or_else(|| {
-            let text = format!("this node is looking up {LOOKUPS_MAX} databases, its limit");
+    async fn admit(&self, deadline: Deadline) -> Result<Permit, Failure> {
+        let permit = deadline
+            .timeout(self.lookups.reserve(Holder::REQUEST, 1))
+            .await;
+        permit.map_err(|_late| {
+            let max = self.lookups.size();
+            let text = format!("this node is looking up {max} databases, its limit");
             Failure::new(FailureKind::Overloaded, text)
         })
     }

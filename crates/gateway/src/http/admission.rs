@@ -1,4 +1,4 @@
-//! Admits requests and reads their bodies, within the node's [`Limits`].
+//! Admits requests and reads their bodies, within the node's [`Limits`] and its budget.
 //!
 //! A request over a limit is refused at once and never queued. Only the node has queues, because it knows what waits
 //! for what.
@@ -6,7 +6,6 @@
 mod decoding;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
@@ -14,9 +13,9 @@ use axum::http::HeaderMap;
 use axum::http::header::CONTENT_LENGTH;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use tidemark_host::{Deadline, Threads};
+use tidemark_host::budget::{Budget, Holder, Pool, Reservation};
+use tidemark_host::{Deadline, Environment, Threads};
 use tidemark_protocol::{Failure, FailureKind};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::http::options::deadline_passed;
 use crate::http::{crc, header};
@@ -29,34 +28,21 @@ const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 /// How much of an oversized body is read and discarded. A client that does not read while it sends would otherwise miss
 /// the refusal.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
-/// Compressed bodies take turns on this many threads, and leave the others to SQL.
-const DECODING_THREADS_MAX: usize = 8;
 /// How long a client should wait after the node refused it as overloaded.
 const OVERLOADED_WAIT: Duration = Duration::from_secs(1);
 
 /// Counts requests and body bytes against the limits.
 pub(crate) struct Admission {
     limits: Limits,
-    /// Counts admitted requests. No request waits for a permit, and a semaphore would take a lock to release one.
-    inside: AtomicUsize,
-    /// Counts the long polls among them.
-    polling: AtomicUsize,
-    body_units: Arc<Semaphore>,
+    budget: Arc<Budget>,
     threads: Arc<dyn Threads>,
-    decoding: Semaphore,
 }
 
 /// The permit of one admitted request.
-pub(crate) struct RequestPermit<'g>(&'g AtomicUsize);
-
-impl Drop for RequestPermit<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
+pub(crate) type RequestPermit<'g> = Reservation<&'g Pool>;
 
 /// A share of the memory for bodies. It is `None` if the body is too small to count.
-pub(crate) type BodyPermit = Option<OwnedSemaphorePermit>;
+pub(crate) type BodyPermit = Option<Reservation>;
 
 /// A body in memory, counted as long as this lives.
 pub(crate) struct HeldBody {
@@ -65,15 +51,11 @@ pub(crate) struct HeldBody {
 }
 
 impl Admission {
-    pub(crate) fn new(limits: Limits, threads: Arc<dyn Threads>) -> Self {
-        let units = limits.bodies_bytes_max / UNIT_BYTES;
+    pub(crate) fn new(limits: Limits, environment: &Environment) -> Self {
         Self {
             limits,
-            inside: AtomicUsize::new(0),
-            polling: AtomicUsize::new(0),
-            body_units: Arc::new(Semaphore::new(units.min(Semaphore::MAX_PERMITS))),
-            threads,
-            decoding: Semaphore::new(DECODING_THREADS_MAX),
+            budget: Arc::clone(&environment.budget),
+            threads: Arc::clone(&environment.threads),
         }
     }
 
@@ -83,28 +65,18 @@ impl Admission {
 
     /// Takes the permit for one request. Dropping it releases it.
     pub(crate) fn enter(&self) -> Result<RequestPermit<'_>, Failure> {
-        let before = self.inside.fetch_add(1, Ordering::Relaxed);
-        let permit = RequestPermit(&self.inside);
-        if before >= self.limits.requests_max {
-            return Err(overloaded());
-        }
-        Ok(permit)
+        take_one(&self.budget.requests).ok_or_else(overloaded)
     }
 
     /// Takes the further permit that a long poll needs. Long polls leave half of the places to other requests.
     pub(crate) fn enter_long_poll(&self) -> Result<RequestPermit<'_>, Failure> {
-        let before = self.polling.fetch_add(1, Ordering::Relaxed);
-        let (permit, max) = (
-            RequestPermit(&self.polling),
-            self.limits.requests_max.div_ceil(2),
-        );
-        if before >= max {
+        take_one(&self.budget.long_polls).ok_or_else(|| {
+            let max = self.budget.long_polls.size();
             let text = format!(
                 "{max} long polls wait at this node, which is its limit: use live queries, or a cache"
             );
-            return Err(Failure::new(FailureKind::Overloaded, text).retry_after(OVERLOADED_WAIT));
-        }
-        Ok(permit)
+            Failure::new(FailureKind::Overloaded, text).retry_after(OVERLOADED_WAIT)
+        })
     }
 
     /// Counts bytes that a WebSocket holds among the bodies, until the result is dropped.
@@ -187,18 +159,18 @@ impl Admission {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(());
         }
-        let held = counted.as_ref().map_or(0, |held| held.num_permits());
-        let more = bytes.div_ceil(UNIT_BYTES).saturating_sub(held);
-        let more = u32::try_from(more).map_err(|_| overloaded())?;
-        let permit = Arc::clone(&self.body_units)
-            .try_acquire_many_owned(more)
-            .map_err(|_| overloaded())?;
-        match counted {
-            Some(held) => held.merge(permit),
-            None => *counted = Some(permit),
-        }
-        Ok(())
+        let empty = || Reservation::empty(self.budget.body_bytes.clone(), Holder::REQUEST);
+        let held = counted.get_or_insert_with(empty);
+        let more = bytes
+            .next_multiple_of(UNIT_BYTES)
+            .saturating_sub(held.amount());
+        held.try_grow(more).then_some(()).ok_or_else(overloaded)
     }
+}
+
+fn take_one(pool: &Pool) -> Option<RequestPermit<'_>> {
+    let mut permit = Reservation::empty(pool, Holder::REQUEST);
+    permit.try_grow(1).then_some(permit)
 }
 
 /// Discards a bounded amount of a body, so that a client which is still sending gets to read the answer.

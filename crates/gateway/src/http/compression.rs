@@ -20,9 +20,9 @@ use bytes::Bytes;
 use futures_util::future::poll_immediate;
 use futures_util::{StreamExt, stream};
 use http_body::Body as _;
+use tidemark_host::budget::{Holder, Pool};
 use tidemark_host::{Threads, on_thread};
 use tidemark_router::http::header::{NODE_ENCODING, NODE_LENGTH, ZSTD};
-use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 
 use crate::http::coding::{Coding, Encoder};
@@ -36,8 +36,6 @@ const STEP_BYTES_MAX: usize = 256 << 10;
 const INLINE_BYTES_MAX: usize = 16 << 10;
 /// Compression must save one byte in this many.
 const SAVED_ONE_IN: usize = 10;
-/// This bounds the memory and the threads of encoders. Further answers go as they are.
-const ENCODERS_MAX: usize = 128;
 
 /// Returns whether an answer is certainly too short to compress. Point reads pay for nothing but this check.
 pub(crate) fn is_short(response: &Response) -> bool {
@@ -48,12 +46,11 @@ pub(crate) fn is_short(response: &Response) -> bool {
 /// Compresses the answers of one node.
 pub(crate) struct Compressor {
     threads: Arc<dyn Threads>,
-    encoders: Arc<Semaphore>,
+    encoders: Pool,
 }
 
 impl Compressor {
-    pub(crate) fn new(threads: Arc<dyn Threads>) -> Self {
-        let encoders = Arc::new(Semaphore::new(ENCODERS_MAX));
+    pub(crate) fn new(threads: Arc<dyn Threads>, encoders: Pool) -> Self {
         Self { threads, encoders }
     }
 
@@ -90,7 +87,7 @@ impl Compressor {
         {
             return false;
         }
-        let Ok(permit) = Arc::clone(&self.encoders).try_acquire_owned() else {
+        let Some(permit) = self.encoders.try_reserve(Holder::REQUEST, 1) else {
             return false;
         };
         let Ok(encoder) = Encoder::new(coding, length) else {

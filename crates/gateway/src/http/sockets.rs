@@ -8,26 +8,16 @@ use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tidemark_host::budget::Pool;
+use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio_util::sync::CancellationToken;
 
 /// How long a client should wait that got no permit.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 
-/// The file handles that sockets share with databases.
-#[derive(Clone, Debug)]
-pub struct FileHandles {
-    /// A socket is refused if both together have this many.
-    pub max: usize,
-    pub of_databases: Pool,
-}
-
 /// Counts the sockets and streams of one node.
 pub(crate) struct Sockets {
-    open: Gauge,
-    max: usize,
-    handles: Option<FileHandles>,
+    budget: Arc<Budget>,
     /// The server cancels it when it closes its connections.
     pub(crate) closing: CancellationToken,
 }
@@ -35,36 +25,35 @@ pub(crate) struct Sockets {
 /// The permit for one socket or stream. It is released with its last clone.
 #[derive(Clone)]
 pub(crate) struct SocketPermit {
-    _counted: Arc<Counted>,
+    _counted: Arc<Reservation>,
 }
 
 /// Adds one to a gauge until it is dropped.
 pub(crate) struct Counted(Gauge);
 
 impl Sockets {
-    pub(crate) fn new(max: usize, handles: Option<FileHandles>, registry: &mut Registry) -> Self {
-        let open = Gauge::default();
+    pub(crate) fn new(budget: Arc<Budget>, registry: &mut Registry) -> Self {
         let help = "Open WebSockets and streams of clients, and connections that relay them";
-        registry.register("tidemark_http_sockets", help, open.clone());
+        registry.register("tidemark_http_sockets", help, budget.sockets.clone());
         let closing = CancellationToken::new();
-        Self {
-            open,
-            max,
-            handles,
-            closing,
-        }
+        Self { budget, closing }
     }
 
     pub(crate) fn take(&self) -> Result<SocketPermit, Failure> {
-        let before = usize::try_from(self.open.inc()).unwrap_or(0);
-        let _counted = Arc::new(Counted(self.open.clone()));
-        let is_short = |handles: &FileHandles| before + handles.of_databases.used() >= handles.max;
-        let reason = if before >= self.max {
-            "which is its limit"
-        } else if self.handles.as_ref().is_some_and(is_short) {
-            "and no file handles for more"
-        } else {
-            return Ok(SocketPermit { _counted });
+        let (pool, handles) = (&self.budget.sockets, &self.budget.file_handles);
+        let permit = pool.try_reserve(Holder::REQUEST, 1);
+        let before = pool.used() - usize::from(permit.is_some());
+        let reason = match permit {
+            None => "which is its limit",
+            // The last quarter of the handles stays for the log, other nodes and queries.
+            Some(_) if before + handles.databases.used() >= handles.limit / 4 * 3 => {
+                "and no file handles for more"
+            }
+            Some(permit) => {
+                return Ok(SocketPermit {
+                    _counted: Arc::new(permit),
+                });
+            }
         };
         let text = format!(
             "This node has {before} WebSockets and streams open, {reason}: try again later, or use another node"

@@ -25,6 +25,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tidemark_host::Io;
+use tidemark_host::budget::Holder;
 use tidemark_host::eager::eager;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::sync::mpsc;
@@ -81,10 +82,10 @@ pub(super) async fn serve(
             () = signals.closing.cancelled(), if !is_closing => true,
             Some(_) = streams.join_next() => service.leaving.load(Ordering::Acquire),
             Some(work) = opened.recv() => {
-                let permits = u32::from(!streams.is_empty());
-                let permit = Arc::clone(&service.streams).try_acquire_many_owned(permits);
+                let permits = usize::from(!streams.is_empty());
+                let permit = service.streams.try_reserve(Holder::REQUEST, permits);
                 let closing = signals.closing.clone();
-                streams.spawn(eager(stream::run(work, permit.ok(), config.write_wait, closing)));
+                streams.spawn(eager(stream::run(work, permit, config.write_wait, closing)));
                 false
             }
             () = &mut idle, if streams.is_empty() => {

@@ -13,8 +13,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::RawValue;
+use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_protocol::{Failure, FailureKind};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use self::converter::Converter;
@@ -25,10 +26,6 @@ use self::spool::SpoolFile;
 pub use self::spool::{Spool, SpoolConfig};
 use crate::http::options::RequestOptions;
 
-/// Imports and exports that run at a time, over all databases: each import has its whole file in memory.
-pub(crate) const RUNNING_MAX: usize = 4;
-/// Files that come in at a time: each has a megabyte in memory.
-const RECEIVED_MAX: usize = 64;
 /// How long a poll waits for its job to end. D1's clients poll again at once.
 pub(crate) const HOLD: Duration = Duration::from_secs(1);
 /// How long after its first try an import of unknown outcome may be retried. It is well below the 15 minutes for which
@@ -58,8 +55,7 @@ pub(crate) struct Transfers {
     /// It is `None` if the node has no directory for files.
     spool: Option<Arc<Spool>>,
     pub(crate) converter: Converter,
-    running: Arc<Semaphore>,
-    received: Semaphore,
+    budget: Arc<Budget>,
     pub(crate) state: Mutex<TransferState>,
     /// Signals that a job has ended.
     ended: watch::Sender<()>,
@@ -77,12 +73,11 @@ pub(crate) struct TransferState {
 pub(crate) type JobsOf<K, R> = fn(&mut TransferState) -> &mut Jobs<K, R>;
 
 impl Transfers {
-    pub(crate) fn new(spool: Option<Arc<Spool>>) -> Arc<Self> {
+    pub(crate) fn new(spool: Option<Arc<Spool>>, budget: Arc<Budget>) -> Arc<Self> {
         Arc::new(Self {
             spool,
             converter: Converter::default(),
-            running: Arc::new(Semaphore::new(RUNNING_MAX)),
-            received: Semaphore::new(RECEIVED_MAX),
+            budget,
             state: Mutex::default(),
             ended: watch::Sender::new(()),
         })
@@ -96,21 +91,22 @@ impl Transfers {
     }
 
     /// Takes a permit to run an import or an export.
-    pub(crate) fn enter(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        let permit = Arc::clone(&self.running).try_acquire_owned();
-        permit.map_err(|_| {
-            let text = format!(
-                "{RUNNING_MAX} imports and exports are running on this node, which is the limit"
-            );
+    pub(crate) fn enter(&self) -> Result<Reservation, Failure> {
+        let pool = &self.budget.transfers;
+        pool.try_reserve(Holder::REQUEST, 1).ok_or_else(|| {
+            let max = pool.size();
+            let text =
+                format!("{max} imports and exports are running on this node, which is the limit");
             Failure::new(FailureKind::Overloaded, text).retry_after(HOLD)
         })
     }
 
     /// Takes a permit to receive a file.
-    pub(crate) fn receive(&self) -> Result<SemaphorePermit<'_>, Failure> {
-        self.received.try_acquire().map_err(|_| {
-            let text =
-                format!("{RECEIVED_MAX} files are coming in to this node, which is the limit");
+    pub(crate) fn receive(&self) -> Result<Reservation, Failure> {
+        let pool = &self.budget.uploads;
+        pool.try_reserve(Holder::REQUEST, 1).ok_or_else(|| {
+            let max = pool.size();
+            let text = format!("{max} files are coming in to this node, which is the limit");
             Failure::new(FailureKind::Overloaded, text).retry_after(HOLD)
         })
     }

@@ -15,6 +15,7 @@ use axum::http::HeaderValue;
 use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
+use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_host::{DiskFile, DiskPath, Mode};
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::runtime::Handle;
@@ -34,14 +35,12 @@ const FULL_WAIT: Duration = Duration::from_secs(30);
 pub(super) const CONVERSION_PREFIX: &str = "converting-";
 
 /// The place and the limits of the spool.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct SpoolConfig {
+    /// The node's budget, which bounds the number and the bytes of all files. Over it: 429.
+    pub budget: Arc<Budget>,
     /// The directory. It is created if it is missing, and emptied.
     pub directory: DiskPath,
-    /// Bytes of all files, each counted as at least 4 KiB. Over it: 429. 16 GiB.
-    pub bytes_max: u64,
-    /// The number of files. Over it: 429. 1,000.
-    pub files_max: u64,
     /// Bytes of one file to import. Over it: 413. 5 GiB.
     pub import_bytes_max: u64,
     /// Bytes that are left free on the disk for the log. 256 MiB.
@@ -56,9 +55,8 @@ impl SpoolConfig {
     /// Returns the default limits.
     pub fn new(directory: DiskPath) -> Self {
         Self {
+            budget: Arc::default(),
             directory,
-            bytes_max: 16 << 30,
-            files_max: 1000,
             import_bytes_max: 5 << 30,
             free_bytes_min: 256 << 20,
             age_max: Duration::from_secs(3600),
@@ -72,9 +70,9 @@ impl SpoolConfig {
 #[non_exhaustive]
 pub(crate) enum SpoolError {
     #[error("the files in transit on this node are {used} bytes already, the limit is {max} bytes")]
-    Full { used: u64, max: u64 },
+    Full { used: usize, max: usize },
     #[error("{max} files are in transit on this node, which is the limit")]
-    Files { max: u64 },
+    Files { max: usize },
     #[error(
         "the disk of this node has {free} bytes free, of which {min} are kept for its log: no room for a file"
     )]
@@ -104,8 +102,6 @@ impl From<SpoolError> for Failure {
 #[derive(Debug)]
 pub struct Spool {
     config: SpoolConfig,
-    used: AtomicU64,
-    files: AtomicU64,
     made: AtomicU64,
 }
 
@@ -123,8 +119,6 @@ impl Spool {
         }
         Ok(Arc::new(Self {
             config,
-            used: AtomicU64::new(0),
-            files: AtomicU64::new(0),
             made: AtomicU64::new(0),
         }))
     }
@@ -161,32 +155,17 @@ impl Spool {
 
     /// Takes room for a file.
     fn count(self: &Arc<Self>) -> Result<Counted, SpoolError> {
-        let max = self.config.files_max;
-        let one_more = |files: u64| (files < max).then_some(files + 1);
-        let counted = self
-            .files
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
-        counted.map_err(|_| SpoolError::Files { max })?;
-        // From here on, dropping `counted` releases the room.
+        let budget = &self.config.budget;
+        let (files, max) = (&budget.spool_files, budget.spool_files.size());
         let mut counted = Counted {
             spool: Arc::clone(self),
-            bytes: 0,
+            bytes: Reservation::empty(budget.spool_bytes.clone(), Holder::REQUEST),
+            _file: files
+                .try_reserve(Holder::REQUEST, 1)
+                .ok_or(SpoolError::Files { max })?,
         };
         counted.grow_to(FILE_BYTES_MIN)?;
         Ok(counted)
-    }
-
-    /// Takes room for more of a file.
-    fn grow(&self, bytes: u64) -> Result<(), SpoolError> {
-        let max = self.config.bytes_max;
-        let grown = |used: u64| used.checked_add(bytes).filter(|used| *used <= max);
-        let grow = self
-            .used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown);
-        match grow {
-            Ok(_) => Ok(()),
-            Err(used) => Err(SpoolError::Full { used, max }),
-        }
     }
 
     /// Takes over a file on the same disk.
@@ -200,17 +179,18 @@ impl Spool {
 
     /// Whether more than half of either limit is used.
     pub(crate) fn is_half_full(&self) -> bool {
-        self.files.load(Ordering::Relaxed) > self.config.files_max / 2
-            || self.used.load(Ordering::Relaxed) > self.config.bytes_max / 2
+        let budget = &self.config.budget;
+        let pools = [&budget.spool_files, &budget.spool_bytes];
+        pools.iter().any(|pool| pool.used() > pool.size() / 2)
     }
 
     /// Bytes that more files may take now.
     pub(super) fn room_bytes(&self) -> Result<u64, SpoolError> {
-        let used = self.used.load(Ordering::Relaxed);
+        let pool = &self.config.budget.spool_bytes;
         let on_disk = self
             .free_bytes()?
             .saturating_sub(self.config.free_bytes_min);
-        Ok(on_disk.min(self.config.bytes_max.saturating_sub(used)))
+        Ok(on_disk.min(pool.size().saturating_sub(pool.used()) as u64))
     }
 
     fn free_bytes(&self) -> Result<u64, SpoolError> {
@@ -284,22 +264,21 @@ pub(crate) struct SpoolFile {
 #[derive(Debug)]
 struct Counted {
     spool: Arc<Spool>,
-    bytes: u64,
+    bytes: Reservation,
+    _file: Reservation,
 }
 
 impl Counted {
     fn grow_to(&mut self, bytes: u64) -> Result<(), SpoolError> {
-        let more = bytes.saturating_sub(self.bytes);
-        self.spool.grow(more)?;
-        self.bytes += more;
-        Ok(())
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.spool.used.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.spool.files.fetch_sub(1, Ordering::Relaxed);
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        if self
+            .bytes
+            .try_grow(bytes.saturating_sub(self.bytes.amount()))
+        {
+            return Ok(());
+        }
+        let (used, max) = (self.bytes.pool().used(), self.bytes.pool().size());
+        Err(SpoolError::Full { used, max })
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tidemark_host::budget::{Holder, Pool, Reservation};
 
 /// A message up to this size is one piece, and does not enter the backlog.
 pub(super) const PIECE_BYTES: usize = 16 << 10;
@@ -16,12 +17,10 @@ pub(super) const PIECE_BYTES: usize = 16 << 10;
 #[derive(Clone)]
 pub(crate) struct Backlog(Arc<Mutex<Table>>);
 
-#[derive(Default)]
 struct Table {
-    messages: BTreeMap<u64, Bytes>,
+    messages: BTreeMap<u64, (Bytes, Reservation)>,
     last_number: u64,
-    bytes: usize,
-    bytes_max: usize,
+    memory: Pool,
 }
 
 /// The pieces of one message that are still to be sent.
@@ -38,25 +37,22 @@ pub(super) struct Pieces {
 pub(super) struct Dropped;
 
 impl Backlog {
-    pub(crate) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(memory: Pool) -> Self {
         Self(Arc::new(Mutex::new(Table {
-            bytes_max,
-            ..Table::default()
+            messages: BTreeMap::new(),
+            last_number: 0,
+            memory,
         })))
     }
 
     /// Keeps a message until its pieces are dropped, or newer messages need the room.
     pub(super) fn keep(&self, message: Bytes) -> Pieces {
         let (mut table, size) = (self.0.lock(), message.len());
-        table.bytes += size;
-        while table.bytes > table.bytes_max
-            && let Some((_, oldest)) = table.messages.pop_first()
-        {
-            table.bytes -= oldest.len();
-        }
+        let reserved = table.memory.reserve_anyway(Holder::REQUEST, size);
+        while table.memory.used() > table.memory.size() && table.messages.pop_first().is_some() {}
         table.last_number += 1;
         let number = table.last_number;
-        table.messages.insert(number, message);
+        table.messages.insert(number, (message, reserved));
         Pieces {
             backlog: self.clone(),
             number,
@@ -79,7 +75,7 @@ impl Pieces {
             .lock()
             .messages
             .get(&self.number)
-            .cloned()
+            .map(|(message, _)| message.clone())
             .ok_or(Dropped)?;
         let start = self.sent;
         self.sent = self.size.min(start + PIECE_BYTES);
@@ -89,10 +85,7 @@ impl Pieces {
 
 impl Drop for Pieces {
     fn drop(&mut self) {
-        let mut table = self.backlog.0.lock();
-        if table.messages.remove(&self.number).is_some() {
-            table.bytes -= self.size;
-        }
+        self.backlog.0.lock().messages.remove(&self.number);
     }
 }
 
@@ -102,7 +95,7 @@ mod tests {
 
     #[test]
     fn only_the_oldest_unfinished_message_gives_way() {
-        let backlog = Backlog::new(20);
+        let backlog = Backlog::new(Pool::new(20));
         let keep = || backlog.keep(vec![0; 10].into());
         let mut oldest = keep();
         (0..3).for_each(|_| drop(keep()));
@@ -111,6 +104,6 @@ mod tests {
         assert!(oldest.take().is_err());
         assert!(newer.iter_mut().all(|it| it.take().is_ok()));
         drop((oldest, newer));
-        assert_eq!(backlog.0.lock().bytes, 0);
+        assert_eq!(backlog.0.lock().memory.used(), 0);
     }
 }

@@ -122,7 +122,7 @@ async fn limits_count_the_decompressed_bytes() {
     let one = Server::leading_with(|config| config.limits.body_bytes_max = MAX).await;
     one.query(padded(MAX)).await.result();
     assert_eq!(one.query(padded(MAX + 1)).await.status, 413);
-    let all = Server::leading_with(|config| config.limits.bodies_bytes_max = MAX).await;
+    let all = Server::leading_within(|sizes| sizes.body_bytes = MAX).await;
     assert_eq!(all.query(padded(MAX + 1)).await.status, 429);
     all.query(padded(MAX)).await.result();
 }

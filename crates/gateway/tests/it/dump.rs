@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tidemark_gateway::{GatewayConfig, Spool, SpoolConfig};
 use tidemark_host::TempDir;
+use tidemark_host::budget::{Budget, Sizes};
 use tidemark_protocol::{Failure, FailureKind, ReadContract};
 
 use crate::double::{Double, Reply, bookmark};
@@ -11,11 +12,14 @@ use crate::server::{Server, WAIT_MAX};
 const TABLE: Bytes = Bytes::from_static(b"CREATE TABLE t(a);\n");
 const WHOLE: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t(a);\nCOMMIT;\n";
 
-/// A server whose spool holds `bytes_max`.
-async fn start(node: Double, bytes_max: u64) -> (Server, TempDir) {
+/// A server whose spool holds `spool_bytes`.
+async fn start(node: Double, spool_bytes: usize) -> (Server, TempDir) {
     let directory = TempDir::new().unwrap();
     let config = SpoolConfig {
-        bytes_max,
+        budget: Budget::new(Sizes {
+            spool_bytes,
+            ..Sizes::default()
+        }),
         ..SpoolConfig::new(directory.path().join("spool"))
     };
     let spool = Spool::open(config).unwrap();

@@ -22,16 +22,16 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::double::{Double, Reply};
-use crate::server::{DATABASES, Server, WAIT_MAX, in_time, until};
+use crate::server::{DATABASES, Server, Serving, WAIT_MAX, in_time, until};
 use crate::streams::{CHANGES, Script, flood};
 
 const SHORT: Duration = Duration::from_millis(50);
 
 async fn start(change: impl FnOnce(&mut ServeConfig)) -> (Server, Trust) {
-    start_with(change, Arc::default()).await
+    start_with(|serving| change(&mut serving.0), Arc::default()).await
 }
 
-async fn start_with(change: impl FnOnce(&mut ServeConfig), script: Arc<Script>) -> (Server, Trust) {
+async fn start_with(change: impl FnOnce(&mut Serving), script: Arc<Script>) -> (Server, Trust) {
     let files = tempfile::tempdir().unwrap();
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let (chain, key) = (files.path().join("chain"), files.path().join("key"));
@@ -40,7 +40,7 @@ async fn start_with(change: impl FnOnce(&mut ServeConfig), script: Arc<Script>) 
     let certificate = Certificate::open(chain.clone(), key).unwrap();
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let listener = TlsListener::new(socket, &certificate, PlainHttp::Nobody, None);
-    let mut serving = ServeConfig::default();
+    let mut serving = Serving::default();
     change(&mut serving);
     let server = Server::start_on(
         listener,
@@ -140,7 +140,8 @@ async fn refused_request_may_finish_its_body() {
 
 #[tokio::test]
 async fn streams_run_side_by_side_up_to_the_bound() {
-    let (server, trust) = start(|serving| serving.connections_max = 2).await;
+    let two = |Serving(_, sizes): &mut Serving| (sizes.connections, sizes.http2_streams) = (2, 2);
+    let (server, trust) = start_with(two, Arc::default()).await;
     let mut client = connect(&server, &trust).await;
     for _ in 0..3 {
         drop(query(&server, &mut client, Reply::Hang).await);
@@ -206,8 +207,9 @@ async fn stop_cuts_streams_that_do_not_finish() {
 #[tokio::test]
 async fn streams_of_changes_leave_the_places_of_queries_and_do_not_delay_a_stop() {
     let script = Arc::<Script>::default();
-    let change = |serving: &mut ServeConfig| {
-        (serving.connections_max, serving.drain) = (1, Duration::from_secs(600))
+    let change = |Serving(config, sizes): &mut Serving| {
+        config.drain = Duration::from_secs(600);
+        (sizes.connections, sizes.http2_streams) = (1, 1);
     };
     let (server, trust) = start_with(change, Arc::clone(&script)).await;
     let mut client = connect(&server, &trust).await;

@@ -149,7 +149,7 @@ async fn batch_and_parameters_are_bounded() {
 
 #[tokio::test]
 async fn one_request_too_many_is_429_until_another_ends() {
-    let server = Server::leading_with(|config| config.limits.requests_max = 1).await;
+    let server = Server::leading_within(|sizes| sizes.requests = 1).await;
     server.node.script([Reply::Hang]);
     let busy = tokio::spawn(
         server
@@ -235,10 +235,7 @@ async fn token_that_reads_too_much_waits_while_others_are_served() {
 
 #[tokio::test]
 async fn bodies_held_at_once_are_bounded_together() {
-    let server = Server::leading_with(|config| {
-        config.limits.bodies_bytes_max = 100_000;
-    })
-    .await;
+    let server = Server::leading_within(|sizes| sizes.body_bytes = 100_000).await;
     server.node.script([Reply::Hang]);
     let held = server
         .query(body_of(60_000))

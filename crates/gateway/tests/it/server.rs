@@ -10,7 +10,7 @@ use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tidemark_gateway::{GatewayConfig, Identity, ServeConfig, router, serve};
-use tidemark_host::budget::Pool;
+use tidemark_host::budget::{Budget, Pool, Sizes};
 use tidemark_host::{Environment, SystemDisk, TcpConnector, ThreadPool};
 use tidemark_net::Listen;
 use tidemark_protocol::NodeId;
@@ -48,6 +48,7 @@ impl Clock for StoppedClock {
 }
 
 pub(crate) struct Server {
+    pub(crate) budget: Arc<Budget>,
     pub(crate) node: Arc<Double>,
     pub(crate) base: String,
     pub(crate) stop: CancellationToken,
@@ -55,7 +56,28 @@ pub(crate) struct Server {
     client: reqwest::Client,
 }
 
+/// How long a server waits, and the sizes of its budget.
+#[derive(Default)]
+pub(crate) struct Serving(pub(crate) ServeConfig, pub(crate) Sizes);
+
+impl From<ServeConfig> for Serving {
+    fn from(config: ServeConfig) -> Self {
+        Self(config, Sizes::default())
+    }
+}
+
+/// Returns the default, with some sizes changed.
+pub(crate) fn within(change: impl FnOnce(&mut Sizes)) -> Serving {
+    let mut serving = Serving::default();
+    change(&mut serving.1);
+    serving
+}
+
 impl Server {
+    pub(crate) async fn leading_within(change: impl FnOnce(&mut Sizes)) -> Self {
+        Self::start_as(Double::leading(), Role::Primary, |_| {}, within(change)).await
+    }
+
     pub(crate) async fn leading() -> Self {
         Self::start(Double::leading()).await
     }
@@ -87,7 +109,7 @@ impl Server {
         node: Double,
         role: Role,
         change: impl FnOnce(&mut GatewayConfig),
-        serving: ServeConfig,
+        serving: impl Into<Serving>,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         Self::start_on(listener, node, role, change, serving)
@@ -98,7 +120,7 @@ impl Server {
         node: Double,
         role: Role,
         change: impl FnOnce(&mut GatewayConfig),
-        serving: ServeConfig,
+        serving: impl Into<Serving>,
     ) -> Self {
         tidemark_net::choose_cryptography();
         let node = Arc::new(node);
@@ -111,10 +133,12 @@ impl Server {
             region: region.parse().unwrap(),
             role,
         };
+        let Serving(serving, sizes) = serving.into();
+        let budget = Budget::new(sizes);
         let mut config = GatewayConfig::new(identity);
         change(&mut config);
         let environment = Environment {
-            budget: Arc::default(),
+            budget: Arc::clone(&budget),
             threads: Arc::new(ThreadPool::new(Pool::new(1))),
             clock: Arc::new(StoppedClock),
             random: Arc::new(Counting::default()),
@@ -127,6 +151,7 @@ impl Server {
         let ended = tokio::spawn(serve(listener, router, stop.clone(), serving));
         let client = reqwest::Client::builder().no_proxy().build().unwrap();
         Self {
+            budget,
             node,
             base,
             stop,

@@ -113,11 +113,7 @@ async fn stop_cuts_what_does_not_finish() {
 
 #[tokio::test]
 async fn connection_over_the_bound_waits_for_another_to_close() {
-    let server = start(ServeConfig {
-        connections_max: 1,
-        ..ServeConfig::default()
-    })
-    .await;
+    let server = Server::leading_within(|sizes| sizes.connections = 1).await;
     let mut first = server.connect().await;
     first.write_all(HEALTH.as_bytes()).await.unwrap();
     assert!(healthy(&mut first).await);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use tidemark_gateway::{GatewayConfig, ServeConfig};
-use tidemark_host::budget::{Holder, Pool};
+use tidemark_host::budget::Holder;
 use tidemark_protocol::node::Role;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
 use crate::double::Double;
-use crate::server::{Server, WAIT_MAX, in_time};
+use crate::server::{Server, WAIT_MAX, in_time, within};
 
 type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
@@ -22,13 +22,9 @@ const MESSAGE_BYTES_MAX: usize = 100_000;
 
 /// Starts a server with one place for connections that are not sockets.
 async fn start(sockets_max: usize) -> Server {
-    let serving = ServeConfig {
-        connections_max: 1,
-        ..ServeConfig::default()
-    };
+    let serving = within(|sizes| (sizes.connections, sizes.sockets) = (1, sockets_max));
     let change = |config: &mut GatewayConfig| {
         config.limits.body_bytes_max = MESSAGE_BYTES_MAX;
-        config.limits.sockets_max = sockets_max;
     };
     Server::start_as(Double::leading(), Role::Primary, change, serving).await
 }
@@ -76,13 +72,10 @@ async fn socket_keeps_its_place_until_it_ends() {
 
 #[tokio::test]
 async fn sockets_take_only_the_file_handles_that_databases_leave() {
-    let of_databases = Pool::new(10);
-    let _open = of_databases.reserve_anyway(Holder::REQUEST, 9);
-    let handles = tidemark_gateway::FileHandles {
-        max: 10,
-        of_databases,
-    };
-    let server = Server::leading_with(|config| config.file_handles = Some(handles)).await;
+    // Sockets and databases may have three quarters of the handles.
+    let server = Server::leading_within(|sizes| sizes.file_handles = 16).await;
+    let databases = &server.budget.file_handles.databases;
+    let _open = databases.reserve_anyway(Holder::REQUEST, 11);
     let _socket = connect(&server).await.unwrap();
     let refused = connect(&server).await;
     assert!(matches!(refused, Err(Error::Http(refusal)) if refusal.status() == 429));

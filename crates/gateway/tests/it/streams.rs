@@ -20,7 +20,7 @@ use tokio_tungstenite::tungstenite::Error;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use crate::double::{Double, KNOWN};
-use crate::server::{Server, in_time, until};
+use crate::server::{Server, Serving, in_time, until, within};
 
 pub(crate) const CHANGES: &str = "/tidemark/v1/databases/shop/changes";
 const TOKEN: (&str, &str) = ("authorization", "Bearer secret");
@@ -102,7 +102,7 @@ pub(crate) fn flood(sender: &Sender) {
 }
 
 async fn leader(
-    serving: ServeConfig,
+    serving: impl Into<Serving>,
     change: impl FnOnce(&mut GatewayConfig),
 ) -> (Server, Arc<Script>) {
     let script = Arc::<Script>::default();
@@ -161,10 +161,7 @@ async fn events_resume_at_their_id_and_pass_no_buffer() {
 
 #[tokio::test]
 async fn event_source_is_told_to_come_back_unless_the_refusal_is_final() {
-    let (full, _) = leader(ServeConfig::default(), |config| {
-        config.limits.sockets_max = 1
-    })
-    .await;
+    let (full, _) = leader(within(|sizes| sizes.sockets = 1), |_| {}).await;
     let _open = open(&full, "", &[]).await;
     let id = cursor(1).to_string();
     let headers = [("accept", "text/event-stream"), ("last-event-id", &id)];
@@ -395,10 +392,7 @@ async fn consumer_a_little_over_its_rate_pauses_and_misses_nothing() {
 
 #[tokio::test]
 async fn slow_consumer_gives_way_when_the_backlog_is_full() {
-    let (server, script) = leader(ServeConfig::default(), |it| {
-        it.limits.backlog_bytes_max = 1 << 20
-    })
-    .await;
+    let (server, script) = leader(within(|sizes| sizes.backlog_bytes = 1 << 20), |_| {}).await;
     let mut slow = open(&server, "", &[]).await;
     let stuck = script.stream(Since::Now).await;
     let json = vec![b' '; 64 << 20].into();
@@ -449,15 +443,10 @@ async fn consumer_that_takes_nothing_is_cut_off() {
 
 #[tokio::test]
 async fn streams_leave_the_places_of_queries_and_do_not_delay_a_stop() {
-    let serving = ServeConfig {
-        connections_max: 1,
-        drain: Duration::from_secs(600),
-        ..ServeConfig::default()
-    };
-    let change = |config: &mut GatewayConfig| {
-        (config.limits.requests_max, config.limits.sockets_max) = (1, 2)
-    };
-    let (server, script) = leader(serving, change).await;
+    let mut serving =
+        within(|sizes| (sizes.connections, sizes.requests, sizes.sockets) = (1, 1, 2));
+    serving.0.drain = Duration::from_secs(600);
+    let (server, script) = leader(serving, |_| {}).await;
     let _unread = open(&server, "", &[]).await;
     flood(&script.stream(Since::Now).await);
     let idle = open(&server, "", &[]).await;

@@ -12,16 +12,13 @@ use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, Start};
 use tidemark_engine::{OpenDatabase, Snapshot, genesis_position};
 use tidemark_host::DiskPath;
+use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::{LocalId, Position};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::files::{failed, remove_if_present};
 use super::{Archive, HistoryError, PAGES, disk_space};
 
-/// At most this many images of large databases are written at a time. Each occupies a thread, and keeps the WAL of its
-/// database from starting over.
-pub(super) const IMAGES_MAX: usize = 16;
 /// Up to this size, a database's first transaction waits a few milliseconds for the image. After an upgrade, thousands of
 /// histories may begin at once, and would otherwise keep as many files open.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
@@ -89,9 +86,10 @@ impl Archive {
             Continuity::Broken { base, clock_ms } => (base, clock_ms),
         };
         let is_small = open.database().file_size() <= SMALL_BYTES_MAX;
-        let permit = match Arc::clone(&self.images).try_acquire_owned() {
-            Err(_) if !is_small => return Err(HistoryError::Busy),
-            permit => permit.ok().filter(|_| !is_small),
+        let images = &self.environment.budget.history_images;
+        let permit = match images.try_reserve(Holder::BACKGROUND.of(database), 1) {
+            None if !is_small => return Err(HistoryError::Busy),
+            permit => permit.filter(|_| !is_small),
         };
         // A busy database is always a little behind. The wait is short, because its writer may be slow and the state machine
         // waits here.
@@ -162,7 +160,7 @@ impl Archive {
         open: Arc<dyn OpenDatabase>,
         mut of: Snapshot,
         marker: DiskPath,
-        permit: Option<OwnedSemaphorePermit>,
+        permit: Option<Reservation>,
     ) -> impl FnOnce() + Send + use<> {
         let database = open.database().id();
         let directory = self.directory(database);

@@ -4,15 +4,11 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use tidemark_archive::{ArchiveError, Commit, Found, History};
+use tidemark_host::budget::Holder;
 use tidemark_protocol::node::HistoryQuery;
 use tidemark_protocol::{LocalId, Position, Seq, with_causes};
 
 use super::{Archive, HistoryError, PAGES};
-
-/// At most this many histories are read at a time to look up states from before a restore.
-pub(super) const ANCESTRY_LOOKUPS_MAX: usize = 2;
-/// At most this many histories are read at a time to list their transactions.
-pub(super) const LISTINGS_MAX: usize = 2;
 
 /// The recorded states on both sides of a state that the history lacks.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +53,8 @@ impl Archive {
         // The thread stops when this future is dropped.
         let caller = Arc::new(());
         let waits = Arc::downgrade(&caller);
-        let permit = Arc::clone(&self.listings).acquire_owned().await;
+        let listings = &self.environment.budget.history_listings;
+        let permit = listings.reserve(Holder::REQUEST.of(database), 1).await;
         let listed = self.read(database, move |history| {
             let _permit = permit;
             let mut commits = Vec::new();
@@ -93,7 +90,8 @@ impl Archive {
             let found = self.read(database, move |history| Ok(history.contains(state)));
             return found.await.ok()?;
         };
-        let permit = Arc::clone(&self.ancestry_lookups).acquire_owned().await;
+        let lookups = &self.environment.budget.history_lookups;
+        let permit = lookups.reserve(Holder::REQUEST.of(database), 1).await;
         let found = self.read(database, move |history| {
             // The thread continues if the caller gives up, so it holds the permit.
             let _permit = permit;

@@ -52,15 +52,15 @@ use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, History, PageFormat};
 use tidemark_engine::{OpenDatabase, Owner, page_hash};
+use tidemark_host::budget::Holder;
 use tidemark_host::{DiskPath, Environment, Strand, on_thread};
 use tidemark_protocol::{Incarnation, LocalId, Transaction};
-use tokio::sync::{OwnedMutexGuard, RwLock, Semaphore, oneshot};
+use tokio::sync::{OwnedMutexGuard, RwLock, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use self::backfill::BackfillState;
 use self::backup_status::BackupStatus;
-use self::base_image::IMAGES_MAX;
 use self::coverage::Coverage;
 pub use self::coverage::history_is_whole;
 use self::ends_file::EndsFile;
@@ -94,8 +94,6 @@ const OWNER: &str = "owner";
 const SCRATCH: &str = "scratch";
 /// A transaction waits in memory at most this long until it is written.
 const WRITE_EVERY: Duration = Duration::from_secs(10);
-/// At most this many bytes of transactions wait for the [`writer`]. Further transactions are not recorded.
-const QUEUED_BYTES_MAX: usize = 256 << 20;
 
 /// Where a voter keeps its history, and for how long.
 #[derive(Clone, Debug)]
@@ -117,9 +115,6 @@ pub struct Archive {
     environment: Environment,
     writer: Strand<Writer>,
     shared: Arc<Shared>,
-    images: Arc<Semaphore>,
-    ancestry_lookups: Arc<Semaphore>,
-    listings: Arc<Semaphore>,
     /// This lock is held while the history of a database is begun or continued.
     beginning: tokio::sync::Mutex<()>,
     /// Counts the scratch paths that were given out.
@@ -171,7 +166,8 @@ impl Archive {
         }
         inherit::move_inherited(&config.directory, &root)?;
         let now_ms = environment.clock.unix_ms();
-        let shared = Arc::new(Shared::new(Coverage::open(&root, index, now_ms)?));
+        let queued = environment.budget.history_queue_bytes.clone();
+        let shared = Arc::new(Shared::new(queued, Coverage::open(&root, index, now_ms)?));
         let registry = registry.sub_registry_with_prefix("tidemark_history");
         registry.register(
             "written_bytes",
@@ -199,7 +195,6 @@ impl Archive {
             writer: Strand::new(writer, Arc::clone(&environment.threads), usize::MAX),
             environment,
             shared,
-            images: Arc::new(Semaphore::new(IMAGES_MAX)),
             beginning: tokio::sync::Mutex::default(),
             scratches: AtomicUsize::new(0),
             reading: Arc::default(),
@@ -209,8 +204,6 @@ impl Archive {
             backfill,
             backup,
             pins: RetentionPins::default(),
-            ancestry_lookups: Arc::new(Semaphore::new(lookup::ANCESTRY_LOOKUPS_MAX)),
-            listings: Arc::new(Semaphore::new(lookup::LISTINGS_MAX)),
         }))
     }
 
@@ -255,13 +248,16 @@ impl Archive {
 
     fn enqueue(&self, transaction: Transaction) {
         let bytes = transaction.memory_bytes();
-        let queued = self.shared.queued.fetch_add(bytes, Ordering::AcqRel);
-        let is_skipped = queued > 0 && queued + bytes > QUEUED_BYTES_MAX;
-        let posted = if is_skipped {
-            self.writer.post(move |writer| writer.skip(&transaction))
-        } else {
-            self.writer.post(move |writer| writer.push(transaction))
-        };
+        let pool = &self.shared.queued;
+        let is_skipped = pool.used() > 0 && pool.used() + bytes > pool.size();
+        let memory = pool.reserve_anyway(Holder::COMMIT.of(transaction.header().database), bytes);
+        let posted = self.writer.post(move |writer| match is_skipped {
+            true => {
+                drop(memory);
+                writer.skip(&transaction);
+            }
+            false => writer.push(transaction, memory),
+        });
         if posted.is_err() {
             // The writer has panicked, and logged that.
             self.shared.pause(true);
@@ -422,7 +418,7 @@ impl Archive {
                 self.resume().await;
             }
             let has_grown = !self.shared.grown.lock().is_empty();
-            if has_grown || self.shared.queued.load(Ordering::Acquire) > 0 {
+            if has_grown || self.shared.queued.used() > 0 {
                 let written = self.ask(|writer| {
                     writer.write_all();
                     writer.note_ends();

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, State};
 use tidemark_engine::{Database, Opened, Options, Owner, Prepared};
 use tidemark_host::DiskPath;
+use tidemark_host::budget::{Holder, Permit};
 use tidemark_protocol::{LocalId, Position};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 pub use self::pages::PastPages;
@@ -31,8 +31,6 @@ use super::{Archive, HistoryError, PAGES, disk_space};
 const CACHED_MAX: usize = 4;
 /// A state stays in the cache this long after its last use.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
-/// At most this many threads fetch the pages of near states. They do not wait for a rebuild.
-const FETCHES_MAX: usize = 2;
 
 /// A past state, open for reading. It may hold a snapshot of the present, so drop it soon.
 #[derive(Debug)]
@@ -71,23 +69,10 @@ struct CachedState {
 }
 
 /// What the callers that ask for past states share.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct PastStates {
     cached: Mutex<Vec<CachedState>>,
-    fetches: Arc<Semaphore>,
-    downloads: Arc<Semaphore>,
     progress: Arc<AtomicU64>,
-}
-
-impl Default for PastStates {
-    fn default() -> Self {
-        Self {
-            cached: Mutex::default(),
-            fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
-            downloads: Arc::new(Semaphore::new(remote::DOWNLOADS_MAX)),
-            progress: Arc::default(),
-        }
-    }
 }
 
 /// A state that a caller asks for.
@@ -244,7 +229,7 @@ impl Archive {
     }
 
     /// Returns `None` if the state is not near, or if anything fails. The rebuild that follows then reports why.
-    async fn near_pages(&self, wanted: Wanted, permit: OwnedSemaphorePermit) -> Option<PastPages> {
+    async fn near_pages(&self, wanted: Wanted, permit: Permit) -> Option<PastPages> {
         let Wanted {
             database,
             position,
@@ -270,11 +255,11 @@ impl Archive {
         near.await.ok()?
     }
 
-    async fn fetch_permit(&self, database: LocalId) -> OwnedSemaphorePermit {
+    async fn fetch_permit(&self, database: LocalId) -> Permit {
         // Wait without the permit, which other callers need.
         self.image_written(database).await;
-        let permit = Arc::clone(&self.past_states.fetches).acquire_owned();
-        permit.await.expect("it is never closed")
+        let fetches = &self.environment.budget.history_fetches;
+        fetches.reserve(Holder::REQUEST.of(database), 1).await
     }
 
     async fn fetch_pages<T: Send + 'static>(

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tidemark_host::DiskPath;
+use tidemark_host::budget::Pool;
 use tidemark_protocol::{LocalId, Position};
 use tokio::sync::Notify;
 
@@ -33,7 +34,7 @@ pub(super) struct Shared {
     /// Counts the sweeps that removed files.
     pub(super) removals: AtomicUsize,
     /// Counts the bytes that are queued for the writer, or wait there.
-    pub(super) queued: AtomicUsize,
+    pub(super) queued: Pool,
     /// No transaction is recorded while this is set.
     pub(super) paused: AtomicBool,
     pub(super) written: Counter,
@@ -45,7 +46,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(coverage: Coverage) -> Self {
+    pub(super) fn new(queued: Pool, coverage: Coverage) -> Self {
         Self {
             recording: Mutex::default(),
             deferred: Mutex::default(),
@@ -55,7 +56,7 @@ impl Shared {
             gaps: AtomicUsize::new(0),
             gap_opened: Notify::new(),
             removals: AtomicUsize::new(0),
-            queued: AtomicUsize::new(0),
+            queued,
             paused: AtomicBool::new(false),
             written: Counter::default(),
             is_paused: Gauge::default(),

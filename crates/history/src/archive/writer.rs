@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use tidemark_archive::{Appender, ArchiveError, Ends};
 use tidemark_host::DiskPath;
+use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Epoch, LocalId, Seq, Transaction};
 
@@ -32,7 +33,7 @@ const SYNCED_ALONE_MAX: usize = 256;
 struct Tail {
     end: Appender,
     waiting: Vec<Transaction>,
-    bytes: usize,
+    memory: Reservation,
 }
 
 /// The writer of all histories. It runs in a strand.
@@ -73,30 +74,26 @@ impl Writer {
         let tail = Tail {
             end,
             waiting: Vec::new(),
-            bytes: 0,
+            memory: Reservation::empty(self.shared.queued.clone(), Holder::COMMIT.of(database)),
         };
         if let Some(old) = self.tails.insert(database, tail) {
             // The image of the old tail failed, so its transactions build on nothing.
-            self.waiting_bytes -= old.bytes;
-            self.release(old.bytes);
+            self.waiting_bytes -= old.memory.amount();
         }
     }
 
     /// Takes a transaction of a database that has a tail. It writes when enough waits, or before a gap.
-    pub(super) fn push(&mut self, transaction: Transaction) {
+    pub(super) fn push(&mut self, transaction: Transaction, memory: Reservation) {
         let header = *transaction.header();
         let database = header.database;
-        let bytes = transaction.memory_bytes();
         let Some(tail) = self.tails.get_mut(&database) else {
             // A gap began after the transaction was queued.
-            self.release(bytes);
             return;
         };
         let last = tail.waiting.last();
         let last = last.map_or(tail.end.last(), |last| last.header().next);
         if last.reached(&header.next) {
             // The log replays a transaction that the history has.
-            self.release(bytes);
             return;
         }
         if last != header.base {
@@ -106,9 +103,10 @@ impl Writer {
         // A transaction that was spilled to a file takes disk space while it waits, and fills a block by itself.
         let is_large = transaction.encoded().len() >= DATABASE_BYTES_MAX;
         tail.waiting.push(transaction);
-        tail.bytes += bytes;
-        self.waiting_bytes += bytes;
-        let is_full = tail.bytes >= DATABASE_BYTES_MAX || tail.waiting.len() >= DATABASE_COUNT_MAX;
+        self.waiting_bytes += memory.amount();
+        tail.memory.merge(memory);
+        let is_full =
+            tail.memory.amount() >= DATABASE_BYTES_MAX || tail.waiting.len() >= DATABASE_COUNT_MAX;
         if is_large || is_full {
             self.write(database);
         } else if self.waiting_bytes >= WAITING_BYTES_MAX {
@@ -118,7 +116,6 @@ impl Writer {
 
     /// Drops a transaction. Those before it are written, and the next one restarts the history.
     pub(super) fn skip(&mut self, transaction: &Transaction) {
-        self.release(transaction.memory_bytes());
         self.interrupt(transaction.header().database);
     }
 
@@ -130,8 +127,7 @@ impl Writer {
 
     fn discard(&mut self, database: LocalId) {
         if let Some(tail) = self.tails.remove(&database) {
-            self.waiting_bytes -= tail.bytes;
-            self.release(tail.bytes);
+            self.waiting_bytes -= tail.memory.amount();
         }
     }
 
@@ -145,10 +141,6 @@ impl Writer {
         self.write(database);
         self.discard(database);
         self.shared.recording.lock().remove(&database);
-    }
-
-    fn release(&self, bytes: usize) {
-        self.shared.queued.fetch_sub(bytes, Ordering::AcqRel);
     }
 
     /// Writes the waiting transactions of a database.
@@ -167,9 +159,8 @@ impl Writer {
                 self.shared.grown.lock().insert(database);
                 self.unsynced.insert(tail.end.path().to_owned());
                 tail.waiting.clear();
-                let bytes = std::mem::take(&mut tail.bytes);
-                self.waiting_bytes -= bytes;
-                self.release(bytes);
+                self.waiting_bytes -= tail.memory.amount();
+                tail.memory.clear();
             }
             Err(error) => {
                 tracing::error!(%database, %error, "transactions are not kept in the history");
@@ -374,9 +365,7 @@ impl Writer {
     /// Writes what waits, and notes a gap for all databases. Each must find the end of its history again.
     pub(super) fn interrupt_all(&mut self, now_ms: u64) {
         self.write_all();
-        for (_, tail) in std::mem::take(&mut self.tails) {
-            self.release(tail.bytes);
-        }
+        self.tails = HashMap::default();
         self.waiting_bytes = 0;
         self.shared.recording.lock().clear();
         self.shared.restart_coverage(now_ms);

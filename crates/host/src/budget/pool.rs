@@ -4,6 +4,9 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
+use prometheus_client::metrics::MetricType;
+
 use super::Holder;
 
 /// A bound whose users refuse or evict when it is reached. A clone is the same pool.
@@ -51,6 +54,17 @@ impl Pool {
         let mut reservation = Reservation::empty(self.clone(), holder);
         reservation.grow(amount);
         reservation
+    }
+}
+
+/// As a metric, a pool is a gauge of what is reserved.
+impl EncodeMetric for Pool {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        encoder.encode_gauge(&i64::try_from(self.used()).unwrap_or(i64::MAX))
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Gauge
     }
 }
 
@@ -113,6 +127,12 @@ impl<P: Borrow<Pool>> Reservation<P> {
     /// Releases everything.
     pub fn clear(&mut self) {
         self.shrink(self.amount);
+    }
+
+    /// Takes over another reservation of the same pool.
+    pub fn merge(&mut self, mut other: Self) {
+        debug_assert!(Arc::ptr_eq(&self.pool().0, &other.pool().0));
+        self.amount += std::mem::take(&mut other.amount);
     }
 
     /// Moves a part into a reservation of its own.

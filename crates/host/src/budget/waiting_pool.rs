@@ -16,7 +16,7 @@ pub struct WaitingPool {
 /// A part of a [`WaitingPool`], until it is dropped.
 #[derive(Debug)]
 pub struct Permit {
-    _part: OwnedSemaphorePermit,
+    part: OwnedSemaphorePermit,
     holder: Holder,
 }
 
@@ -39,14 +39,14 @@ impl WaitingPool {
     /// Waits for `amount`. Whoever asks for more than the size gets the whole pool.
     pub async fn reserve(&self, holder: Holder, amount: usize) -> Permit {
         let part = Arc::clone(&self.free).acquire_many_owned(self.part(amount));
-        let _part = part.await.expect("a pool is never closed");
-        Permit { _part, holder }
+        let part = part.await.expect("a pool is never closed");
+        Permit { part, holder }
     }
 
     /// Like [`Self::reserve`], but returns `None` instead of waiting.
     pub fn try_reserve(&self, holder: Holder, amount: usize) -> Option<Permit> {
         let part = Arc::clone(&self.free).try_acquire_many_owned(self.part(amount));
-        part.ok().map(|_part| Permit { _part, holder })
+        part.ok().map(|part| Permit { part, holder })
     }
 
     fn part(&self, amount: usize) -> u32 {
@@ -55,6 +55,10 @@ impl WaitingPool {
 }
 
 impl Permit {
+    pub fn is_of(&self, pool: &WaitingPool) -> bool {
+        Arc::ptr_eq(self.part.semaphore(), &pool.free)
+    }
+
     pub fn holder(&self) -> Holder {
         self.holder
     }

@@ -1,25 +1,22 @@
 //! Reads of a whole copy, which every kind of node serves: exports and verification.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_engine::{Database, EngineError, ExportError, ReadError, VerifyError};
+use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_protocol::node::Verification;
 use tidemark_protocol::{Failure, FailureKind};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The most exports that a node runs at one time. Each holds a thread and a connection, and keeps a WAL from starting over.
-pub const EXPORTS_MAX: usize = 4;
-
-/// Takes one of the node's [`EXPORTS_MAX`] permits. The failure calls their `holders` by that name.
-pub fn export_permit(
-    permits: &Arc<Semaphore>,
-    holders: &str,
-) -> Result<OwnedSemaphorePermit, Failure> {
-    Arc::clone(permits).try_acquire_owned().map_err(|_| {
-        let text = format!("{EXPORTS_MAX} {holders} are running, which is this node's limit");
-        Failure::new(FailureKind::Overloaded, text).retry_after(Duration::from_secs(5))
-    })
+/// Reserves one of the node's exports. The failure calls their `holders` by that name.
+pub fn export_permit(budget: &Budget, holders: &str) -> Result<Reservation, Failure> {
+    budget
+        .exports
+        .try_reserve(Holder::REQUEST, 1)
+        .ok_or_else(|| {
+            let max = budget.exports.size();
+            let text = format!("{max} {holders} are running, which is this node's limit");
+            Failure::new(FailureKind::Overloaded, text).retry_after(Duration::from_secs(5))
+        })
 }
 
 /// Returns the failure that the client of an export gets. `of_read` gives it for a failed read.

@@ -28,12 +28,12 @@ use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_host::Threads;
+use tidemark_host::budget::{Holder, Pool};
 use tidemark_net::Admitted;
 use tidemark_protocol::catalogue::AncestryQuery;
 use tidemark_protocol::headers::{ADVERTISED, CELL, HOLDS, SOURCE, STREAM};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{ClusterId, LocalId, NodeId, Region, Regions};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -55,8 +55,6 @@ const REPLICA_MESSAGE_BYTES_MAX: usize = 2 << 20;
 const _: () = assert!(REPLICA_MESSAGE_BYTES_MAX < ENVELOPE_BYTES + PAYLOAD_BYTES_MAX);
 /// The time for looking up a replica's catalogue in the history. The replica waits longer than this for the handshake.
 const LINEAGE_WAIT: Duration = Duration::from_secs(2);
-/// The most children that a leader feeds while their parents are away. Hundreds would take its uplink.
-const ORPHANS_MAX: usize = 32;
 
 /// The settings of a [`Shipper`].
 #[derive(Debug)]
@@ -83,7 +81,7 @@ pub struct Shipper {
     metrics: Metrics,
     /// At a parent, the source alone decides what is shipped.
     is_parent: bool,
-    orphans: Arc<Semaphore>,
+    orphans: Pool,
 }
 
 impl Shipper {
@@ -94,12 +92,14 @@ impl Shipper {
         feed: Arc<Feed>,
         threads: Arc<dyn Threads>,
         stop: CancellationToken,
+        orphans: Pool,
         registry: &mut Registry,
     ) -> Arc<Self> {
         registry.register_collector(Box::new(ReplicaCollector(Arc::clone(&feed))));
         let metrics = Metrics::new(registry);
         Arc::new(Self {
             is_parent: false,
+            orphans,
             ..Self::of_parent(config, source, feed, threads, stop, metrics)
         })
     }
@@ -123,7 +123,7 @@ impl Shipper {
             stop,
             metrics,
             is_parent: true,
-            orphans: Arc::new(Semaphore::new(ORPHANS_MAX)),
+            orphans: Pool::new(usize::MAX),
         }
     }
 
@@ -165,10 +165,12 @@ impl Shipper {
         if !knows_cells && self.jurisdictions.cell().is_some() {
             return (StatusCode::CONFLICT, ShipError::OneCell.to_string()).into_response();
         }
-        let orphan = says(features, CHILD).then(|| Arc::clone(&self.orphans).try_acquire_owned());
+        let orphan = says(features, CHILD)
+            .then(|| self.orphans.try_reserve(Holder::BACKGROUND, 1).ok_or(()));
         let Ok(orphan) = orphan.transpose() else {
+            let max = self.orphans.size();
             let text = format!(
-                "this leader already feeds {ORPHANS_MAX} replicas whose parents are away: start a parent"
+                "this leader already feeds {max} replicas whose parents are away: start a parent"
             );
             return (StatusCode::TOO_MANY_REQUESTS, text).into_response();
         };

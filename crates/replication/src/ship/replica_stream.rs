@@ -27,9 +27,10 @@ use axum::extract::ws::{CloseFrame, Message, WebSocket};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{SplitSink, SplitStream};
+use tidemark_host::budget::Reservation;
 use tidemark_net::{Admitted, Packer};
 use tidemark_protocol::{LocalId, NodeId, Position, Term};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::Shipper;
@@ -66,7 +67,7 @@ pub(crate) struct Request {
     pub(crate) resumes: bool,
     pub(crate) knows_cells: bool,
     /// A child holds this while it is connected.
-    pub(crate) _orphan: Option<OwnedSemaphorePermit>,
+    pub(crate) _orphan: Option<Reservation>,
 }
 
 /// Serves one replica until either side ends the stream.

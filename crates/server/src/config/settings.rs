@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer};
 use tidemark_engine::Options;
 use tidemark_gateway::{Limits, Origin, SpoolConfig};
 use tidemark_host::DiskPath;
+use tidemark_host::budget::Sizes;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::render::AnswerBounds;
 use tidemark_protocol::{NodeId, Region, Regions};
@@ -279,7 +280,7 @@ settings! {
 
     /// Concurrent requests [default: 4096]
     #[arg(long, env = "TIDEMARK_REQUESTS", value_name = "COUNT")]
-    requests: usize => requests: usize = Limits::default().requests_max, number in 1..=1 << 20;
+    requests: usize => requests: usize = Sizes::default().requests, number in 1..=1 << 20;
 
     /// Websites that may use this node (CORS); `*` for all
     ///
@@ -415,7 +416,7 @@ settings! {
 
     /// Disk space for imported and exported files [default: 16GiB]
     #[arg(long, env = "TIDEMARK_SPOOL_SIZE", value_name = "SIZE")]
-    spool_size: Size => spool_bytes: u64 = any_spool().bytes_max, number in 1 << 20..=1 << 50;
+    spool_size: Size => spool_bytes: u64 = Sizes::default().spool_bytes as u64, number in 1 << 20..=1 << 50;
 
     /// How long these files and their links last [default: 1h]
     #[arg(long, env = "TIDEMARK_SPOOL_AGE", value_name = "TIME")]

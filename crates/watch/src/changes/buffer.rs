@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::{Failure, Position};
 
 use super::context::Context;
 use super::entry::Entry;
-use super::metrics::Share;
 
 pub(super) struct Buffer {
     /// The state that the decoder has reached. It is `None` until the decoder has read the tables.
@@ -24,7 +24,7 @@ pub(super) struct Buffer {
     pub(super) spooled_count: u64,
     /// Oldest first, and all on the way to `head`. There may be gaps.
     entries: VecDeque<Arc<Entry>>,
-    bytes: Share,
+    bytes: Reservation,
     /// Where the last fill that was claimed begins.
     claimed: Mutex<Option<Position>>,
 }
@@ -41,7 +41,7 @@ pub(super) enum Found<'b> {
 }
 
 impl Buffer {
-    pub(super) fn new(context: &Context) -> Self {
+    pub(super) fn new(context: &Context, holder: Holder) -> Self {
         Self {
             head: None,
             applied: None,
@@ -49,7 +49,7 @@ impl Buffer {
             ended: None,
             spooled_count: 0,
             entries: VecDeque::new(),
-            bytes: Share::new(&context.metrics.buffer_bytes, 0),
+            bytes: Reservation::empty(context.metrics.buffer_bytes.clone(), holder),
             claimed: Mutex::default(),
         }
     }
@@ -102,8 +102,8 @@ impl Buffer {
     /// Adds entries from the history where there is a gap. They have all tables.
     pub(super) fn fill(&mut self, entries: &[Arc<Entry>], context: &Context) {
         // The replay's next files must still fit.
-        let spooled = usize::try_from(context.metrics.spool_bytes.get());
-        let takes_files = spooled.is_ok_and(|bytes| bytes <= context.config.spool_bytes / 4);
+        let spool = &context.metrics.spool_bytes;
+        let takes_files = spool.used() <= spool.size() / 4;
         let Some(first) = entries.first() else {
             return;
         };
@@ -121,7 +121,7 @@ impl Buffer {
 
     fn append(&mut self, entry: Arc<Entry>) {
         self.spooled_count += u64::from(entry.is_spooled());
-        self.bytes.add(entry.bytes);
+        self.bytes.grow(entry.bytes);
         self.entries.push_back(entry);
     }
 
@@ -146,23 +146,22 @@ impl Buffer {
         let Context {
             config, metrics, ..
         } = context;
-        let decoders = usize::try_from(metrics.decoders.get()).unwrap_or(1).max(1);
-        let is_over = |bytes: &Share| {
-            bytes.own() > config.buffer_bytes
-                || (bytes.total() > config.buffers_bytes
-                    && bytes.own() > config.buffers_bytes / decoders)
+        let (all, decoders) = (&metrics.buffer_bytes, metrics.decoders.used().max(1));
+        let is_over = |bytes: &Reservation| {
+            bytes.amount() > config.buffer_bytes
+                || (all.used() > all.size() && bytes.amount() > all.size() / decoders)
         };
         while self.entries.len() > kept
             && is_over(&self.bytes)
             && let Some(oldest) = self.entries.pop_front()
         {
-            self.bytes.remove(oldest.bytes);
+            self.bytes.shrink(oldest.bytes);
         }
     }
 
     pub(super) fn remove(&mut self, is_removed: impl Fn(&Entry) -> bool) {
         self.entries.retain(|entry| !is_removed(entry));
         let left: usize = self.entries.iter().map(|entry| entry.bytes).sum();
-        self.bytes.remove(self.bytes.own() - left);
+        self.bytes.shrink(self.bytes.amount() - left);
     }
 }

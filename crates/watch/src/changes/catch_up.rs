@@ -5,10 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_host::budget::Permit;
 use tidemark_protocol::changes::ChangesRequest;
 use tidemark_protocol::{Failure, FailureKind, Position};
 use tidemark_rows::Pages;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::buffer::{Buffer, Found};
@@ -87,7 +88,7 @@ impl Producer {
     pub(super) async fn present_snapshot(
         self,
         present: Present,
-        _turn: OwnedSemaphorePermit,
+        _turn: Permit,
     ) -> Result<(), Failure> {
         let selection = Arc::clone(&self.selection);
         self.make_one(move |job| {
@@ -208,7 +209,7 @@ impl Producer {
         &self,
         at: Position,
         wait_max: Duration,
-    ) -> Result<(Arc<dyn Past>, OwnedSemaphorePermit), Failure> {
+    ) -> Result<(Arc<dyn Past>, Permit), Failure> {
         let Some(past) = self.context.past.clone() else {
             let text = format!(
                 "this node has no history of position {at}: begin again with since=snapshot"

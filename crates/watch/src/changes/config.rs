@@ -13,23 +13,13 @@ pub struct ChangesConfig {
     pub part_bytes: usize,
     /// The recent changes that one decoder keeps.
     pub buffer_bytes: usize,
-    /// The recent changes that all decoders keep. Beyond it each shrinks to an equal share.
-    pub buffers_bytes: usize,
     /// The pages that may wait for one decoder. Beyond it the decoder skips them, and consumers use the history.
     pub inbox_bytes: usize,
-    /// The pages that may wait for all decoders.
-    pub inboxes_bytes: usize,
-    /// The size of all files of snapshots and large transactions. Snapshots may take three quarters.
-    pub spool_bytes: usize,
     /// Files leave this much of the disk free, which the history needs to record. Snapshots leave twice as much, because
     /// below that old history is removed.
     pub free_bytes_min: u64,
     /// On a small disk they leave one of so many parts instead.
     pub free_part_min: u64,
-    /// The streams that may read the history at once.
-    pub replays_max: usize,
-    /// The snapshots of the present that may be written at once.
-    pub snapshots_max: usize,
     /// How long a request waits for the copy, for its decoder, or for its turn.
     pub wait_max: Duration,
     /// How often a replay whose consumer takes nothing looks whether another stream needs its turn.
@@ -51,14 +41,9 @@ impl ChangesConfig {
             folder,
             part_bytes: 1 << 20,
             buffer_bytes: 8 << 20,
-            buffers_bytes: 64 << 20,
             inbox_bytes: 64 << 20,
-            inboxes_bytes: 128 << 20,
-            spool_bytes: 16 << 30,
             free_bytes_min: 1 << 30,
             free_part_min: 20,
-            replays_max: 2,
-            snapshots_max: 4,
             wait_max: Duration::from_secs(4),
             replay_idle: Duration::from_secs(1),
             replay_turn: Duration::from_secs(2),

@@ -7,6 +7,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_host::budget::Reservation;
 use tidemark_protocol::changes::{Cursor, Forward, Item};
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Position};
 use tokio::sync::watch;
@@ -16,7 +17,6 @@ use super::buffer::{Buffer, Found};
 use super::catch_up::{CatchUp, Producer};
 use super::context::{Context, Stop, interrupted};
 use super::entry::{Entry, Header};
-use super::metrics::Share;
 use super::selection::{Reading, Selection, heartbeat, late_heartbeat, lost, with_stale};
 
 /// How long a stream that has begun waits for its turn to replay. A new one is refused much sooner.
@@ -40,7 +40,7 @@ pub(super) struct Consumer {
     heartbeat_at: Instant,
     /// How long the next replay may wait for its turn.
     turn_wait: Duration,
-    _counted: Share,
+    _counted: Reservation,
 }
 
 impl Consumer {

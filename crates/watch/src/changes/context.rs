@@ -4,19 +4,18 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
-use prometheus_client::metrics::gauge::Gauge;
 use tidemark_engine::View;
 use tidemark_host::Space;
+use tidemark_host::budget::{Budget, Holder, Permit, Pool, WaitingPool};
 use tidemark_host::{Threads, on_thread};
 use tidemark_protocol::changes::Forward;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, with_causes};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::ChangesConfig;
 use super::decoder::Decoders;
-use super::metrics::{Metrics, Share};
+use super::metrics::Metrics;
 use super::past::Past;
 use crate::heartbeats::Heartbeats;
 use crate::{Copies, OpenCopy};
@@ -42,23 +41,24 @@ impl Context {
     pub(super) fn new(
         copies: Arc<dyn Copies>,
         past: Option<Arc<dyn Past>>,
+        budget: &Budget,
         config: ChangesConfig,
         threads: Arc<dyn Threads>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let metrics = Metrics::default();
+        let metrics = Metrics::new(budget);
         Self {
             copies,
             past,
             decoders: Decoders::default(),
             replays: Turns::new(
                 "read the history",
-                config.replays_max,
+                &budget.change_replays,
                 &metrics.waiting_replays,
             ),
             snapshots: Turns::new(
                 "take a snapshot",
-                config.snapshots_max,
+                &budget.change_snapshots,
                 &metrics.waiting_snapshots,
             ),
             metrics,
@@ -149,26 +149,24 @@ impl Present {
 /// Limits how many streams do something costly at once.
 pub(super) struct Turns {
     what: &'static str,
-    count: usize,
-    free: Arc<Semaphore>,
-    waiting: Gauge,
+    pool: WaitingPool,
+    waiting: Pool,
 }
 
 impl Turns {
-    fn new(what: &'static str, count: usize, waiting: &Gauge) -> Self {
+    fn new(what: &'static str, pool: &WaitingPool, waiting: &Pool) -> Self {
         Self {
             what,
-            count,
-            free: Arc::new(Semaphore::new(count)),
+            pool: pool.clone(),
             waiting: waiting.clone(),
         }
     }
 
-    pub(super) async fn take(&self, wait_max: Duration) -> Result<OwnedSemaphorePermit, Failure> {
-        let _waiting = Share::new(&self.waiting, 1);
-        let turn = timeout(wait_max, Arc::clone(&self.free).acquire_owned()).await;
-        turn.ok().and_then(Result::ok).ok_or_else(|| {
-            let Self { what, count, .. } = self;
+    pub(super) async fn take(&self, wait_max: Duration) -> Result<Permit, Failure> {
+        let _waiting = self.waiting.reserve_anyway(Holder::REQUEST, 1);
+        let turn = timeout(wait_max, self.pool.reserve(Holder::REQUEST, 1)).await;
+        turn.map_err(|_late| {
+            let (what, count) = (self.what, self.pool.size());
             overloaded(format!(
                 "only {count} streams may {what} at once on this node: try again"
             ))
@@ -176,7 +174,7 @@ impl Turns {
     }
 
     pub(super) fn is_awaited(&self) -> bool {
-        self.waiting.get() > 0
+        self.waiting.used() > 0
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidemark_engine::{Batch, Listener as _, View};
 use tidemark_host::Deadline;
+use tidemark_host::budget::Holder;
 use tidemark_protocol::changes::Format;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Position};
 use tokio::sync::watch;
@@ -22,7 +23,6 @@ use super::context::{Context, Job, Present, interrupted};
 use super::encoder::Encoder;
 use super::entry::{Entry, Header};
 use super::inbox::Inbox;
-use super::metrics::Share;
 use super::pages::{self, Rewound};
 use super::past::differing_pages;
 use super::selection::Selection;
@@ -57,13 +57,14 @@ impl Decoders {
     ) -> watch::Receiver<Buffer> {
         let mut all = context.decoders.0.lock();
         let running = all.entry((copy.id, format)).or_insert_with(|| {
-            let buffer = watch::Sender::new(Buffer::new(context));
+            let holder = Holder::REQUEST.of(copy.id);
+            let buffer = watch::Sender::new(Buffer::new(context, holder));
             let decoder = Arc::new(Decoder {
                 context: Arc::clone(context),
                 database,
                 local_id: copy.id,
                 format,
-                inbox: Arc::new(Inbox::new(context)),
+                inbox: Arc::new(Inbox::new(context, holder)),
                 buffer: buffer.clone(),
             });
             let task = tokio::spawn(decoder.run()).abort_handle();
@@ -138,7 +139,11 @@ impl Decoder {
     }
 
     async fn run(self: Arc<Self>) {
-        let _counted = Share::new(&self.context.metrics.decoders, 1);
+        let _counted = self
+            .context
+            .metrics
+            .decoders
+            .reserve_anyway(Holder::REQUEST, 1);
         let mut ending = Ending(&self, interrupted());
         let listeners = self.context.copies.listeners();
         let _listening = listeners.listen(self.local_id, Arc::clone(&self.inbox) as _);

@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use tidemark_engine::Spill;
+use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::transaction::Backing as _;
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId};
 
 use super::context::{Context, overloaded, unwritable};
-use super::metrics::Share;
 
 /// A run is read and checked as a whole, so it has only this fraction of a part.
 const RUNS_PER_PART: usize = 16;
@@ -53,7 +53,7 @@ pub(super) struct Entry {
     pub(super) bytes: usize,
     /// One piece of memory, or mapped files.
     bodies: Vec<Bytes>,
-    spooled: Option<Share>,
+    spooled: Option<Reservation>,
 }
 
 /// Consecutive changes of one table. Each ends with a line feed, which its JSON does not contain.
@@ -162,26 +162,25 @@ impl<'c> EntryBuilder<'c> {
     }
 
     fn spool(&mut self) -> Result<(), Failure> {
-        let Context {
-            config, metrics, ..
-        } = self.context;
+        let pool = &self.context.metrics.spool_bytes;
         let spooled = &mut self.entry.spooled;
-        let share = spooled.get_or_insert_with(|| Share::new(&metrics.spool_bytes, 0));
-        share.add(self.lines.len());
+        let share =
+            spooled.get_or_insert_with(|| Reservation::empty(pool.clone(), Holder::REQUEST));
+        share.grow(self.lines.len());
         // Snapshots that are read slowly must leave room for other consumers' transactions.
         let (quarters, reserves) = match self.entry.header.is_snapshot() {
             true => (3, 2),
             false => (4, 1),
         };
-        let max = config.spool_bytes / 4 * quarters;
-        if share.own() > max {
+        let max = pool.size() / 4 * quarters;
+        if share.amount() > max {
             let at = self.entry.header.next;
             let text = format!(
                 "the changes at position {at} exceed the limit of {max} bytes: ask for fewer tables, or raise --spool-size"
             );
             return Err(Failure::new(FailureKind::TooLarge, text));
         }
-        if share.total() > max {
+        if pool.used() > max {
             return Err(overloaded(format!(
                 "snapshots and large transactions would take more than {max} bytes on this node: try again"
             )));

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidemark_engine::{Batch, Listener};
+use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::Position;
 use tokio::sync::Notify;
 
 use super::context::Context;
-use super::metrics::Share;
 
 /// A batch that pins a snapshot, or the file of a large record, counts with this much more, so that only a few can wait.
 const PINNED_BYTES: usize = 16 << 20;
@@ -18,26 +18,24 @@ pub(super) struct Inbox {
     queue: Mutex<Queue>,
     changed: Notify,
     own_bytes_max: usize,
-    total_bytes_max: usize,
 }
 
 struct Queue {
     batches: VecDeque<Arc<Batch>>,
-    bytes: Share,
+    bytes: Reservation,
     published: Option<Position>,
 }
 
 impl Inbox {
-    pub(super) fn new(context: &Context) -> Self {
+    pub(super) fn new(context: &Context, holder: Holder) -> Self {
         Self {
             queue: Mutex::new(Queue {
                 batches: VecDeque::new(),
-                bytes: Share::new(&context.metrics.inbox_bytes, 0),
+                bytes: Reservation::empty(context.metrics.inbox_bytes.clone(), holder),
                 published: None,
             }),
             changed: Notify::new(),
             own_bytes_max: context.config.inbox_bytes,
-            total_bytes_max: context.config.inboxes_bytes,
         }
     }
 
@@ -58,7 +56,7 @@ impl Inbox {
         let due = queue.batches.iter().take_while(|it| to.reached(&it.next()));
         let count = due.count();
         let mut batches: Vec<_> = queue.batches.drain(..count).collect();
-        queue.bytes.remove(batches.iter().map(|it| bytes(it)).sum());
+        queue.bytes.shrink(batches.iter().map(|it| bytes(it)).sum());
         drop(queue);
         batches.retain(|batch| !from.reached(&batch.next()));
         let follow = |at, batch: &Arc<Batch>| (batch.base() == at).then(|| batch.next());
@@ -80,13 +78,13 @@ impl Queue {
 impl Listener for Inbox {
     fn applying(&self, batch: &Arc<Batch>) {
         let mut queue = self.queue.lock();
-        let is_full =
-            queue.bytes.own() > self.own_bytes_max || queue.bytes.total() > self.total_bytes_max;
+        let pool = queue.bytes.pool();
+        let is_full = queue.bytes.amount() > self.own_bytes_max || pool.used() > pool.size();
         let last = queue.batches.back();
         if is_full || last.is_some_and(|last| last.next() != batch.base()) {
             queue.clear();
         }
-        queue.bytes.add(bytes(batch));
+        queue.bytes.grow(bytes(batch));
         queue.batches.push_back(Arc::clone(batch));
     }
 

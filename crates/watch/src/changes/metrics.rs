@@ -1,27 +1,43 @@
-//! What the streams of a node hold and do. The limits are checked against these gauges.
+//! What the streams of a node hold and do. The bytes are pools of the node's budget, and the other pools only count.
 
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use tidemark_host::budget::{Budget, Pool};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Metrics {
-    pub(super) consumers: Gauge,
-    pub(super) decoders: Gauge,
-    pub(super) inbox_bytes: Gauge,
-    pub(super) buffer_bytes: Gauge,
-    pub(super) spool_bytes: Gauge,
-    pub(super) waiting_replays: Gauge,
-    pub(super) waiting_snapshots: Gauge,
+    pub(super) consumers: Pool,
+    pub(super) decoders: Pool,
+    pub(super) inbox_bytes: Pool,
+    pub(super) buffer_bytes: Pool,
+    pub(super) spool_bytes: Pool,
+    pub(super) waiting_replays: Pool,
+    pub(super) waiting_snapshots: Pool,
     pub(super) decoded: Counter,
     pub(super) jumps: Counter,
     pub(super) replays: Counter,
 }
 
 impl Metrics {
+    pub(super) fn new(budget: &Budget) -> Self {
+        let unbounded = || Pool::new(usize::MAX);
+        Self {
+            consumers: unbounded(),
+            decoders: unbounded(),
+            inbox_bytes: budget.change_inbox_bytes.clone(),
+            buffer_bytes: budget.change_buffer_bytes.clone(),
+            spool_bytes: budget.change_spool_bytes.clone(),
+            waiting_replays: unbounded(),
+            waiting_snapshots: unbounded(),
+            decoded: Counter::default(),
+            jumps: Counter::default(),
+            replays: Counter::default(),
+        }
+    }
+
     pub(super) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("tidemark_changes");
-        let mut gauge = |name, help, gauge: &Gauge| registry.register(name, help, gauge.clone());
+        let mut gauge = |name, help, gauge: &Pool| registry.register(name, help, gauge.clone());
         gauge(
             "consumers",
             "Streams of changes that this node serves itself",
@@ -73,49 +89,5 @@ impl Metrics {
             "Times that a stream read the history",
             &self.replays,
         );
-    }
-}
-
-/// A part of a gauge, which is taken back on drop.
-#[derive(Debug)]
-pub(super) struct Share {
-    gauge: Gauge,
-    own: usize,
-}
-
-impl Share {
-    pub(super) fn new(gauge: &Gauge, own: usize) -> Self {
-        let gauge = gauge.clone();
-        gauge.inc_by(own as i64);
-        Self { gauge, own }
-    }
-
-    pub(super) fn add(&mut self, more: usize) {
-        self.own += more;
-        self.gauge.inc_by(more as i64);
-    }
-
-    pub(super) fn remove(&mut self, less: usize) {
-        self.own -= less;
-        self.gauge.dec_by(less as i64);
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.remove(self.own);
-    }
-
-    pub(super) fn own(&self) -> usize {
-        self.own
-    }
-
-    /// Returns the sum of all shares.
-    pub(super) fn total(&self) -> usize {
-        self.gauge.get().try_into().unwrap_or_default()
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.clear();
     }
 }

@@ -15,6 +15,7 @@ use serde_json::{Value as Json, json};
 use tidemark_checker::Mirror;
 use tidemark_engine::Stamp;
 use tidemark_host::Threads;
+use tidemark_host::budget::Sizes;
 use tidemark_protocol::changes::{ChangeSource as _, ChangeStream, Cursor, Forward, Item, Opened};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::render::{Renderer, RowShape, ServedBy};
@@ -89,12 +90,34 @@ impl Fixture {
         threads: Arc<dyn Threads>,
         adjust: fn(&mut ChangesConfig),
     ) -> Server {
+        self.server_within(Sizes::default(), past, threads, adjust)
+    }
+
+    fn voter_within(&self, sizes: Sizes) -> Server {
+        self.server_within(sizes, Some(&self.past), Arc::new(Inline), |_| ())
+    }
+
+    fn server_within(
+        &self,
+        sizes: Sizes,
+        past: Option<&Arc<MemoryPast>>,
+        threads: Arc<dyn Threads>,
+        adjust: fn(&mut ChangesConfig),
+    ) -> Server {
         let mut config = ChangesConfig::new(self.node.directory.path().join("spool"));
         config.part_bytes = 4096;
         adjust(&mut config);
         let (node, past) = (self.node.clone(), past.map(|past| past.clone() as _));
         let (clock, registry) = (Arc::new(StoppedClock), &mut Default::default());
-        let changes = Changes::new(node.clone(), past, config, threads, clock, registry);
+        let changes = Changes::new(
+            node.clone(),
+            past,
+            &sizes.into(),
+            config,
+            threads,
+            clock,
+            registry,
+        );
         Server { changes, node }
     }
 

@@ -68,7 +68,11 @@ impl WatchedDatabase {
             uuid,
             id: copy.id,
             key: copy.key,
-            table: Mutex::new(Table::new(shared.config, Arc::clone(&shared.metrics))),
+            table: Mutex::new(Table::new(
+                copy.id,
+                shared.config,
+                Arc::clone(&shared.metrics),
+            )),
             runs: Runs::default(),
             health: watch::Sender::new(copy.stale.map_or(Health::Fresh, Health::Stale)),
             advanced: Notify::new(),

@@ -1,13 +1,11 @@
-//! What watched queries count. The limits of the node use the same gauges.
+//! What watched queries count. Their number and memory are reserved from the node's budget.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_host::budget::{Budget, Holder, Pool, Reservation};
+use tidemark_protocol::{Failure, FailureKind, LocalId};
 
-use super::QueriesConfig;
-
-#[derive(Default)]
 pub(super) struct Metrics {
     pub(super) runs: Counter,
     pub(super) rounds: Counter,
@@ -20,8 +18,23 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    pub(super) fn new(registry: &mut Registry) -> Self {
-        let metrics = Self::default();
+    pub(super) fn new(budget: &Budget, registry: &mut Registry) -> Self {
+        let metrics = Self {
+            runs: Counter::default(),
+            rounds: Counter::default(),
+            hits: Counter::default(),
+            databases: Gauge::default(),
+            lagging: Gauge::default(),
+            subscribers: Gauge::default(),
+            live: Usage {
+                queries: budget.live_queries.clone(),
+                bytes: budget.live_query_bytes.clone(),
+            },
+            cached: Usage {
+                queries: Pool::new(usize::MAX),
+                bytes: budget.cached_query_bytes.clone(),
+            },
+        };
         let registry = registry.sub_registry_with_prefix("tidemark_queries");
         #[rustfmt::skip]
         let counters = [
@@ -37,27 +50,30 @@ impl Metrics {
             ("databases", &metrics.databases, "Databases with live queries or cached answers"),
             ("lagging", &metrics.lagging, "Databases whose live queries are more than 5 s behind their copy"),
             ("subscribers", &metrics.subscribers, "Sockets, streams and long polls that wait for answers"),
+        ];
+        for (name, gauge, help) in gauges {
+            registry.register(name, help, gauge.clone());
+        }
+        #[rustfmt::skip]
+        let pools = [
             ("live", &metrics.live.queries, "Different live queries"),
             ("live_bytes", &metrics.live.bytes, "Memory of live queries"),
             ("cached", &metrics.cached.queries, "Answers that are kept without a subscriber"),
             ("cached_bytes", &metrics.cached.bytes, "Memory of those answers"),
         ];
-        for (name, gauge, help) in gauges {
-            registry.register(name, help, gauge.clone());
+        for (name, pool, help) in pools {
+            registry.register(name, help, pool.clone());
         }
         metrics
     }
 
     /// Fails unless the node has room for so many more live queries and bytes.
-    pub(super) fn check_room(
-        &self,
-        config: &QueriesConfig,
-        (queries, bytes): (usize, usize),
-    ) -> Result<(), Failure> {
-        let limit = if queries > 0 && read(&self.live.queries) + queries > config.live_max {
-            format!("{} live queries", config.live_max)
-        } else if bytes > 0 && self.live.bytes() + bytes > config.live_bytes_max {
-            format!("{} bytes for live queries", config.live_bytes_max)
+    pub(super) fn check_room(&self, queries: usize, bytes: usize) -> Result<(), Failure> {
+        let lacks = |pool: &Pool, more: usize| more > 0 && pool.used() + more > pool.size();
+        let limit = if lacks(&self.live.queries, queries) {
+            format!("{} live queries", self.live.queries.size())
+        } else if lacks(&self.live.bytes, bytes) {
+            format!("{} bytes for live queries", self.live.bytes.size())
         } else {
             return Ok(());
         };
@@ -68,53 +84,21 @@ impl Metrics {
 }
 
 /// The number and the memory of some queries.
-#[derive(Clone, Default)]
 pub(super) struct Usage {
-    queries: Gauge,
-    bytes: Gauge,
+    queries: Pool,
+    pub(super) bytes: Pool,
 }
+
+/// What one query has reserved.
+pub(super) type Counted = [Reservation; 2];
 
 impl Usage {
-    pub(super) fn bytes(&self) -> usize {
-        read(&self.bytes)
+    /// Counts so many queries and bytes until the result is dropped.
+    pub(super) fn add(&self, database: LocalId, queries: usize, bytes: usize) -> Counted {
+        let holder = Holder::REQUEST.of(database);
+        [
+            self.queries.reserve_anyway(holder, queries),
+            self.bytes.reserve_anyway(holder, bytes),
+        ]
     }
-
-    /// Counts one query until the result is dropped.
-    pub(super) fn add(&self, bytes: usize) -> Counted {
-        self.count(1, bytes)
-    }
-
-    /// Counts more memory of a query that is counted already.
-    pub(super) fn add_bytes(&self, bytes: usize) -> Counted {
-        self.count(0, bytes)
-    }
-
-    fn count(&self, queries: i64, bytes: usize) -> Counted {
-        let bytes = i64::try_from(bytes).expect("it is in memory");
-        self.queries.inc_by(queries);
-        self.bytes.inc_by(bytes);
-        let usage = self.clone();
-        Counted {
-            usage,
-            queries,
-            bytes,
-        }
-    }
-}
-
-pub(super) struct Counted {
-    usage: Usage,
-    queries: i64,
-    bytes: i64,
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.usage.queries.dec_by(self.queries);
-        self.usage.bytes.dec_by(self.bytes);
-    }
-}
-
-fn read(gauge: &Gauge) -> usize {
-    usize::try_from(gauge.get()).unwrap_or(0)
 }

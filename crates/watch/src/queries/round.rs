@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidemark_engine::{Control, ReadError};
+use tidemark_host::budget::Holder;
 use tidemark_host::on_thread;
 
 use super::database::WatchedDatabase;
@@ -45,7 +46,8 @@ pub(super) async fn run(database: &Arc<WatchedDatabase>) -> bool {
 async fn take_turns(database: &Arc<WatchedDatabase>) -> Option<()> {
     let shared = &database.shared;
     let (copy, held) = (database.open().await?, Arc::clone(database));
-    let mut permit = shared.turns.acquire().await.ok()?;
+    let holder = Holder::REQUEST.of(database.id);
+    let mut permit = shared.turns.reserve(holder, 1).await;
     let begun = tokio::time::Instant::now();
     let first = move || {
         held.table.lock().begin_round();
@@ -63,7 +65,7 @@ async fn take_turns(database: &Arc<WatchedDatabase>) -> Option<()> {
     let mut turn = on_thread(&*shared.threads, first).await??;
     while let Turn::Paused(round) = turn {
         drop(permit);
-        permit = shared.turns.acquire().await.ok()?;
+        permit = shared.turns.reserve(holder, 1).await;
         turn = on_thread(&*shared.threads, || round.turn()).await??;
     }
     Some(())
@@ -123,10 +125,7 @@ impl Round {
             .as_ref()
             .is_none_or(|old| old.answer.bytes() < answer.bytes())
         {
-            shared
-                .metrics
-                .check_room(&shared.config, (0, 1))
-                .map_err(RunError::Failed)?;
+            shared.metrics.check_room(0, 1).map_err(RunError::Failed)?;
         }
         let patch = match due.shown {
             Some(old) if old.answer.body.etag == answer.body.etag => old.patch,

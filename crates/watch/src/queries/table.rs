@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_protocol::{PageNo, Position};
+use tidemark_protocol::{LocalId, PageNo, Position};
 use tokio::time::Instant;
 
 pub(super) use self::live::{Due, Shown, Watcher};
@@ -37,6 +37,7 @@ const USE_PRECISION: Duration = Duration::from_secs(1);
 pub(crate) struct EntryId(u64);
 
 pub(super) struct Table {
+    database: LocalId,
     config: QueriesConfig,
     metrics: Arc<Metrics>,
     timeline: Timeline,
@@ -98,8 +99,9 @@ impl Kept {
 }
 
 impl Table {
-    pub(super) fn new(config: QueriesConfig, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(database: LocalId, config: QueriesConfig, metrics: Arc<Metrics>) -> Self {
         Self {
+            database,
             config,
             metrics,
             timeline: Timeline::default(),
@@ -264,10 +266,11 @@ impl Table {
             + entry.latest.as_ref().map_or(0, |answer| answer.bytes())
             + patch.map_or(0, |patch| patch.json.len());
         if entry.watchers.is_empty() {
-            entry.counted = Some(self.metrics.cached.add(bytes));
-            while self.metrics.cached.bytes() > self.config.cached_bytes_max && self.evict() {}
+            entry.counted = Some(self.metrics.cached.add(self.database, 1, bytes));
+            let cached = self.metrics.cached.bytes.clone();
+            while cached.used() > cached.size() && self.evict() {}
         } else {
-            entry.counted = Some(self.metrics.live.add(bytes));
+            entry.counted = Some(self.metrics.live.add(self.database, 1, bytes));
         }
     }
 
@@ -281,7 +284,8 @@ impl Table {
         {
             self.evict();
         }
-        if self.metrics.cached.bytes() > self.config.cached_bytes_max / 8 * 7 {
+        let cached = &self.metrics.cached.bytes;
+        if cached.used() > cached.size() / 8 * 7 {
             for _ in 0..self.cached.len().div_ceil(16) {
                 self.evict();
             }

@@ -18,6 +18,7 @@ use prometheus_client::registry::Registry;
 use serde_json::{Value as Json, json};
 use tidemark_engine::ReadError;
 use tidemark_host::Threads;
+use tidemark_host::budget::Sizes;
 use tidemark_protocol::live::{
     Answer, Body, QuerySource, Read, ReadAnswer, ReadOutcome, ServerMessage, Splice, Subscription,
     Update, Watch, apply_patch,
@@ -63,10 +64,15 @@ type Job = Box<dyn FnOnce() + Send>;
 #[derive(Default)]
 struct ByHand {
     held: Mutex<Option<Vec<Job>>>,
+    /// Jobs are dropped, as if the threads had shut down.
+    is_broken: std::sync::atomic::AtomicBool,
 }
 
 impl Threads for ByHand {
     fn run(&self, job: Job) {
+        if self.is_broken.load(std::sync::atomic::Ordering::Relaxed) {
+            return;
+        }
         if let Some(held) = &mut *self.held.lock() {
             return held.push(job);
         }
@@ -116,6 +122,10 @@ impl Fixture {
 
     /// The table `t` has 200 rows on some twenty pages.
     fn with(change: impl FnOnce(&mut QueriesConfig)) -> Self {
+        Self::within(Sizes::default(), change)
+    }
+
+    fn within(sizes: Sizes, change: impl FnOnce(&mut QueriesConfig)) -> Self {
         let node = TestNode::new();
         node.write(
             "CREATE TABLE t (id INTEGER PRIMARY KEY, n, pad);
@@ -134,6 +144,7 @@ impl Fixture {
         let queries = Arc::new(Queries::new(
             node.clone(),
             threads.clone(),
+            &sizes.into(),
             config,
             &mut Registry::default(),
         ));

@@ -20,11 +20,12 @@ use axum::routing::post;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tidemark_consensus::Consensus;
+use tidemark_host::budget::Holder;
 use tidemark_net::{ClusterSecret, unauthorized};
 use tidemark_protocol::{LocalId, Term};
 use tidemark_replication::stream::SourceMessage;
 use tidemark_replication::{ImageError, ImageSender, Shipper};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::body::table_length;
@@ -41,8 +42,6 @@ pub(super) const RESUMES: &str = "tidemark-resumes";
 pub(super) const REQUESTS_AFTER: &str = "tidemark-requests-after";
 /// Page hashes of one request. Pages beyond them are sent as if they differed.
 pub(super) const HASHES_MAX: usize = 8 << 20;
-/// Images on their way at once.
-const IMAGES_MAX: usize = 4;
 /// How long a receiver waits for other images to end.
 const PERMIT_WAIT: Duration = Duration::from_secs(10);
 /// How long a receiver may send or take no data.
@@ -57,7 +56,6 @@ pub(crate) struct ImageServer {
     consensus: Consensus,
     shipper: Arc<Shipper>,
     secret: ClusterSecret,
-    permits: Arc<Semaphore>,
 }
 
 impl ImageServer {
@@ -72,7 +70,6 @@ impl ImageServer {
             consensus,
             shipper,
             secret,
-            permits: Arc::new(Semaphore::new(IMAGES_MAX)),
         });
         let routes = Router::new().route(IMAGE_PATH, post(image));
         routes.with_state(server)
@@ -99,8 +96,9 @@ async fn image(
     if server.databases.is_gone(database) {
         return deleted(database);
     }
-    let permit = Arc::clone(&server.permits).acquire_owned();
-    let Ok(Ok(permit)) = timeout(PERMIT_WAIT, permit).await else {
+    let images = &server.databases.context.environment.budget.voter_images;
+    let permit = images.reserve(Holder::BACKGROUND.of(database), 1);
+    let Ok(permit) = timeout(PERMIT_WAIT, permit).await else {
         return busy("too many images are on their way");
     };
     let Some(handle) = server.databases.wake(database).await else {

@@ -16,6 +16,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tidemark_archive::Link;
 use tidemark_consensus::{Command, Proposed, Refusal};
+use tidemark_host::budget::Holder;
 use tidemark_protocol::{Failure, FailureKind};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,8 +24,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::failures::not_leading;
 use crate::leader::Leader;
 
-/// The most databases that are copied at a time. Each occupies a thread on every member.
-pub(crate) const COPIES_MAX: usize = 2;
 /// After a majority, the other members get as much time again, and at least this. One that is late must fetch the copy.
 const MINORITY_WAIT_MIN: Duration = Duration::from_secs(5);
 /// The time for the commit, and the pause after a refusal that may pass.
@@ -34,7 +33,8 @@ const COMMIT_PAUSE: Duration = Duration::from_millis(20);
 impl Leader<'_> {
     /// Returns false if too few other voters could make a copy, or if a member has gone back to an older program.
     pub(super) async fn copy_everywhere(&self, link: Link) -> Result<bool, Failure> {
-        let _permit = self.copying.acquire().await;
+        let copies = &self.context.environment.budget.branch_copies;
+        let _permit = copies.reserve(Holder::REQUEST, 1).await;
         let (members, clock_ms, begun) = (self.consensus.members(), self.now_ms(), Instant::now());
         let voters = members.members.iter().filter(|it| it.voter).count();
         // During a change there are two majorities.

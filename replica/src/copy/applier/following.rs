@@ -67,7 +67,7 @@ impl Applier {
         copy: &Arc<DatabaseCopy>,
         transactions: &[Transaction],
     ) {
-        let handles = &self.resources.options.budget.file_handles;
+        let handles = &self.resources.budget().file_handles;
         if self.asleep.is_some() && handles.are_short_for_commits() {
             // Transactions can open copies faster than idle ones close.
             copy.send(Command::Sleep);

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_engine::{AssemblyError, Image, ImageReceiver, OldPages, Prepared, Received};
+use tidemark_host::budget::Permit;
 use tidemark_protocol::{Position, with_causes};
 use tidemark_replication::stream::ReplicaMessage;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::files::OpenFailure;
 use super::{AfterRelease, Applier, Phase};
@@ -35,12 +35,7 @@ impl Applier {
         }
     }
 
-    pub(super) fn on_need_hashes(
-        &mut self,
-        copy: &Arc<DatabaseCopy>,
-        number: u64,
-        permit: OwnedSemaphorePermit,
-    ) {
+    pub(super) fn on_need_hashes(&mut self, copy: &Arc<DatabaseCopy>, number: u64, permit: Permit) {
         copy.touch();
         if !self.wake(copy) {
             return;

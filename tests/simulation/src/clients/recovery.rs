@@ -59,7 +59,7 @@ impl Table {
             table: self,
             machines,
             api,
-            client: Directory::new(&secret, &connector, HashMap::new()),
+            client: Directory::new(&secret, &connector, HashMap::new(), &Default::default()),
             acknowledged: Mutex::default(),
             is_over: AtomicBool::new(false),
         };

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use reqwest::Method;
 use serde_json::json;
 use tidemark_gateway::{GatewayConfig, Identity, Limits, ServeConfig};
-use tidemark_host::budget::Pool;
+use tidemark_host::budget::{Budget, Pool, Sizes};
 use tidemark_host::{Environment, SystemDisk, TcpConnector, ThreadPool};
 use tidemark_protocol::changes::{ChangeSource, ChangesRequest, Opened};
 use tidemark_protocol::env::{Clock, Random};
@@ -177,8 +177,9 @@ async fn serve(kind: FailureKind) -> Api {
     if kind != FailureKind::Forbidden {
         config.keyring.set_tokens(vec![TOKEN.to_owned()]);
     }
+    let mut sizes = Sizes::default();
     if kind == FailureKind::Overloaded {
-        config.limits.requests_max = 0;
+        sizes.requests = 0;
     }
     if kind == FailureKind::TooLarge {
         config.limits = Limits {
@@ -187,7 +188,7 @@ async fn serve(kind: FailureKind) -> Api {
         };
     }
     let environment = Environment {
-        budget: Arc::default(),
+        budget: Budget::new(sizes),
         threads: Arc::new(ThreadPool::new(Pool::new(1))),
         clock: Arc::new(Still),
         random: Arc::new(Still),

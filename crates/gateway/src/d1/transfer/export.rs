@@ -12,6 +12,7 @@ use axum::response::Response;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidemark_host::Deadline;
+use tidemark_host::budget::Reservation;
 use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::convert::{Conversion, FileFormat, OutputFile};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
@@ -20,7 +21,6 @@ use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Freshness, Moment, Operation, node,
 };
 use tidemark_router::forwarder::Effect;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -252,7 +252,7 @@ async fn run(
     content: Content,
     (output, title): (OutputFile, String),
     job: JobId,
-    permit: Arc<OwnedSemaphorePermit>,
+    permit: Arc<Reservation>,
 ) {
     let options = &content.options;
     let (no_schema, no_data) = (options.no_schema, options.no_data);
@@ -354,7 +354,7 @@ async fn write(
     database: DatabaseId,
     content: Content,
     job: JobId,
-    permit: Arc<OwnedSemaphorePermit>,
+    permit: Arc<Reservation>,
 ) -> Result<(Arc<SpoolFile>, Bookmark), Failure> {
     let transfers = Arc::clone(&gateway.transfers);
     let sink = Arc::new(Mutex::new(Sink {

@@ -15,11 +15,11 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use md5::{Digest, Md5};
+use tidemark_host::budget::Reservation;
 use tidemark_protocol::d1::ErrorItem;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind, Health};
 use tidemark_router::DatabaseRoute;
-use tokio::sync::SemaphorePermit;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -67,7 +67,7 @@ pub(crate) async fn upload(gateway: Shared, secret: NamePath, request: Request) 
 }
 
 enum Destination<'g> {
-    Here(UploadLink, SemaphorePermit<'g>),
+    Here(UploadLink, Reservation),
     There(DatabaseRoute<'g>),
     Nowhere,
 }
@@ -139,7 +139,7 @@ pub(super) fn unknown_link() -> Response {
 async fn take(
     gateway: &Gateway,
     slot: UploadLink,
-    _held: SemaphorePermit<'_>,
+    _held: Reservation,
     head: &Parts,
     body: Body,
 ) -> Result<Response, Failure> {

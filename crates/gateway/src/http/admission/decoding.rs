@@ -9,6 +9,7 @@ use axum::http::HeaderMap;
 use axum::http::header::CONTENT_ENCODING;
 use bytes::{Buf, Bytes};
 use encoding_rs::{Encoding, UTF_8};
+use tidemark_host::budget::Holder;
 use tidemark_host::on_thread;
 use tidemark_protocol::{Failure, FailureKind};
 
@@ -91,7 +92,7 @@ impl Admission {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let _turn = self.decoding.acquire().await;
+        let _turn = self.budget.body_decoders.reserve(Holder::REQUEST, 1).await;
         let done = on_thread(&*self.threads, job).await;
         done.ok_or_else(|| Failure::new(FailureKind::Internal, "the body could not be decoded"))
     }

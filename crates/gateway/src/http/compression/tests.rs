@@ -5,14 +5,15 @@ use std::time::Duration;
 use axum::body::to_bytes;
 use axum::http::HeaderMap;
 use tidemark_host::ThreadPool;
-use tidemark_host::budget::Pool;
+use tidemark_host::budget::{Budget, Pool};
 use tokio::time::timeout;
 
 use super::*;
 use tidemark_router::http::decompression::from_node;
 
 fn compressor() -> Compressor {
-    Compressor::new(Arc::new(ThreadPool::new(Pool::new(1))))
+    let encoders = Budget::default().answer_encoders;
+    Compressor::new(Arc::new(ThreadPool::new(Pool::new(1))), encoders)
 }
 
 fn in_pieces(data: &[u8], size: usize) -> Body {
@@ -99,14 +100,14 @@ async fn stream_that_fails_delivers_its_last_words_and_then_fails() {
 #[tokio::test]
 async fn waiting_streams_are_not_held_back_and_their_encoders_are_bounded() {
     let (compressor, mut open) = (compressor(), Vec::new());
-    for count in 0..=ENCODERS_MAX {
+    for count in 0..=Budget::default().answer_encoders.size() {
         let pieces = stream::iter([io::Result::Ok("BEGIN;")]).chain(stream::pending());
         let mut response = Response::new(Body::from_stream(pieces));
         compressor.for_node(&mut response).await;
         let (mut head, body) = response.into_parts();
         assert_eq!(
             head.headers.contains_key(NODE_ENCODING),
-            count < ENCODERS_MAX
+            count < Budget::default().answer_encoders.size()
         );
         let mut body = from_node(&mut head.headers, body).into_data_stream();
         let first = timeout(Duration::from_secs(10), body.next()).await.unwrap();

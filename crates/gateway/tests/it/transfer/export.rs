@@ -69,7 +69,7 @@ async fn export_is_polled_to_its_end_and_fetched_under_a_link() {
 #[tokio::test]
 async fn failed_export_says_why() {
     let node = Double::leading();
-    let bounds = |config: &mut SpoolConfig| config.bytes_max = 5000;
+    let bounds = |config: &mut SpoolConfig| resize(config, |sizes| sizes.spool_bytes = 5000);
     let world = World::with(node, bounds, |_| {}).await;
     let words = "D1 Export error: table 'x' does not keep its content";
     let long = Bytes::from_static(&[b' '; 6000]);

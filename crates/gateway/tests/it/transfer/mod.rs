@@ -15,6 +15,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_gateway::{GatewayConfig, ServeConfig, Spool, SpoolConfig};
 use tidemark_host::TempDir;
+use tidemark_host::budget::{Budget, Sizes};
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Execute, Failure, FailureKind, RequestId, Rules};
@@ -155,4 +156,11 @@ fn ran(num_queries: u64) -> Bytes {
     let element =
         json!({ "results": [], "success": true, "meta": meta, "num_queries": num_queries });
     Bytes::from(json!([element]).to_string())
+}
+
+/// Gives the spool a budget with some sizes changed.
+fn resize(config: &mut SpoolConfig, change: impl FnOnce(&mut Sizes)) {
+    let mut sizes = Sizes::default();
+    change(&mut sizes);
+    config.budget = Budget::new(sizes);
 }

@@ -5,12 +5,12 @@ use super::*;
 #[tokio::test]
 async fn small_files_count_as_what_they_take() {
     let node = Double::leading();
-    let bounds = |config: &mut SpoolConfig| config.bytes_max = 2 * 4096;
+    let bounds = |config: &mut SpoolConfig| resize(config, |sizes| sizes.spool_bytes = 2 * 4096);
     let world = World::with(node, bounds, |_| {}).await;
     for (file, status) in [(b"1", 200), (b"2", 200), (b"3", 429)] {
         assert_eq!(world.upload(file).await.status.as_u16(), status);
     }
-    let bounds = |config: &mut SpoolConfig| config.files_max = 1;
+    let bounds = |config: &mut SpoolConfig| resize(config, |sizes| sizes.spool_files = 1);
     let world = World::with(Double::leading(), bounds, |_| {}).await;
     assert_eq!(world.upload(b"1").await.status.as_u16(), 200);
     let message = world.upload(b"2").await.failure(429, 7500, "overloaded");
@@ -22,7 +22,7 @@ async fn file_over_a_bound_is_refused_with_both_values() {
     let node = Double::leading();
     let bounds = |config: &mut SpoolConfig| {
         config.import_bytes_max = 12_000;
-        config.bytes_max = 10_900 + 4096;
+        resize(config, |sizes| sizes.spool_bytes = 10_900 + 4096);
     };
     let world = World::with(node, bounds, |_| {}).await;
     let put = world.upload(&[b' '; 12_001]).await;
@@ -90,8 +90,8 @@ async fn node_without_a_spool_says_so() {
 #[tokio::test]
 async fn fetched_exports_make_room_and_others_stay() {
     let limits: [fn(&mut SpoolConfig); 2] = [
-        |config| config.files_max = 6,
-        |config| config.bytes_max = 6 * 4096,
+        |config| resize(config, |sizes| sizes.spool_files = 6),
+        |config| resize(config, |sizes| sizes.spool_bytes = 6 * 4096),
     ];
     for limit in limits {
         let world = World::with(Double::leading(), limit, |_| {}).await;

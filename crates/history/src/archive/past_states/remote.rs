@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tidemark_archive::State;
 use tidemark_engine::{Database, Options, page_hash};
+use tidemark_host::budget::Holder;
 use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position};
 
@@ -19,9 +20,6 @@ use crate::archive::{Archive, HistoryError, disk_space};
 
 /// The most pages that a [`RemoteState`] is asked for at once: 4 MiB.
 pub const REMOTE_PAGES_MAX: usize = 1024;
-/// At most this many states are downloaded at a time. They do not take the permit to rebuild: two cells that ask each other
-/// would wait for each other.
-pub(super) const DOWNLOADS_MAX: usize = 2;
 
 /// A past state in the history of another cell. Each call has a deadline of its own.
 #[async_trait]
@@ -43,7 +41,10 @@ impl Archive {
         remote: &dyn RemoteState,
         present: Weak<Database>,
     ) -> Result<PastPages, HistoryError> {
-        let _permit = self.past_states.downloads.acquire().await;
+        let downloads = &self.environment.budget.history_downloads;
+        let _permit = downloads
+            .reserve(Holder::REQUEST.of(remote.key().0), 1)
+            .await;
         self.download_state(remote, present).await
     }
 
@@ -59,9 +60,8 @@ impl Archive {
         if let Some(state) = self.cached_state(&wanted).await {
             return Ok(state);
         }
-        let permit = Arc::clone(&self.past_states.downloads)
-            .acquire_owned()
-            .await;
+        let downloads = &self.environment.budget.history_downloads;
+        let permit = downloads.reserve(Holder::REQUEST.of(database), 1).await;
         // The last holder of the permit may have downloaded the same state.
         if let Some(state) = self.cached_state(&wanted).await {
             return Ok(state);

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use tidemark_host::budget::Holder;
 use tidemark_protocol::changes::{ChangesRequest, Cursor, Forward, Inside, Since};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Freshness, OnMiss, Position, ReadContract,
@@ -16,7 +17,6 @@ use crate::changes::catch_up::CatchUp;
 use crate::changes::context::{Context, Present, Stop, interrupted, unavailable, unreadable};
 use crate::changes::decoder::Decoders;
 use crate::changes::entry::Header;
-use crate::changes::metrics::Share;
 use crate::changes::selection::{Selection, lost};
 use crate::copies::{Admitted, Contract};
 
@@ -83,7 +83,7 @@ impl Consumer {
             told_stale: false,
             heartbeat_at,
             turn_wait: config.wait_max,
-            _counted: Share::new(&context.metrics.consumers, 1),
+            _counted: context.metrics.consumers.reserve_anyway(Holder::REQUEST, 1),
         };
         let may_be_present = match named {
             Some(cursor) => cursor.is_in_snapshot() && at == head,

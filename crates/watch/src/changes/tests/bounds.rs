@@ -33,12 +33,12 @@ async fn hundred_consumers_that_read_nothing_hold_up_nothing() {
     let mut reader = server.open(json!({})).await;
     settle().await;
     let metrics = server.metrics();
-    let held = || (metrics.spool_bytes.get(), metrics.replays.get());
+    let held = || (metrics.spool_bytes.used(), metrics.replays.get());
     let before = held();
     for round in 0..100 {
         assert_eq!(reader.read_to(fixture.insert(10)).await.len(), 1);
-        assert!(metrics.buffer_bytes.get() <= 20_000);
-        assert_eq!((metrics.inbox_bytes.get(), held()), (0, before));
+        assert!(metrics.buffer_bytes.used() <= 20_000);
+        assert_eq!((metrics.inbox_bytes.used(), held()), (0, before));
         if round % 40 == 0 {
             assert_wal_starts_over(&fixture);
         }
@@ -52,10 +52,16 @@ async fn hundred_consumers_that_read_nothing_hold_up_nothing() {
 
     drop((idle, reader));
     sleep(Duration::from_secs(290)).await;
-    assert_eq!((metrics.consumers.get(), metrics.spool_bytes.get()), (0, 0));
-    assert_eq!(metrics.decoders.get(), 1);
+    assert_eq!(
+        (metrics.consumers.used(), metrics.spool_bytes.used()),
+        (0, 0)
+    );
+    assert_eq!(metrics.decoders.used(), 1);
     sleep(Duration::from_secs(11)).await;
-    assert_eq!((metrics.decoders.get(), metrics.buffer_bytes.get()), (0, 0));
+    assert_eq!(
+        (metrics.decoders.used(), metrics.buffer_bytes.used()),
+        (0, 0)
+    );
     assert!(fixture.node.listeners().is_empty());
 }
 
@@ -73,8 +79,12 @@ async fn third_replay_is_refused_while_two_run() {
 
 #[tokio::test(start_paused = true)]
 async fn snapshots_leave_room_in_the_spool_for_transactions() {
+    let small_spool = Sizes {
+        change_spool_bytes: 50_000,
+        ..Sizes::default()
+    };
     let fixture = Fixture::with_table();
-    let server = fixture.voter(|config| config.spool_bytes = 50_000);
+    let server = fixture.voter_within(small_spool);
     fixture.insert(100);
     let request = || json!({"since": "snapshot"});
     let unread = (server.open(request()).await, server.open(request()).await);
@@ -84,7 +94,7 @@ async fn snapshots_leave_room_in_the_spool_for_transactions() {
     assert!(parts.len() > 3 && parts.iter().all(|part| part.len() <= 4096));
     drop(unread);
     sleep(Duration::from_secs(62)).await;
-    assert_eq!(server.metrics().spool_bytes.get(), 0);
+    assert_eq!(server.metrics().spool_bytes.used(), 0);
 
     // A transaction that is too large ends only the streams that want it.
     let mut other = server.open(json!({"tables": "other"})).await;
@@ -96,7 +106,7 @@ async fn snapshots_leave_room_in_the_spool_for_transactions() {
             .len(),
         1
     );
-    let second = fixture.voter(|config| config.spool_bytes = 50_000);
+    let second = fixture.voter_within(small_spool);
     for mut client in [client, second.open(json!({"since": since})).await] {
         client.read_to(small).await;
         assert_eq!(
@@ -109,18 +119,21 @@ async fn snapshots_leave_room_in_the_spool_for_transactions() {
 #[tokio::test(start_paused = true)]
 async fn decoders_share_the_limits_of_the_node() {
     let fixture = Fixture::with_table();
-    let server =
-        fixture.voter(|config| (config.buffers_bytes, config.inboxes_bytes) = (10_000, 100_000));
+    let server = fixture.voter_within(Sizes {
+        change_buffer_bytes: 10_000,
+        change_inbox_bytes: 100_000,
+        ..Sizes::default()
+    });
     let mut clients = [
         server.open(json!({})).await,
         server.open(json!({"format": "debezium"})).await,
     ];
     for round in 0..60 {
         fixture.insert(3);
-        assert!(server.metrics().inbox_bytes.get() < 200_000);
+        assert!(server.metrics().inbox_bytes.used() < 200_000);
         if round >= 30 {
             sleep(Duration::from_secs(1)).await;
-            assert!(server.metrics().buffer_bytes.get() <= 10_000);
+            assert!(server.metrics().buffer_bytes.used() <= 10_000);
         }
     }
     assert_eq!(server.metrics().jumps.get(), 2);

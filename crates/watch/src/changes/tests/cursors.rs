@@ -1,6 +1,7 @@
 //! Where streams begin, continue and end, and what a node does with a cursor that it cannot serve.
 
 use futures_util::FutureExt as _;
+use tidemark_host::budget::Holder;
 use tidemark_protocol::{BookmarkKey, LocalId};
 use tokio::time::Instant;
 
@@ -172,7 +173,7 @@ fn buffer_forgets_the_entries_of_an_earlier_epoch() {
     let server = fixture.replica();
     let context = &server.changes.context;
     let [base, next, mut later] = [1, 1, 1].map(|count| fixture.insert(count).claimed());
-    let mut buffer = Buffer::new(context);
+    let mut buffer = Buffer::new(context, Holder::REQUEST);
     buffer.jump(base);
     let entry = EntryBuilder::new(context, Header::between(base, next));
     buffer.push(entry.finish().unwrap(), context);
@@ -268,7 +269,7 @@ async fn heartbeats_name_the_present_unless_the_copy_is_stale() {
     expect(&present, 0).await;
     fixture.edit(|copy| copy.id = LocalId::REGISTRY);
     expect(&Item::Forward(Forward::default()), 0).await;
-    assert_eq!(server.metrics().decoders.get(), 0);
+    assert_eq!(server.metrics().decoders.used(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -78,7 +78,7 @@ async fn copy_of_events_equals_the_database_after_every_round() {
                 check(&fixture, mirror, pattern);
             }
         }
-        assert_eq!(server.metrics().decoders.get(), 1);
+        assert_eq!(server.metrics().decoders.used(), 1);
         assert_eq!(server.metrics().jumps.get(), 0);
     }
 }

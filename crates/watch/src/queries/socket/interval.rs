@@ -47,10 +47,8 @@ impl Interval {
         run_max: Option<Duration>,
     ) -> Result<Self, Failure> {
         let shared = &database.shared;
-        shared
-            .metrics
-            .check_room(&shared.config, (1, query.bytes()))?;
-        let _counted = shared.metrics.live.add(query.bytes());
+        shared.metrics.check_room(1, query.bytes())?;
+        let _counted = shared.metrics.live.add(database.id, 1, query.bytes());
         Ok(Self {
             query,
             every,
@@ -153,9 +151,9 @@ async fn sample(
     };
     shared
         .metrics
-        .check_room(&shared.config, (0, bytes))
+        .check_room(0, bytes)
         .map_err(RunError::Failed)?;
-    let _counted = shared.metrics.live.add_bytes(bytes);
+    let _counted = shared.metrics.live.add(database.id, 0, bytes);
     Ok(Sample {
         found,
         taken,

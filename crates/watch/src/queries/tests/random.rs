@@ -166,14 +166,14 @@ fn check_socket(
 
 /// Returns the first wrong answer.
 async fn check(seed: u64, steps: usize) -> Result<(), String> {
-    let fixture = Fixture::with(|config| {
+    let mut sizes = Sizes::default();
+    if seed % 2 == 1 {
+        sizes.cached_query_bytes = 30_000;
+    }
+    let fixture = Fixture::within(sizes, |config| {
         config.turn = Duration::ZERO;
         if seed % 2 == 1 {
-            (
-                config.pages_max,
-                config.recent_pages_max,
-                config.cached_bytes_max,
-            ) = (10, 8, 30_000);
+            (config.pages_max, config.recent_pages_max) = (10, 8);
         }
     });
     let (node, threads) = (&fixture.node, &fixture.threads);
@@ -268,6 +268,7 @@ async fn answers_are_true_at_their_bookmark_beside_a_writer() {
         fixture.queries = Arc::new(Queries::new(
             node.clone(),
             Arc::new(ThreadPool::new(Pool::new(4))),
+            &Default::default(),
             config,
             &mut Registry::default(),
         ));

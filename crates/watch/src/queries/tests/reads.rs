@@ -232,11 +232,15 @@ async fn only_lasting_failures_are_kept() {
 
 #[tokio::test(start_paused = true)]
 async fn the_cache_keeps_what_is_used_and_then_leaves_nothing() {
-    let fixture = Fixture::with(|config| config.cached_bytes_max = 10_000);
+    let sizes = Sizes {
+        cached_query_bytes: 10_000,
+        ..Sizes::default()
+    };
+    let fixture = Fixture::within(sizes, |_| ());
     for number in 0..50 {
         fixture.get(FIRST).await;
         fixture.get(&format!("SELECT {number}")).await;
-        assert!(fixture.metrics().cached.bytes() <= 10_000);
+        assert!(fixture.metrics().cached.bytes.used() <= 10_000);
         sleep(Duration::from_secs(2)).await;
     }
     assert_eq!(fixture.runs(), 51);
@@ -254,8 +258,8 @@ async fn the_cache_keeps_what_is_used_and_then_leaves_nothing() {
     let metrics = fixture.metrics();
     assert_eq!(
         (
-            metrics.cached.bytes(),
-            metrics.live.bytes(),
+            metrics.cached.bytes.used(),
+            metrics.live.bytes.used(),
             metrics.databases.get()
         ),
         (0, 0, 0)

@@ -51,6 +51,7 @@ async fn a_bookmark_of_an_earlier_epoch_gets_no_answer_unless_its_state_was_kept
     fixture.queries = Arc::new(Queries::new(
         Arc::new(Recovered { node, lost }),
         fixture.threads.clone(),
+        &Default::default(),
         fixture.queries.0.config,
         &mut Registry::default(),
     ));

@@ -1,5 +1,7 @@
 //! What rounds cost, and who pays.
 
+use tidemark_host::budget::Holder;
+
 use super::*;
 
 /// It reads at least 40,000 rows, and `SET_FIRST` does not change its answer.
@@ -70,7 +72,7 @@ async fn a_long_poll_pays_for_the_rounds_while_it_waits() {
 
 #[tokio::test(start_paused = true)]
 async fn a_round_gives_way_after_its_turn_and_keeps_its_state() {
-    let fixture = Fixture::with(|config| (config.turns, config.turn) = (1, Duration::ZERO));
+    let fixture = Fixture::with(|config| config.turn = Duration::ZERO);
     let mut client = fixture.client(&[FIRST, LAST]);
     while client.answers.len() < 2 {
         client.state().await;
@@ -79,7 +81,8 @@ async fn a_round_gives_way_after_its_turn_and_keeps_its_state() {
     let written = fixture.node.write("UPDATE t SET n = 1");
     settle().await;
     // The test queues as the round of another database does.
-    let (turn, ()) = tokio::join!(fixture.queries.0.turns.acquire(), fixture.threads.step());
+    let turn = fixture.queries.0.turns.reserve(Holder::REQUEST, 1);
+    let (turn, ()) = tokio::join!(turn, fixture.threads.step());
     fixture.node.write("UPDATE t SET n = 2");
     fixture.threads.step().await;
     assert_eq!((client.poll().await, fixture.runs()), (None, 3));
@@ -120,12 +123,12 @@ async fn a_batch_that_pins_a_snapshot_hits_every_answer() {
 
 #[tokio::test(start_paused = true)]
 async fn every_state_says_so_while_a_round_waits_long() {
-    let fixture = Fixture::with(|config| config.turns = 1);
+    let fixture = Fixture::new();
     let mut clients = [fixture.client(&[FIRST]), fixture.client(&[LAST])];
     for client in &mut clients {
         client.state().await;
     }
-    let turn = fixture.queries.0.turns.acquire().await;
+    let turn = fixture.queries.0.turns.reserve(Holder::REQUEST, 1).await;
     let written = fixture.node.write(SET_FIRST);
     sleep(fixture.queries.0.config.lag_max / 2).await;
     assert_eq!(clients[0].poll().await, None);

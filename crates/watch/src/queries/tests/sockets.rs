@@ -237,7 +237,10 @@ async fn a_copy_that_cannot_be_read_is_stale_at_the_leader_and_left_elsewhere() 
     let mut client = fixture.client(&[FIRST]);
     client.state().await;
     // Every round fails now.
-    fixture.queries.0.turns.close();
+    fixture
+        .threads
+        .is_broken
+        .store(true, std::sync::atomic::Ordering::Relaxed);
     fixture.node.write(SET_FIRST);
     assert!(matches!(client.next().await, Update::Stale(_)));
     fixture.node.info.lock().as_mut().unwrap().leads = false;
@@ -319,9 +322,13 @@ async fn sockets_share_the_runs_of_an_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn each_limit_refuses_one_watch_and_leaves_the_others() {
-    let fixture = Fixture::with(|config| {
+    let sizes = Sizes {
+        live_queries: 2,
+        live_query_bytes: 50_000,
+        ..Sizes::default()
+    };
+    let fixture = Fixture::within(sizes, |config| {
         (config.socket_watches_max, config.socket_bytes_max) = (2, 1000);
-        (config.live_max, config.live_bytes_max) = (2, 50_000);
     });
     let (mut client, mut other) = (fixture.client(&[FIRST, LAST]), fixture.client(&[FIRST]));
     client.state().await;

@@ -1,0 +1,78 @@
+//! Two voters in one process have separate budgets.
+
+use std::time::Instant;
+
+use tidemark_engine::Control;
+use tidemark_host::TempDir;
+use tidemark_host::budget::{Budget, Sizes};
+use tidemark_protocol::Term;
+use tidemark_protocol::render::{AnswerBounds, Rendered, Renderer, RowShape, ValueForm};
+
+use super::Primary;
+use crate::catalogue::statement;
+use crate::pipeline::DatabaseHandle;
+use crate::testing::{
+    DEADLINE, TABLE, database, database_in, serving_after, start, start_within, write,
+};
+
+fn budget(primary: &Primary) -> &Budget {
+    &primary.databases.context.environment.budget
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_nodes_in_one_process_have_separate_budgets() {
+    let folders = [(); 2].map(|()| TempDir::new().unwrap());
+    let sizes = Sizes {
+        statement_bytes: 8 << 20,
+        answer_bytes: 3 << 20,
+        ..Sizes::default()
+    };
+    let (small, large) = (
+        start_within(folders[0].path(), sizes).await,
+        start(folders[1].path()).await,
+    );
+    let (of_small, of_large) = (database(&small).await, database(&large).await);
+    let read = |handle: &DatabaseHandle, sql: &str| -> Result<Rendered, String> {
+        let (bounds, served_by) = (AnswerBounds::default(), &small.databases.context.served_by);
+        let mut sink = Renderer::new(RowShape::Arrays, ValueForm::Exact, bounds, served_by);
+        let control = Control::until(Instant::now() + DEADLINE);
+        let statements = [statement(sql, [])];
+        let read = handle.database().read(&statements, &control, &mut sink);
+        read.map(|_| sink.finish())
+            .map_err(|error| error.to_string())
+    };
+
+    let hungry = "SELECT length(randomblob(10000000))";
+    let refusal = read(&of_small, hungry).unwrap_err();
+    assert!(refusal.contains("more than 8 MiB"), "{refusal}");
+    read(&of_large, hungry).unwrap();
+
+    // The small node has room for one such answer, whatever the other node holds.
+    let long = "SELECT hex(zeroblob(500000)) FROM (VALUES (1), (2))";
+    let _elsewhere = [(); 3].map(|()| read(&of_large, long).unwrap());
+    assert_eq!(budget(&small).answer_bytes.used(), 0);
+    let medium = "SELECT hex(zeroblob(350000)) FROM (VALUES (1), (2))";
+    let held = read(&of_small, medium).unwrap();
+    read(&of_small, medium).unwrap_err();
+    drop(held);
+    read(&of_small, medium).unwrap();
+
+    let used = |primary: &Primary| {
+        let budget = budget(primary);
+        [
+            &budget.file_handles.databases,
+            &budget.feed_bytes,
+            &budget.log_cache_bytes,
+        ]
+        .map(|pool| pool.used())
+    };
+    small.stop().await;
+    let before = [used(&small), used(&large)];
+    let second = database_in(&large, "second", None).await;
+    write(&second, TABLE, serving_after(&large, Term(0)).await)
+        .await
+        .unwrap();
+    assert!((0..3).all(|pool| used(&small)[pool] <= before[0][pool]));
+    assert!((0..3).all(|pool| used(&large)[pool] > before[1][pool]));
+    large.stop().await;
+}
