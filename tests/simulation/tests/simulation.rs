@@ -54,6 +54,25 @@ fn streams_live_queries_and_cached_reads_agree_with_sql_at_every_bookmark() {
     }
 }
 
+const DISK_FAULTS: &str = "--disk-faults=power,full,broken";
+
+#[test]
+fn clusters_whose_disks_lose_power_fill_and_fail_keep_what_they_promise() {
+    for more in [
+        &["--minutes", "5"][..],
+        &["--minutes", "3", "--changes", "--work", "30"],
+    ] {
+        let (succeeded, text) = sim(&[&[DISK_FAULTS, "--seed", "1"], more].concat());
+        assert!(succeeded, "{text}");
+    }
+}
+
+#[test]
+fn a_seed_with_faults_of_disks_replays() {
+    let once = || sim(&[DISK_FAULTS, "--once", "--seed", "3", "--work", "30"]);
+    assert_eq!(once(), once());
+}
+
 /// The manual says what they cost: one write waits for 5 s, the next for half of that, and so on, down to half a second.
 #[test]
 fn two_hundred_clients_that_forget_to_commit_cost_the_stated_seconds_and_no_more() {
