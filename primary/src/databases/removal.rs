@@ -5,7 +5,7 @@
 //!
 //! 1. It marks the database, so that it is not opened again and no peer's copy is fetched.
 //! 2. It syncs the database's history. A replay skips a removed database, and an undeletion needs its last transactions.
-//! 3. It creates the empty directory `UUID.deleted`. If the process ends now, the next start finishes the removal.
+//! 3. It creates the empty directory `UUID.deleted`, durably. After a crash or a power failure, the next start finishes the removal.
 //! 4. It waits for the writer, the readers and a copy that is being fetched.
 //! 5. It renames the database's directory and removes it.
 //!
@@ -136,7 +136,11 @@ impl Databases {
         let directory = self.directory(database);
         let deleted = directory.with_extension(DELETED);
         let noted = deleted.clone();
-        let noted = self.on_thread(move || noted.create_dir()).await?;
+        let note = move || {
+            noted.create_dir()?;
+            noted.parent().map_or(Ok(()), |parent| parent.sync())
+        };
+        let noted = self.on_thread(note).await?;
         if let Err(error) = noted
             && error.kind() != ErrorKind::AlreadyExists
         {
