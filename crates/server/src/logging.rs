@@ -171,7 +171,7 @@ mod tests {
         let log = || {
             tracing::info!(target: "tidemark_server::run", "node");
             tracing::info!(target: "tidemark_cli::commands::wan", "wan");
-            tracing::info!(target: "tidemark_host::pool", "pool");
+            tracing::info!(target: "tidemark_host::thread_pool", "pool");
             tracing::info!(target: "tidemark_replica::replica", "replica");
         };
         let voter = || {
