@@ -176,23 +176,12 @@ fn may_have_changed(sql: &str) -> bool {
     })
 }
 
-/// Whether statements follow a heading. SQL that is commented out ends its part. Below `-- Down`, an empty line must follow too.
+/// Whether statements follow a heading. SQL that is commented out ends the part below any heading but `-- Down`, which some
+/// tools read.
 fn heads_sql(heading: Mark, rest: &[Piece<'_>]) -> bool {
-    let mut is_commented = false;
-    for piece in rest {
-        is_commented |= !piece.has_sql && has_statement(piece.text);
-        let mut lines = piece.text.split_inclusive('\n').skip(1);
-        let has_gap = lines
-            .next()
-            .is_some_and(|line| line.trim().is_empty() && line.ends_with('\n'));
-        if is_commented && (heading != Mark::PlainDown || has_gap) {
-            return false;
-        }
-        if piece.has_sql {
-            return true;
-        }
-    }
-    false
+    let may_end = heading != Mark::PlainDown;
+    let decides = |piece: &&Piece<'_>| piece.has_sql || (may_end && has_statement(piece.text));
+    rest.iter().find(decides).is_some_and(|piece| piece.has_sql)
 }
 
 /// Whether a comment has SQL that is commented out, and not only a sentence with a semicolon.
@@ -401,7 +390,6 @@ mod tests {
             "-- Rollback: not needed",
             "-- Down: none",
             "-- Down: irreversible",
-            "-- Down\n-- DROP TABLE x;\n\n-- Add the index",
             "-- Rollback: restore from backup",
             "-- Rollback: DROP TABLE a;",
             "-- Up: raise the prices",
@@ -459,6 +447,7 @@ mod tests {
             "-- 2. Down",
             "-- BEGIN DOWN",
             "-- Down\n-- DROP INDEX i;",
+            "-- Down\n-- DROP INDEX i;\n\n-- Remove the rows",
             "-- old:\rDELETE FROM t;",
             "-- note\r-- +goose Down",
             "-- Undo: by hand; it loses rows\n/* Be careful; ask first. */",
