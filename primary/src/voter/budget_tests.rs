@@ -1,5 +1,7 @@
 //! Two voters in one process have separate budgets.
 
+#![allow(clippy::unwrap_used)]
+
 use std::time::Instant;
 
 use tidemark_engine::Control;
