@@ -12,7 +12,7 @@
 //! The catalogue's changes name most deleted databases. But after a restart or an install, its copy is ahead of the log, and
 //! no change is read. So the catalogue also checks each database that a manifest or the log brings here.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
@@ -61,7 +61,8 @@ impl Databases {
             (at_ms >= since_ms || younger < WRITES_MIN).then_some(request)
         });
         let newest_first = undecided.into_iter().chain(committed);
-        newest_first.take(WRITES_MAX).collect()
+        // A write that has just been committed is in both.
+        Vec::from_iter(BTreeSet::from_iter(newest_first.take(WRITES_MAX)))
     }
 
     /// Removes a deleted database. The task of the first call ends when the files are gone.
