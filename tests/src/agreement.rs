@@ -40,7 +40,11 @@ pub(crate) async fn verified(nodes: &[&Node], deadline: Duration) {
         for node in nodes {
             let database = if uuid == catalogue { CATALOGUE } else { &uuid };
             let found = node.api().verify(database).await;
-            assert_eq!(found.position, position, "{uuid} on {}", node.name());
+            // A leader writes its catalogue by itself, for example when the home has heard of a new database.
+            let has_gone_on = uuid == catalogue && found.position.seq > position.seq;
+            if !has_gone_on {
+                assert_eq!(found.position, position, "{uuid} on {}", node.name());
+            }
             assert!(
                 found.intact,
                 "{uuid} on {} is not intact: {found:?}",
