@@ -83,7 +83,7 @@ impl AnswerRow {
         Self { writes, ..self }
     }
 
-    /// Keeps the row of a given copy out of sight until [`reveal`].
+    /// Keeps the row of a given copy out of sight, until its move turns out to be lost.
     #[must_use]
     pub fn hidden(self, local: LocalId) -> Self {
         let name = hidden_prefix(local) + &self.name;
