@@ -401,6 +401,7 @@ fn every_point_has_its_test() {
     let mut found = Vec::new();
     let inner = std::fs::read_dir(root.join("crates")).expect("the inner crates");
     let inner = inner.map(|entry| entry.expect("a crate").path());
+    let inner = inner.filter(|path| path.is_dir());
     for part in inner.chain(["primary", "replica"].map(|part| root.join(part))) {
         names(&part.join("src"), &mut found);
     }
