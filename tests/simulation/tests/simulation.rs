@@ -103,8 +103,18 @@ fn check_found_with(options: &[&str], point: &str, words: &[&str]) {
 
 #[test]
 fn clusters_that_answer_before_they_commit_are_found() {
-    // A client that shows the bookmark of such a write may hear of the loss before the judges look.
-    check_found("sabotage::gate", &["lost", "is not there", "LOST_BOOKMARK"]);
+    // With this seed the checkers see the loss. Many others fail before that, because their clients cannot go on.
+    let args = [
+        "--once",
+        "--seed",
+        "5",
+        "--work",
+        "15",
+        "--break",
+        "sabotage::gate",
+    ];
+    let (succeeded, text) = sim(&args);
+    assert!(!succeeded && text.contains("is not there"), "{text}");
 }
 
 #[test]
