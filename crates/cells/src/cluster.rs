@@ -168,6 +168,6 @@ impl Debug for Cluster {
 pub(crate) struct Progress {
     /// The home has heard all up to this change of the catalogue.
     pub(crate) told: Option<u64>,
-    /// Why the last try failed.
+    /// The last try to tell the home failed with this.
     pub(crate) failure: Option<Failure>,
 }
