@@ -133,15 +133,10 @@ impl NodeArgs {
 }
 
 impl From<SavedConnection> for NodeArgs {
-    fn from(
-        SavedConnection {
-            urls,
-            token,
-            tls_ca,
-        }: SavedConnection,
-    ) -> Self {
+    fn from(saved: SavedConnection) -> Self {
+        let (urls, tls_ca) = (saved.urls, saved.tls_ca);
         let token = TokenArgs {
-            token,
+            token: saved.token,
             token_file: None,
             trust: TrustArgs { tls_ca },
         };

@@ -16,6 +16,7 @@ mod private_file;
 pub(crate) mod recover;
 pub(crate) mod serve;
 pub(crate) mod token;
+pub(crate) mod top;
 pub(crate) mod transfer;
 pub(crate) mod verify;
 pub(crate) mod wan;

@@ -22,7 +22,7 @@ const COMMANDS: [Group; 4] = [
     ),
     (
         "Checking and recovery commands",
-        "health audit verify restore recover",
+        "health top audit verify restore recover",
     ),
 ];
 
@@ -32,7 +32,7 @@ const PRIMARY_FIRST: Group = ("Most used", "data listen region token-file config
 const REPLICA_FIRST: Group = ("Most used", "upstream data listen region config");
 const VOTERS: Group = (
     "Voters",
-    "voter node-id join replace home lead-in checkpoint-every",
+    "voter node-id join replace home lead-in database-size checkpoint-every",
 );
 const HISTORY: Group = (
     "History and backup",
@@ -62,14 +62,12 @@ const NODE: [Group; 7] = [
     ),
     (
         "Tuning",
-        "page-cache readers idle-wait open-databases audit-every audit-rate stop-delay stop-deadline *",
+        "memory page-cache readers idle-wait open-databases audit-every audit-rate stop-delay stop-deadline *",
     ),
     ("Logging", "log log-format otlp-endpoint otlp-ratio"),
     ("Help", "help help-all"),
 ];
-const NODE_FOOTER: &str = "\
-Each setting is also an environment variable and a key of the configuration file:
---token-file is TIDEMARK_TOKEN_FILE and token-file.";
+const NODE_FOOTER: &str = "A flag such as --data is also the variable TIDEMARK_DATA, and the key data of the --config file.";
 
 /// Returns the program's command line, with its help arranged.
 pub(crate) fn command() -> Command {

@@ -26,7 +26,7 @@ use tidemark_protocol::node::Role;
 pub use crate::access::use_configuration_folder;
 use crate::commands::{
     audit, cell, cells, changes, cluster, completions, db, dev, health, login, migrations, recover,
-    serve, token, transfer, verify, wan,
+    serve, token, top, transfer, verify, wan,
 };
 use crate::progress::during;
 use crate::terminal::note;
@@ -86,6 +86,8 @@ enum Command {
     Token(token::Args),
     /// Show who did what, and what was refused
     Audit(audit::Args),
+    /// Show the databases that cost a node most right now
+    Top(top::Args),
     /// Check whether a node can serve; the exit code is 0 if it can
     Health(health::Args),
     /// Emulate slow and broken links between regions on one machine
@@ -143,6 +145,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Recover(args)) => during("recovering", recover::run(args)).await,
             Some(Command::Token(args)) => during("waiting for the node", token::run(args)).await,
             Some(Command::Audit(args)) => during("reading the audit trail", audit::run(args)).await,
+            Some(Command::Top(args)) => top::run(args).await,
             Some(Command::Health(args)) => during("waiting for the node", health::run(args)).await,
             Some(Command::Completions(args)) => completions::run(&args),
             Some(Command::Wan(args)) => wan::run(args).await,

@@ -18,8 +18,10 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(150);
 static SHOWN: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
 /// A progress indicator. Dropping it removes it from the screen.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref)]
 pub(crate) struct Progress {
+    /// It has the counters: `inc`, `set_position`, `set_length`, `wrap_read` and others.
+    #[deref]
     bar: ProgressBar,
     /// A thread draws, because the work may block. It ends when the sender is dropped.
     drawing: Option<(Sender<()>, JoinHandle<()>)>,
@@ -53,15 +55,6 @@ impl Progress {
             bar,
             drawing: drawing.flatten(),
         }
-    }
-}
-
-/// The bar has the counters: `inc`, `set_position`, `set_length`, `wrap_read` and others.
-impl std::ops::Deref for Progress {
-    type Target = ProgressBar;
-
-    fn deref(&self) -> &ProgressBar {
-        &self.bar
     }
 }
 

@@ -28,7 +28,7 @@ mod statement_queue;
 mod whole_exports;
 
 use std::borrow::Cow;
-use std::io::{self, BufRead, BufReader, IsTerminal as _, Write};
+use std::io::{self, BufRead, BufReader, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -46,7 +46,7 @@ use self::whole_exports::WholeExports;
 use crate::access::hint;
 use crate::commands::transfer::Target;
 use crate::progress;
-use crate::terminal::{self, note};
+use crate::terminal::{self, Out, note};
 
 /// How long the greeting waits for the node before the prompt comes without it.
 const GREETING_WAIT: Duration = Duration::from_secs(2);
@@ -201,7 +201,7 @@ async fn run_script(interpreter: &mut Interpreter, commands: &[String]) -> anyho
 async fn read_pipe(
     interpreter: &mut Interpreter,
     mut pipe: Box<dyn BufRead + Send>,
-    out: &mut (dyn Write + Send),
+    out: &mut Out<'_>,
 ) -> anyhow::Result<()> {
     let (mut arrived, mut text) = (Vec::new(), String::new());
     loop {
@@ -269,7 +269,7 @@ async fn take_line(
     interpreter: &mut Interpreter,
     text: &mut String,
     line: &str,
-    out: &mut (dyn Write + Send),
+    out: &mut Out<'_>,
 ) -> anyhow::Result<Flow> {
     text.push_str(line);
     // A dot command has a line of its own, which may follow comments.

@@ -43,6 +43,9 @@ pub(crate) fn stdout() -> Stdout {
     }
 }
 
+/// Where a command of the shell writes its results.
+pub(crate) type Out<'o> = dyn Write + Send + 'o;
+
 #[derive(Debug)]
 pub(crate) enum Stdout {
     Terminal(Escaping<io::Stdout>),

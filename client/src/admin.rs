@@ -45,6 +45,9 @@ pub struct DatabaseInfo {
     /// Whether replicas hold it. A list leaves it out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_replication: Option<ReadReplication>,
+    /// The bytes that its file may grow to, if it has a limit of its own. A list leaves it out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size_limit: Option<u64>,
     /// Where the data may lie.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jurisdiction: Option<String>,
@@ -101,6 +104,13 @@ impl NewDatabase {
         self.0.read_replication = Some(ReadReplication { mode });
         self
     }
+
+    /// The bytes that its file may grow to, in place of its cell's default.
+    #[must_use]
+    pub fn size_limit(mut self, bytes: u64) -> Self {
+        self.0.size_limit = Some(bytes);
+        self
+    }
 }
 
 impl<N: Into<String>> From<N> for NewDatabase {
@@ -126,8 +136,37 @@ impl Client {
         database: impl Into<NewDatabase>,
     ) -> Result<DatabaseInfo, Error> {
         let NewDatabase(database) = database.into();
-        self.make(self.databases_path(), &database, self.deadline())
-            .await
+        let made = self.make(self.databases_path(), &database, self.deadline());
+        let made: DatabaseInfo = made.await?;
+        if database.size_limit.is_some() && made.size_limit.is_none() {
+            // An earlier version ignores the limit.
+            return self.set_size_limit(&made.uuid, database.size_limit).await;
+        }
+        Ok(made)
+    }
+
+    /// Sets the bytes that a database's file may grow to. With `None`, the default of its cell holds again.
+    pub async fn set_size_limit(
+        &self,
+        name_or_uuid: &str,
+        bytes: Option<u64>,
+    ) -> Result<DatabaseInfo, Error> {
+        let path = self.database_path(name_or_uuid, None)?;
+        let mut call = self.plain(Method::PATCH, path, Effect::Possible);
+        call.body = Some(
+            serde_json::json!({ "size_limit": bytes })
+                .to_string()
+                .into(),
+        );
+        let edited: DatabaseInfo = self.call(&call).await?.result()?;
+        if edited.size_limit != bytes {
+            let text = format!(
+                "database '{}' exists, but its size limit was not set, because its leader runs a version before 0.3.0: upgrade the nodes, and then set it",
+                edited.name
+            );
+            return Err(Error::failed(FailureKind::BadRequest, text));
+        }
+        Ok(edited)
     }
 
     /// Makes a database that begins with what `source`, a name or UUID, holds, or held at a moment. From then on the two are

@@ -1,6 +1,5 @@
 //! What comes back: rows, the server's account of the work, and the bookmark of the state.
 
-use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -96,24 +95,19 @@ pub struct RawResult {
 impl RawResult {
     /// The rows as `T`: a struct by column name, a tuple by place, anything else from the only column.
     pub fn typed<T: DeserializeOwned>(self) -> Result<QueryResult<T>, Error> {
-        let Self {
-            columns,
-            rows,
-            meta,
-            bookmark,
-        } = self;
-        let rows = rows
+        let rows = self
+            .rows
             .into_iter()
             .enumerate()
             .map(|(index, values)| {
-                row::from_row(&columns, values)
+                row::from_row(&self.columns, values)
                     .map_err(|error| Error::decode(format!("row {index}: {error}")))
             })
             .collect::<Result<_, _>>()?;
         Ok(QueryResult {
             rows,
-            meta,
-            bookmark,
+            meta: self.meta,
+            bookmark: self.bookmark,
         })
     }
 
@@ -175,10 +169,8 @@ impl Answers {
     /// The result of the last statement.
     pub(crate) fn into_last(mut self) -> Result<RawResult, Error> {
         if self.is_forgotten() {
-            let Self {
-                request, bookmark, ..
-            } = self;
-            let bookmark = bookmark.as_deref().unwrap_or("an unnamed state");
+            let request = self.request;
+            let bookmark = self.bookmark.as_deref().unwrap_or("an unnamed state");
             return Err(Error::decode(format!(
                 "request {request} took effect at {bookmark}, but the answer of its first try was not kept"
             )));
@@ -207,8 +199,9 @@ impl Answers {
 }
 
 /// The node that ran a request, as it names itself.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
 #[non_exhaustive]
+#[display("{region}/{role}/{node}")]
 pub struct ServedBy {
     /// Its region.
     pub region: String,
@@ -227,12 +220,6 @@ impl FromStr for ServedBy {
             (Some(region), Some(role), Some(node)) => Ok(Self { region, role, node }),
             _ => Err(Error::decode(format!("'{text}' is not REGION/role/node"))),
         }
-    }
-}
-
-impl fmt::Display for ServedBy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}/{}", self.region, self.role, self.node)
     }
 }
 

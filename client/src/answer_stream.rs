@@ -77,25 +77,16 @@ struct Whole {
 impl From<Answers> for AnswerStream {
     /// Lets the same code read an answer that has arrived already, such as that of a [`Connection`](crate::Connection).
     fn from(answers: Answers) -> Self {
-        let Answers {
-            results,
-            bookmark,
-            served_by,
-            repeated,
-            delivered,
-            request,
-            attempts,
-        } = answers;
         let so_far = Answers {
             results: Vec::new(),
-            bookmark,
-            served_by,
-            repeated,
-            delivered,
-            request,
-            attempts,
+            bookmark: answers.bookmark,
+            served_by: answers.served_by,
+            repeated: answers.repeated,
+            delivered: answers.delivered,
+            request: answers.request,
+            attempts: answers.attempts,
         };
-        let (rows, results) = (Vec::new(), results.into_iter());
+        let (rows, results) = (Vec::new(), answers.results.into_iter());
         Self {
             whole: Some(Whole { rows, results }),
             ..Self::new(so_far, Bytes::new(), None)

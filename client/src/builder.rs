@@ -44,6 +44,8 @@ enum Route {
 
 /// Sets up a [`Client`].
 #[must_use = "a builder does nothing until build() is called"]
+#[derive(derive_more::Debug)]
+#[debug("ClientBuilder {{ urls: {urls:?}, .. }}")] // Without the token.
 pub struct ClientBuilder {
     urls: Vec<String>,
     token: Option<String>,
@@ -295,15 +297,6 @@ impl ClientBuilder {
             answer_bytes_max: self.answer_bytes_max,
             random: self.random,
         }))
-    }
-}
-
-impl std::fmt::Debug for ClientBuilder {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Without the token.
-        f.debug_struct("ClientBuilder")
-            .field("urls", &self.urls)
-            .finish_non_exhaustive()
     }
 }
 

@@ -4,7 +4,6 @@
 //! asks for what follows that cursor. So a cut at any byte gives no gap and no double. A node cuts off a consumer that does not
 //! poll; that is one more reconnect.
 
-use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -158,6 +157,8 @@ impl<C: DeserializeOwned + Send + 'static> IntoFuture for Changes<C> {
 ///
 /// It ends only at [`Changes::until`], or after an error that another try cannot mend.
 #[must_use = "a stream does nothing until it is polled"]
+#[derive(derive_more::Debug)]
+#[debug("ChangeStream {{ .. }}")]
 pub struct ChangeStream<C = Change>(BoxStream<'static, Result<ChangeEvent<C>, Error>>);
 
 impl<C> ChangeStream<C> {
@@ -172,12 +173,6 @@ impl<C> Stream for ChangeStream<C> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.0.poll_next_unpin(context)
-    }
-}
-
-impl<C> fmt::Debug for ChangeStream<C> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ChangeStream").finish_non_exhaustive()
     }
 }
 

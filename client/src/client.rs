@@ -1,6 +1,5 @@
 //! The client: the nodes of a cluster, and how to speak to them.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +28,8 @@ use crate::nodes::Nodes;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Client {{ nodes: {:?}, account: {:?}, .. }}", settings.nodes, settings.account)]
 pub struct Client {
     settings: Arc<Settings>,
 }
@@ -127,14 +127,5 @@ pub(crate) fn path_segment(name: &str) -> Result<&str, Error> {
         Err(Error::config(format!(
             "{name:?} is no database's name: want ASCII letters, digits, '-' and '_'"
         )))
-    }
-}
-
-impl fmt::Debug for Client {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client")
-            .field("nodes", &self.settings.nodes)
-            .field("account", &self.settings.account)
-            .finish_non_exhaustive()
     }
 }

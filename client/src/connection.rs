@@ -78,7 +78,7 @@ struct Answer {
 impl Session {
     /// Opens a connection whose statements are a part of this session. Nothing is sent.
     pub fn connect(&self) -> Connection {
-        Connection::new(self.target().clone())
+        Connection::new(self.target.clone())
     }
 }
 

@@ -94,7 +94,7 @@
 //!
 //! # Operating a cluster
 //!
-//! A [`NodeClient`] checks health, reads the audit trail, revokes tokens, changes the cell, and runs imports and exports.
+//! A [`NodeClient`] checks health, measures load, reads the audit trail, revokes tokens, changes the cell, and runs imports and exports.
 //!
 //! # Features
 //!
@@ -146,6 +146,7 @@ pub use tidemark_protocol::contract::Past;
 pub use tidemark_protocol::d1::{ReadReplication, ReplicationMode};
 pub use tidemark_protocol::dump::DumpOptions;
 pub use tidemark_protocol::exact_json::ExactJson;
+pub use tidemark_protocol::load::{DatabaseLoad, Load, LoadOrder, LoadReport};
 pub use tidemark_protocol::node::{
     DatabaseStatus, Difference, HistoryEntry, HistoryQuery, NodeStatus, ReplicaStatus,
     RevokedToken, Role, SchemaChange, SchemaEdit, SchemaEditKind, Verification,

@@ -12,6 +12,7 @@ use tidemark_protocol::cell::{
 };
 use tidemark_protocol::cluster::{CLUSTER_PATH, ClusterMap};
 use tidemark_protocol::headers::LEADER;
+use tidemark_protocol::load::{LOAD_PATH, LoadOrder, LoadReport};
 use tidemark_protocol::node::RevokedToken;
 
 use crate::client::Client;
@@ -138,6 +139,17 @@ impl NodeClient {
             request,
         ))
         .await
+    }
+
+    /// Measures for 1 to 20 seconds what each database costs this node, and returns up to `limit` that cost most.
+    pub async fn measure_load(
+        &self,
+        seconds: u8,
+        order: LoadOrder,
+        limit: u16,
+    ) -> Result<LoadReport, NodeError> {
+        let path = format!("{LOAD_PATH}?seconds={seconds}&order={order}&limit={limit}");
+        result(self.request(Method::GET, &path)).await
     }
 
     /// Makes all nodes of the cluster refuse a signed token from now on.

@@ -57,7 +57,7 @@ pub(crate) struct NodeSelection {
     /// The time between two rounds.
     every: Duration,
     /// There is at least one candidate. The given ones come first.
-    candidates: Vec<Candidate>,
+    pub(crate) candidates: Vec<Candidate>,
     /// Index of the one to ask.
     current: usize,
     cluster: Option<ClusterId>,
@@ -199,10 +199,6 @@ impl NodeSelection {
             round_due: None,
             rounds_until_map: 0,
         }
-    }
-
-    pub(crate) fn candidates(&self) -> &[Candidate] {
-        &self.candidates
     }
 
     /// The node to ask now.

@@ -167,7 +167,7 @@ impl Nodes {
                     fit: candidate.is_fit(now),
                     asked: candidate.url == asked,
                 };
-                let mut known: Vec<_> = nearest.selection().candidates().iter().map(seen).collect();
+                let mut known: Vec<_> = nearest.selection().candidates.iter().map(seen).collect();
                 let far = |node: &KnownNode| node.round_trip.unwrap_or(Duration::MAX);
                 known.sort_by_key(|node| (!node.fit, far(node)));
                 known

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use tidemark_protocol::contract::Past;
+use tidemark_protocol::value::without_params;
 use tidemark_protocol::{Freshness, OnMiss, RequestId, Statement, Value};
 
 use crate::answer::{Answers, Outcome, QueryResult, RawResult};
@@ -92,10 +93,7 @@ impl Query {
     pub(crate) fn new(target: Target, sql: String) -> Self {
         Self {
             target,
-            statement: Statement {
-                sql,
-                params: Vec::new(),
-            },
+            statement: without_params(sql),
             options: Options::default(),
         }
     }

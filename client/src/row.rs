@@ -21,16 +21,9 @@ use serde::forward_to_deserialize_any;
 use tidemark_protocol::Value;
 
 /// Why a row does not fit its type.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub(crate) struct RowError(String);
-
-impl fmt::Display for RowError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for RowError {}
 
 impl serde::de::Error for RowError {
     fn custom<T: fmt::Display>(message: T) -> Self {

@@ -32,7 +32,7 @@ use crate::watch::{SharedSocket, Watch};
 /// ```
 #[derive(Clone, Debug)]
 pub struct Session {
-    target: Target,
+    pub(crate) target: Target,
     state: Arc<SessionState>,
     socket: Arc<SharedSocket>,
 }
@@ -103,10 +103,6 @@ impl Session {
     /// socket. As in a batch, only the statement of a [`Query`] counts, and not its options.
     pub fn watch(&self, query: impl Into<Statement>) -> Watch {
         Watch::new(Arc::clone(&self.socket), query.into(), None)
-    }
-
-    pub(crate) fn target(&self) -> &Target {
-        &self.target
     }
 
     pub(crate) fn state(&self) -> Arc<SessionState> {

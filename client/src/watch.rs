@@ -9,7 +9,6 @@
 mod socket;
 mod watches;
 
-use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
@@ -55,6 +54,8 @@ type TaggedAnswer = (ETag, Result<LiveAnswer, Error>);
 /// A slow reader skips answers, and gets the newest. An error of the query, as after `DROP TABLE`, has the kind
 /// [`Sql`](crate::FailureKind::Sql), and the stream continues. Any other error ends it.
 #[must_use = "a watch does nothing until it is polled"]
+#[derive(derive_more::Debug)]
+#[debug("Watch {{ sql: {:?}, .. }}", source.statement.sql)]
 pub struct Watch {
     source: Arc<Source>,
     events: BoxStream<'static, Item>,
@@ -144,10 +145,8 @@ impl Watch {
     /// Runs the query at this interval, and not after each write. A query needs this if it is slow, or depends on the time or
     /// on chance. Its answers may lag behind the session.
     pub fn every(self, interval: Duration) -> Self {
-        let Source {
-            socket, statement, ..
-        } = &*self.source;
-        Self::new(Arc::clone(socket), statement.clone(), Some(interval))
+        let socket = Arc::clone(&self.source.socket);
+        Self::new(socket, self.source.statement.clone(), Some(interval))
     }
 
     /// Waits until the answer includes all that the session has written and read, and returns it even if it has not changed.
@@ -188,14 +187,6 @@ impl Stream for Watch {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.events.poll_next_unpin(context)
-    }
-}
-
-impl fmt::Debug for Watch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watch")
-            .field("sql", &self.source.statement.sql)
-            .finish_non_exhaustive()
     }
 }
 

@@ -75,6 +75,8 @@ pub struct PrimaryConfig {
     pub databases: DatabaseConfig,
     /// See [`PERSIST_EVERY_BYTES`].
     pub persist_every_bytes: u64,
+    /// No write makes a database larger than this.
+    pub database_bytes_max: Option<u64>,
     /// Size of a log segment, the unit in which the log is purged, in bytes. Default 64 MiB, at least 1.
     pub log_segment_bytes: u64,
     /// How many entries a cell of several voters keeps in its log for a voter that was away, although they are durable
@@ -127,6 +129,7 @@ impl PrimaryConfig {
             node_certificates: false,
             databases: DatabaseConfig::default(),
             persist_every_bytes: PERSIST_EVERY_BYTES,
+            database_bytes_max: None,
             log_segment_bytes: LOG_SEGMENT_BYTES,
             log_entries_kept: LOG_ENTRIES_KEPT,
             log_bytes_kept: LOG_BYTES_KEPT,

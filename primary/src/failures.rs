@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidemark_engine::{EngineError, ReadError};
 use tidemark_host::Deadline;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, with_causes};
 
 /// A request ran out of time and had no effect.
 pub(crate) fn timed_out(limit: Duration) -> Failure {
@@ -14,24 +14,13 @@ pub(crate) fn timed_out(limit: Duration) -> Failure {
     )
 }
 
-pub(crate) fn no_database(database: DatabaseId) -> Failure {
-    Failure::new(
-        FailureKind::NoDatabase,
-        format!("The database {database} could not be found"),
-    )
-}
-
 pub(crate) fn not_leading() -> Failure {
-    Failure::new(
-        FailureKind::Unavailable,
-        "this node does not lead its cell, or not yet",
-    )
-    .retry_after(Duration::from_millis(200))
+    Failure::unavailable("this node does not lead its cell, or not yet")
+        .retry_after(Duration::from_millis(200))
 }
 
 pub(crate) fn shut_down() -> Failure {
-    Failure::new(FailureKind::Unavailable, "this node is shutting down")
-        .retry_after(Duration::from_secs(1))
+    Failure::unavailable("this node is shutting down").retry_after(Duration::from_secs(1))
 }
 
 pub(crate) fn unknown(request: Option<RequestId>, why: &str) -> Failure {
@@ -56,17 +45,16 @@ pub(crate) fn read_failure(error: ReadError, database: DatabaseId, limit: Durati
         ReadError::Sql(error) => error.into(),
         ReadError::Answer(limit) => limit.into(),
         ReadError::Deadline => timed_out(limit),
-        error @ ReadError::Busy { .. } => Failure::new(FailureKind::Overloaded, error.to_string())
-            .retry_after(Duration::from_secs(1)),
+        error @ ReadError::Busy { .. } => {
+            Failure::overloaded(error.to_string()).retry_after(Duration::from_secs(1))
+        }
         ReadError::Damaged { .. } => {
             let text =
                 format!("the copy of database {database} on this node is damaged or incomplete");
             Failure::new(FailureKind::Damaged, text)
         }
         ReadError::Storage(error) => storage_failure(&error, database),
-        error @ (ReadError::NotReadOnly { .. } | _) => {
-            Failure::new(FailureKind::Internal, error.to_string())
-        }
+        error @ (ReadError::NotReadOnly { .. } | _) => Failure::internal(error.to_string()),
     }
 }
 
@@ -80,9 +68,9 @@ pub(crate) fn storage_failure(error: &EngineError, database: DatabaseId) -> Fail
         EngineError::Unidentified { .. } => {
             format!("the content of database {database} is not at a known position")
         }
-        error @ (EngineError::Io { .. } | _) => error.to_string(),
+        error @ (EngineError::Io { .. } | _) => with_causes(error),
     };
-    Failure::new(FailureKind::Internal, text)
+    Failure::internal(text)
 }
 
 pub(crate) fn damaged(database: DatabaseId, cause: &str) -> Failure {

@@ -63,6 +63,8 @@ pub(crate) struct Metrics {
     pub(crate) audit_violations: Counter,
     pub(crate) audited_bytes: Counter,
     pub(crate) open_databases: Gauge,
+    pub(crate) disk_room: Gauge,
+    pub(crate) disk_refusals: Counter,
     installed: Counter,
     fetched_pages: Counter,
     kept_pages: Counter,
@@ -91,6 +93,8 @@ impl Metrics {
             audit_violations: Counter::default(),
             audited_bytes: Counter::default(),
             open_databases: Gauge::default(),
+            disk_room: Gauge::default(),
+            disk_refusals: Counter::default(),
             installed: Counter::default(),
             fetched_pages: Counter::default(),
             kept_pages: Counter::default(),
@@ -139,6 +143,10 @@ impl Metrics {
         add(registry, "audited_bytes", help, &this.audited_bytes);
         let help = "Databases whose files are open, as of the last look, once a second";
         add(registry, "open_databases", help, &this.open_databases);
+        let help = "Disk space that this voter has for writes that make a database larger";
+        add(registry, "disk_room_bytes", help, &this.disk_room);
+        let help = "Writes that were refused because a voter's disk is full";
+        add(registry, "disk_refusals", help, &this.disk_refusals);
         let help = "Databases whose copy another voter's took the place of";
         add(registry, "taken_over_databases", help, &this.installed);
         let help = "Pages fetched from another voter for that";

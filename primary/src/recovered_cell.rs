@@ -25,8 +25,8 @@ use bytes::Bytes;
 use tidemark_consensus::{ConsensusConfig, Disk, Manifest, ManifestFile, SEED_INDEX, seed_log};
 use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
 use tidemark_history::RestoredCell;
-use tidemark_host::DiskPath;
 use tidemark_host::data_directory::copy_in;
+use tidemark_host::{DiskPath, if_there};
 use tidemark_protocol::catalogue::{EpochEnd, READ_WHOLE_AGAIN};
 use tidemark_protocol::{Catalogue, Epoch, LocalId, PageNo, Position, Seq, Statement, Term};
 
@@ -188,10 +188,8 @@ pub(crate) async fn seed_cell(
 
 /// Reads the old positions of the restored databases, if their file exists.
 pub(crate) fn read_ends(path: &DiskPath) -> Result<Option<Manifest>, PrimaryError> {
-    match path.read() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => decode(&read.map_err(PrimaryError::Restored)?, path).map(Some),
-    }
+    let bytes = if_there(path.read()).map_err(PrimaryError::Restored)?;
+    bytes.map(|bytes| decode(&bytes, path)).transpose()
 }
 
 /// The statements that record in the catalogue where each database stood before the epoch `next`.

@@ -64,7 +64,7 @@ struct NotOpen {
 /// A database could not be made durable up to its committed position.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "database {database} is durable at {durable}, expected {committed}: its copy is damaged or closing"
+    "database {database} is durable at {durable}, expected {committed}: its copy is being closed or deleted, or is damaged"
 )]
 struct NotDurable {
     database: LocalId,

@@ -156,6 +156,7 @@ pub(crate) async fn database_in(
         primary_location_hint: None,
         jurisdiction: jurisdiction.map(str::to_owned),
         replicated: true,
+        size_limit: None,
     };
     let created = primary.create(create, None).await.unwrap();
     primary

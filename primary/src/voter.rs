@@ -39,7 +39,7 @@ use crate::databases::{Databases, Installer};
 use crate::error::PrimaryError;
 use crate::history::{PastStates, VoterPast, open_archive};
 use crate::leader::LeaderResources;
-use crate::leader_tracker::LeaderTracker;
+use crate::leader_tracker::{LeaderTracker, timeouts_factor};
 use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::pipeline::PipelineContext;
@@ -102,12 +102,17 @@ impl Primary {
         let root = config.directory.join(DATABASES);
         let databases =
             Databases::new(root, config.databases.engine.clone(), Arc::clone(&context))?;
+        let stretch = timeouts_factor();
+        let defaults =
+            ConsensusConfig::new(config.directory.clone(), config.node, config.incarnation);
         let group = ConsensusConfig {
             budget: Arc::clone(&environment.budget),
             log_segment_bytes: config.log_segment_bytes,
             log_entries_kept: config.log_entries_kept,
             log_bytes_kept: config.log_bytes_kept,
-            ..ConsensusConfig::new(config.directory.clone(), config.node, config.incarnation)
+            election_min: defaults.election_min * stretch,
+            election_max: defaults.election_max * stretch,
+            ..defaults
         };
         let disk = Disk {
             threads: Arc::clone(&environment.threads),

@@ -20,7 +20,8 @@ use crate::id::{ClusterId, DatabaseId, LocalId};
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
 /// The key that signs bookmarks. A cluster has one, which is stored and shipped in the catalogue.
-#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize, derive_more::Debug)]
+#[debug("BookmarkKey(..)")]
 pub struct BookmarkKey([u8; 16]);
 
 impl BookmarkKey {
@@ -49,12 +50,6 @@ impl BookmarkKey {
         hasher.write_u64(checksum.0.to_be());
         let [a, b, c, d, ..] = hasher.finish().to_le_bytes();
         u32::from_le_bytes([a, b, c, d]) // the low half
-    }
-}
-
-impl fmt::Debug for BookmarkKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("BookmarkKey(..)")
     }
 }
 
@@ -158,19 +153,14 @@ impl Bookmark {
     /// The text form.
     pub fn text(&self) -> [u8; Self::TEXT_LENGTH] {
         // Every answer has a bookmark, and `format!` would cost as much as all its other headers.
-        let Position {
-            epoch,
-            seq,
-            checksum,
-        } = self.position;
         let mut text = [b'-'; Self::TEXT_LENGTH];
         let mut put = |at: usize, digits: [u8; 8]| text[at..at + 8].copy_from_slice(&digits);
-        put(0, hex(epoch.0.into()));
-        put(9, hex(seq.0 >> 32));
-        put(18, hex(seq.0));
+        put(0, hex(self.position.epoch.0.into()));
+        put(9, hex(self.position.seq.0 >> 32));
+        put(18, hex(self.position.seq.0));
         put(27, hex(self.tag.into()));
-        put(35, hex(checksum.0 >> 32));
-        put(43, hex(checksum.0));
+        put(35, hex(self.position.checksum.0 >> 32));
+        put(43, hex(self.position.checksum.0));
         put(51, hex(self.check.into()));
         text
     }

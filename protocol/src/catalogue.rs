@@ -95,6 +95,9 @@ pub const FORMER: &str = "former/";
 /// What the key of a setting begins with that has the [`Origin`] of a branch; the rest is its UUID. Only a branch has one that
 /// got its name before its content.
 pub const ORIGIN: &str = "origin/";
+/// What the key of a setting begins with that has a database's [`CatalogueEntry::size_limit`]; the rest is its local id. It
+/// stays as long as the record of the database's deletion.
+pub const SIZE_LIMIT: &str = "size_limit/";
 /// What the key of a setting begins with that has the region of a member; the rest is the member's incarnation.
 pub const REGION: &str = "region/";
 /// Setting: the number of this cell, as an integer. A cluster of one cell has none.
@@ -126,6 +129,9 @@ pub struct CatalogueEntry {
     pub jurisdiction: Option<String>,
     /// Whether replicas hold it.
     pub replicated: bool,
+    /// The bytes that its file may grow to. Without this, the default of its cell holds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_limit: Option<u64>,
 }
 
 impl CatalogueEntry {
@@ -210,7 +216,8 @@ struct Rest {
 }
 
 /// What an undeleted database was before it was deleted.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("{id} {created_at} {undeleted_ms}")]
 pub struct Former {
     /// The local id that it had, under which that part of its history is kept.
     pub id: LocalId,
@@ -218,13 +225,6 @@ pub struct Former {
     pub created_at: String,
     /// When it was undeleted, in milliseconds since 1970. Every state under that id is older.
     pub undeleted_ms: u64,
-}
-
-/// The value of the setting.
-impl std::fmt::Display for Former {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {} {}", self.id, self.created_at, self.undeleted_ms)
-    }
 }
 
 /// What is different in a newer catalogue.

@@ -119,6 +119,18 @@ pub struct CellIntroduction {
     /// Whether its version can be part of a cluster of several cells.
     #[serde(default)]
     pub knows_cells: bool,
+    /// The room on its disk. Versions before 0.3.0 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room: Option<VoterRoom>,
+}
+
+/// How many bytes of its disk a voter can give to writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VoterRoom {
+    /// For writes that make a database larger.
+    pub for_growth: u64,
+    /// For other writes.
+    pub for_changes: u64,
 }
 
 /// What a member tells the others about regions.

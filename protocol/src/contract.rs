@@ -59,7 +59,8 @@ pub enum Freshness {
 }
 
 /// A past state of a database.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("{}", Moment::from(*self))]
 pub enum Past {
     /// The state that was the newest at this time, in milliseconds since 1970.
     Time(u64),
@@ -178,12 +179,6 @@ impl FromStr for Past {
     }
 }
 
-impl fmt::Display for Past {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Moment::from(*self).fmt(f)
-    }
-}
-
 fn duration(text: &str) -> Result<Duration, ReadWishError> {
     humantime::parse_duration(text).map_err(|error| ReadWishError::Duration {
         text: text.to_owned(),
@@ -212,7 +207,8 @@ impl fmt::Display for Freshness {
 const FORWARD_WAIT_MAX: Duration = Duration::from_secs(7);
 
 /// What a node does if it cannot meet the contract in time. Header `tidemark-on-miss`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum OnMiss {
     /// Ask the leader instead.
     #[default]
@@ -255,16 +251,6 @@ impl OnMiss {
             Self::Forward => deadline.mul_f64(2.0 / 3.0).min(FORWARD_WAIT_MAX),
             Self::Stale | Self::Error => deadline.mul_f64(0.9),
         }
-    }
-}
-
-impl fmt::Display for OnMiss {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Forward => "forward",
-            Self::Stale => "stale",
-            Self::Error => "error",
-        })
     }
 }
 
@@ -346,18 +332,13 @@ impl Delivered {
 
 impl fmt::Display for Delivered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            waited,
-            staleness,
-            forwarded,
-        } = self;
-        write!(f, "waited-ms={}", waited.as_millis())?;
-        if let Some(staleness) = staleness {
+        write!(f, "waited-ms={}", self.waited.as_millis())?;
+        if let Some(staleness) = self.staleness {
             // Rounded up: it is a bound.
             let ms = staleness.as_micros().div_ceil(1000);
             write!(f, ", staleness-ms={ms}")?;
         }
-        if let Some(why) = forwarded {
+        if let Some(why) = self.forwarded {
             write!(f, ", forwarded={}", why.name())?;
         }
         Ok(())

@@ -3,7 +3,6 @@
 //! Such a client knows two numbers: a generation, and how many of its frames it has. A frame is a page image with a header, as
 //! in SQLite's WAL. When the client learns of a newer generation, it moves on by exactly one, and starts at frame 1.
 
-use std::fmt;
 use std::str::FromStr;
 
 use crate::id::LocalId;
@@ -39,7 +38,8 @@ pub enum Pulled {
 
 /// What is on record of the generations of one name. Numbers only rise, also when the database is deleted and made again: a
 /// client that knows a higher one would take its copy for up to date.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("{database} {full} {newest} {} {} {}", since.epoch, since.seq, since.checksum)]
 pub struct Generations {
     /// The database that has the name.
     pub database: LocalId,
@@ -55,22 +55,6 @@ pub struct Generations {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("not the generations of a database")]
 pub struct GenerationsError;
-
-impl fmt::Display for Generations {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            database,
-            full,
-            newest,
-            since,
-        } = self;
-        let (epoch, seq, checksum) = (since.epoch.0, since.seq.0, since.checksum.0);
-        write!(
-            f,
-            "{database} {full} {newest} {epoch} {seq} {checksum:016x}"
-        )
-    }
-}
 
 impl FromStr for Generations {
     type Err = GenerationsError;

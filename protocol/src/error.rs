@@ -3,6 +3,7 @@
 //! Three outcomes reach a client: committed (no failure), failed (nothing happened), unknown
 //! ([`FailureKind::Unknown`]: contact with the outcome was lost).
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -79,72 +80,42 @@ impl FailureKind {
 
     /// The HTTP status. A 5xx promises that nothing happened, because D1's clients retry it.
     pub const fn status(self) -> u16 {
-        match self {
-            Self::BadRequest
-            | Self::Sql
-            | Self::BadBookmark
-            | Self::LostBookmark
-            | Self::DatabaseExists => 400,
-            Self::Unauthenticated => 401,
-            Self::Forbidden => 403,
-            Self::NoDatabase => 404,
-            Self::LostCursor => 409,
-            Self::Gone => 410,
-            Self::TooLarge => 413,
-            // D1's clients retry it without a request id, which does no harm: nothing happened.
-            Self::Deadline => 408,
-            // Not 408 or 409, for the same reason.
-            Self::Unknown => 424,
-            Self::Stale => 412,
-            Self::Overloaded => 429,
-            Self::Internal => 500,
-            Self::Unavailable | Self::Damaged => 503,
-        }
+        self.on_the_wire().1
     }
 
     /// D1's error code, or one of our own (79xx) where D1 has none.
     pub const fn code(self) -> u32 {
-        match self {
-            Self::BadRequest => 7400,
-            Self::Forbidden => 7403,
-            Self::NoDatabase => 7404,
-            Self::Sql | Self::Overloaded | Self::Internal => 7500,
-            Self::DatabaseExists => 7502,
-            Self::Unauthenticated => 10000,
-            Self::BadBookmark => 7900,
-            Self::LostBookmark => 7901,
-            Self::Stale => 7902,
-            Self::Deadline => 7903,
-            Self::Unknown => 7904,
-            Self::Unavailable => 7905,
-            Self::Damaged => 7906,
-            Self::TooLarge => 7907,
-            Self::LostCursor => 7908,
-            Self::Gone => 7909,
-        }
+        self.on_the_wire().2
     }
 
     /// Its name in the header `tidemark-failure`: the variant in snake case.
     pub const fn name(self) -> &'static str {
+        self.on_the_wire().0
+    }
+
+    /// Returns the name, the status and the code.
+    const fn on_the_wire(self) -> (&'static str, u16, u32) {
         match self {
-            Self::BadRequest => "bad_request",
-            Self::Sql => "sql",
-            Self::BadBookmark => "bad_bookmark",
-            Self::LostBookmark => "lost_bookmark",
-            Self::NoDatabase => "no_database",
-            Self::DatabaseExists => "database_exists",
-            Self::Unauthenticated => "unauthenticated",
-            Self::Forbidden => "forbidden",
-            Self::TooLarge => "too_large",
-            Self::Stale => "stale",
-            Self::Deadline => "deadline",
-            Self::Overloaded => "overloaded",
-            Self::Unavailable => "unavailable",
-            Self::Damaged => "damaged",
-            Self::Unknown => "unknown",
-            Self::Internal => "internal",
-            Self::LostCursor => "lost_cursor",
-            Self::Gone => "gone",
+            Self::BadRequest => ("bad_request", 400, 7400),
+            Self::Sql => ("sql", 400, 7500),
+            Self::BadBookmark => ("bad_bookmark", 400, 7900),
+            Self::LostBookmark => ("lost_bookmark", 400, 7901),
+            Self::NoDatabase => ("no_database", 404, 7404),
+            Self::DatabaseExists => ("database_exists", 400, 7502),
+            Self::Unauthenticated => ("unauthenticated", 401, 10000),
+            Self::Forbidden => ("forbidden", 403, 7403),
+            Self::TooLarge => ("too_large", 413, 7907),
+            Self::Stale => ("stale", 412, 7902),
+            // D1's clients retry it without a request id, which does no harm: nothing happened.
+            Self::Deadline => ("deadline", 408, 7903),
+            Self::Overloaded => ("overloaded", 429, 7500),
+            Self::Unavailable => ("unavailable", 503, 7905),
+            Self::Damaged => ("damaged", 503, 7906),
+            // Not 408 or 409, which they would retry too.
+            Self::Unknown => ("unknown", 424, 7904),
+            Self::Internal => ("internal", 500, 7500),
+            Self::LostCursor => ("lost_cursor", 409, 7908),
+            Self::Gone => ("gone", 410, 7909),
         }
     }
 
@@ -202,6 +173,37 @@ impl Failure {
             text: None,
             connection: None,
         }
+    }
+
+    /// A failure of [`FailureKind::Unavailable`].
+    pub fn unavailable(message: impl Into<String>) -> Self {
+        Self::new(FailureKind::Unavailable, message)
+    }
+
+    /// A failure of [`FailureKind::BadRequest`].
+    pub fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(FailureKind::BadRequest, message)
+    }
+
+    /// A failure of [`FailureKind::Internal`].
+    pub fn internal(message: impl Into<String>) -> Self {
+        Self::new(FailureKind::Internal, message)
+    }
+
+    /// A failure of [`FailureKind::TooLarge`].
+    pub fn too_large(message: impl Into<String>) -> Self {
+        Self::new(FailureKind::TooLarge, message)
+    }
+
+    /// A failure of [`FailureKind::Overloaded`].
+    pub fn overloaded(message: impl Into<String>) -> Self {
+        Self::new(FailureKind::Overloaded, message)
+    }
+
+    /// No database has this name or id.
+    pub fn no_database(name_or_id: impl Display) -> Self {
+        let text = format!("The database {name_or_id} could not be found");
+        Self::new(FailureKind::NoDatabase, text)
     }
 
     /// The client lacks a right. The same text for a database that exists and for one that does not.

@@ -7,8 +7,21 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// A database. Its text form is a lowercase UUID, as in D1's API.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+    derive_more::Debug,
+)]
 #[serde(transparent)]
+#[debug("{_0}")]
 pub struct DatabaseId(Uuid);
 
 impl DatabaseId {
@@ -41,18 +54,6 @@ impl DatabaseId {
     }
 }
 
-impl fmt::Display for DatabaseId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0.hyphenated())
-    }
-}
-
-impl fmt::Debug for DatabaseId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
 impl FromStr for DatabaseId {
     type Err = uuid::Error;
 
@@ -64,8 +65,21 @@ impl FromStr for DatabaseId {
 /// What one cell calls a database in its log, its files and its history. A database gets a new one with each move.
 ///
 /// The [`Catalogue`](crate::Catalogue) converts between this and the [`DatabaseId`] that clients know.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+    derive_more::Debug,
+)]
 #[serde(transparent)]
+#[debug("{_0}")]
 pub struct LocalId(DatabaseId);
 
 impl LocalId {
@@ -100,18 +114,6 @@ impl LocalId {
     }
 }
 
-impl fmt::Display for LocalId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
-}
-
-impl fmt::Debug for LocalId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
 impl FromStr for LocalId {
     type Err = uuid::Error;
 
@@ -121,8 +123,21 @@ impl FromStr for LocalId {
 }
 
 /// One request of a client, the same on every retry: what makes a repeated write count once.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+    derive_more::Debug,
+)]
 #[serde(transparent)]
+#[debug("{_0}")]
 pub struct RequestId(Uuid);
 
 impl RequestId {
@@ -142,18 +157,6 @@ impl RequestId {
     }
 }
 
-impl fmt::Display for RequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0.hyphenated())
-    }
-}
-
-impl fmt::Debug for RequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
 impl FromStr for RequestId {
     type Err = uuid::Error;
 
@@ -164,23 +167,42 @@ impl FromStr for RequestId {
 
 /// A node of the cluster, voter or replica. Never reused, not even after a disk was replaced.
 #[derive(
-    Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default, Serialize, Deserialize,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 #[serde(transparent)]
+#[display("{_0:016x}")]
 pub struct NodeId(pub u64);
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 /// One life of a node's disk: drawn at random when its data directory is made, and kept there.
 ///
 /// A node that lost its disk comes back as another incarnation. What its id has promised (votes, entries it
 /// has acknowledged) was lost with the disk, so it must never act under that id again.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Debug,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+)]
 #[serde(try_from = "String", into = "String")]
+#[display("{_0:032x}")]
 pub struct Incarnation(pub u128);
 
 impl Incarnation {
@@ -192,12 +214,6 @@ impl Incarnation {
     /// Reads back [`Incarnation::to_bytes`].
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(u128::from_le_bytes(bytes))
-    }
-}
-
-impl fmt::Display for Incarnation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
     }
 }
 
@@ -225,15 +241,10 @@ impl FromStr for Incarnation {
 crate::string_conversions!(Incarnation, both);
 
 /// Identifies a cluster. It is not a secret.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, derive_more::Display)]
 #[serde(try_from = "String", into = "String")]
+#[display("{_0:016x}")]
 pub struct ClusterId(pub u64);
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 /// The text is not a cluster's identifier.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -261,20 +272,37 @@ crate::string_conversions!(ClusterId, both);
 /// One leadership of the cell. Everything that leaves a primary carries it, and a receiver that has
 /// seen a newer one refuses an older: the fencing token.
 #[derive(
-    Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default, Serialize, Deserialize,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 #[serde(transparent)]
 pub struct Term(pub u64);
 
-impl fmt::Display for Term {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
 /// A region's name. D1's six (`WNAM ENAM WEUR EEUR APAC OC`) or an operator's own.
-#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    derive_more::Debug,
+    derive_more::Into,
+)]
 #[serde(try_from = "String", into = "String")]
+#[debug("{_0}")]
 pub struct Region(String);
 
 /// The text is not a region's name.
@@ -317,19 +345,7 @@ impl FromStr for Region {
 
 crate::string_conversions!(Region);
 
-impl From<Region> for String {
-    fn from(region: Region) -> Self {
-        region.0
-    }
-}
-
 impl fmt::Display for Region {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for Region {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }

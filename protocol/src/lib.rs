@@ -27,6 +27,7 @@ pub mod index_advice;
 pub mod interactive;
 pub mod layout;
 pub mod live;
+pub mod load;
 mod moment;
 pub mod node;
 pub mod placement;

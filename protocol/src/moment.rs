@@ -31,7 +31,8 @@ pub enum Moment {
 }
 
 /// The epoch and the sequence number of a state, written as `1.42`. It does not say which database is meant.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, derive_more::Display)]
+#[display("{epoch}.{seq}")]
 pub struct ShortBookmark {
     /// The epoch of the state.
     pub epoch: Epoch,
@@ -190,12 +191,6 @@ impl From<Past> for Moment {
 impl From<Position> for ShortBookmark {
     fn from(Position { epoch, seq, .. }: Position) -> Self {
         Self { epoch, seq }
-    }
-}
-
-impl fmt::Display for ShortBookmark {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.epoch, self.seq)
     }
 }
 

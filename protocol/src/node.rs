@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::first_answer::{FirstAnswer, Outcome};
 pub use self::history::{DeletedDatabase, HistoryEntry, HistoryQuery, SchemaEdit, SchemaEditKind};
-pub use self::operation::{CreateDatabase, EditDatabase, Gives, Operation, Rule, Target};
+pub use self::operation::{
+    CreateDatabase, EditDatabase, Gives, Operation, Rule, SizeLimit, Target,
+};
 pub use self::results::{Difference, Performed, Preview, Restored, SchemaChange};
 pub use self::status::{
     DatabaseReplica, DatabaseReplicas, DatabaseStatus, NodeStatus, RefusedSource, ReplicaStatus,
@@ -24,8 +26,8 @@ pub use self::traits::{Admin, Health, Lists, Names, Node, Sql};
 use crate::bookmark::Bookmark;
 use crate::connection_state::ConnectionState;
 use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
-use crate::d1::parsed;
-use crate::error::{Failure, FailureKind};
+use crate::d1::{invalid_property, parsed};
+use crate::error::Failure;
 use crate::id::{DatabaseId, Region, RequestId};
 pub use crate::moment::Moment;
 use crate::placement::CellId;
@@ -167,6 +169,9 @@ pub struct DatabaseInfo {
     pub jurisdiction: Option<String>,
     /// Whether replicas hold it.
     pub replicated: bool,
+    /// The bytes that its file may grow to, if it has a limit of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_limit: Option<u64>,
     /// Bytes of the file on this node.
     pub file_size: u64,
     /// User tables on this node.
@@ -223,20 +228,14 @@ impl RevokedToken {
         let token: Self = parsed(body)?;
         let bytes = token.id.len();
         if !(1..=Self::ID_BYTES_MAX).contains(&bytes) {
-            let text = format!(
-                "Invalid property: id => has {bytes} bytes, expected 1 to {}",
-                Self::ID_BYTES_MAX
-            );
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            let reason = format!("has {bytes} bytes, expected 1 to {}", Self::ID_BYTES_MAX);
+            return Err(invalid_property("id", reason));
         }
         if let Some(expires) = token.expires
             && !(1..=Self::EXPIRES_MAX).contains(&expires)
         {
-            let text = format!(
-                "Invalid property: expires => is {expires}, expected 1 to {}",
-                Self::EXPIRES_MAX
-            );
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            let reason = format!("is {expires}, expected 1 to {}", Self::EXPIRES_MAX);
+            return Err(invalid_property("expires", reason));
         }
         Ok(token)
     }

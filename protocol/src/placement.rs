@@ -1,29 +1,34 @@
 //! The cells of a cluster, the choice among them, and the requests that move a database.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Failure, FailureKind};
+use crate::error::Failure;
 use crate::id::{NodeId, Region};
 use crate::regions::Regions;
 
 /// The number of a cell. It is never used again.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Debug,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+)]
 #[serde(transparent)]
 pub struct CellId(pub u32);
 
 impl CellId {
     /// The first cell of a cluster. It keeps the registry of names and the cluster settings.
     pub const HOME: Self = Self(0);
-}
-
-impl fmt::Display for CellId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
 }
 
 impl FromStr for CellId {
@@ -173,7 +178,7 @@ fn no_cell(
     }
     let open = open.join(", ");
     let text = format!("{subject} take database '{name}'. Open cells{within}: {open}");
-    Failure::new(FailureKind::BadRequest, text)
+    Failure::bad_request(text)
 }
 
 /// What a client asks about the move of a database. Each is safe to repeat.

@@ -6,8 +6,6 @@
 //! ```
 
 use std::cmp::Ordering;
-use std::fmt;
-use std::ops::{BitXor, BitXorAssign};
 
 use serde::{Deserialize, Serialize};
 
@@ -15,17 +13,23 @@ use serde::{Deserialize, Serialize};
 pub const PAGE_SIZE: usize = 4096;
 
 /// Number of a page in its database file, from 1.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, derive_more::Display)]
 pub struct PageNo(pub u32);
 
-impl fmt::Display for PageNo {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
 /// Numbers the histories of a database. A restore or a disaster recovery begins a higher epoch.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Debug,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+)]
 #[serde(transparent)]
 pub struct Epoch(pub u32);
 
@@ -34,15 +38,20 @@ impl Epoch {
     pub const FIRST: Epoch = Epoch(1);
 }
 
-impl fmt::Display for Epoch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
 /// A database's Lamport timestamp. It grows with every transaction and never goes back within an epoch.
 #[derive(
-    Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default, Serialize, Deserialize,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 #[serde(transparent)]
 pub struct Seq(pub u64);
@@ -52,45 +61,34 @@ impl Seq {
     pub const ZERO: Seq = Seq(0);
 }
 
-impl fmt::Display for Seq {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
 /// The XOR of the hashes of all pages of a database, each hash keyed by its page number.
 ///
 /// Two copies with equal checksums have equal content, barring a 64-bit collision. So a position identifies the whole state,
 /// and yet a transaction needs only its changed pages to update the checksum.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+    derive_more::BitXor,
+    derive_more::BitXorAssign,
+)]
 #[serde(transparent)]
+#[display("{_0:016x}")]
 pub struct StateChecksum(pub u64);
-
-impl BitXor for StateChecksum {
-    type Output = Self;
-
-    fn bitxor(self, other: Self) -> Self {
-        Self(self.0 ^ other.0)
-    }
-}
-
-impl BitXorAssign for StateChecksum {
-    fn bitxor_assign(&mut self, other: Self) {
-        self.0 ^= other.0;
-    }
-}
-
-impl fmt::Display for StateChecksum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 /// The state of a database after one transaction.
 ///
 /// Equality includes the checksum, because split brain shows as equal epoch and seq with different content. [`Position::age`]
 /// orders positions.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, derive_more::Display)]
+#[display("{epoch}.{seq}:{checksum}")]
 pub struct Position {
     /// The history it belongs to.
     pub epoch: Epoch,
@@ -109,11 +107,5 @@ impl Position {
     /// Whether this state already contains everything up to `other`.
     pub fn reached(&self, other: &Position) -> bool {
         self.age(other) != Ordering::Less
-    }
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}:{}", self.epoch, self.seq, self.checksum)
     }
 }

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Failure, FailureKind};
+use crate::d1::invalid_property;
+use crate::error::Failure;
 use crate::id::Region;
 use crate::node::CreateDatabase;
 
@@ -91,7 +92,7 @@ impl Regions {
                 let own = own.filter(|name| !HINTS.contains(name));
                 let known: Vec<_> = HINTS.into_iter().chain(own).collect();
                 let text = format!("'{hint}' is none of {}", known.join(", "));
-                return Err(invalid("primary_location_hint", &text));
+                return Err(invalid_property("primary_location_hint", &text));
             }
         }
         let Some(jurisdiction) = &create.jurisdiction else {
@@ -101,14 +102,14 @@ impl Regions {
         if !known.contains(jurisdiction.as_str()) {
             let known: Vec<_> = known.into_iter().collect();
             let text = format!("'{jurisdiction}' is none of {}", known.join(", "));
-            return Err(invalid("jurisdiction", &text));
+            return Err(invalid_property("jurisdiction", &text));
         }
         if !self.allow(Some(jurisdiction), region) {
             let text = format!(
                 "region {} of this cell is not in jurisdiction '{jurisdiction}'",
                 region.as_str().to_ascii_lowercase()
             );
-            return Err(invalid("jurisdiction", &text));
+            return Err(invalid_property("jurisdiction", &text));
         }
         Ok(())
     }
@@ -120,14 +121,10 @@ pub fn is_jurisdiction(name: &str) -> bool {
     (1..=JURISDICTION_BYTES_MAX).contains(&name.len()) && name.bytes().all(plain)
 }
 
-fn invalid(property: &str, reason: &str) -> Failure {
-    let text = format!("Invalid property: {property} => {reason}");
-    Failure::new(FailureKind::BadRequest, text)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::FailureKind;
 
     fn region(name: &str) -> Region {
         name.parse().expect("a region's name")
@@ -139,6 +136,7 @@ mod tests {
             primary_location_hint: hint.map(str::to_owned),
             jurisdiction: jurisdiction.map(str::to_owned),
             replicated: true,
+            size_limit: None,
         }
     }
 

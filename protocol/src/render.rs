@@ -112,7 +112,9 @@ pub trait ResultSink {
     fn cell(&mut self, index: usize, value: ValueRef<'_>);
 
     /// The row is complete. An error stops the request.
-    fn end_row(&mut self) -> Result<(), AnswerLimit>;
+    fn end_row(&mut self) -> Result<(), AnswerLimit> {
+        Ok(())
+    }
 
     /// The statement is complete. An error stops the request: statements without rows add up too.
     fn end_statement(&mut self, statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
@@ -159,6 +161,9 @@ pub enum AnswerLimit {
         /// The bound.
         max: usize,
     },
+    /// The statement would fit if it ran alone.
+    #[error("other requests take the memory of this node that the statement needs; try again")]
+    Memory,
 }
 
 impl From<AnswerLimit> for Failure {
@@ -167,7 +172,7 @@ impl From<AnswerLimit> for Failure {
             AnswerLimit::Bytes { .. } | AnswerLimit::Rows { .. } => {
                 Self::new(FailureKind::TooLarge, limit.to_string())
             }
-            AnswerLimit::Together { .. } => {
+            AnswerLimit::Together { .. } | AnswerLimit::Memory => {
                 Self::new(FailureKind::Overloaded, limit.to_string()).retry_after(SENT_WAIT)
             }
         }

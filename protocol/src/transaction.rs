@@ -58,7 +58,8 @@ pub struct TransactionHeader {
 }
 
 /// An encoded, checked transaction. Cheap to clone: all clones share the bytes.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Transaction {{ header: {header:?}, page_count: {page_count}, bytes: {} }}", encoded.len())]
 pub struct Transaction {
     header: TransactionHeader,
     page_count: usize,
@@ -219,16 +220,11 @@ impl Transaction {
                 expected: want,
             });
         }
-        let TransactionHeader {
-            base,
-            next,
-            pages_after,
-            ..
-        } = header;
+        let (base, next) = (header.base, header.next);
         if (next.epoch, next.seq) <= (base.epoch, base.seq) {
             return Err(TransactionError::Order { base, next });
         }
-        order.check(pages_after)?;
+        order.check(header.pages_after)?;
         Ok(Self {
             header,
             page_count,
@@ -333,16 +329,6 @@ impl PageOrder {
     }
 }
 
-impl std::fmt::Debug for Transaction {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Transaction")
-            .field("header", &self.header)
-            .field("page_count", &self.page_count)
-            .field("bytes", &self.encoded.len())
-            .finish()
-    }
-}
-
 fn entry(entries: &[u8], index: usize) -> (PageNo, &[u8; PAGE_SIZE]) {
     let entry = &entries[index * ENTRY_BYTES..(index + 1) * ENTRY_BYTES];
     let (number, image) = entry.split_at(4);
@@ -353,20 +339,12 @@ fn entry(entries: &[u8], index: usize) -> (PageNo, &[u8; PAGE_SIZE]) {
 }
 
 fn put_header(to: &mut impl BufMut, header: &TransactionHeader) {
-    let TransactionHeader {
-        database,
-        base,
-        next,
-        request,
-        proposed_at_ms,
-        pages_after,
-    } = header;
-    to.put_slice(&database.to_bytes());
-    put_position(to, base);
-    put_position(to, next);
-    to.put_slice(&request.map_or([0; 16], RequestId::to_bytes));
-    to.put_u64_le(*proposed_at_ms);
-    to.put_u32_le(*pages_after);
+    to.put_slice(&header.database.to_bytes());
+    put_position(to, &header.base);
+    put_position(to, &header.next);
+    to.put_slice(&header.request.map_or([0; 16], RequestId::to_bytes));
+    to.put_u64_le(header.proposed_at_ms);
+    to.put_u32_le(header.pages_after);
 }
 
 fn get_header(from: &mut impl Buf) -> TransactionHeader {
@@ -391,14 +369,9 @@ pub const POSITION_BYTES: usize = 20;
 
 /// Writes a position: epoch, seq, checksum.
 pub fn put_position(to: &mut impl BufMut, position: &Position) {
-    let Position {
-        epoch,
-        seq,
-        checksum,
-    } = position;
-    to.put_u32_le(epoch.0);
-    to.put_u64_le(seq.0);
-    to.put_u64_le(checksum.0);
+    to.put_u32_le(position.epoch.0);
+    to.put_u64_le(position.seq.0);
+    to.put_u64_le(position.checksum.0);
 }
 
 /// Reads a position. The caller has checked that [`POSITION_BYTES`] are there.

@@ -3,30 +3,22 @@
 use serde::{Deserialize, Serialize};
 
 /// A value of one of SQLite's five storage classes.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, derive_more::From)]
 pub enum Value {
     /// SQL NULL.
     Null,
     /// 64-bit signed integer.
+    #[from]
     Integer(i64),
     /// IEEE 754 double.
+    #[from(f64, f32)]
     Real(f64),
     /// Text, UTF-8.
+    #[from(String, &String, &str)]
     Text(String),
     /// Bytes.
+    #[from(Vec<u8>, &[u8])]
     Blob(Vec<u8>),
-}
-
-impl From<i64> for Value {
-    fn from(value: i64) -> Self {
-        Self::Integer(value)
-    }
-}
-
-impl From<f64> for Value {
-    fn from(value: f64) -> Self {
-        Self::Real(value)
-    }
 }
 
 /// Every integer type that always fits; `u64` and `usize` do not, so they are left to the caller.
@@ -42,42 +34,6 @@ macro_rules! integers {
 
 // SQLite has no booleans: they are 0 and 1.
 integers!(i8, i16, i32, u8, u16, u32, bool);
-
-impl From<f32> for Value {
-    fn from(value: f32) -> Self {
-        Self::Real(f64::from(value))
-    }
-}
-
-impl From<&str> for Value {
-    fn from(value: &str) -> Self {
-        Self::Text(value.to_owned())
-    }
-}
-
-impl From<String> for Value {
-    fn from(value: String) -> Self {
-        Self::Text(value)
-    }
-}
-
-impl From<&String> for Value {
-    fn from(value: &String) -> Self {
-        Self::Text(value.clone())
-    }
-}
-
-impl From<Vec<u8>> for Value {
-    fn from(value: Vec<u8>) -> Self {
-        Self::Blob(value)
-    }
-}
-
-impl From<&[u8]> for Value {
-    fn from(value: &[u8]) -> Self {
-        Self::Blob(value.to_vec())
-    }
-}
 
 impl<const N: usize> From<&[u8; N]> for Value {
     fn from(value: &[u8; N]) -> Self {
@@ -128,4 +84,12 @@ pub struct Statement {
     pub sql: String,
     /// Values for `?`, `?NNN`, `:a`, `@a`, `$a`, by position.
     pub params: Vec<Value>,
+}
+
+/// Makes a statement that has no parameters.
+pub fn without_params(sql: impl Into<String>) -> Statement {
+    Statement {
+        sql: sql.into(),
+        params: Vec::new(),
+    }
 }

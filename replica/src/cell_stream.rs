@@ -5,7 +5,6 @@
 //! Copies, queues and threads are shared.
 
 use std::io;
-use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -53,7 +52,7 @@ pub(crate) struct CellStream {
 }
 
 /// Keeps a stream connected.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref)]
 pub(crate) struct StreamUse(Arc<CellStream>);
 
 impl CellStream {
@@ -75,7 +74,7 @@ impl CellStream {
             cluster_file: ClusterFile::open(&directory)?,
             terms: TermFile::open(directory)?,
             probes: FreshnessProbes::default(),
-            heartbeat: Arc::new(Age::new()),
+            heartbeat: Arc::new(Age::default()),
             upstream: OnceLock::new(),
             uses: watch::Sender::new(0),
             disputed: Mutex::new(None),
@@ -154,14 +153,6 @@ impl CellStream {
             return Vec::new();
         }
         self.sources.refused()
-    }
-}
-
-impl Deref for StreamUse {
-    type Target = Arc<CellStream>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.0
     }
 }
 

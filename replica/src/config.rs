@@ -28,8 +28,11 @@ pub(crate) const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
 /// Time without a read after which a copy on demand is no longer followed.
 pub const COPIES_IDLE: Duration = Duration::from_secs(3600);
 
-/// The settings of a replica.
-#[derive(Clone)]
+/// The settings of a replica. `Debug` keeps the secret out of logs.
+#[derive(Clone, derive_more::Debug)]
+#[debug(
+    "ReplicaConfig {{ directory: {directory:?}, node: {node:?}, region: {region:?}, upstreams: {upstreams:?}, .. }}"
+)]
 pub struct ReplicaConfig {
     /// Root of the node's files.
     pub directory: DiskPath,
@@ -91,17 +94,5 @@ impl ReplicaConfig {
             copies_idle: COPIES_IDLE,
             pins: Vec::new(),
         }
-    }
-}
-
-/// The secret stays out of logs.
-impl std::fmt::Debug for ReplicaConfig {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ReplicaConfig")
-            .field("directory", &self.directory)
-            .field("node", &self.node)
-            .field("region", &self.region)
-            .field("upstreams", &self.upstreams)
-            .finish_non_exhaustive()
     }
 }

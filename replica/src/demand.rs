@@ -107,6 +107,10 @@ impl Demand {
         Some(look(&self.table.read().of_uuid(uuid)?.listing.entry))
     }
 
+    pub(crate) fn uuid_of(&self, database: LocalId) -> Option<DatabaseId> {
+        Some(self.table.read().get(database)?.listing.entry.uuid)
+    }
+
     /// Returns the entries of the copies that are followed.
     pub(crate) fn followed(&self) -> Vec<CatalogueEntry> {
         let table = self.table.read();

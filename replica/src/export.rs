@@ -52,8 +52,7 @@ pub(crate) async fn export(
     });
     // After the deadline the thread stops by itself, and its output is discarded.
     let exported = timeout_at(until, exporting).await.map_err(|_| late())?;
-    let exported =
-        exported.ok_or_else(|| Failure::new(FailureKind::Internal, "the export panicked"))?;
+    let exported = exported.ok_or_else(|| Failure::internal("the export panicked"))?;
     let of_read = |error| match error {
         ReadError::Deadline => late(),
         error @ ReadError::Sql(_) => Failure::new(FailureKind::Sql, error.to_string()),

@@ -14,9 +14,9 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::gauge::ConstGauge;
-use tidemark_protocol::{Failure, FailureKind, LocalId};
+use prometheus_client::encoding::DescriptorEncoder;
+use tidemark_host::Scrape;
+use tidemark_protocol::{Failure, LocalId};
 
 use crate::config::SUCCESSOR_WAIT;
 use crate::freshness::Behind;
@@ -38,7 +38,7 @@ pub(crate) fn keeps_up(state: &ReplicaState) -> Result<(), Failure> {
     let message = format!(
         "this replica is {lag:.0?} behind, more than {max:?}: use another node until it has caught up"
     );
-    Err(Failure::new(FailureKind::Unavailable, message))
+    Err(Failure::unavailable(message))
 }
 
 fn copies_behind(state: &ReplicaState) -> Vec<Behind> {
@@ -65,26 +65,16 @@ fn lag<'a>(state: &ReplicaState, copies: impl Iterator<Item = &'a Behind>) -> Du
 pub(crate) struct LagCollector(pub(crate) Weak<ReplicaState>);
 
 impl Collector for LagCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder) -> std::fmt::Result {
+    fn encode(&self, encoder: DescriptorEncoder) -> std::fmt::Result {
         let Some(state) = self.0.upgrade() else {
             return Ok(());
         };
         let copies = copies_behind(&state);
-        for (name, help, value) in [
-            (
-                "tidemark_replica_behind_databases",
-                "Databases that needed an image and have not caught up yet",
-                copies.len() as f64,
-            ),
-            (
-                "tidemark_replica_behind_seconds",
-                "Longest time that a database has been catching up, or the delay of the stream",
-                lag(&state, copies.iter()).as_secs_f64(),
-            ),
-        ] {
-            let gauge = ConstGauge::new(value);
-            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
-        }
-        Ok(())
+        let mut out = Scrape::new(encoder, "tidemark_replica");
+        let help = "Databases that needed an image and have not caught up yet";
+        out.float("behind_databases", help, copies.len() as f64)?;
+        let help = "Longest time that a database has been catching up, or the delay of the stream";
+        let seconds = lag(&state, copies.iter()).as_secs_f64();
+        out.float("behind_seconds", help, seconds)
     }
 }

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+use tidemark_host::Scrape;
 use tidemark_host::budget::WaitingPool;
 use tidemark_protocol::{LocalId, Position};
 use tidemark_replication::database_metrics::{DatabaseMetrics, MetricClaim};
@@ -102,17 +103,11 @@ impl Metrics {
         let help = "Requests handed to the primary, by reason";
         let values = ["write", "contract", "behind"];
         add("forwards", &self.forwards, "reason", &values, help);
-        registry.register(
-            "wait_duration_seconds",
-            "Time that requests waited for a bookmark, whatever the outcome",
-            self.wait_seconds.0.clone(),
-        );
+        let help = "Time that requests waited for a bookmark, whatever the outcome";
+        registry.register("wait_duration_seconds", help, self.wait_seconds.0.clone());
         registry.register("databases", "Databases held", self.databases.clone());
-        registry.register(
-            "applied_seq",
-            "Sequence number that readers see, of the first databases",
-            self.metered.family.clone(),
-        );
+        let help = "Sequence number that readers see, of the first databases";
+        registry.register("applied_seq", help, self.metered.family.clone());
     }
 
     pub(crate) fn resync(&self, reason: &'static str) {
@@ -159,24 +154,15 @@ pub(crate) struct ScrapeCollector {
 }
 
 impl Collector for ScrapeCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let mut gauge = |name: &str, help: &str, value: f64| {
-            let gauge = ConstGauge::new(value);
-            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)
-        };
-        gauge(
-            "tidemark_replica_heartbeat_age_seconds",
-            "Time since the source's last heartbeat",
-            self.heartbeat.get().as_millis() as f64 / 1e3,
-        )?;
-        gauge(
-            "tidemark_replica_audit_age_seconds",
-            "Seconds since the copy was audited that was audited longest ago",
-            self.audit.get().as_secs() as f64,
-        )?;
-        let queued = self.queue.used();
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let mut out = Scrape::new(encoder, "tidemark_replica");
+        let help = "Time since the source's last heartbeat";
+        let seconds = self.heartbeat.get().as_millis() as f64 / 1e3;
+        out.float("heartbeat_age_seconds", help, seconds)?;
+        let help = "Seconds since the copy was audited that was audited longest ago";
+        out.float("audit_age_seconds", help, self.audit.get().as_secs() as f64)?;
         let help = "Bytes received and not yet applied";
-        gauge("tidemark_replica_queue_bytes", help, queued as f64)
+        out.float("queue_bytes", help, self.queue.used() as f64)
     }
 }
 

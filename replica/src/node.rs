@@ -15,7 +15,7 @@ use tidemark_protocol::node::{
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Admin, Call, ClusterId, DatabaseId, Epoch, Execute, Executed, Failure, FailureKind, Health,
-    Lists, Names, Operation, Position, Region, Seq, Sql, StateChecksum,
+    Lists, LocalId, Names, Operation, Position, Region, Seq, Sql, StateChecksum,
 };
 use tidemark_replication::read::verify;
 use tokio::time::Instant;
@@ -80,7 +80,7 @@ impl Lists for Replica {
     async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
         if !self.state.own.holds_catalogue || self.state.directory.has_cells() {
             let message = "this replica does not know all databases, and the leader that lists them cannot be reached";
-            return Err(Failure::new(FailureKind::Unavailable, message));
+            return Err(Failure::unavailable(message));
         }
         let Some(catalogue) = self.state.catalogue() else {
             return Err(no_catalogue(&self.state));
@@ -198,6 +198,13 @@ impl Names for Replica {
         listed(&self.state, database, name).or_else(|| self.state.demand.entry(database, name))
     }
 
+    fn uuid_of(&self, database: LocalId) -> DatabaseId {
+        let catalogue = self.state.catalogue();
+        let listed = catalogue.and_then(|it| Some(it.get(database)?.uuid));
+        let uuid = listed.or_else(|| self.state.demand.uuid_of(database));
+        uuid.unwrap_or(database.uuid_if_first())
+    }
+
     fn cell_of(&self, database: DatabaseId) -> Option<CellId> {
         let state = &*self.state;
         listed(state, database, |_| state.cell_of(&state.own))
@@ -282,7 +289,7 @@ impl Replica {
         });
         verified
             .await
-            .ok_or_else(|| internal("verifying panicked"))?
+            .ok_or_else(|| Failure::internal("verifying panicked"))?
     }
 }
 
@@ -325,7 +332,7 @@ async fn infos(
     });
     let sizes: Vec<(u64, u64)> = sizes
         .await
-        .ok_or_else(|| internal("measuring databases panicked"))?;
+        .ok_or_else(|| Failure::internal("measuring databases panicked"))?;
     let cells = state.directory.cells();
     let cell = |id| {
         let cells = cells.as_ref()?;
@@ -348,6 +355,7 @@ async fn infos(
         primary_location_hint: entry.primary_location_hint,
         jurisdiction: entry.jurisdiction,
         replicated: entry.replicated,
+        size_limit: entry.size_limit,
         file_size,
         num_tables,
         primary_region: far(entry.id).unwrap_or(&primary_region).clone(),
@@ -378,9 +386,5 @@ fn no_catalogue(state: &ReplicaState) -> Failure {
         }
         None => "this replica has no catalogue yet: it never reached its source".to_owned(),
     };
-    Failure::new(FailureKind::Unavailable, message)
-}
-
-fn internal(message: &str) -> Failure {
-    Failure::new(FailureKind::Internal, message)
+    Failure::unavailable(message)
 }

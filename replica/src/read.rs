@@ -25,6 +25,7 @@ use tracing::Instrument;
 use self::decision::{Decision, Miss, Requirement, decide, shortfall};
 use crate::config::{INLINE_STEPS_MAX, SUCCESSOR_WAIT};
 use crate::copy::{Command, DatabaseCopy, OpenCopy};
+use crate::copy_status::Status;
 use crate::demand::Serving;
 use crate::freshness::Forecast;
 use crate::sabotage;
@@ -181,7 +182,7 @@ impl LocalCopy for ReplicaCopy<'_> {
 
     fn failed(&self, request: &Execute, error: Option<ReadError>) -> Declined {
         let Some(error) = error else {
-            return Failure::new(FailureKind::Internal, "the read panicked").into();
+            return Failure::internal("the read panicked").into();
         };
         let kind = match &error {
             ReadError::NotReadOnly { .. } => return Declined::Forward(Why::Write),
@@ -293,7 +294,9 @@ impl ReplicaCopy<'_> {
         let probes = &stream.probes;
         let mut answers = probes.answers();
         let mut status = self.copy.watch_status();
-        let mut files = None;
+        let budget = Arc::clone(&self.state.environment.budget);
+        let (handles, holder) = (&budget.file_handles, Holder::REQUEST.of(self.copy.id()));
+        let (mut files, mut lacks_handles) = (None, false);
         loop {
             let is_asleep = status.borrow_and_update().asleep();
             answers.borrow_and_update();
@@ -301,18 +304,24 @@ impl ReplicaCopy<'_> {
             if on_miss == OnMiss::Stale {
                 self.copy.touch();
                 if is_asleep {
-                    self.copy.send(Command::Wake);
+                    files = files.or_else(|| handles.try_reserve_last(holder));
+                    lacks_handles = files.is_none();
+                    if files.is_some() {
+                        self.copy.send(Command::Wake);
+                    }
                 }
             }
             let decision = self.decide(request, true);
             match decision {
                 Decision::Wait => {}
                 Decision::Wake => {
-                    let handles = &self.state.environment.budget.file_handles;
-                    let holder = Holder::REQUEST.of(self.copy.id());
-                    files = files.or_else(|| handles.try_reserve(holder));
                     // While file handles are short, a read that the leader may answer opens no further copy.
-                    if files.is_some() || on_miss != OnMiss::Forward {
+                    files = files.or_else(|| match on_miss == OnMiss::Forward {
+                        true => handles.try_reserve(holder),
+                        false => handles.try_reserve_last(holder),
+                    });
+                    lacks_handles = files.is_none();
+                    if files.is_some() {
                         self.copy.send(Command::Wake);
                     }
                 }
@@ -339,7 +348,10 @@ impl ReplicaCopy<'_> {
                 () = sleep_until(look.into()) => {}
             }
         }
-        let decision = self.decide(request, false);
+        let decision = match lacks_handles && self.copy.with_status(Status::asleep) {
+            true => Decision::Miss(Miss::NoHandles),
+            false => self.decide(request, false),
+        };
         let met = decision == Decision::Read;
         let outcome = if met { "met" } else { "missed" };
         self.state.metrics().wait(outcome, self.begun.elapsed());
@@ -356,7 +368,7 @@ impl ReplicaCopy<'_> {
             let why = match miss {
                 Miss::Behind { .. } | Miss::Old { .. } => Why::Behind,
                 Miss::Lost { .. } => Why::Bookmark,
-                Miss::Unreadable { .. } | Miss::Gone => Why::Unreadable,
+                Miss::Unreadable { .. } | Miss::NoHandles | Miss::Gone => Why::Unreadable,
             };
             return Declined::Forward(why);
         }
@@ -386,6 +398,9 @@ impl ReplicaCopy<'_> {
             Miss::Unreadable { reason } => Failure::new(
                 FailureKind::Damaged,
                 format!("the copy of database {database} cannot be read: {reason}"),
+            ),
+            Miss::NoHandles => Failure::overloaded(
+                "this replica has no file handles to open the database: try again, or raise its limit of open files",
             ),
             Miss::Gone => Failure::new(
                 FailureKind::NoDatabase,

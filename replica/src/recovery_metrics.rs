@@ -3,8 +3,8 @@
 use std::sync::Weak;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::encoding::DescriptorEncoder;
+use tidemark_host::Scrape;
 
 use crate::state::ReplicaState;
 use crate::stream_client::count_set_aside;
@@ -14,25 +14,15 @@ use crate::stream_client::count_set_aside;
 pub(crate) struct RecoveryCollector(pub(crate) Weak<ReplicaState>);
 
 impl Collector for RecoveryCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder) -> std::fmt::Result {
+    fn encode(&self, encoder: DescriptorEncoder) -> std::fmt::Result {
         let Some(state) = self.0.upgrade() else {
             return Ok(());
         };
-        for (name, help, count) in [
-            (
-                "tidemark_replica_refused_sources",
-                "Nodes that lead and that this replica refuses, while it follows none",
-                state.refused().len(),
-            ),
-            (
-                "tidemark_replica_set_aside_folders",
-                "Folders with copies that hold more than a restore brought back",
-                count_set_aside(&state.config.directory),
-            ),
-        ] {
-            let gauge = ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
-            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
-        }
-        Ok(())
+        let mut out = Scrape::new(encoder, "tidemark_replica");
+        let help = "Nodes that lead and that this replica refuses, while it follows none";
+        out.gauge("refused_sources", help, state.refused().len() as u64)?;
+        let help = "Folders with copies that hold more than a restore brought back";
+        let set_aside = count_set_aside(&state.config.directory);
+        out.gauge("set_aside_folders", help, set_aside as u64)
     }
 }

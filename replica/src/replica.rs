@@ -1,6 +1,5 @@
 //! A replica: started, watched, stopped.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use prometheus_client::registry::Registry;
 use tidemark_directory::Directory;
 use tidemark_engine::Options;
 use tidemark_host::data_directory::DATABASES;
-use tidemark_host::{DiskPath, Environment, TaskFailure, Tasks, on_thread};
+use tidemark_host::{DiskPath, Environment, TaskFailure, Tasks, if_there, on_thread};
 use tidemark_protocol::LocalId;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -58,7 +57,6 @@ pub enum StartError {
     #[error("prepare {path}", path = path.display())]
     Directory {
         path: DiskPath,
-        #[source]
         source: std::io::Error,
     },
     /// A SQL thread died.
@@ -95,10 +93,7 @@ impl Replica {
             let databases = databases.clone();
             move || {
                 databases.create_dir_all()?;
-                match directory.join(SCRATCH).remove_dir_all() {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                    _ => Ok(()),
-                }
+                if_there(directory.join(SCRATCH).remove_dir_all()).map(drop)
             }
         };
         let directory = config.directory.clone();
@@ -111,7 +106,7 @@ impl Replica {
                 source,
             })?;
 
-        let age = Arc::new(Age::new());
+        let age = Arc::new(Age::default());
         let resources = Arc::new(Resources {
             directory: databases,
             options: Options {
@@ -223,9 +218,11 @@ impl Replica {
 async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
     let tick = IDLE_TICK.min(state.config.databases.idle_wait);
     let rule = state.config.databases.idle_rule(tick);
+    let handles = &state.environment.budget.file_handles;
     loop {
         tokio::select! {
             () = tokio::time::sleep(tick) => {}
+            () = handles.shortage() => {}
             () = stop.cancelled() => return,
         }
         let now = state.resources.idle_ticks.fetch_add(1, Ordering::Relaxed) + 1;
@@ -234,9 +231,7 @@ async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
         let awake = copies
             .filter(|copy| copy.id() != LocalId::CATALOGUE && copy.with_status(Status::readable));
         let awake: Vec<_> = awake.map(|copy| (copy.used_at(), copy)).collect();
-        let handles = &state.environment.budget.file_handles;
-        let files = (handles.databases.used(), handles.share_of_databases());
-        for copy in rule.pick(now, awake, files) {
+        for copy in rule.pick(now, awake, handles.to_keep()) {
             copy.send(Command::Sleep);
         }
     }

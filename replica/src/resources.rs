@@ -16,6 +16,8 @@ use crate::children::Children;
 use crate::metrics::Metrics;
 use crate::sources::Source;
 
+#[derive(derive_more::Debug)]
+#[debug("Resources {{ directory: {directory:?}, .. }}")]
 pub(crate) struct Resources {
     /// This is `data/databases`.
     pub(crate) directory: DiskPath,
@@ -56,13 +58,5 @@ impl Resources {
         }
         databases.sort_unstable();
         Ok(databases)
-    }
-}
-
-impl std::fmt::Debug for Resources {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Resources")
-            .field("directory", &self.directory)
-            .finish_non_exhaustive()
     }
 }

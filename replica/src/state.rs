@@ -265,9 +265,7 @@ impl ReplicaState {
 
     /// Whether a database may lie on this replica.
     pub(crate) fn may_hold(&self, entry: &CatalogueEntry) -> bool {
-        let ReplicaConfig {
-            regions, region, ..
-        } = &self.config;
+        let (regions, region) = (&self.config.regions, &self.config.region);
         entry.replicated
             && entry.hidden().is_none()
             && regions.allow(entry.jurisdiction.as_deref(), region)

@@ -197,6 +197,17 @@ impl Cell {
         cell
     }
 
+    /// Counts the open transactions that a leader has undone because they were idle or long, by the voters' logs.
+    pub fn overdue_transactions(&self) -> usize {
+        let undone = |voter: &Node| {
+            voter
+                .log()
+                .matches("an open transaction was undone")
+                .count()
+        };
+        self.voters.iter().map(undone).sum()
+    }
+
     /// Whether its files stay when it is dropped. They lie in the directory that is returned.
     pub fn keep_files(&mut self, keep: bool) -> &Path {
         self.directory.disable_cleanup(keep);
@@ -309,7 +320,7 @@ impl Cell {
 
     /// The Rust client with all nodes to choose from, this one first.
     pub fn client(&self, first: usize) -> Client {
-        client_of(&Vec::from_iter(self.nodes()), first)
+        client_of(&Vec::from_iter(self.nodes()), first, None)
     }
 
     /// See [`Cluster::verified`](crate::Cluster::verified).
@@ -341,12 +352,15 @@ pub(crate) async fn says_it_leads(voters: &[Node]) -> Option<usize> {
     leaders.into_iter().max().map(|(_, at)| at)
 }
 
-pub(crate) fn client_of(nodes: &[&Node], first: usize) -> Client {
+pub(crate) fn client_of(nodes: &[&Node], first: usize, deadline: Option<Duration>) -> Client {
     let urls: Vec<_> = nodes.iter().map(|node| node.url()).collect();
     let later = (1..urls.len()).map(|more| &urls[(first + more) % urls.len()]);
     let mut builder = Client::builder(urls[first % urls.len()].clone());
     if let Some(roots) = nodes[0].roots() {
         builder = builder.root_certificates(roots);
+    }
+    if let Some(deadline) = deadline {
+        builder = builder.deadline(deadline);
     }
     later
         .fold(builder, |builder: ClientBuilder, url| builder.url(url))

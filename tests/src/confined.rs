@@ -11,12 +11,12 @@ use crate::disk::write_script;
 /// Where cgroups are.
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// A bound that all nodes of one program share.
+/// What the kernel limits.
 #[derive(Clone, Copy, Debug)]
 pub enum Bound {
-    /// Bytes of memory, the pages of files included that the kernel cannot do without.
+    /// Bytes of memory for each node, the pages of files included that the kernel cannot do without.
     Memory(u64),
-    /// Bytes a second that are written to the disk of temporary files.
+    /// Bytes a second that all nodes together write to the disk of temporary files.
     Writes(u64),
 }
 
@@ -38,13 +38,41 @@ impl Confined {
         let group = parent.join(name);
         fs::create_dir(&group)?;
         let confined = Self { group, directory };
-        fs::write(confined.group.join(file), line)?;
+        // This is written to the common group in any case, to find out whether the kernel takes it.
+        let (common, children) = (
+            confined.group.join(file),
+            confined.group.join("cgroup.subtree_control"),
+        );
+        fs::write(&common, &line)?;
+        let own_group = match bound {
+            Bound::Memory(_) => {
+                fs::write(common, if children.exists() { "max" } else { "-1" })?;
+                if children.exists() {
+                    fs::write(children, "+memory")?;
+                }
+                format!(
+                    "group=$group/$$; mkdir \"$group\" && echo {line} >\"$group/{file}\" || exit"
+                )
+            }
+            Bound::Writes(_) => String::new(),
+        };
         let script = format!(
-            "#!/bin/sh\necho $$ >'{}/cgroup.procs' || exit\nexec '{program}' \"$@\"\n",
+            "#!/bin/sh\ngroup='{}'\n{own_group}\necho $$ >\"$group/cgroup.procs\" || exit\nexec '{program}' \"$@\"\n",
             confined.group.display()
         );
         write_script(&confined.path(), &script);
         Ok(confined)
+    }
+
+    /// Runs a command of the shell before each node, such as `ulimit`.
+    #[must_use]
+    pub fn after(self, command: &str) -> Self {
+        let script = fs::read_to_string(self.path()).expect("read the script");
+        write_script(
+            &self.path(),
+            &script.replace("\nexec ", &format!("\n{command}\nexec ")),
+        );
+        self
     }
 
     /// The program that nodes are to be started with.
@@ -60,6 +88,9 @@ impl Confined {
 impl Drop for Confined {
     fn drop(&mut self) {
         // Its processes are gone. There is nobody left to tell of an error.
+        for entry in fs::read_dir(&self.group).into_iter().flatten().flatten() {
+            let _ = fs::remove_dir(entry.path());
+        }
         let _ = fs::remove_dir(&self.group);
     }
 }

@@ -18,7 +18,7 @@ mod volatile;
 
 pub use failing_calls::{Call, Errno, FailingCalls};
 pub use powered::PoweredCell;
-pub use small::SmallDiskCell;
+pub use small::{SmallDiskCell, SmallDisks};
 pub use volatile::Lost;
 
 /// Writes a program for the shell.

@@ -10,6 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use rustix::io::retry_on_intr;
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
 use crate::api::Api;
 use crate::points::{self, Point};
 use crate::port::free_address;
@@ -290,6 +293,10 @@ impl Node {
     /// Stops it from running, without telling it: SIGSTOP.
     pub fn freeze(&self) {
         signal(self.pid(), "STOP");
+        // Its other threads run on until the one that takes the signal gets the processor.
+        let pid = Pid::from_child(self.process.as_ref().expect("a running node"));
+        let states = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        retry_on_intr(|| waitid(WaitId::Pid(pid), states)).expect("wait for the node to stop");
     }
 
     /// Lets it run again: SIGCONT.

@@ -10,10 +10,16 @@ use std::fmt;
 use std::io::BufRead;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use tempfile::TempDir;
+
+use crate::disk::write_script;
+
 /// Has a node listen to its standard input.
 pub(crate) const VARIABLE: &str = "POINTS_FROM";
 /// The value of [`VARIABLE`].
 pub(crate) const STDIN: &str = "stdin";
+/// Has a point that is set before the node starts.
+const AT_START: &str = "POINT_AT_START";
 
 /// A fail point, and what a node does there.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,6 +49,28 @@ impl fmt::Display for Point {
     }
 }
 
+/// A program whose voters have a longer lease and election timeouts, so that a busy machine causes no election. A killed leader is
+/// replaced that much later. Give it to what starts nodes, and drop it after them.
+#[derive(Debug)]
+pub struct LongTimeouts(TempDir);
+
+impl LongTimeouts {
+    /// Wraps `program`. The lease is 0.6 s times `factor`.
+    pub fn new(program: &str, factor: u32) -> Self {
+        let wrapper = Self(tempfile::tempdir().expect("make a temporary directory"));
+        let script = format!(
+            "#!/bin/sh\n{AT_START}='set primary::long_timeouts return({factor})' exec '{program}' \"$@\"\n"
+        );
+        write_script(wrapper.program().as_ref(), &script);
+        wrapper
+    }
+
+    /// The program that nodes are to be started with.
+    pub fn program(&self) -> String {
+        self.0.path().join("node").to_string_lossy().into_owned()
+    }
+}
+
 /// What a node logs last that dies at a point.
 pub(crate) fn crash_line(name: &str) -> String {
     format!("the process ends at {name}")
@@ -57,6 +85,9 @@ pub(crate) fn heard(point: &Point) -> String {
 pub fn listen() {
     if std::env::var(VARIABLE).as_deref() != Ok(STDIN) {
         return;
+    }
+    if let Ok(line) = std::env::var(AT_START) {
+        obey(&line);
     }
     std::thread::spawn(|| {
         for line in std::io::stdin().lock().lines() {

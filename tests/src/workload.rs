@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use tidemark_client::Client;
 use tidemark_protocol::Bookmark;
+use tidemark_protocol::contract::DEADLINE_MAX;
 use tokio::task::JoinSet;
 
 use crate::api::Api;
@@ -120,6 +121,20 @@ impl Workload {
 
     /// Like [`Workload::start`], at these nodes. The database must exist.
     pub async fn at(nodes: &[&Node], seed: Seed, load: Load) -> Self {
+        Self::at_within(nodes, seed, load, None).await
+    }
+
+    /// Like [`Workload::at`], with the longest deadline. A request that fails then has not merely met a slow machine.
+    pub async fn patient_at(nodes: &[&Node], seed: Seed, load: Load) -> Self {
+        Self::at_within(nodes, seed, load, Some(DEADLINE_MAX)).await
+    }
+
+    async fn at_within(
+        nodes: &[&Node],
+        seed: Seed,
+        load: Load,
+        deadline: Option<Duration>,
+    ) -> Self {
         create_tables(&nodes[0].api()).await;
         // A copy that is a moment behind lacks the table.
         for node in nodes {
@@ -130,14 +145,21 @@ impl Workload {
             })
             .await;
         }
-        let alone = nodes.iter().copied().map(one_node).collect();
-        Self::with_clients(nodes, seed, load, &Epoch::default(), &alone)
+        let alone = nodes.iter().map(|node| one_node(node, deadline)).collect();
+        Self::with_clients(nodes, seed, load, &Epoch::default(), &alone, deadline)
     }
 
     /// Starts clients that continue from the previous epoch. The epoch's table must exist on all nodes.
     pub fn of_epoch(cell: &Cell, seed: Seed, load: Load, epoch: &Epoch) -> Self {
-        let alone = cell.nodes().map(one_node).collect();
-        Self::with_clients(&Vec::from_iter(cell.nodes()), seed, load, epoch, &alone)
+        let alone = cell.nodes().map(|node| one_node(node, None)).collect();
+        Self::with_clients(
+            &Vec::from_iter(cell.nodes()),
+            seed,
+            load,
+            epoch,
+            &alone,
+            None,
+        )
     }
 
     /// Like [`Workload::start`], with clients as applications have them: each has all nodes to choose from, and the default
@@ -154,6 +176,7 @@ impl Workload {
             load,
             &Epoch::default(),
             &all.collect(),
+            None,
         )
     }
 
@@ -163,6 +186,7 @@ impl Workload {
         load: Load,
         epoch: &Epoch,
         choice: &Arc<[Client]>,
+        deadline: Option<Duration>,
     ) -> Self {
         let table = Arc::new(Table::of(epoch.number));
         let recorder = Arc::new(Recorder::default());
@@ -194,7 +218,7 @@ impl Workload {
             let worker = worker(number, random);
             let even = number % 2 == 0;
             if number < writers {
-                let own = even.then(|| client_of(all, first));
+                let own = even.then(|| client_of(all, first, deadline));
                 clients.spawn(async move { (number, writer::run(worker, own).await) });
             } else if number < writers + sessions {
                 clients.spawn(async move { (number, session::run(worker).await) });
@@ -371,9 +395,9 @@ async fn entries(node: &Node, epoch: u32) -> Vec<Entry> {
 }
 
 /// The Rust client, speaking to `node` alone.
-fn one_node(node: &Node) -> Client {
+fn one_node(node: &Node, deadline: Option<Duration>) -> Client {
     Client::builder(node.url())
-        .deadline(ONE_NODE_DEADLINE)
+        .deadline(deadline.unwrap_or(ONE_NODE_DEADLINE))
         .build()
         .expect("a client of a loopback URL")
 }

@@ -98,31 +98,19 @@ fn table(lines: Vec<Line<'_>>, with_node: bool) -> String {
     let columns = ["time", "who", "token", "action", "object", "outcome"];
     table.set_header(columns.into_iter().chain(node));
     for Line { node, entry } in lines {
-        let AuditEntry {
-            time,
-            action,
-            who,
-            token,
-            object,
-            database,
-            source,
-            outcome,
-            why,
-            left_out,
-        } = entry;
-        let object = object.filter(|name| !name.is_empty());
-        let object = object.or_else(|| database.map(|id| id.to_string()));
-        let object = match (object, source) {
+        let object = entry.object.filter(|name| !name.is_empty());
+        let object = object.or_else(|| entry.database.map(|id| id.to_string()));
+        let object = match (object, entry.source) {
             (Some(object), Some(source)) => format!("{object}, out of {source}"),
             (object, _) => object.unwrap_or_default(),
         };
-        let outcome = outcome.or(why).unwrap_or_default();
-        let outcome = match left_out {
+        let outcome = entry.outcome.or(entry.why).unwrap_or_default();
+        let outcome = match entry.left_out {
             Some(count) => format!("{outcome} ({count} before it are left out)"),
             None => outcome,
         };
-        let token = token.unwrap_or_default();
-        let cells = [time, who, token, action, object, outcome];
+        let token = entry.token.unwrap_or_default();
+        let cells = [entry.time, entry.who, token, entry.action, object, outcome];
         let node = with_node.then(|| node.to_owned());
         table.add_row(cells.into_iter().chain(node));
     }

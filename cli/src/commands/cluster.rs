@@ -106,11 +106,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 fn init(args: &NodesArgs) -> anyhow::Result<String> {
-    let NodesArgs {
-        primary,
-        replica,
-        folder: FolderArgs { dir, names, valid },
-    } = args;
+    let (primary, replica) = (&args.primary, &args.replica);
+    let FolderArgs { dir, names, valid } = &args.folder;
     let nodes = new_cell(args, 1, None)?;
     Folder::create(dir, &nodes, names, *valid)?;
 
@@ -166,11 +163,8 @@ fn new_cell(
 }
 
 fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
-    let NodesArgs {
-        primary,
-        replica,
-        folder: FolderArgs { dir, names, valid },
-    } = args;
+    let (primary, replica) = (&args.primary, &args.replica);
+    let FolderArgs { dir, names, valid } = &args.folder;
     if primary.is_empty() && replica.is_empty() {
         bail!("no node is named: use --primary or --replica");
     }

@@ -21,13 +21,10 @@ pub(crate) fn program() -> Option<PathBuf> {
 /// Does the job in the working directory.
 pub(crate) fn run() -> anyhow::Result<()> {
     let job = fs::read(JOB).with_context(|| format!("read {JOB}"))?;
-    let Job {
-        conversion,
-        file_bytes_max,
-    } = serde_json::from_slice(&job)?;
-    confine(file_bytes_max);
+    let job: Job = serde_json::from_slice(&job)?;
+    confine(job.file_bytes_max);
     let input = Path::new(INPUT);
-    let mut converted = match conversion {
+    let mut converted = match job.conversion {
         Conversion::ToSql(file, columns, allowed) => {
             let script = to_sql(
                 &file.try_into()?,

@@ -5,6 +5,7 @@ mod display;
 mod double_quotes;
 mod moves;
 mod restore;
+mod size_limit;
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -15,6 +16,7 @@ use serde::Serialize;
 use tidemark_client::{
     CellId, Client, DatabaseInfo, FailureKind, HistoryQuery, Moment, NewDatabase, Past,
 };
+use tidemark_protocol::node::SizeLimit;
 
 pub(crate) use self::display::{history_text, preview_text};
 use crate::access::NodeArgs;
@@ -54,6 +56,8 @@ enum Command {
     },
     /// Show a database's size, settings and current bookmark
     Info(OptionalDatabase),
+    /// Change how large a database may grow
+    Edit(size_limit::Args),
     /// Show or set whether a database takes "misspelt" columns for strings
     DoubleQuotes(double_quotes::Args),
     /// Move a database to another region while it is in use
@@ -106,6 +110,9 @@ struct CreateArgs {
     /// Keep no copies on replicas
     #[arg(long)]
     no_replicas: bool,
+    /// Refuse writes that make it larger than this, such as 1GiB [default: the voters' --database-size]
+    #[arg(long, value_name = "SIZE", value_parser = size_limit::parse)]
+    size_limit: Option<SizeLimit>,
 }
 
 #[derive(clap::Args, Debug)]
@@ -156,6 +163,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Create(args) => databases.create(args).await,
         Command::List { deleted } => databases.list(deleted).await,
         Command::Info(database) => databases.info(database.name()).await,
+        Command::Edit(args) => databases.edit(args).await,
         Command::DoubleQuotes(args) => databases.double_quotes(args).await,
         Command::Move(args) => databases.move_database(args).await,
         Command::Delete { database, yes } => databases.delete(&database, yes).await,
@@ -179,6 +187,9 @@ impl Databases {
         }
         if let Some(location) = &args.location {
             new = new.location_hint(location);
+        }
+        if let Some(SizeLimit(Some(bytes))) = args.size_limit {
+            new = new.size_limit(bytes);
         }
         if let Some(cell) = args.cell {
             new = new.cell(cell);

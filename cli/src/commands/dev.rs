@@ -290,15 +290,10 @@ fn lines_to_try(sites: &[Site], data: &Path, took: Duration) -> String {
     );
     for (number, site) in sites.iter().enumerate() {
         let role = if number == 0 { "primary" } else { "replica" };
-        let Site {
-            region,
-            address,
-            delay,
-            ..
-        } = site;
+        let (region, address) = (&site.region, site.address);
         let link = match number {
             0 => String::new(),
-            _ => format!("  {} one way", humantime::format_duration(*delay)),
+            _ => format!("  {} one way", humantime::format_duration(site.delay)),
         };
         writeln!(text, "  {region:<6} {role}  http://{address}{link}").expect("into memory");
     }

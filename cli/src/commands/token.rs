@@ -163,23 +163,12 @@ struct Created {
 }
 
 fn create(args: CreateArgs) -> anyhow::Result<Created> {
-    let CreateArgs {
-        key,
-        name,
-        read,
-        write,
-        schema,
-        administer,
-        no_history,
-        expires,
-        query,
-    } = args;
-    let query = query.claim()?;
+    let query = args.query.claim()?;
     let rights = BTreeMap::from([
-        (Right::Read, read),
-        (Right::Write, write),
-        (Right::Schema, schema),
-        (Right::Administer, administer),
+        (Right::Read, args.read),
+        (Right::Write, args.write),
+        (Right::Schema, args.schema),
+        (Right::Administer, args.administer),
     ]);
     let rights: BTreeMap<_, _> = rights
         .into_iter()
@@ -190,20 +179,20 @@ fn create(args: CreateArgs) -> anyhow::Result<Created> {
             "the token has no rights: name databases with --read, --write, --schema or --administer, or use --query"
         );
     }
-    let key = SigningKey::read(&key)?;
+    let key = SigningKey::read(&args.key)?;
     let now = SystemClock.unix_ms() / 1000;
     let id = random_hex();
     let claims = Claims {
-        sub: name,
+        sub: args.name,
         jti: Some(id.clone()),
         iat: Some(now),
-        exp: expires.map(|time| now.saturating_add(time.as_secs())),
+        exp: args.expires.map(|it| now.saturating_add(it.as_secs())),
         tidemark: Some(rights),
         ..Claims::default()
     };
     let token = match &query {
         Some(query) => key.sign_query(&claims, query),
-        None if no_history => key.sign_without_history(&claims),
+        None if args.no_history => key.sign_without_history(&claims),
         None => key.sign(&claims),
     };
     Ok(Created { token, id })

@@ -222,19 +222,12 @@ impl Node {
     }
 
     fn title(&self) -> String {
-        let NodeStatus {
-            node,
-            region,
-            leading,
-            role,
-            ..
-        } = &self.status;
-        let part = match (role, leading) {
+        let part = match (self.status.role, self.status.leading) {
             (Role::Primary, true) => "primary",
             (Role::Primary, false) => "follower",
             (Role::Replica, _) => "replica",
         };
-        format!("{region} {part} {node}")
+        format!("{} {part} {}", self.status.region, self.status.node)
     }
 }
 

@@ -129,23 +129,16 @@ pub(crate) enum DotCommandError {
     },
 }
 
-/// The text names no scope.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{text}' is none of unconstrained, primary, none, or a bookmark")]
-pub(crate) struct ScopeError {
-    text: String,
-}
-
 impl FromStr for Scope {
-    type Err = ScopeError;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "unconstrained" => Ok(Self::Unconstrained),
             "primary" => Ok(Self::Primary),
             "none" => Ok(Self::None),
-            bookmark => bookmark.parse().map(Self::From).map_err(|_| ScopeError {
-                text: text.to_owned(),
+            bookmark => bookmark.parse().map(Self::From).map_err(|_| {
+                format!("'{text}' is none of unconstrained, primary, none, or a bookmark")
             }),
         }
     }

@@ -9,7 +9,6 @@ mod sql;
 mod time_travel;
 mod watch;
 
-use std::io::Write;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -27,6 +26,7 @@ use super::render::Read;
 use super::statement_queue::StatementQueue;
 use crate::commands::transfer::Target;
 use crate::output;
+use crate::terminal::Out;
 
 /// Whether to go on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -230,11 +230,7 @@ impl Interpreter {
     }
 
     /// Runs a dot command or SQL.
-    pub(crate) async fn submit(
-        &mut self,
-        text: &str,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<Flow> {
+    pub(crate) async fn submit(&mut self, text: &str, out: &mut Out<'_>) -> anyhow::Result<Flow> {
         let text = text.trim();
         if let Some(question) = self.question.take() {
             match question {
@@ -273,7 +269,7 @@ impl Interpreter {
     async fn run_command(
         &mut self,
         command: DotCommand,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<Flow> {
         match command {
             DotCommand::At(_)

@@ -10,6 +10,7 @@ use tidemark_convert::{RowFormat, RowWriter};
 use super::row_reader::RowReader;
 use super::{layout, render};
 use crate::terminal;
+use crate::terminal::Out;
 
 /// Bytes of rows that are written at once. Fewer are where the next row is still on its way.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -42,7 +43,7 @@ pub(crate) async fn write(
     rows: &mut RowReader<'_>,
     mode: Mode,
     escape_formulas: bool,
-    out: &mut (dyn Write + Send),
+    out: &mut Out<'_>,
 ) -> anyhow::Result<Option<String>> {
     if rows.columns().is_empty() {
         return Ok(None);
@@ -66,7 +67,7 @@ pub(crate) async fn write(
 /// The beginning of a JSON document: the rows. [`end_document`] writes what is known once they were read.
 pub(crate) async fn begin_document(
     rows: &mut RowReader<'_>,
-    out: &mut (dyn Write + Send),
+    out: &mut Out<'_>,
 ) -> anyhow::Result<()> {
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
     out.write_all(br#"{"success":true,"results":["#)?;
@@ -86,10 +87,7 @@ pub(crate) async fn begin_document(
 }
 
 /// Writes the end of the JSON document.
-pub(crate) fn end_document(
-    answer: &AnswerStream,
-    out: &mut (dyn Write + Send),
-) -> anyhow::Result<()> {
+pub(crate) fn end_document(answer: &AnswerStream, out: &mut Out<'_>) -> anyhow::Result<()> {
     let Some(result) = answer.so_far().results.last() else {
         bail!("the answer says nothing of its rows");
     };

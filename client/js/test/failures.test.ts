@@ -47,6 +47,20 @@ async function nobody(context: TestContext): Promise<string> {
   return `http://127.0.0.1:${socket.localPort}`;
 }
 
+/** A `fetch` that fails as the real one does where nobody listens, but before any timer can fire. */
+async function refusing(context: TestContext): Promise<() => Promise<Response>> {
+  const refused = fetch(await nobody(context));
+  await assert.rejects(refused);
+  return () => refused;
+}
+
+/** A `fetch` that no deadline cuts short. The deadline then only ends the retries, however slow the machine is. */
+function unhurried(url: string, init: RequestInit): Promise<Response> {
+  const headers = new Headers(init.headers);
+  headers.set("tidemark-deadline", "60s");
+  return fetch(url, { ...init, headers, signal: null });
+}
+
 async function failure(promise: Promise<unknown>): Promise<TidemarkError> {
   const error = await promise.then(
     () => assert.fail("it succeeded"),
@@ -92,7 +106,8 @@ test("an outcome that stays unknown says so, and can be asked for again under th
     if (cut) request.socket.destroy();
     else response.end(text);
   });
-  const insert = connect({ url, database, deadline: 700 }).prepare("INSERT INTO t VALUES (1)").run();
+  const db = connect({ url, database, deadline: 700, fetch: unhurried });
+  const insert = db.prepare("INSERT INTO t VALUES (1)").run();
   const error = await failure(insert);
   assert.equal(error.outcome, "unknown");
   assert.ok(error.message.startsWith(`D1_ERROR: the outcome of request ${error.request} is unknown: `), error.message);
@@ -166,12 +181,19 @@ test("a node may lie under a path prefix", async (context) => {
 });
 
 test("without any connection nothing happened, in words that programs for D1 know", async (context) => {
-  const started = performance.now();
-  const db = connect({ url: [await nobody(context), await nobody(context)], database: "any", deadline: 500 });
+  const refuse = await refusing(context);
+  let tries = 0;
+  const counting = () => {
+    tries += 1;
+    return refuse();
+  };
+  const url = [await nobody(context), await nobody(context)];
+  const db = connect({ url, database: "any", deadline: 500, fetch: counting });
   const error = await failure(db.prepare("SELECT 1").all());
   assert.deepEqual([error.outcome, error.kind], ["failed", "unavailable"]);
   assert.match(error.message, /^D1_ERROR: Network connection lost\. .*refused/i);
-  assert.ok(performance.now() - started < 2_000, "the deadline holds");
+  // Each round tries both nodes. The pauses take at least 20, 40, 80, 160 and 320 ms, and the last does not fit.
+  assert.ok(tries <= 10, `the deadline holds: ${tries} tries`);
 });
 
 test("a program that wakes too late from its pause makes no try that could only end in doubt", async (context) => {
@@ -180,10 +202,11 @@ test("a program that wakes too late from its pause makes no try that could only 
     const until = performance.now() + deadline;
     while (performance.now() < until);
   };
+  const refuse = await refusing(context);
   let tries = 0;
-  const blocking = (url: string, init: RequestInit) => {
+  const blocking = () => {
     tries += 1;
-    return fetch(url, init).finally(() => setTimeout(block, 0));
+    return refuse().finally(() => setTimeout(block, 0));
   };
   const db = connect({ url: await nobody(context), database: "any", deadline, fetch: blocking });
   const error = await failure(db.prepare("SELECT 1").all());
@@ -197,7 +220,7 @@ test("of several nodes the next is asked when one is gone, overloaded or silent"
   });
   const silent = await standIn(context, () => {});
   for (const first of [await nobody(context), busy, silent]) {
-    const db = connect({ url: [first, PRIMARY], database, deadline: 8_000 });
+    const db = connect({ url: [first, PRIMARY], database, deadline: 60_000 });
     assert.equal(await db.prepare("SELECT 1 AS n").first("n"), 1);
     const { meta } = await db.prepare("SELECT 1").all();
     assert.equal(meta.total_attempts, 1, "the node that answered is asked first");
@@ -208,10 +231,11 @@ test("a node that asks to be left alone is", async (context) => {
   const times: number[] = [];
   const url = await standIn(context, (_, response) => {
     times.push(performance.now());
-    const headers = { "tidemark-failure": "overloaded", "retry-after": "2" };
+    // The second pause would end after the deadline.
+    const headers = { "tidemark-failure": "overloaded", "retry-after": times.length === 1 ? "2" : "3600" };
     response.writeHead(429, headers).end('{"success":false,"error":"D1 DB is overloaded."}');
   });
-  const error = await failure(connect({ url, database: "any", deadline: 3_900 }).prepare("SELECT 1").all());
+  const error = await failure(connect({ url, database: "any", deadline: 60_000 }).prepare("SELECT 1").all());
   assert.deepEqual([error.outcome, error.kind, times.length], ["failed", "overloaded", 2]);
   assert.ok((times[1] as number) - (times[0] as number) >= 1_990);
 });
@@ -225,7 +249,7 @@ test("a redirection is not followed, and a page that no node wrote is no answer"
   const moved = await standIn(context, (_, response) => {
     response.writeHead(307, { location: stranger }).end();
   });
-  const options = { database: "any", token: "secret", deadline: 500 };
+  const options = { database: "any", token: "secret", deadline: 500, fetch: unhurried };
   assert.equal(
     (
       await failure(

@@ -327,10 +327,10 @@ fn churn_of_addresses_is_forgotten_and_those_given_are_not() {
         world.apply_map(&map(&[(1, "given"), (1000 + generation, &name)]));
         world.begin_round(&[("given", 1, ms(5))]);
     }
-    assert!(world.selection.candidates().len() <= CANDIDATES_MAX);
+    assert!(world.selection.candidates.len() <= CANDIDATES_MAX);
     let newest = world
         .selection
-        .candidates()
+        .candidates
         .last()
         .map(|place| Arc::clone(&place.url));
     assert_eq!(newest, Some(url("pod-99")));

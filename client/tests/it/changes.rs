@@ -10,7 +10,7 @@ use tidemark_client::{
     TypedRow as _,
 };
 
-use crate::mock_server::{MockServer, Reply, bookmark, nobody, quick};
+use crate::mock_server::{MockServer, Reply, bookmark, nobody, quick, skip};
 
 const STALE: &str = "{\"type\":\"stale\",\"message\":\"no source\"}\n";
 
@@ -172,13 +172,14 @@ async fn stale_node_is_reported_and_left_only_for_another() {
 
 #[tokio::test]
 async fn only_the_first_connection_is_given_up() {
-    let hasty = |url| {
+    let within = |deadline, url| {
         quick(Client::builder(url))
-            .deadline(Duration::from_millis(20))
+            .deadline(deadline)
             .build()
             .unwrap()
     };
-    let refused = open(&hasty(nobody().await)).await.unwrap_err();
+    let hasty = within(Duration::from_millis(20), nobody().await);
+    let refused = open(&hasty).await.unwrap_err();
     assert_eq!(refused.kind(), Some(FailureKind::Unavailable));
 
     let gate = Arc::default();
@@ -188,8 +189,10 @@ async fn only_the_first_connection_is_given_up() {
         closed(&[&line(&bookmark(2), &[2])]),
     ])
     .await;
-    let mut stream = open(&hasty(server.url())).await.unwrap();
+    let deadline = Duration::from_secs(30);
+    let mut stream = open(&within(deadline, server.url())).await.unwrap();
     check(&mut stream, &["[1]", "stale"]).await;
+    skip(deadline).await;
     gate.notify_one();
     check(&mut stream, &["[2]"]).await;
 }

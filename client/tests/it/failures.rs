@@ -9,7 +9,7 @@ use tidemark_client::{Client, Error, FailureKind, SessionStart};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
 
-use crate::mock_server::{MockServer, Reply, Request, mute, nobody, quick};
+use crate::mock_server::{MockServer, Reply, Request, mute, nobody, quick, skip};
 
 const BOOKMARK: &str = "00000001-00000000-00000001-000000000000000000000000deadbeef";
 
@@ -166,25 +166,31 @@ async fn doubt_is_not_removed_by_a_later_refusal() {
 
 #[tokio::test]
 async fn silence_until_the_deadline_is_unknown_for_a_query_and_failed_for_a_question() {
-    let deadline = Duration::from_millis(150);
+    let deadline = LONGEST_DEADLINE;
     let server = MockServer::start([Reply::Silence, Reply::Silence]).await;
     let client = quick(Client::builder(server.url()))
         .deadline(deadline)
         .build()
         .unwrap();
 
-    let started = Instant::now();
-    let error = client
-        .database("s")
-        .prepare("INSERT")
-        .run()
-        .await
-        .unwrap_err();
+    let expire_after = async |requests| {
+        server.until_requests(requests).await;
+        // A call that gave up too early would end in between.
+        skip(deadline - Duration::from_secs(1)).await;
+        tokio::task::yield_now().await;
+        skip(Duration::from_secs(1)).await;
+    };
+    let started = tokio::time::Instant::now();
+    let insert = client.database("s").prepare("INSERT").run();
+    let ((outcome, took), ()) =
+        tokio::join!(async { (insert.await, started.elapsed()) }, expire_after(1));
+    let error = outcome.unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
     assert!(error.may_have_happened());
-    assert!(started.elapsed() >= deadline);
+    assert!(took >= deadline);
 
-    let error = client.node_status().await.unwrap_err();
+    let (outcome, ()) = tokio::join!(client.node_status(), expire_after(2));
+    let error = outcome.unwrap_err();
     assert_eq!(error.kind(), Some(FailureKind::Deadline), "{error:?}");
     assert!(!error.may_have_happened());
 }

@@ -266,6 +266,13 @@ pub(crate) fn quick(builder: ClientBuilder) -> ClientBuilder {
         .backoff(Duration::from_millis(1), Duration::from_millis(5))
 }
 
+/// Lets this time pass at once. A test calls it when a call has got as far as it should before its deadline.
+pub(crate) async fn skip(time: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(time).await;
+    tokio::time::resume();
+}
+
 /// URL of a machine that takes connections and never says a word: its process is stopped, or its power gone.
 pub(crate) async fn mute() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

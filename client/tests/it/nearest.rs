@@ -1,6 +1,6 @@
 //! At stake: requests go to the nearest node that can answer them, and the token to nobody else.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidemark_client::{Client, SessionStart};
 
@@ -39,7 +39,23 @@ fn map(nodes: &[(u64, &str)]) -> String {
 
 fn nearest(given: &MockServer) -> Client {
     let client = quick(Client::builder(given.url())).nearest();
+    let client = client.look_every(Duration::from_secs(3600));
     client.build().unwrap()
+}
+
+/// Looks until the client has found this order and asks the first. A busy machine can make a near node seem far for a while.
+async fn look_until(client: &Client, order: &[&MockServer]) {
+    let wanted = Vec::from_iter(order.iter().map(|node| node.url()));
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let known = client.look_around().await;
+        if known[0].asked && known.iter().map(|node| &node.url).eq(&wanted) {
+            assert!(known.iter().all(|node| node.fit), "{known:?}");
+            assert!(known.is_sorted_by_key(|node| node.round_trip), "{known:?}");
+            return;
+        }
+        assert!(Instant::now() < deadline, "{known:?}");
+    }
 }
 
 #[tokio::test]
@@ -54,10 +70,7 @@ async fn nearest_node_of_the_map_is_asked_and_the_session_goes_along() {
     session.exec("INSERT").await.unwrap();
     assert_eq!(given.requests().len(), 1);
 
-    let known = client.look_around().await;
-    assert_eq!(known[0].url, near.url());
-    assert!(known[0].asked && known[0].fit, "{known:?}");
-    assert!(known[0].round_trip < known[1].round_trip, "{known:?}");
+    look_until(&client, &[&near, &given]).await;
     session.exec("SELECT").await.unwrap();
     let [moved] = near.requests().try_into().unwrap();
     assert_eq!(moved.header("x-d1-bookmark"), Some(BOOKMARK));
@@ -84,7 +97,7 @@ async fn node_that_fails_hands_over_to_the_next_nearest_within_the_request() {
         (1, &given.url()),
     ]));
     let client = nearest(&given);
-    client.look_around().await;
+    look_until(&client, &[&near, &middle, &given]).await;
     let database = client.database("s");
     let answers = database.exec("INSERT").await.unwrap();
     assert_eq!(answers.attempts, 2);
@@ -182,7 +195,7 @@ async fn write_next_door_stays_there_after_another_cell_failed() {
     let cells = format!(r#""cells":[{},{}],"nodes""#, cell(0), cell(1));
     near.set_map(map(&[(1, &near.url()), (2, &far.url())]).replace(r#""nodes""#, &cells));
     let client = nearest(&near);
-    client.look_around().await;
+    look_until(&client, &[&near, &far]).await;
 
     client.database("abroad").exec("INSERT").await.unwrap();
     client.database("next-door").exec("INSERT").await.unwrap();

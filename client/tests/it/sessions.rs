@@ -1,12 +1,13 @@
 //! At stake: read your writes and monotonic reads, which rest on the bookmark that is sent.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_client::{Client, Error, SessionStart};
 use tokio::sync::Notify;
 
-use crate::mock_server::{MockServer, Reply, quick};
+use crate::mock_server::{MockServer, Reply, quick, skip};
 
 /// Well-formed, of age `seq`.
 fn bookmark(seq: u32) -> String {
@@ -110,10 +111,20 @@ async fn answer_that_does_not_end_or_is_too_long_still_takes_the_session_on() {
     assert!(matches!(error, Error::Decode { .. }), "{error:?}");
     assert_eq!(session.bookmark(), Some(bookmark(3)));
 
-    let endless = session
-        .prepare("INSERT")
-        .deadline(Duration::from_millis(300));
-    let error = endless.run().await.unwrap_err();
+    let deadline = Duration::from_secs(30);
+    let mut endless = pin!(
+        session
+            .prepare("INSERT")
+            .deadline(deadline)
+            .run()
+            .into_future()
+    );
+    while session.bookmark() != Some(bookmark(5)) {
+        let early = tokio::time::timeout(Duration::from_millis(1), &mut endless).await;
+        assert!(early.is_err(), "it ended without the bookmark: {early:?}");
+    }
+    skip(deadline).await;
+    let error = endless.await.unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
     assert_eq!(session.bookmark(), Some(bookmark(5)));
 }

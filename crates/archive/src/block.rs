@@ -317,29 +317,19 @@ const POINT_BYTES: usize = POSITION_BYTES + 8 + 4 + 16;
 impl BlockHeader {
     /// Encodes the header.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        let Self {
-            packed,
-            packed_crc,
-            base,
-            last,
-            clock_ms,
-            pages,
-            count,
-            has_all_parts,
-        } = self;
         let mut to = Vec::with_capacity(HEADER_BYTES);
-        to.put_slice(if *has_all_parts {
+        to.put_slice(if self.has_all_parts {
             &MAGIC_ALL_PARTS
         } else {
             &MAGIC
         });
-        to.put_u32_le(*packed);
-        to.put_u32_le(*packed_crc);
-        put_position(&mut to, base);
-        put_position(&mut to, last);
-        to.put_u64_le(*clock_ms);
-        to.put_u32_le(*pages);
-        to.put_u32_le(*count);
+        to.put_u32_le(self.packed);
+        to.put_u32_le(self.packed_crc);
+        put_position(&mut to, &self.base);
+        put_position(&mut to, &self.last);
+        to.put_u64_le(self.clock_ms);
+        to.put_u32_le(self.pages);
+        to.put_u32_le(self.count);
         let crc = crc32fast::hash(&to);
         to.put_u32_le(crc);
         to.try_into().expect("the sum of its fields")
@@ -385,6 +375,8 @@ fn unpacker<R: Read>(packed: R, length: u32) -> io::Result<Unpacker<R>> {
 }
 
 /// A block that is being read, from a file or from memory.
+#[derive(derive_more::Debug)]
+#[debug("Block {{ points: {}, pages_left: {}, .. }}", points.len(), pages.len())]
 pub struct Block<R> {
     points: Vec<Point>,
     /// This has the number of each page and the index of its transaction, in the order of the contents.
@@ -393,15 +385,6 @@ pub struct Block<R> {
     before: PageNo,
     image: Box<[u8; PAGE_SIZE]>,
     has_all_parts: bool,
-}
-
-impl<R> std::fmt::Debug for Block<R> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Block")
-            .field("points", &self.points.len())
-            .field("pages_left", &self.pages.len())
-            .finish_non_exhaustive()
-    }
 }
 
 impl<R: Read + Seek> Block<R> {

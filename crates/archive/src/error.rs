@@ -16,7 +16,6 @@ pub enum ArchiveError {
         doing: &'static str,
         /// The path of the file or folder.
         path: DiskPath,
-        #[source]
         source: io::Error,
     },
     /// A file does not hold what it should.

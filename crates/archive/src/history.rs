@@ -77,10 +77,15 @@ impl History {
             Err(ArchiveError::Damaged { path, reason }) => damaged.push((path, reason)),
             Err(error) => return Err(error),
         }
-        let mut segments = Vec::new();
+        let mut segments: Vec<Segment> = Vec::new();
         for path in files::list(directory, SEGMENT)? {
             match Segment::open(&path) {
-                Ok(segment) => segments.push(segment),
+                Ok(segment) => {
+                    if let Some(before) = segments.last_mut() {
+                        before.end_at(&segment.start.base);
+                    }
+                    segments.push(segment);
+                }
                 // A crash came before its header was on disk.
                 Err(ArchiveError::Damaged { .. }) => {}
                 Err(error) => return Err(error),

@@ -46,14 +46,9 @@ pub struct ImageHeader {
 impl ImageHeader {
     /// Encodes the header.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        let Self {
-            database,
-            position,
-            pages,
-        } = self;
-        KIND.header(*database, |to| {
-            put_position(to, position);
-            to.put_u32_le(*pages);
+        KIND.header(self.database, |to| {
+            put_position(to, &self.position);
+            to.put_u32_le(self.pages);
         })
     }
 

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::io::ErrorKind;
 
-use tidemark_host::DiskPath;
+use tidemark_host::{DiskPath, if_there};
 use tidemark_protocol::Position;
 
 use crate::error::{ArchiveError, at, damaged};
@@ -184,10 +184,8 @@ fn name(path: &DiskPath) -> String {
 
 /// Returns the length of a file, or zero if it is missing.
 fn length(path: &DiskPath) -> Result<u64, ArchiveError> {
-    match path.size() {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-        read => read.map_err(at("measure", path)),
-    }
+    let size = if_there(path.size()).map_err(at("measure", path))?;
+    Ok(size.unwrap_or(0))
 }
 
 fn read(directory: &DiskPath) -> Result<Items, ArchiveError> {

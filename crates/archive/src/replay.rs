@@ -47,23 +47,17 @@ enum Phase {
 
 impl Replay {
     pub(crate) fn begin(plan: Plan, pages: PageFormat) -> Result<Self, ArchiveError> {
-        let Plan {
-            image,
-            from,
-            to,
-            blocks,
-        } = plan;
-        let phase = match image {
+        let phase = match plan.image {
             Some(path) if is_link(&path) => Phase::Link(Box::new(link::replay(&path, pages)?)),
             Some(image) => Phase::Image(Image::open(&image)?),
             None => Phase::Empty,
         };
         Ok(Self {
             phase,
-            from,
-            to,
-            reached: from,
-            blocks: blocks.into_iter(),
+            from: plan.from,
+            to: plan.to,
+            reached: plan.from,
+            blocks: plan.blocks.into_iter(),
             hashes: Vec::new(),
             pages,
         })

@@ -4,7 +4,7 @@
 //! goes into a new file, which begins where the whole blocks end.
 //!
 //! The user of an [`Appender`] syncs the files, by the paths that it returns. After a loss of power, unsynced bytes may be
-//! gone from any offset on.
+//! gone from any offset on, or zeros in some sectors. A block may then have a whole header and a damaged body.
 
 use std::io::{BufReader, Read, Seek, SeekFrom};
 
@@ -43,14 +43,9 @@ pub struct Start {
 impl Start {
     /// Encodes the header of the segment.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        let Self {
-            database,
-            base,
-            clock_ms,
-        } = self;
-        KIND.header(*database, |to| {
-            put_position(to, base);
-            to.put_u64_le(*clock_ms);
+        KIND.header(self.database, |to| {
+            put_position(to, &self.base);
+            to.put_u64_le(self.clock_ms);
             to.put_u32_le(0); // reserved
         })
     }
@@ -158,6 +153,18 @@ impl Segment {
         match error.into_disk_error() {
             Ok(error) => at("read", &self.path)(error),
             Err(error) => damaged(&self.path, format!("block at {}: {error}", located.offset)),
+        }
+    }
+
+    /// Forgets the blocks from `next` on, where the following segment begins, if the first of them is damaged. A loss of power
+    /// left them, and that segment has their transactions again.
+    pub(crate) fn end_at(&mut self, next: &Position) {
+        let index = self
+            .blocks
+            .partition_point(|it| next.reached(&it.header.last));
+        let first = self.blocks.get(index).filter(|it| it.header.base == *next);
+        if first.is_some_and(|it| matches!(self.read(it), Err(ArchiveError::Damaged { .. }))) {
+            self.blocks.truncate(index);
         }
     }
 

@@ -154,6 +154,7 @@ impl Cluster {
             primary_location_hint: entry.primary_location_hint,
             jurisdiction: entry.jurisdiction,
             replicated: entry.replicated,
+            size_limit: entry.size_limit,
             file_size: PAGE_SIZE as u64,
             num_tables: 0,
             primary_region: region.clone(),

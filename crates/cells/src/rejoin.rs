@@ -5,6 +5,7 @@
 //!
 //! 1. It reaches every cell, and gives all the new list of voters. A recovered home learns the cells that it forgot.
 //! 2. Each cell ends its undecided moves with the recovered ones. No database can enter or leave those afterwards.
+//!    The home then waits, so that old voters which nobody can reach, but which reach a cell, have heard of that and stopped.
 //! 3. For each database that a recovered cell has or had, every cell reports its stays, and [`decision`] finds the owner.
 //! 4. The home stores the lines of the report, and the cells make the changes.
 //! 5. The cells tell the home their names again. If two databases now have one name, one is renamed.
@@ -29,7 +30,7 @@ use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
 use tidemark_protocol::placement::{CellId, CellState};
 use tidemark_protocol::{DatabaseId, Epoch, Failure, LocalId, Statement, Term};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::decision::{Registered, decide};
 use crate::cluster::Cluster;
@@ -38,7 +39,7 @@ use crate::operations::Operations;
 use crate::statements::{LOST, json, remove_setting, statement, text};
 use crate::steps::{Action, Change, Description, Rejoin, Stay, Step};
 use crate::voter::read_json;
-use crate::waits::HOME_WAIT;
+use crate::waits::{HOME_WAIT, NEWS_WAIT};
 
 /// Stands for the epoch of such a cell.
 pub(crate) const NEVER: Epoch = Epoch(u32::MAX);
@@ -153,6 +154,9 @@ impl Operations {
             if lives && waiting.contains_key(&CellId::HOME) {
                 self.hear_again(asked).await?;
             }
+        }
+        if !recovered.is_empty() {
+            sleep(NEWS_WAIT).await;
         }
         for cell in recovered.keys() {
             let there = statement(

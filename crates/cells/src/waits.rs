@@ -16,6 +16,9 @@ pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// How long a round waits for a cell that is silent or elects a leader. It does not wait for one that refuses connections.
 pub(crate) const ROUND_WAIT: Duration = Duration::from_secs(3);
 
+/// A running voter hears within this time what another cell knows: the rest of a round, the pause, and a slow answer.
+pub(crate) const NEWS_WAIT: Duration = ROUND_WAIT.saturating_add(PAUSE_MAX.saturating_mul(4));
+
 /// Runs `step` for ever. It pauses after a failure, and logs the first of each series.
 pub(crate) async fn repeat<F: Future<Output = Result<(), Failure>>>(
     work: &str,

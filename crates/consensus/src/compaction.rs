@@ -26,8 +26,8 @@ impl Consensus {
     ///
     /// A cell of one keeps no entries. A larger one keeps
     /// [`log_entries_kept`](crate::ConsensusConfig::log_entries_kept), and its leader also keeps what some voter lacks.
-    /// But it never keeps more than [`log_bytes_kept`](crate::ConsensusConfig::log_bytes_kept) for others: a dead voter
-    /// must not fill the disks of the living.
+    /// But it never keeps more than [`log_bytes_kept`](crate::ConsensusConfig::log_bytes_kept) for others, nor more than a
+    /// quarter of the free space: a dead voter must not fill the disks of the living.
     pub async fn snapshot(&self, within: Duration) -> Result<Option<LogIndex>, WaitError> {
         self.compact(Keep::ForOthers, within).await
     }
@@ -115,7 +115,8 @@ impl Inner {
         let had_by_all = replication
             .map(|matched| matched.map(|log_id| log_id.index))
             .fold(kept, std::cmp::min);
-        let too_long = self.log.index_before(self.log_bytes_kept);
+        let bytes_kept = self.log_bytes_kept.min(self.space.look().free / 4);
+        let too_long = self.log.index_before(bytes_kept);
         had_by_all.max(too_long.map(|index| index.min(durable)))
     }
 }

@@ -2,7 +2,6 @@
 //! subjects.
 
 use std::collections::HashSet;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::disk_space::SpaceGuard;
 use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
 use crate::log::purge_mark::PurgeMark;
@@ -31,7 +31,8 @@ use crate::types::Cell;
 use crate::{Disk, Fence, Leadership, Transport, WaitError};
 
 /// This node's part in the cell's Raft group. Clones share it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Consensus {{ leadership: {:?}, .. }}", &*inner.leadership.borrow())]
 pub struct Consensus {
     pub(crate) inner: Arc<Inner>,
 }
@@ -44,6 +45,7 @@ pub(crate) struct Inner {
     pub(crate) server: WatchReceiverOf<Cell, RaftServerMetrics<Cell>>,
     pub(crate) log: LogStore,
     pub(crate) disk: Disk,
+    pub(crate) space: SpaceGuard,
     /// The runtime for tasks that a proposal starts. Proposals come from threads outside it.
     pub(crate) runtime: Handle,
     pub(crate) transport: Arc<dyn Transport>,
@@ -150,14 +152,6 @@ impl Inner {
                 .await
                 .map_err(|_closed| WaitError::Stopped)?;
         }
-    }
-}
-
-impl fmt::Debug for Consensus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Consensus")
-            .field("leadership", &*self.inner.leadership.borrow())
-            .finish_non_exhaustive()
     }
 }
 

@@ -1,12 +1,13 @@
 //! The handles through which consensus works on its files. A simulation replaces them.
 
+use std::io;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use tidemark_host::{SlowDisk, Threads, on_thread};
 
 /// The threads and the disk that consensus uses for its files.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Disk")]
 pub struct Disk {
     /// The threads for work that blocks.
     pub threads: Arc<dyn Threads>,
@@ -22,11 +23,5 @@ impl Disk {
     ) -> io::Result<T> {
         let done = on_thread(&*self.threads, job).await;
         done.ok_or_else(|| io::Error::other("a thread that works on files panicked"))
-    }
-}
-
-impl fmt::Debug for Disk {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Disk")
     }
 }

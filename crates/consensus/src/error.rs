@@ -16,11 +16,7 @@ pub enum ConsensusError {
     Config { reason: String },
     /// The log cannot be opened.
     #[error("open log {}", path.display())]
-    Log {
-        path: DiskPath,
-        #[source]
-        source: io::Error,
-    },
+    Log { path: DiskPath, source: io::Error },
     /// The log is another node's: a disk or volume was swapped.
     #[error("log {} belongs to node {got}, this is node {expected}", path.display())]
     ForeignLog {
@@ -39,11 +35,7 @@ pub enum ConsensusError {
     },
     /// The file that says what is durable without the log cannot be read.
     #[error("read {}", path.display())]
-    Applied {
-        path: DiskPath,
-        #[source]
-        source: io::Error,
-    },
+    Applied { path: DiskPath, source: io::Error },
     /// Entries that were never made durable elsewhere are no longer in the log.
     #[error("the log begins after {purged:?}, but only {durable:?} is durable without it")]
     Gap {
@@ -103,6 +95,9 @@ pub(crate) enum RpcError {
     /// This node has just restarted, and may have promised a leader not to vote for another.
     #[error("this voter has started again a moment ago and does not vote yet")]
     Promised,
+    /// This node has no room for the entries.
+    #[error("this voter's disk is full")]
+    Full,
     /// Consensus has stopped on this node.
     #[error("consensus has stopped")]
     Stopped,

@@ -49,6 +49,7 @@ mod confirm_leadership;
 mod consensus;
 mod delta;
 mod disk;
+mod disk_space;
 mod entry;
 mod error;
 mod failure;

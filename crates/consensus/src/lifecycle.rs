@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::Inner;
+use crate::disk_space::SpaceGuard;
 use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
 use crate::leadership::publish_leadership;
@@ -121,6 +122,7 @@ impl Consensus {
                 server: server.clone(),
                 log,
                 disk,
+                space: SpaceGuard::new(config.directory.clone()),
                 runtime: Handle::current(),
                 transport,
                 fence,

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::encoding::DescriptorEncoder;
+use tidemark_host::Scrape;
 use tidemark_protocol::Term;
 
 use crate::types::LogId;
@@ -87,147 +86,48 @@ impl Consensus {
 pub struct ConsensusCollector(pub Consensus);
 
 impl Collector for ConsensusCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let now = self.0.metrics();
-        let encoder = &mut encoder;
-        let index = |index: Option<LogIndex>| gauge(index.map_or(0, |index| index.0));
+        let mut out = Scrape::new(encoder, "tidemark_log");
+        let index = |index: Option<LogIndex>| index.map_or(0, |index| index.0);
         let leading = self.0.leadership().borrow().leading;
-        put(
-            encoder,
-            "leading",
-            "Whether this node leads its cell: 1 or 0",
-            &gauge(leading.into()),
-        )?;
-        put(encoder, "term", "Newest term known", &gauge(now.term.0))?;
-        put(
-            encoder,
-            "appended_index",
-            "Last entry appended, flushed or not",
-            &index(now.appended),
-        )?;
-        put(
-            encoder,
-            "committed_index",
-            "Last entry known to be committed",
-            &index(now.committed),
-        )?;
-        put(
-            encoder,
-            "applied_index",
-            "Last entry handed to the databases",
-            &index(now.applied),
-        )?;
-        put(
-            encoder,
-            "durable_index",
-            "Last entry durable without the log",
-            &index(now.durable),
-        )?;
-        put(
-            encoder,
-            "purged_index",
-            "Last entry removed from the log",
-            &index(now.purged),
-        )?;
-        put(
-            encoder,
-            "in_flight",
-            "Proposals without an outcome",
-            &gauge(now.in_flight),
-        )?;
-        put(
-            encoder,
-            "in_flight_bytes",
-            "Bytes of proposals without an outcome",
-            &gauge(now.in_flight_bytes),
-        )?;
-        put(
-            encoder,
-            "unflushed_bytes",
-            "Bytes appended and not yet flushed",
-            &gauge(now.unflushed_bytes),
-        )?;
-        put(
-            encoder,
-            "size_bytes",
-            "Size of the log on disk",
-            &gauge(now.log_bytes),
-        )?;
-        put(
-            encoder,
-            "segments",
-            "Segments of the log",
-            &gauge(now.log_segments),
-        )?;
-        put(
-            encoder,
-            "cache_bytes",
-            "Payloads in memory",
-            &gauge(now.log_cache_bytes),
-        )?;
-        put(
-            encoder,
-            "fsyncs",
-            "Fsyncs of the log",
-            &ConstCounter::new(now.fsyncs),
-        )?;
+        let help = "Whether this node leads its cell: 1 or 0";
+        out.gauge("leading", help, leading.into())?;
+        out.gauge("term", "Newest term known", now.term.0)?;
+        let help = "Last entry appended, flushed or not";
+        out.gauge("appended_index", help, index(now.appended))?;
+        let help = "Last entry known to be committed";
+        out.gauge("committed_index", help, index(now.committed))?;
+        let help = "Last entry handed to the databases";
+        out.gauge("applied_index", help, index(now.applied))?;
+        let help = "Last entry durable without the log";
+        out.gauge("durable_index", help, index(now.durable))?;
+        let help = "Last entry removed from the log";
+        out.gauge("purged_index", help, index(now.purged))?;
+        out.gauge("in_flight", "Proposals without an outcome", now.in_flight)?;
+        let help = "Bytes of proposals without an outcome";
+        out.gauge("in_flight_bytes", help, now.in_flight_bytes)?;
+        let help = "Bytes appended and not yet flushed";
+        out.gauge("unflushed_bytes", help, now.unflushed_bytes)?;
+        out.gauge("size_bytes", "Size of the log on disk", now.log_bytes)?;
+        out.gauge("segments", "Segments of the log", now.log_segments)?;
+        out.gauge("cache_bytes", "Payloads in memory", now.log_cache_bytes)?;
+        out.counter("fsyncs", "Fsyncs of the log", now.fsyncs)?;
         let flushes = self.0.inner.log.flushes();
-        put(
-            encoder,
-            "flush_entries",
-            "Entries that one flush of the log made durable",
-            &flushes.entries,
-        )?;
-        put(
-            encoder,
-            "flush_duration_seconds",
-            "Time from when a flush of the log was asked for to when it was done",
-            &flushes.seconds,
-        )?;
-        put(
-            encoder,
-            "written_bytes",
-            "Bytes written to the log",
-            &ConstCounter::new(now.written_bytes),
-        )?;
-        put(
-            encoder,
-            "cache_misses",
-            "Entries that had to be read from disk",
-            &ConstCounter::new(now.log_cache_misses),
-        )?;
-        put(
-            encoder,
-            "sent_bytes",
-            "Bytes of entries and heartbeats sent to other voters",
-            &self.0.inner.sent_bytes,
-        )?;
-        let seconds = |duration: Duration| ConstGauge::new(duration.as_secs_f64());
-        put(
-            encoder,
-            "fsync_p50_seconds",
-            "Median time of an fsync",
-            &seconds(now.fsync_p50),
-        )?;
-        put(
-            encoder,
-            "fsync_p99_seconds",
-            "99th percentile of the time of an fsync",
-            &seconds(now.fsync_p99),
-        )
+        let help = "Entries that one flush of the log made durable";
+        out.put("flush_entries", help, &flushes.entries)?;
+        let help = "Time from when a flush of the log was asked for to when it was done";
+        out.put("flush_duration_seconds", help, &flushes.seconds)?;
+        let help = "Bytes written to the log";
+        out.counter("written_bytes", help, now.written_bytes)?;
+        let help = "Entries that had to be read from disk";
+        out.counter("cache_misses", help, now.log_cache_misses)?;
+        let help = "Bytes of entries and heartbeats sent to other voters";
+        out.put("sent_bytes", help, &self.0.inner.sent_bytes)?;
+
+        let help = "Median time of an fsync";
+        out.float("fsync_p50_seconds", help, now.fsync_p50.as_secs_f64())?;
+        let help = "99th percentile of the time of an fsync";
+        out.float("fsync_p99_seconds", help, now.fsync_p99.as_secs_f64())
     }
-}
-
-fn gauge(value: u64) -> ConstGauge<i64> {
-    ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))
-}
-
-fn put(
-    encoder: &mut DescriptorEncoder<'_>,
-    name: &str,
-    help: &str,
-    metric: &impl EncodeMetric,
-) -> std::fmt::Result {
-    let name = format!("tidemark_log_{name}");
-    metric.encode(encoder.encode_descriptor(&name, help, None, metric.metric_type())?)
 }

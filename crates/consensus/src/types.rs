@@ -2,8 +2,6 @@
 //!
 //! Leader ids are the standard ones, with one leader per term. So the term alone is the fencing token.
 
-use std::fmt;
-
 use bytes::Bytes;
 use openraft::impls::{BoxedErrorSource, Entry, EntryPayload, InlineBatch, Vote};
 use openraft::raft::responder::Responder;
@@ -52,14 +50,10 @@ pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Cell>;
 pub(crate) type CellSnapshot = alias::SnapshotOf<Cell, SnapshotContent>;
 
 /// The index of an entry in the cell's log, from 0. One log carries all databases.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default, derive_more::Display,
+)]
 pub struct LogIndex(pub u64);
-
-impl fmt::Display for LogIndex {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
 
 /// The data of a snapshot, as openraft passes it from one voter to another.
 #[derive(Clone, PartialEq, Eq, Debug)]

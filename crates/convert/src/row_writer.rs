@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use tidemark_protocol::exact_json::ExactJson;
-use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStatistics};
+use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink};
 use tidemark_protocol::{Value, ValueRef};
 
 use super::number::Number;
@@ -263,8 +263,6 @@ impl<W: Write> ResultSink for RowWriter<W> {
         Interest::TypedRows
     }
 
-    fn begin_statement(&mut self) {}
-
     fn typed_columns(&mut self, names: &[&str], types: &[Option<&str>]) -> Result<(), AnswerLimit> {
         let affinities = types.iter().map(|it| Affinity::of(it.unwrap_or_default()));
         self.for_numbers = affinities.map(Affinity::reads_words).collect();
@@ -293,13 +291,5 @@ impl<W: Write> ResultSink for RowWriter<W> {
         self.stop_if_failed(written)
     }
 
-    fn end_statement(&mut self, _: &StatementStatistics) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
     fn reset(&mut self) {}
-
-    fn recorded(&self) -> &[u8] {
-        &[]
-    }
 }

@@ -323,6 +323,5 @@ async fn failure_of(cell: CellId, url: &str, answer: Answer, deadline: Deadline)
 }
 
 fn unreachable(cell: CellId, reason: &str) -> Failure {
-    let text = format!("cell {cell} cannot be reached: {reason}");
-    Failure::new(FailureKind::Unavailable, text)
+    Failure::unavailable(format!("cell {cell} cannot be reached: {reason}"))
 }

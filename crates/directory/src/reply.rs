@@ -4,7 +4,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
-use tidemark_protocol::{Failure, FailureKind, NodeId, headers};
+use tidemark_protocol::{Failure, NodeId, headers};
 
 /// Answers with JSON, or with a [`refusal`].
 pub fn reply<T: Serialize>(result: Result<T, Failure>) -> Response {
@@ -37,5 +37,5 @@ pub fn not_leader(leader: Option<(NodeId, String)>) -> Response {
 
 pub(crate) fn to_json(value: &impl Serialize) -> Result<Vec<u8>, Failure> {
     let json = serde_json::to_vec(value);
-    json.map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))
+    json.map_err(|error| Failure::internal(error.to_string()))
 }

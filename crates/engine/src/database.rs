@@ -5,8 +5,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use tidemark_host::DiskPath;
-use tidemark_host::budget::Budget;
-use tidemark_protocol::render::{AnswerLimit, ResultSink};
+use tidemark_host::budget::{Budget, Holder};
+use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::value::without_params;
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Seq, Statement, ValueRef};
 
 use crate::error::{EngineError, OpenError, ReadError};
@@ -19,6 +20,7 @@ use crate::read::branch_view::{BranchView, StatePages};
 use crate::read::read_queue::{ReadPermit, ReadQueue};
 use crate::read::readers::{Reader, Readers};
 use crate::read::snapshot::Snapshot;
+use crate::read::turns::Turns;
 use crate::sql::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts};
 use crate::state::shared::Shared;
@@ -35,8 +37,8 @@ pub struct Opened {
 /// The files stay open, and the directory stays marked as open, until this, the owner and all snapshots are dropped.
 #[derive(Debug)]
 pub struct Database {
-    readers: Readers,
-    read_queue: ReadQueue,
+    pub(crate) readers: Readers,
+    pub(crate) read_queue: ReadQueue,
     /// A verification is running. Only one runs at a time.
     pub(crate) verifying: AtomicBool,
     shared: Arc<Shared>,
@@ -68,7 +70,10 @@ impl Database {
         Ok(Opened {
             database: Arc::new(Self {
                 readers: Readers::default(),
-                read_queue: ReadQueue::new(options.readers_max),
+                read_queue: ReadQueue::new(
+                    options.readers_max,
+                    Turns::new(options.budget.sql_turns.clone(), Holder::REQUEST.of(id)),
+                ),
                 verifying: AtomicBool::new(false),
                 shared,
             }),
@@ -78,14 +83,6 @@ impl Database {
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
-    }
-
-    pub(crate) fn readers(&self) -> &Readers {
-        &self.readers
-    }
-
-    pub(crate) fn read_queue(&self) -> &ReadQueue {
-        &self.read_queue
     }
 
     /// Returns the budget of the node that has this database.
@@ -155,9 +152,7 @@ impl Database {
     ) -> Result<Position, ReadError> {
         let shared = &self.shared;
         let position = shared.read_position().filter(|_| !shared.is_damaged());
-        let position = position.ok_or(ReadError::Damaged {
-            database: shared.id,
-        })?;
+        let position = position.ok_or_else(|| shared.unreadable())?;
         let readers_max = shared.options.readers_max;
         let mut reader = self
             .readers
@@ -195,10 +190,7 @@ impl Database {
         const COUNT: &str = "SELECT count(*) FROM sqlite_schema \
                              WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
         const PATIENCE: Duration = Duration::from_secs(5);
-        let statement = Statement {
-            sql: COUNT.to_owned(),
-            params: Vec::new(),
-        };
+        let statement = without_params(COUNT);
         let mut count = OneInteger::default();
         self.read(
             &[statement],
@@ -290,10 +282,14 @@ pub(crate) fn run_on<S: ResultSink>(
     if let Some(permit) = permit {
         let caller_gone = Arc::clone(&permit.caller_gone);
         sql.connection().cancel_on(Some(caller_gone));
+        let turns = permit.turns.as_ref();
+        sql.connection()
+            .take_turns(turns.map(|it| it.begin(control.deadline)));
     }
     let ran = sql.run(Texts::of(statements), options, sink).map(|_| ());
     if permit.is_some() {
         sql.connection().cancel_on(None);
+        sql.connection().take_turns(None);
     }
     // Some of SQLite's modules go on after a page could not be read.
     if shared.is_damaged()
@@ -306,9 +302,7 @@ pub(crate) fn run_on<S: ResultSink>(
 
 pub(crate) fn read_error(error: RunError, shared: &Shared, control: &Control) -> ReadError {
     match error {
-        _ if shared.is_damaged() => ReadError::Damaged {
-            database: shared.id,
-        },
+        _ if shared.is_damaged() => shared.unreadable(),
         RunError::NotReadOnly { statement } => ReadError::NotReadOnly { statement },
         RunError::Forbidden { .. } => unreachable!("statements of readers change no schema"),
         RunError::Sql(error) => error.into(),
@@ -318,9 +312,7 @@ pub(crate) fn read_error(error: RunError, shared: &Shared, control: &Control) ->
         },
         RunError::Deadline => ReadError::Deadline,
         // The database became unidentified meanwhile, so it has no snapshot.
-        RunError::Storage(_) if shared.position().is_none() => ReadError::Damaged {
-            database: shared.id,
-        },
+        RunError::Storage(_) if shared.position().is_none() => shared.unreadable(),
         RunError::Storage(error) => error.into(),
     }
 }
@@ -335,9 +327,7 @@ impl ResultSink for OneInteger {
             self.0 = integer;
         }
     }
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
+
     fn reset(&mut self) {
         self.0 = 0;
     }

@@ -19,7 +19,6 @@ pub enum EngineError {
         /// What was being done, in the present tense.
         doing: &'static str,
         path: DiskPath,
-        #[source]
         source: io::Error,
     },
     /// SQLite failed at something that is not the statement's fault.
@@ -124,10 +123,10 @@ pub enum ReadError {
     Budget { steps_max: u64 },
     #[error("the deadline passed while statements were running")]
     Deadline,
-    /// No reader became free by the deadline. Begins with D1's words, which programs know.
+    /// No reader became free by the deadline, or the node has no room for a read that waits. Begins with D1's words, which programs know.
     #[error(
         "D1 DB is overloaded. Requests queued for too long. All {readers_max} readers of the database were busy \
-         until the deadline"
+         for as long as the read could wait"
     )]
     Busy { readers_max: usize },
     /// The content of the files is not a known state, or a page does not have its known hash.
@@ -178,6 +177,9 @@ pub enum ExecuteError {
         bytes: usize,
         max: usize,
     },
+    /// The owner's [`Admission`](crate::Admission) refused the transaction.
+    #[error(transparent)]
+    Refused(Failure),
     /// Too much awaits acknowledgement. Try later.
     #[error("{bytes} bytes of transactions await acknowledgement, the limit is {max}")]
     Backlog { bytes: usize, max: usize },

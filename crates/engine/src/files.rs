@@ -14,7 +14,7 @@ pub(crate) mod wal_format;
 
 use std::{io, thread};
 
-use tidemark_host::{DiskFile, DiskPath};
+use tidemark_host::{DiskFile, DiskPath, if_there};
 
 use crate::error::EngineError;
 
@@ -31,7 +31,7 @@ pub(crate) const HASHES: &str = "hashes";
 /// Says, if it is there, that the files beside it are not to be believed, and why.
 pub(crate) const DAMAGED: &str = "damaged";
 /// A database file under construction.
-pub(crate) const MAIN_NEW: &str = "main.db.new";
+pub(crate) const MAIN_NEW: &str = tidemark_host::data_directory::IMAGE_NEW;
 
 pub(crate) fn at<'a>(
     doing: &'static str,
@@ -64,10 +64,8 @@ pub(crate) fn sync_directory(directory: &DiskPath) -> Result<(), EngineError> {
 
 /// Removes a file if it is there.
 pub(crate) fn remove(path: &DiskPath) -> Result<(), EngineError> {
-    match path.remove_file() {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at("remove", path)(error)),
-        _ => Ok(()),
-    }
+    if_there(path.remove_file()).map_err(at("remove", path))?;
+    Ok(())
 }
 
 /// Removes SQLite's side files and the hashes: they belong to the database file they lie beside, and to no other.
@@ -100,10 +98,7 @@ pub fn mark_damaged(directory: &DiskPath, reason: &str) -> Result<(), EngineErro
     replace(directory, DAMAGED, reason.as_bytes())?;
     for name in [MAIN, WAL, POSITIONS] {
         let from = directory.join(name);
-        match from.rename(&set_aside(directory, name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            renamed => renamed.map_err(at("set aside", &from))?,
-        }
+        if_there(from.rename(&set_aside(directory, name))).map_err(at("set aside", &from))?;
     }
     remove_side_files(directory)
 }

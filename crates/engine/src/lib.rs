@@ -61,7 +61,7 @@ pub use images::rebuild::{Prepared, Rebuild};
 pub use open_database::OpenDatabase;
 pub use options::{Limits, Options, SMALL_BYTES_MAX};
 pub use owner::copier::{Copied, Copier};
-pub use owner::{CheckpointMode, CheckpointReport, Owner};
+pub use owner::{Admission, CheckpointMode, CheckpointReport, Growth, Owner};
 pub use read::branch_view::StatePages;
 pub use read::pinned_read::Pinned;
 pub use read::read_queue::{ReadPermit, thread_time};

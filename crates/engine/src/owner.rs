@@ -33,6 +33,7 @@
 //! After a failed write or sync, the content of the files is unknown. The owner then refuses everything until the database is
 //! opened again.
 
+mod admission;
 mod apply;
 mod backfill;
 mod batch;
@@ -52,16 +53,17 @@ use std::io;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use tidemark_host::budget::Pool;
+use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::render::{Interest, ResultSink};
 use tidemark_protocol::transaction::{
     RECORD_BYTES_MAX, TRANSACTION_BYTES_MAX, TransactionError, TransactionHeader,
 };
 use tidemark_protocol::{
-    PAGE_SIZE, PageNo, Position, Right, Rights, Rules, Seq, Statement, Transaction,
+    LocalId, PAGE_SIZE, PageNo, Position, Right, Rights, Rules, Seq, Statement, Transaction,
     TransactionBuilder, with_causes,
 };
 
+pub use self::admission::{Admission, Growth};
 use self::backfill::BackfillState;
 pub use self::checkpoint::{CheckpointMode, CheckpointReport};
 use self::interactive::Interactive;
@@ -75,8 +77,9 @@ use crate::files::positions_journal::Journal;
 use crate::files::sql_file::SqlFile;
 use crate::files::{self, at};
 use crate::owner::overlay::Overlay;
+use crate::read::turns::Turns;
 use crate::sql::run_control::{Control, Stamp};
-use crate::sql::{Access, Ran, RunError, RunOptions, Sql};
+use crate::sql::{Access, Ran, RunError, RunOptions, Sql, Texts};
 use crate::state::known_hashes::Version;
 use crate::state::shared::Shared;
 
@@ -105,6 +108,9 @@ pub struct Owner {
     written: Version,
     /// Without it, each apply writes its pages.
     dirty_budget: Option<Pool>,
+    admission: Option<Arc<dyn Admission>>,
+    /// The internal databases take none, because every client may wait for them.
+    turns: Option<Turns>,
     backfill: BackfillState,
     /// The files are marked as damaged, so no checksum identifies them.
     is_marked: bool,
@@ -120,7 +126,15 @@ impl Owner {
     pub(crate) fn open(shared: Arc<Shared>) -> Result<Self, OpenError> {
         let options = &shared.options;
         let main = files::main_path(&shared.path);
-        let wal = Overlay::new(shared.path.clone(), TRANSACTION_BYTES_MAX);
+        let is_internal = [LocalId::CATALOGUE, LocalId::REGISTRY].contains(&shared.id);
+        let turns = Turns::new(
+            options.budget.sql_turns.clone(),
+            Holder::REQUEST.of(shared.id),
+        );
+        let turns = (!is_internal).then_some(turns);
+        let memory = options.budget.transaction_bytes.clone();
+        let memory = Reservation::empty(memory, Holder::REQUEST.of(shared.id));
+        let wal = Overlay::new(shared.path.clone(), TRANSACTION_BYTES_MAX, memory);
         let wal = Arc::new(Mutex::new(wal));
         let failed = |doing, message: String, code: Code| match code.primary() {
             Code::NOTADB | Code::CORRUPT => OpenError::NotADatabase {
@@ -195,6 +209,8 @@ impl Owner {
             wal_key: key,
             written: Version::default(),
             dirty_budget: None,
+            admission: None,
+            turns,
             backfill: BackfillState::after(key),
             is_marked,
             is_set_up: false,
@@ -230,6 +246,11 @@ impl Owner {
         self.sql.connection().set_pulse(Box::new(pulse));
     }
 
+    /// Has each later transaction admitted before it gets its record.
+    pub fn set_admission(&mut self, admission: Arc<dyn Admission>) {
+        self.admission = Some(admission);
+    }
+
     /// Runs statements as one transaction on the tip. Readers do not see the change until it is acknowledged. Returns `None` if
     /// nothing was written; the answer then still depends on the tip.
     ///
@@ -241,14 +262,8 @@ impl Owner {
         control: &Control,
         sink: &mut S,
     ) -> Result<Option<Transaction>, ExecuteError> {
-        self.execute_under(
-            Rules::Request,
-            Rights::ALL,
-            statements,
-            stamp,
-            control,
-            sink,
-        )
+        let input = (Rules::Request, Input::Statements(statements));
+        self.execute_input(input, Rights::ALL, stamp, control, sink)
     }
 
     /// Like [`Owner::execute`], under `rules` and with a client's `rights`. A client without the right to write is refused
@@ -300,7 +315,8 @@ impl Owner {
         let Some((pages, pages_after)) = sealed else {
             return Ok(None);
         };
-        self.record(base, pages, pages_after, stamp, sink.recorded())
+        self.admit(&pages, pages_after, false)
+            .and_then(|()| self.record(base, pages, pages_after, stamp, sink.recorded()))
             .map(Some)
             .inspect_err(|_| sink.reset())
     }
@@ -360,6 +376,7 @@ impl Owner {
         if let Err(error) = rolled_back.and_then(|()| self.sql.reset_settings()) {
             return Err(self.poison(error).into());
         }
+        self.sql.connection().reserve_or_empty_cache();
         let sealed = self.lock()?.take_sealed();
         match ran {
             Ok(()) => Ok(sealed),
@@ -414,7 +431,7 @@ impl Owner {
             stays_open: false,
         };
         script.make_numbers(self.sql.connection(), rights)?;
-        let ran = self.sql.run(script.texts(), options, sink);
+        let ran = self.run_by_turns(script.texts(), options, sink);
         let ran = ran.and_then(|ran| {
             script.make_tables(self.sql.connection(), rights, control)?;
             Ok(ran)
@@ -434,6 +451,21 @@ impl Owner {
             last.end(sealed.unwrap_or(pages), sink)?;
         }
         Ok(())
+    }
+
+    /// Runs statements. Long ones pause for those of other databases, unless they are only tried on a thread that has other work.
+    fn run_by_turns<S: ResultSink>(
+        &mut self,
+        texts: Texts<'_>,
+        options: RunOptions<'_>,
+        sink: &mut S,
+    ) -> Result<Ran, RunError> {
+        let turns = self.turns.as_ref().filter(|_| !options.is_try());
+        let turns = turns.map(|turns| turns.begin(options.control.deadline));
+        self.sql.connection().take_turns(turns);
+        let ran = self.sql.run(texts, options, sink);
+        self.sql.connection().take_turns(None);
+        ran
     }
 
     /// Commits a request. Full-text search writes rows at this point, and a deferred constraint may fail. Both change the
@@ -458,6 +490,26 @@ impl Owner {
             }
         }
         committed
+    }
+
+    fn admit(
+        &self,
+        pages: &TransactionBuilder,
+        pages_after: u32,
+        is_restore: bool,
+    ) -> Result<(), ExecuteError> {
+        let growth = Growth {
+            bytes: pages.byte_count(),
+            pages_before: self.tip.page_count(),
+            pages_after,
+            is_restore,
+        };
+        if let Some(Err(refusal)) = self.admission.as_ref().map(|it| it.admit(growth)) {
+            // SQLite has committed, so its page cache is wrong.
+            self.lock()?.invalidate();
+            return Err(ExecuteError::Refused(refusal));
+        }
+        Ok(())
     }
 
     /// Makes the record of a transaction that SQLite has committed into the overlay.
@@ -630,19 +682,15 @@ impl Owner {
 
     fn lock(&self) -> Result<MutexGuard<'_, Overlay>, EngineError> {
         // A panic inside a callback poisons the lock.
-        self.wal.lock().map_err(|_| EngineError::Poisoned {
-            database: self.shared.id,
-            reason: "a panic inside the WAL".to_owned(),
-        })
+        self.wal
+            .lock()
+            .map_err(|_| self.shared.poisoned("a panic inside the WAL"))
     }
 
     fn check_poison(&self) -> Result<(), EngineError> {
         match &self.poison {
             None => Ok(()),
-            Some(reason) => Err(EngineError::Poisoned {
-                database: self.shared.id,
-                reason: reason.clone(),
-            }),
+            Some(reason) => Err(self.shared.poisoned(reason)),
         }
     }
 
@@ -658,13 +706,6 @@ impl Owner {
         tracing::error!(database = %self.shared.id, %error, "database closed to writes");
         self.poison.get_or_insert_with(|| with_causes(&error));
         error
-    }
-
-    fn no_wal(&self) -> EngineError {
-        EngineError::Poisoned {
-            database: self.shared.id,
-            reason: "the connection has no WAL".to_owned(),
-        }
     }
 }
 

@@ -105,11 +105,16 @@ impl<'a> RunOptions<'a> {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(crate) enum RunError {
-    NotReadOnly { statement: usize },
-    Forbidden { right: Right },
+    NotReadOnly {
+        statement: usize,
+    },
+    Forbidden {
+        right: Right,
+    },
     Sql(SqlError),
+    #[from]
     Answer(AnswerLimit),
     Budget,
     Deadline,
@@ -122,12 +127,6 @@ impl RunError {
             error.text = Some(index);
         }
         self
-    }
-}
-
-impl From<AnswerLimit> for RunError {
-    fn from(limit: AnswerLimit) -> Self {
-        Self::Answer(limit)
     }
 }
 
@@ -289,10 +288,7 @@ impl Sql {
         options: RunOptions<'_>,
         sink: &mut S,
     ) -> Result<Ran, RunError> {
-        let Control {
-            deadline,
-            steps_max,
-        } = *options.control;
+        let control = options.control;
         let brought = sink.connection();
         let is_connected = brought.is_some();
         self.connection.set_policy(Policy {
@@ -307,7 +303,7 @@ impl Sql {
         if let Some(state) = brought {
             self.adopt(state).map_err(RunError::Storage)?;
         }
-        self.connection.bound(deadline, steps_max);
+        self.connection.bound(control.deadline, control.steps_max);
         let mut run = Run::new(options, sink.interest() == Interest::Description);
         let count = texts.len();
         let result = texts

@@ -5,7 +5,6 @@
 //! either way, and an unusual spelling, such as an encoded name, goes through the router.
 
 use std::convert::Infallible;
-use std::fmt;
 use std::sync::Arc;
 
 use axum::Router;
@@ -26,7 +25,8 @@ use crate::http::sockets::Sockets;
 use crate::watch::get;
 
 /// The routes of a node, as [`crate::serve()`] takes them.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Dispatch {{ .. }}")]
 pub struct Dispatch {
     gateway: Arc<Gateway>,
     router: Router,
@@ -107,10 +107,4 @@ fn trim_slashes<B>(mut request: Request<B>) -> Request<B> {
         *request.uri_mut() = uri;
     }
     request
-}
-
-impl fmt::Debug for Dispatch {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Dispatch").finish_non_exhaustive()
-    }
 }

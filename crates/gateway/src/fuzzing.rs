@@ -3,7 +3,8 @@
 //! Each function takes what a client may send, and parses or refuses it. A panic is a finding.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use tidemark_protocol::{Statement, headers};
+use tidemark_protocol::headers;
+use tidemark_protocol::value::without_params;
 
 use crate::d1::{analytics, transfer};
 use crate::hrana::wire::{Message, Pipeline};
@@ -62,8 +63,5 @@ pub fn transfers(body: &[u8]) {
 
 /// Returns a client's SQL as the statistics show it, without its literals.
 pub fn query_text(sql: &str) -> String {
-    statistics::without_literals(&[Statement {
-        sql: sql.to_owned(),
-        params: Vec::new(),
-    }])
+    statistics::without_literals(&[without_params(sql)])
 }

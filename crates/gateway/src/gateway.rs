@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::State;
@@ -11,9 +12,10 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::FutureExt;
+use http_body::Body as _;
 use prometheus_client::registry::Registry;
 use tidemark_directory::Directory;
-use tidemark_host::{Environment, panic_text};
+use tidemark_host::{Environment, Meter, panic_text};
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::changes::ChangeSource;
 use tidemark_protocol::live::QuerySource;
@@ -37,6 +39,7 @@ use crate::http::compression::Compressor;
 use crate::http::envelope::{self, FAULTS};
 use crate::http::header;
 use crate::http::options::RequestOptions;
+use crate::http::paths;
 use crate::http::sockets::Sockets;
 use crate::metrics::{Metrics, Route};
 use crate::statistics::Statistics;
@@ -53,6 +56,9 @@ pub(crate) type Shared = State<Arc<Gateway>>;
 pub(crate) trait Answer {
     /// Adds the name of this node where there is a place for it. Returns the status for metrics and traces.
     fn finish(&mut self, served_by: &HeaderValue) -> StatusCode;
+
+    /// Returns its length, or 0 for a stream.
+    fn bytes(&self) -> u64;
 }
 
 impl Answer for Response {
@@ -60,6 +66,10 @@ impl Answer for Response {
         let header = self.headers_mut().entry(SERVED_BY);
         header.or_insert_with(|| served_by.clone());
         self.status()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.body().size_hint().lower()
     }
 }
 
@@ -85,6 +95,8 @@ pub(crate) struct Gateway {
     /// All metrics of the process, for `/metrics`.
     pub(crate) registry: Registry,
     pub(crate) statistics: Statistics,
+    /// Measures the requests of each database. The budget has the meter for their statements.
+    pub(crate) request_load: Meter<DatabaseId>,
     pub(crate) transfers: Arc<Transfers>,
     pub(crate) bookmarks: BookmarkCache,
     pub(crate) authenticator: Authenticator,
@@ -100,20 +112,8 @@ impl Gateway {
         environment: Environment,
         mut registry: Registry,
     ) -> Self {
-        let GatewayConfig {
-            identity,
-            keyring,
-            urls,
-            origins: _,
-            limits,
-            spool,
-            audit,
-            directory,
-            regions,
-            changes,
-            queries,
-        } = config;
-        let directory = directory.unwrap_or_else(|| {
+        let (identity, limits) = (config.identity, config.limits);
+        let directory = config.directory.unwrap_or_else(|| {
             Directory::new(
                 &ClusterSecret::default(),
                 &environment.connector,
@@ -121,7 +121,7 @@ impl Gateway {
                 &environment.budget,
             )
         });
-        let audit = Audit::new(audit, Arc::clone(&environment.clock));
+        let audit = Audit::new(config.audit, Arc::clone(&environment.clock));
         let metrics = Metrics::register(&mut registry);
         let budget = Arc::clone(&environment.budget);
         let served_by = HeaderValue::try_from(identity.to_string())
@@ -134,8 +134,8 @@ impl Gateway {
             subscribed: Tokens::default(),
             backlog: Backlog::new(budget.backlog_bytes.clone()),
             sockets: Sockets::new(Arc::clone(&budget), &mut registry),
-            changes,
-            queries,
+            changes: config.changes,
+            queries: config.queries,
             compressor: Compressor::new(
                 Arc::clone(&environment.threads),
                 budget.answer_encoders.clone(),
@@ -150,15 +150,16 @@ impl Gateway {
             directory,
             maps: CellMaps::default(),
             region: identity.region,
-            regions,
-            authenticator: Authenticator::new(keyring, &urls),
+            regions: config.regions,
+            authenticator: Authenticator::new(config.keyring, &config.urls),
             served_by,
-            url: urls.into_iter().next(),
+            url: config.urls.into_iter().next(),
             environment,
             metrics,
             registry,
-            statistics: Statistics::default(),
-            transfers: Transfers::new(spool, budget),
+            statistics: Statistics::new(budget.statistics_bytes.clone()),
+            request_load: Meter::default(),
+            transfers: Transfers::new(config.spool, budget),
             bookmarks: BookmarkCache::default(),
         }
     }
@@ -205,7 +206,7 @@ impl Gateway {
         body: Body,
         options: &RequestOptions,
     ) -> impl Future<Output = Result<HeldBody, Failure>> {
-        self.admission.read(&head.headers, body, options.deadline)
+        self.admission.read(head, body, options.deadline)
     }
 
     /// Counts a query that this node has answered.
@@ -286,7 +287,7 @@ impl Gateway {
             Ok(outcome) => outcome,
             Err(panic) => {
                 error!(?route, panic = panic_text(&*panic), "handler panicked");
-                Err(Failure::new(FailureKind::Internal, "internal error"))
+                Err(Failure::internal("internal error"))
             }
         };
         let mut response = outcome.unwrap_or_else(|failure| {
@@ -296,8 +297,24 @@ impl Gateway {
         });
         let status = response.finish(&self.served_by).as_u16();
         trace::answered(&span, status);
+        if self.request_load.is_on() && caller.is_admitted() {
+            self.count_load(head, status, response.bytes(), counted.elapsed());
+        }
         counted.answered(status);
         response
+    }
+
+    /// Counts an answer for the database of its request, if this node knows that.
+    #[cold]
+    fn count_load(&self, head: &Parts, status: u16, bytes: u64, time: Duration) {
+        if let Some(database) = paths::database_of(head).and_then(|it| self.names.resolve(&it)) {
+            self.request_load.count(database, |load| {
+                load.requests += 1;
+                load.refusals += u64::from(status == StatusCode::TOO_MANY_REQUESTS);
+                load.wait_us += u64::try_from(time.as_micros()).unwrap_or(0);
+                load.bytes_sent += bytes;
+            });
+        }
     }
 
     /// Adds the name of this node to a response, unless another node made it.

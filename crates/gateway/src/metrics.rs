@@ -4,7 +4,7 @@ mod durations;
 pub(crate) mod exposition;
 
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -44,60 +44,36 @@ pub(crate) enum Route {
 }
 
 impl Route {
-    const ALL: [Route; 24] = [
-        Self::Query,
-        Self::Raw,
-        Self::Binding,
-        Self::Hrana,
-        Self::Create,
-        Self::List,
-        Self::Get,
-        Self::Delete,
-        Self::Edit,
-        Self::TimeTravel,
-        Self::Import,
-        Self::Export,
-        Self::Upload,
-        Self::Download,
-        Self::Account,
-        Self::Analytics,
-        Self::Status,
-        Self::Verify,
-        Self::Tokens,
-        Self::Audit,
-        Self::Changes,
-        Self::Live,
-        Self::CachedQuery,
-        Self::Other,
+    /// Each route with its label, in the order of the variants.
+    const ALL: [(Route, &str); 24] = [
+        (Self::Query, "query"),
+        (Self::Raw, "raw"),
+        (Self::Binding, "binding"),
+        (Self::Hrana, "hrana"),
+        (Self::Create, "create"),
+        (Self::List, "list"),
+        (Self::Get, "get"),
+        (Self::Delete, "delete"),
+        (Self::Edit, "edit"),
+        (Self::TimeTravel, "time_travel"),
+        (Self::Import, "import"),
+        (Self::Export, "export"),
+        (Self::Upload, "upload"),
+        (Self::Download, "download"),
+        (Self::Account, "account"),
+        (Self::Analytics, "analytics"),
+        (Self::Status, "status"),
+        (Self::Verify, "verify"),
+        (Self::Tokens, "tokens"),
+        (Self::Audit, "audit"),
+        (Self::Changes, "changes"),
+        (Self::Live, "live"),
+        (Self::CachedQuery, "cached_query"),
+        (Self::Other, "other"),
     ];
 
     pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Query => "query",
-            Self::Raw => "raw",
-            Self::Binding => "binding",
-            Self::Hrana => "hrana",
-            Self::Create => "create",
-            Self::List => "list",
-            Self::Get => "get",
-            Self::Delete => "delete",
-            Self::Edit => "edit",
-            Self::TimeTravel => "time_travel",
-            Self::Import => "import",
-            Self::Export => "export",
-            Self::Upload => "upload",
-            Self::Download => "download",
-            Self::Account => "account",
-            Self::Analytics => "analytics",
-            Self::Status => "status",
-            Self::Verify => "verify",
-            Self::Tokens => "tokens",
-            Self::Audit => "audit",
-            Self::Changes => "changes",
-            Self::Live => "live",
-            Self::CachedQuery => "cached_query",
-            Self::Other => "other",
-        }
+        Self::ALL[self as usize].1
     }
 }
 
@@ -134,44 +110,23 @@ impl Metrics {
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let requests = Family::default();
         let family = Family::<Routed, Durations>::default();
-        let durations = Route::ALL.map(|route| {
-            family.get_or_create_owned(&Routed {
-                route: route.name(),
-            })
-        });
+        let durations = Route::ALL.map(|(_, route)| family.get_or_create_owned(&Routed { route }));
         let in_flight = Gauge::default();
         let forwarded = Counter::default();
-        registry.register(
-            "tidemark_http_requests",
-            "Requests answered, by what was asked and HTTP status; 499: the client went away",
-            requests.clone(),
-        );
-        registry.register(
-            "tidemark_http_request_duration_seconds",
-            "Time from the head of a request to the head of its answer",
-            family,
-        );
-        registry.register(
-            "tidemark_http_requests_in_flight",
-            "Requests being worked on",
-            in_flight.clone(),
-        );
-        registry.register(
-            "tidemark_http_forwarded",
-            "Requests passed on to another node",
-            forwarded.clone(),
-        );
+        let help =
+            "Requests answered, by what was asked and HTTP status; 499: the client went away";
+        registry.register("tidemark_http_requests", help, requests.clone());
+        let help = "Time from the head of a request to the head of its answer";
+        registry.register("tidemark_http_request_duration_seconds", help, family);
+        let help = "Requests being worked on";
+        registry.register("tidemark_http_requests_in_flight", help, in_flight.clone());
+        let help = "Requests passed on to another node";
+        registry.register("tidemark_http_forwarded", help, forwarded.clone());
         let (relays, sources_lost) = (Gauge::default(), Counter::default());
-        registry.register(
-            "tidemark_http_relays",
-            "Streams and sockets that this node relays from a leader",
-            relays.clone(),
-        );
-        registry.register(
-            "tidemark_http_sources_lost",
-            "Times that an open stream or socket had to look for another source",
-            sources_lost.clone(),
-        );
+        let help = "Streams and sockets that this node relays from a leader";
+        registry.register("tidemark_http_relays", help, relays.clone());
+        let help = "Times that an open stream or socket had to look for another source";
+        registry.register("tidemark_http_sources_lost", help, sources_lost.clone());
         Self {
             relays,
             sources_lost,
@@ -204,6 +159,10 @@ pub(crate) struct InFlight<'m> {
 }
 
 impl InFlight<'_> {
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.started.elapsed()
+    }
+
     /// Records the status of the answer.
     pub(crate) fn answered(mut self, status: u16) {
         self.status = status;

@@ -10,9 +10,12 @@ use axum::routing::{self, MethodRouter};
 use prometheus_client::registry::Registry;
 use tidemark_host::Environment;
 use tidemark_protocol::d1::ErrorItem;
-use tidemark_protocol::{Failure, FailureKind, Node};
+use tidemark_protocol::load::LOAD_PATH;
+use tidemark_protocol::{Failure, Node};
 
-use crate::admin::{audit, console, copies, index_advice, monitoring, openapi, revocation, status};
+use crate::admin::{
+    audit, console, copies, index_advice, load, monitoring, openapi, revocation, status,
+};
 use crate::config::GatewayConfig;
 use crate::d1::transfer::{download, export, import, upload};
 use crate::d1::{accounts, analytics, binding, databases, moves, query, time_travel};
@@ -135,6 +138,7 @@ fn entries() -> Vec<Entry> {
         get("/tidemark/v1/tokens/revoked", revocation::list),
         post("/tidemark/v1/tokens/revoked", revocation::revoke),
         get("/tidemark/v1/audit", audit::list),
+        get(LOAD_PATH, load::measure),
         put("/tidemark/v1/uploads/{secret}", upload::upload),
         get("/tidemark/v1/downloads/{secret}", download::download),
         get("/tidemark/v1/openapi.json", openapi::description),
@@ -212,7 +216,7 @@ async fn no_method(gateway: Shared, method: Method) -> Response {
 /// Such a request does no work, so it needs neither a token nor a permit.
 fn refuse(gateway: &Gateway, status: StatusCode, code: u32, message: String) -> Response {
     let counted = gateway.metrics.begin(Route::Other);
-    let failure = Failure::new(FailureKind::BadRequest, message.clone());
+    let failure = Failure::bad_request(message.clone());
     let error = ErrorItem { code, message };
     let response = gateway.signed(envelope::refusal(status, &error, &failure));
     counted.answered(status.as_u16());

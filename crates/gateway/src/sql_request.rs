@@ -8,9 +8,9 @@ use bytes::Bytes;
 use tidemark_protocol::d1::{BadQuery, QueryBounds};
 use tidemark_protocol::node::{Answer, Executed};
 use tidemark_protocol::render::{AnswerShape, RowShape, ValueForm};
+use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Failure, FailureKind, Freshness, ReadContract, RequestId, Statement,
-    headers,
+    Bookmark, DatabaseId, Failure, Freshness, ReadContract, RequestId, Statement, headers,
 };
 use tidemark_router::forwarder::{Effect, Outgoing};
 use tidemark_router::outcome::await_outcome;
@@ -206,7 +206,7 @@ pub(crate) fn other_request() -> Failure {
          rows of another shape",
         headers::REQUEST_ID
     );
-    Failure::new(FailureKind::BadRequest, text)
+    Failure::bad_request(text)
 }
 
 /// Parses a body. A large one is parsed off the runtime's threads, which other requests wait for.
@@ -227,8 +227,5 @@ async fn parsed(
 
 /// Ignores the body and returns a trivial read. Every answer has the bookmark of its state, so any read serves.
 fn any_read(_: &[u8], _: ValueForm, _: &QueryBounds) -> Result<Vec<Statement>, BadQuery> {
-    Ok(vec![Statement {
-        sql: "SELECT 1".to_owned(),
-        params: Vec::new(),
-    }])
+    Ok(vec![without_params("SELECT 1")])
 }

@@ -3,7 +3,7 @@
 //! A node counts the requests that it ran itself. A forwarded request counts where it ran, and a repeated answer does
 //! not count. A query is a text with its literals replaced ([`text`]), and a batch is one query. The figures are kept
 //! in memory since the node started, for 31 days as in D1. The oldest hours are dropped earlier if they exceed
-//! [`BYTES_MAX`]. If an hour has too many distinct queries, the rest count only in its totals.
+//! their pool. If an hour has too many distinct queries, the rest count only in its totals.
 //!
 //! Every query passes here twice, so both paths are short. A recent text is looked up by its hash. Counting locks only
 //! one hour of one database, so databases wait for each other only at the first request of an hour.
@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use parking_lot::{Mutex, RwLock};
+use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::render::Tally;
 use tidemark_protocol::{DatabaseId, Statement};
 
@@ -35,10 +36,6 @@ const DISTRIBUTIONS_HOURS_MAX: u64 = 25;
 const DISTRIBUTIONS_MAX: usize = 4096;
 /// Distinct queries of one database in one hour.
 const QUERIES_PER_HOUR_MAX: usize = 250;
-/// Bounds the figures and the texts of their queries. A text counts in every hour that has it.
-const BYTES_MAX: usize = 64 << 20;
-/// Shrinking goes down to this size, so that not every new query drops another.
-const BYTES_LEFT: usize = BYTES_MAX / 8 * 7;
 /// The approximate sizes of a query's figures, without its text, and of an hour's.
 const FIGURES_BYTES: usize = 160;
 const HOUR_BYTES: usize = 256;
@@ -57,11 +54,13 @@ impl Hour {
 }
 
 /// The query statistics of one node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Statistics {
     /// Caches the text of each query by the hash of its original SQL.
     known: RwLock<HashMap<u64, Arc<str>, RandomState>>,
     counts: RwLock<Counts>,
+    /// Bounds the figures and the texts of their queries. A text counts in every hour that has it.
+    pool: Pool,
 }
 
 #[derive(Debug, Default)]
@@ -69,17 +68,15 @@ struct Counts {
     /// The first entry is dropped first.
     hours: BTreeMap<(Hour, DatabaseId), Mutex<HourOfDatabase>>,
     newest: Option<Hour>,
-    /// The approximate size of `hours`.
-    bytes: AtomicUsize,
     /// The number of distributions in `hours`.
     distributions: AtomicUsize,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct HourOfDatabase {
     total: HourFigures,
     queries: HashMap<Arc<str>, QueryFigures, RandomState>,
-    bytes: usize,
+    bytes: Reservation,
 }
 
 /// A query of a database, over several hours.
@@ -91,6 +88,15 @@ pub(crate) struct Query {
 }
 
 impl Statistics {
+    pub(crate) fn new(pool: Pool) -> Self {
+        let (known, counts) = Default::default();
+        Self {
+            known,
+            counts,
+            pool,
+        }
+    }
+
     /// Returns the query text of these statements. Call it before they run, because the node consumes them.
     pub(crate) fn identify(&self, statements: &[Statement]) -> Arc<str> {
         let known = self.known.read();
@@ -127,15 +133,25 @@ impl Statistics {
             let of_hour = counts.of(hour, database);
             of_hour.map(|of| counts.add(&mut of.lock(), query, tally, answer_bytes))
         };
-        let bytes = counted.unwrap_or_else(|| {
+        let has_grown = counted.unwrap_or_else(|| {
             let mut counts = self.counts.write();
             counts.advance(hour);
-            counts.hours.entry((hour, database)).or_default();
+            counts.hours.entry((hour, database)).or_insert_with(|| {
+                Mutex::new(HourOfDatabase {
+                    total: HourFigures::default(),
+                    queries: HashMap::default(),
+                    bytes: self.pool.reserve_anyway(Holder::BACKGROUND, HOUR_BYTES),
+                })
+            });
             let of_hour = &counts.hours[&(hour, database)];
             counts.add(&mut of_hour.lock(), query, tally, answer_bytes)
         });
-        if bytes > BYTES_MAX {
-            self.counts.write().shrink(BYTES_LEFT);
+        if has_grown && self.pool.used() > self.pool.size() {
+            let mut counts = self.counts.write();
+            // It makes more room than it needs, so that not every new query drops another.
+            while self.pool.is_nearly_full() && !counts.hours.is_empty() {
+                counts.drop_first();
+            }
         }
     }
 
@@ -183,35 +199,28 @@ impl Counts {
         self.hours.get(&(hour, database)).filter(|_| begun)
     }
 
-    /// Counts a request, and returns the total size of the statistics.
+    /// Counts a request, and returns whether its query is new.
     fn add(
         &self,
         of_hour: &mut HourOfDatabase,
         query: &Arc<str>,
         tally: &Tally,
         answer_bytes: usize,
-    ) -> usize {
+    ) -> bool {
         let has_room = self.distributions.load(Ordering::Relaxed) < DISTRIBUTIONS_MAX;
         if of_hour.total.add(tally, answer_bytes as u64, has_room) {
             self.distributions.fetch_add(1, Ordering::Relaxed);
-        }
-        let before = of_hour.bytes;
-        if before == 0 {
-            of_hour.bytes = HOUR_BYTES;
         }
         if let Some(figures) = of_hour.queries.get_mut(query) {
             figures.add(tally);
         } else if of_hour.queries.len() < QUERIES_PER_HOUR_MAX {
             let mut figures = QueryFigures::default();
             figures.add(tally);
-            of_hour.bytes += query.len() + FIGURES_BYTES;
+            of_hour.bytes.grow(query.len() + FIGURES_BYTES);
             of_hour.queries.insert(Arc::clone(query), figures);
+            return true;
         }
-        let grown = of_hour.bytes - before;
-        if grown == 0 {
-            return self.bytes.load(Ordering::Relaxed);
-        }
-        self.bytes.fetch_add(grown, Ordering::Relaxed) + grown
+        false
     }
 
     fn within(
@@ -246,17 +255,9 @@ impl Counts {
         }
     }
 
-    /// Drops the oldest hours until no more than this is left.
-    fn shrink(&mut self, bytes: usize) {
-        while *self.bytes.get_mut() > bytes && !self.hours.is_empty() {
-            self.drop_first();
-        }
-    }
-
     fn drop_first(&mut self) {
         if let Some((_, dropped)) = self.hours.pop_first() {
             let mut dropped = dropped.into_inner();
-            *self.bytes.get_mut() -= dropped.bytes;
             *self.distributions.get_mut() -= usize::from(dropped.total.drop_distribution());
         }
     }
@@ -288,6 +289,7 @@ mod tests {
     use super::*;
 
     const HOUR_MS: u64 = 3_600_000;
+    const BYTES_MAX: usize = 4 << 20;
 
     fn statement(sql: &str) -> Statement {
         Statement {
@@ -312,7 +314,7 @@ mod tests {
 
     #[test]
     fn queries_that_differ_in_literals_are_one() {
-        let statistics = Statistics::default();
+        let statistics = Statistics::new(Pool::new(BYTES_MAX));
         for sql in [
             "SELECT * FROM t WHERE a = 1",
             "SELECT * FROM t WHERE a = 22",
@@ -328,7 +330,7 @@ mod tests {
 
     #[test]
     fn hours_and_databases_are_told_apart() {
-        let statistics = Statistics::default();
+        let statistics = Statistics::new(Pool::new(BYTES_MAX));
         let query = statistics.identify(&[statement("SELECT 1")]);
         statistics.count(database(1), &query, &tally(1, false), 2, HOUR_MS);
         statistics.count(database(1), &query, &tally(2, true), 2, 2 * HOUR_MS);
@@ -348,7 +350,7 @@ mod tests {
 
     #[test]
     fn a_repeated_answer_counts_nothing() {
-        let statistics = Statistics::default();
+        let statistics = Statistics::new(Pool::new(BYTES_MAX));
         let query = statistics.identify(&[statement("SELECT 1")]);
         statistics.count(database(1), &query, &Tally::default(), 2, HOUR_MS);
         assert!(statistics.hours(Hour(0)..=Hour(9), None).is_empty());
@@ -356,7 +358,7 @@ mod tests {
 
     #[test]
     fn what_is_kept_is_bounded() {
-        let statistics = Statistics::default();
+        let statistics = Statistics::new(Pool::new(BYTES_MAX));
         for n in 0..QUERIES_PER_HOUR_MAX + 10 {
             let query = statistics.identify(&[statement(&format!("SELECT a{n} FROM t"))]);
             statistics.count(database(1), &query, &tally(1, false), 2, HOUR_MS);
@@ -375,12 +377,12 @@ mod tests {
         let mut counts = statistics.counts.write();
         assert_eq!(*counts.distributions.get_mut(), 1);
         let bytes = HOUR_BYTES + FIGURES_BYTES + "SELECT ?".len();
-        assert_eq!(*counts.bytes.get_mut(), bytes);
+        assert_eq!(statistics.pool.used(), bytes);
     }
 
     #[test]
     fn the_oldest_hours_make_room() {
-        let statistics = Statistics::default();
+        let statistics = Statistics::new(Pool::new(BYTES_MAX));
         let long = "a".repeat(2000);
         for n in 0..BYTES_MAX as u64 / 2000 {
             let query: Arc<str> = format!("{long}{n}").into();
@@ -388,9 +390,13 @@ mod tests {
             statistics.count(database(1), &query, &tally(1, false), 2, hour * HOUR_MS);
         }
         let mut counts = statistics.counts.write();
-        let bytes = *counts.bytes.get_mut();
+        let bytes = statistics.pool.used();
         assert!(bytes <= BYTES_MAX, "{bytes}");
-        let summed: usize = counts.hours.values().map(|of| of.lock().bytes).sum();
+        let summed: usize = counts
+            .hours
+            .values()
+            .map(|of| of.lock().bytes.amount())
+            .sum();
         assert_eq!(bytes, summed);
         assert!(!counts.hours.contains_key(&(Hour(0), database(1))));
         let distributed = counts

@@ -8,27 +8,37 @@
 //! | refuses | [`Pool::try_reserve`] |
 //! | waits, first come, first served | [`WaitingPool::reserve`] |
 //! | evicts | [`Pool::reserve_anyway`], and then drops older reservations |
+//!
+//! A pool that is marked `fair` refuses the databases that hold most, and still has room for the others.
+//!
+//! A large reservation of memory is also refused if the process as a whole has no room for it ([`Budget::keep_within`]).
 
 mod file_handles;
 mod holder;
+mod memory;
 mod pool;
+mod shares;
 mod waiting_pool;
 
 use std::sync::Arc;
 
+use tidemark_protocol::LocalId;
 use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 
 pub use self::file_handles::FileHandles;
 pub use self::holder::{Class, Holder};
+use self::memory::Memory;
+pub use self::memory::release_memory_with;
 pub use self::pool::{Pool, Reservation};
 pub use self::waiting_pool::{Permit, WaitingPool};
+use crate::{Meter, Space};
 
 const MIB: usize = 1 << 20;
 const GIB: usize = 1 << 30;
 
 /// Declares [`Sizes`] and [`Budget`] from one row for each pool.
 macro_rules! pools {
-    (|$memory:ident, $handles:ident, $cores:ident| $($(#[$doc:meta])+ $name:ident: $kind:ident = $size:expr,)+) => {
+    (|$memory:ident, $handles:ident, $cores:ident| $($(#[$doc:meta])+ $name:ident: $kind:ident $(, $fair:ident)? = $size:expr,)+) => {
         /// The size of each pool. The default is that of one core, with no limit on memory or handles.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub struct Sizes {
@@ -45,6 +55,8 @@ macro_rules! pools {
         /// The pools of one node.
         pub struct Budget {
             $($(#[$doc])+ pub $name: $kind,)+
+            /// Measures the processor time and the rows of each database's statements.
+            pub sql_load: Meter<LocalId>,
         }
 
         impl Budget {
@@ -52,11 +64,16 @@ macro_rules! pools {
             pub fn used(&self) -> impl Iterator<Item = (&'static str, usize)> {
                 [$((stringify!($name), self.$name.used()),)+].into_iter()
             }
+
+            /// Returns the name and the size of each pool.
+            pub fn sizes(&self) -> impl Iterator<Item = (&'static str, usize)> {
+                [$((stringify!($name), self.$name.size()),)+].into_iter()
+            }
         }
 
         impl From<Sizes> for Budget {
             fn from(sizes: Sizes) -> Self {
-                Self { $($name: $kind::new(sizes.$name),)+ }
+                Self { $($name: $kind::new(sizes.$name)$(.$fair())?,)+ sql_load: Meter::default() }
             }
         }
     };
@@ -66,41 +83,55 @@ pools! {
     |memory, handles, cores|
 
     /// What SQLite allocates for the statements that run. A statement that needs more fails.
-    statement_bytes: Pool = memory / 2,
-    /// Answers of more than a mebibyte, until their last byte is sent.
-    answer_bytes: Pool = memory / 4,
+    statement_bytes: Pool, fair = memory / 2,
+    /// Answers, unless they are small, until their last byte is sent.
+    answer_bytes: Pool, fair = memory / 4,
     /// Compiled regular expressions that are kept for later statements. The least recently used ones make room.
-    pattern_bytes: Pool = 64 * MIB,
+    pattern_bytes: Pool = (memory / 32).min(64 * MIB),
+    /// The pages that connections keep between their transactions. One that finds no room empties its cache.
+    page_cache_bytes: Pool = memory / 8,
+    /// Large transactions that run or await their commit. One that finds no room moves to a file.
+    transaction_bytes: Pool = memory / 8,
     /// The bodies of requests, unless they are small. A body exists several times while it is parsed.
-    body_bytes: Pool = (memory / 8).min(512 * MIB),
+    body_bytes: Pool, fair = (memory / 8).min(512 * MIB),
+    /// What those bodies are parsed into.
+    parsed_bytes: Pool, fair = (memory / 4).min(2 * GIB),
+    /// The large messages that WebSockets are reading. They count among the bodies once they are parsed.
+    message_bytes: WaitingPool = (memory / 16).min(512 * MIB),
+    /// The figures of queries for analytics. The oldest hours make room.
+    statistics_bytes: Pool = (memory / 32).min(64 * MIB),
     /// The file handles of databases and connections.
     file_handles: FileHandles = handles,
 
-    /// Proposals that have no outcome yet. The largest transaction of a request leaves room for others beside it.
-    proposal_bytes: Pool = TRANSACTION_BYTES_MAX + 96 * MIB,
+    /// The answers that open databases keep for retries. A database that finds no room forgets its oldest ones.
+    kept_answer_bytes: Pool, fair = memory / 8,
+    /// Proposals that have no outcome yet. On a large node, the largest transaction of a request leaves room for others.
+    proposal_bytes: Pool = (memory / 4).min(TRANSACTION_BYTES_MAX + 96 * MIB),
     /// The number of those proposals.
     proposals: Pool = 16 << 10,
     /// Transactions that are committed and not yet applied. Further entries wait in the log, on disk.
-    committed_bytes: WaitingPool = 512 * MIB,
+    committed_bytes: WaitingPool = (memory / 8).min(512 * MIB),
     /// Applied pages that are not written yet. Old images count for as long as a reader keeps them.
-    dirty_page_bytes: Pool = 64 * MIB,
+    dirty_page_bytes: Pool = (memory / 32).min(64 * MIB),
     /// What a replica has received and not yet applied. At this bound it stops reading its socket.
-    received_bytes: WaitingPool = 64 * MIB,
+    received_bytes: WaitingPool = (memory / 16).min(64 * MIB),
     /// The newest entries of the log. Those that are not durable yet stay even beyond this.
-    log_cache_bytes: Pool = 64 * MIB,
+    log_cache_bytes: Pool = (memory / 32).min(64 * MIB),
     /// Transactions that wait to be written to the history. Beyond this they are skipped, which leaves a gap.
-    history_queue_bytes: Pool = 256 * MIB,
+    history_queue_bytes: Pool = (memory / 8).min(256 * MIB),
     /// The recent transactions that a voter keeps for replicas. Those that it spares for images may take as much again.
-    feed_bytes: Pool = 64 * MIB,
+    feed_bytes: Pool = (memory / 16).min(64 * MIB),
 
     /// The SQL threads. They outnumber the cores, because some wait for a disk, and a read may wait for a connection.
     sql_threads: Pool = 256,
     /// Reads that run on a SQL thread until they end. With the brief ones they take half of the threads, and writes get the rest.
     lasting_reads: WaitingPool = 96,
+    /// The long reads and writes that run at one moment, while the node is busy.
+    sql_turns: WaitingPool = cores,
     /// Reads that are tried on a SQL thread for a moment.
     brief_reads: WaitingPool = 32,
     /// The readers that interactive transactions keep between their requests.
-    pinned_readers: Pool = 512,
+    pinned_readers: Pool, fair = 512,
 
     /// Exports and other reads of a whole copy. Each holds a thread and a connection, and keeps a WAL from starting over.
     exports: Pool = 4,
@@ -132,9 +163,9 @@ pools! {
     history_downloads: WaitingPool = 2,
 
     /// The recent changes that all decoders keep. Beyond this each shrinks to an equal share.
-    change_buffer_bytes: Pool = 64 * MIB,
+    change_buffer_bytes: Pool = (memory / 32).min(64 * MIB),
     /// The pages that wait for all decoders. Beyond this a decoder skips them, and its consumers use the history.
-    change_inbox_bytes: Pool = 128 * MIB,
+    change_inbox_bytes: Pool = (memory / 16).min(128 * MIB),
     /// The files of snapshots and large transactions. Snapshots may take three quarters. A setting changes it.
     change_spool_bytes: Pool = 16 * GIB,
     /// Streams of changes that read the history.
@@ -142,18 +173,20 @@ pools! {
     /// Snapshots of the present that are written for streams of changes.
     change_snapshots: WaitingPool = 4,
     /// Live queries. Equal ones count once, unless they have an interval.
-    live_queries: Pool = 100_000,
+    live_queries: Pool, fair = 100_000,
     /// The memory of all live queries.
-    live_query_bytes: Pool = 256 * MIB,
+    live_query_bytes: Pool, fair = (memory / 8).min(256 * MIB),
     /// The answers of watched queries that have no subscriber.
-    cached_query_bytes: Pool = 64 * MIB,
+    cached_query_bytes: Pool = (memory / 32).min(64 * MIB),
     /// The databases whose rounds run.
     query_rounds: WaitingPool = (cores / 2).max(1),
 
     /// Requests, forwarded ones included. A setting changes it.
     requests: Pool = 4096,
     /// The long polls among them, which leave half of the places to other requests.
-    long_polls: Pool = 2048,
+    long_polls: Pool, fair = 2048,
+    /// Requests that measure the load of each database.
+    load_measurements: Pool = 16,
     /// Look-ups of the cell that has a database. Further ones wait until their deadlines.
     cell_lookups: WaitingPool = 128,
     /// Open connections, without clients' WebSockets and streams. New ones wait in the kernel's queue.
@@ -163,7 +196,7 @@ pools! {
     /// WebSockets and streams of clients, and the connections that relay them.
     sockets: Pool = 100_000,
     /// The large messages that subscribers have not taken yet. Beyond this the slowest are cut off.
-    backlog_bytes: Pool = 256 * MIB,
+    backlog_bytes: Pool = (memory / 8).min(256 * MIB),
     /// The threads on which compressed bodies take turns. The others are left to SQL.
     body_decoders: WaitingPool = 8,
     /// Answers that are being compressed, which takes memory and threads. Further ones go as they are.
@@ -178,6 +211,16 @@ pools! {
     spool_files: Pool = 1000,
 }
 
+impl Sizes {
+    /// Bounds what waits to be written by the disk's reserve, which must hold it if another program fills the disk.
+    #[must_use]
+    pub fn on_disk(mut self, space: Space) -> Self {
+        let half = usize::try_from(space.reserve_size() / 2).unwrap_or(usize::MAX);
+        self.dirty_page_bytes = self.dirty_page_bytes.min(half);
+        self
+    }
+}
+
 impl Default for Sizes {
     fn default() -> Self {
         Self::within(usize::MAX, usize::MAX, 1)
@@ -187,6 +230,25 @@ impl Default for Sizes {
 impl Budget {
     pub fn new(sizes: Sizes) -> Arc<Self> {
         Arc::new(sizes.into())
+    }
+
+    /// Bounds open databases and the sum of all pools by the memory of the process, which `resident` measures. Call it once.
+    pub fn keep_within(&self, memory_bytes: usize, resident: fn() -> Option<u64>) {
+        let of_requests = [
+            &self.statement_bytes,
+            &self.answer_bytes,
+            &self.body_bytes,
+            &self.parsed_bytes,
+            &self.transaction_bytes,
+        ];
+        let shortage = self.file_handles.keep_within(memory_bytes / 4);
+        let weak = of_requests.map(Pool::downgrade).into();
+        let memory = Arc::new(Memory::new(memory_bytes, resident, weak, shortage));
+        self.file_handles.memory.get_or_init(|| Arc::clone(&memory));
+        self.statement_bytes.share(Arc::clone(&memory), true);
+        for pool in of_requests[1..].iter().chain([&&self.page_cache_bytes]) {
+            pool.share(Arc::clone(&memory), false);
+        }
     }
 }
 

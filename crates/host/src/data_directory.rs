@@ -10,6 +10,10 @@ pub const IDENTITY: &str = "node.toml";
 pub const LOCK: &str = "node.lock";
 /// Has a directory for each copy of a database.
 pub const DATABASES: &str = "databases";
+/// In a copy's directory: a file that is written to replace the database's.
+pub const IMAGE_NEW: &str = "main.db.new";
+/// In a copy's directory: the pages of an image that have arrived so far.
+pub const IMAGE_PART: &str = "main.db.part";
 /// A voter's log.
 pub const LOG: &str = "log";
 /// How far a voter has applied its log.
@@ -18,6 +22,10 @@ pub const APPLIED: &str = "applied";
 pub const MANIFEST: &str = "chain";
 /// A voter's history.
 pub const ARCHIVE: &str = "archive";
+/// Holds disk space for a voter.
+pub const RESERVE: &str = "reserve";
+/// The files of imports, exports and large changes.
+pub const SPOOL: &str = "spool";
 /// The copies that a replica kept when its source was restored.
 pub const SET_ASIDE: &str = "set-aside";
 

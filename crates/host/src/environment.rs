@@ -8,7 +8,8 @@ use crate::budget::Budget;
 use crate::{Connector, Disk, Threads};
 
 /// The handles through which a node reaches its machine.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Environment")]
 pub struct Environment {
     /// What this node may hold at one time.
     pub budget: Arc<Budget>,
@@ -20,12 +21,6 @@ pub struct Environment {
     pub connector: Arc<dyn Connector>,
     /// Holds the node's files. The paths in its settings are on this disk.
     pub disk: Arc<dyn Disk>,
-}
-
-impl std::fmt::Debug for Environment {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Environment")
-    }
 }
 
 /// Formats a time as ISO 8601 in UTC with milliseconds.

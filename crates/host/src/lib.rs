@@ -11,6 +11,8 @@
 //! | a file | [`DiskPath`], whose [`replace`](DiskPath::replace) survives a crash |
 //! | a bound of the whole node | [`budget`] |
 //! | a connection or a file that stays open | [`budget::FileHandles`] |
+//! | what each database costs right now | [`Meter`] |
+//! | metrics that are read at a scrape | [`Scrape`] |
 //! | what only Linux has | [`os`] |
 
 mod address;
@@ -23,6 +25,8 @@ mod disk;
 pub mod eager;
 mod environment;
 mod files;
+mod meter;
+mod metrics;
 pub mod os;
 mod strand;
 mod system;
@@ -35,12 +39,15 @@ pub use backoff::{Backoff, jitter};
 pub use connector::{Connecting, Connector, Io, TcpConnector};
 pub use deadline::{Deadline, poll_until};
 pub use disk::{
-    Disk, DiskFile, DiskPath, Flush, Metadata, Mode, OpenFile, SlowDisk, Space, SystemDisk, TempDir,
+    Disk, DiskFile, DiskPath, Flush, Metadata, Mode, OpenFile, ReserveDisk, SlowDisk, Space,
+    SystemDisk, TempDir,
 };
 pub use environment::{Environment, timestamp};
-pub use files::is_disk_broken;
+pub use files::{if_there, is_disk_broken};
+pub use meter::{Measurement, Meter};
+pub use metrics::Scrape;
 pub use strand::{PostError, Strand};
 pub use system::{SystemClock, SystemRandom};
 pub use tasks::{TaskFailure, Tasks, panic_text};
 pub use thread_pool::ThreadPool;
-pub use threads::{Threads, on_thread, wait_on};
+pub use threads::{Threads, block_until, on_thread, wait_on};

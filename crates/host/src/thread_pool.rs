@@ -25,6 +25,8 @@ const REST_MAX: Duration = Duration::from_secs(10);
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Threads that are started on demand. Jobs run within the runtime in which the pool was made.
+#[derive(derive_more::Debug)]
+#[debug("ThreadPool")]
 pub struct ThreadPool(Arc<Shared>);
 
 struct Shared {
@@ -67,12 +69,6 @@ impl Threads for ThreadPool {
         let mut state = self.0.state();
         state.jobs.push_back(job);
         self.0.call(state);
-    }
-}
-
-impl std::fmt::Debug for ThreadPool {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ThreadPool")
     }
 }
 

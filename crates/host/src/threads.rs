@@ -3,8 +3,9 @@
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
+use std::time::Instant;
 
 use tokio::sync::oneshot;
 
@@ -30,6 +31,19 @@ pub fn wait_on<T: Send>(threads: &dyn Threads, future: impl Future<Output = T> +
         output = Some(future.await);
     }));
     output.expect("the wait is over when the future is")
+}
+
+/// Blocks this thread until `future` is done, or returns `None` at the deadline. Unlike in [`wait_on`], no other thread of a
+/// simulation runs meanwhile.
+pub fn block_until<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
+    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+    let (mut context, mut future) = (Context::from_waker(&waker), pin!(future));
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
+            return Some(output);
+        }
+        std::thread::park_timeout(deadline.checked_duration_since(Instant::now())?);
+    }
 }
 
 /// Runs something that blocks on `threads`. `None` if it panicked, or if nothing runs any more.

@@ -70,7 +70,7 @@ impl Leader {
         self.confirm().await?;
         let catalogue = self.voter.catalogue();
         let entry = catalogue.and_then(|it| it.find(&uuid.to_string()).cloned());
-        let entry = entry.ok_or_else(|| no_database(uuid))?;
+        let entry = entry.ok_or_else(|| Failure::no_database(uuid))?;
         let row = self.newest(&entry).await?;
         match action {
             MoveAction::Start(to) => {
@@ -124,7 +124,7 @@ impl Leader {
         match written {
             Err(failure) if is_unmet(&failure) => {
                 self.refresh().await?;
-                Err(no_database(entry.uuid))
+                Err(Failure::no_database(entry.uuid))
             }
             written => written,
         }
@@ -136,7 +136,7 @@ impl Leader {
             moves_table::newest(&*self.voter, "source = ?1 OR target = ?1", text(entry.id)).await?;
         if row.as_ref().is_some_and(|row| row.state == RowState::Given) {
             self.refresh().await?;
-            return Err(no_database(entry.uuid));
+            return Err(Failure::no_database(entry.uuid));
         }
         Ok(row)
     }
@@ -182,7 +182,7 @@ impl Leader {
                 "database '{}' is on its way to cell {}: wait for that move, or cancel it",
                 entry.name, row.cell
             );
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            return Err(Failure::bad_request(text));
         }
         // The attempt is durable. The wait only lets the answer say what the target made of it.
         let wait = ASK_EVERY.min(deadline.remaining() / 2);
@@ -257,12 +257,12 @@ impl Leader {
             return Ok((row, true));
         }
         self.entry(entry.id)
-            .ok_or_else(|| no_database(entry.uuid))?;
+            .ok_or_else(|| Failure::no_database(entry.uuid))?;
         let other = self.newest(entry).await?;
         let other = other.filter(|row| row.state == RowState::Leaving);
         other.map(|row| (row, false)).ok_or_else(|| {
             let text = format!("{LEAVING_MAX} databases wait to leave this cell, which is the most: try again later");
-            Failure::new(FailureKind::Overloaded, text).retry_after(ASK_EVERY)
+            Failure::overloaded(text).retry_after(ASK_EVERY)
         })
     }
 
@@ -336,11 +336,4 @@ fn done(status: MoveStatus) -> MoveStatus {
         copied_bytes: status.total_bytes,
         ..status
     }
-}
-
-fn no_database(uuid: DatabaseId) -> Failure {
-    Failure::new(
-        FailureKind::NoDatabase,
-        format!("The database {uuid} could not be found"),
-    )
 }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use tidemark_consensus::TableSnapshot;
 use tidemark_engine::Database;
 use tidemark_host::DiskPath;
-use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Statement, Term, Transaction};
+use tidemark_protocol::{Failure, LocalId, Position, Statement, Term, Transaction};
 
 /// The databases of one voter, by local id.
 #[async_trait]
@@ -24,11 +24,12 @@ pub trait MovableCopies: Debug + Send + Sync + 'static {
     async fn hold(&self, term: Term, database: LocalId) -> Result<Held, Failure>;
 
     /// Commits a record. It changes nothing unless its base is the committed position. After
-    /// [`FailureKind::Unavailable`] it is certainly not committed.
-    async fn commit(&self, term: Term, record: Transaction) -> Result<(), Failure>;
+    /// `FailureKind::Unavailable` it is certainly not committed. `FailureKind::TooLarge` says that the voters have no room
+    /// for it. The last round cannot be cancelled, so it gets the room that is kept for writes to existing databases.
+    async fn commit(&self, term: Term, record: Transaction, is_last: bool) -> Result<(), Failure>;
 
     /// Writes the catalogue while all members are known to lie in the jurisdiction. Fails with
-    /// [`FailureKind::BadRequest`] if one does not.
+    /// `FailureKind::BadRequest` if one does not.
     async fn write_within(
         &self,
         term: Term,
@@ -56,6 +57,5 @@ pub trait Hold: Debug + Send + Sync {
 }
 
 pub(crate) fn unreadable(error: impl Display) -> Failure {
-    let text = format!("the database cannot be read: {error}");
-    Failure::new(FailureKind::Unavailable, text)
+    Failure::unavailable(format!("the database cannot be read: {error}"))
 }

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tidemark_consensus::TABLE_BYTES_MAX;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 use tokio::time::timeout;
 
 const VERSION: u8 = 1;
@@ -86,8 +86,7 @@ fn crc(header: &[u8], payload: &[u8]) -> u32 {
 
 /// The link may have damaged the message, so another try can help.
 pub(crate) fn malformed(reason: impl std::fmt::Display) -> Failure {
-    let text = format!("the other cell's message cannot be read: {reason}");
-    Failure::new(FailureKind::Unavailable, text)
+    Failure::unavailable(format!("the other cell's message cannot be read: {reason}"))
 }
 
 /// Reads the frames of an answer.

@@ -6,14 +6,13 @@ use tidemark_engine::{Database, Spill, page_hash};
 use tidemark_host::DiskPath;
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
-    Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Transaction, TransactionBuilder,
+    Failure, LocalId, PAGE_SIZE, PageNo, Position, Transaction, TransactionBuilder,
     TransactionHeader,
 };
 use tidemark_replication::stream::SourceMessage;
 
 use crate::copies::unreadable;
 use crate::frame::malformed;
-use crate::source::LAST_BYTES_MAX;
 
 /// The most pages that a database can have and still move. Its first round is one record.
 pub(crate) const PAGES_MAX: usize = RECORD_BYTES_MAX / (4 + PAGE_SIZE);
@@ -110,7 +109,6 @@ impl Incoming {
             )));
         }
         RequestTable::decode(requests).ok_or_else(|| malformed("it has no request table"))?;
-        check_room(&self.directory, self.pages.byte_count())?;
         let header = TransactionHeader {
             database: self.database,
             base: self.base,
@@ -134,26 +132,9 @@ pub(crate) fn check_size(pages: u32) -> Result<(), Failure> {
         "the database has more than {} bytes, which is the most that can move: export it and import it in parts",
         PAGES_MAX * PAGE_SIZE
     );
-    Err(Failure::new(FailureKind::TooLarge, text))
-}
-
-/// Fails unless a record fits into the log, the WAL and the database. A voter stops if it cannot write what is committed.
-pub(crate) fn check_room(directory: &DiskPath, record_bytes: usize) -> Result<(), Failure> {
-    // The last round cannot be cancelled.
-    if record_bytes <= 2 * LAST_BYTES_MAX {
-        return Ok(());
-    }
-    let free = directory.space().map_err(no_room)?.free;
-    let needed = 3 * record_bytes as u64;
-    if free >= needed {
-        return Ok(());
-    }
-    Err(no_room(format!(
-        "its disk has {free} bytes free, and needs {needed}"
-    )))
+    Err(Failure::too_large(text))
 }
 
 fn no_room(error: impl std::fmt::Display) -> Failure {
-    let text = format!("the target cannot keep the pages: {error}");
-    Failure::new(FailureKind::TooLarge, text)
+    Failure::too_large(format!("the target cannot keep the pages: {error}"))
 }

@@ -143,9 +143,7 @@ impl Moves {
 
 impl Leader {
     async fn dispatch(&self, question: Question, output: &Output) -> Result<(), Failure> {
-        let Question {
-            attempt, hashes, ..
-        } = question;
+        let (attempt, hashes) = (question.attempt, question.hashes);
         let answer = match question.ask {
             Ask::Offer { from, entry } => self.on_offer(attempt, from, &entry).await?,
             Ask::State => self.verdict(attempt).await?,

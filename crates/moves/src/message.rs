@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_cells::GenerationRange;
 use tidemark_cells::answers::AnswerRow;
 use tidemark_protocol::catalogue::EpochEnd;
-use tidemark_protocol::{CatalogueEntry, CellId, Failure, FailureKind, LocalId, Position};
+use tidemark_protocol::{CatalogueEntry, CellId, Failure, LocalId, Position};
 
 use crate::frame::{self, Kind, malformed};
 
@@ -76,6 +76,8 @@ pub(crate) enum Answer {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Belongings {
     pub(crate) replicated: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) size_limit: Option<u64>,
     pub(crate) epoch_ends: Vec<EpochEnd>,
     /// Those of its embedded replicas. The source issues none after the decision.
     pub(crate) generations: Option<GenerationRange>,
@@ -131,6 +133,6 @@ impl Answer {
         let Self::Failed { reason } = self else {
             return malformed("it does not fit the question");
         };
-        Failure::new(FailureKind::Unavailable, reason)
+        Failure::unavailable(reason)
     }
 }

@@ -1,7 +1,6 @@
 //! The moves of one voter. While it leads, it works on each attempt that its catalogue shows as unfinished.
 
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use tidemark_directory::Directory;
 use tidemark_host::{Backoff, Deadline, Environment, on_thread};
 use tidemark_protocol::placement::{CellState, Cells};
 use tidemark_protocol::{
-    CatalogueEntry, CellId, Failure, FailureKind, LocalId, Position, Regions, Statement, Term,
+    CatalogueEntry, CellId, Failure, LocalId, Position, Regions, Statement, Term,
 };
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -121,7 +120,7 @@ impl Moves {
         let catalogue = self.voter.catalogue().ok_or_else(not_leading)?;
         let text = "no database can move, because the cluster has one cell: add another";
         let cells = catalogue.cells().cloned();
-        cells.ok_or_else(|| Failure::new(FailureKind::BadRequest, text))
+        cells.ok_or_else(|| Failure::bad_request(text))
     }
 
     pub(crate) fn catalogue_position(&self) -> Result<Position, Failure> {
@@ -169,18 +168,11 @@ impl Moves {
 }
 
 /// This node as the leader of one term.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref)]
 pub(crate) struct Leader {
+    #[deref(forward)]
     moves: Arc<Moves>,
     pub(crate) term: Term,
-}
-
-impl Deref for Leader {
-    type Target = Moves;
-
-    fn deref(&self) -> &Moves {
-        &self.moves
-    }
 }
 
 impl Leader {
@@ -313,7 +305,7 @@ pub(crate) fn pauses() -> Backoff {
 }
 
 pub(crate) fn unavailable(text: impl Into<String>) -> Failure {
-    Failure::new(FailureKind::Unavailable, text).retry_after(PAUSE_MAX)
+    Failure::unavailable(text).retry_after(PAUSE_MAX)
 }
 
 pub(crate) fn not_leading() -> Failure {

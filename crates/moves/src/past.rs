@@ -104,6 +104,8 @@ impl FoundState {
 }
 
 /// One request's search through the histories of all cells.
+#[derive(derive_more::Debug)]
+#[debug("Search {{ own: {own:?}, .. }}")]
 pub struct Search<'h> {
     history: &'h dyn CellHistory,
     own: CellId,
@@ -111,14 +113,6 @@ pub struct Search<'h> {
     /// The time for one question that takes little work.
     lookup_wait: std::time::Duration,
     records: Records,
-}
-
-impl std::fmt::Debug for Search<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Search")
-            .field("own", &self.own)
-            .finish_non_exhaustive()
-    }
 }
 
 impl<'h> Search<'h> {
@@ -150,7 +144,7 @@ impl<'h> Search<'h> {
                     let text = format!(
                         "the state at {time} does not exist: database {uuid} was made at {created}"
                     );
-                    return Err(Failure::new(FailureKind::BadRequest, text));
+                    return Err(Failure::bad_request(text));
                 }
             };
             if stay.end == End::Deleted {

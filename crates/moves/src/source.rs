@@ -98,6 +98,7 @@ impl Leader {
         })?;
         Ok(Belongings {
             replicated: entry.replicated,
+            size_limit: entry.size_limit,
             answers,
             epoch_ends: catalogue.epoch_ends(row.source),
             generations: GenerationRange::of(

@@ -2,7 +2,7 @@
 
 use tidemark_cells::moves_table::{self, MoveRow};
 use tidemark_cells::{answers, integer, statement, text};
-use tidemark_protocol::catalogue::{EpochEnd, Hidden, ORIGIN, READ_WHOLE_AGAIN};
+use tidemark_protocol::catalogue::{EpochEnd, Hidden, ORIGIN, READ_WHOLE_AGAIN, SIZE_LIMIT};
 use tidemark_protocol::{CatalogueEntry, CellId, LocalId, Position, Statement, Value};
 
 use crate::message::Belongings;
@@ -39,14 +39,12 @@ pub(crate) fn accept(
         "INSERT INTO databases(uuid, name, created_at, primary_location_hint, jurisdiction, replicated, public_uuid, moves) \
          SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8 + 1 WHERE {is_new}"
     );
+    let hint = entry.primary_location_hint.as_ref();
     let row = [
         text(attempt),
         text(Hidden::Arriving.name(attempt, &entry.name)),
         text(&entry.created_at),
-        entry
-            .primary_location_hint
-            .as_ref()
-            .map_or(Value::Null, text),
+        hint.map_or(Value::Null, text),
         entry.jurisdiction.as_ref().map_or(Value::Null, text),
         integer(entry.replicated.into()),
         text(entry.uuid),
@@ -117,6 +115,10 @@ pub(crate) fn open(
     let mut statements: Vec<_> = ends
         .map(|(key, value)| statement(&set, [text(database), text(key), text(value)]))
         .collect();
+    if let Some(bytes) = belongings.size_limit {
+        let key = text(format!("{SIZE_LIMIT}{database}"));
+        statements.push(statement(&set, [text(database), key, integer(bytes)]));
+    }
     if !belongings.epoch_ends.is_empty() {
         statements.push(statement(READ_WHOLE_AGAIN, []));
     }

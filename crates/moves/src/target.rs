@@ -78,10 +78,10 @@ impl Leader {
     }
 
     /// Commits a round. It waits for a log that refuses it, because all its pages would have to come again.
-    async fn commit(&self, record: Transaction) -> Result<(), Failure> {
+    async fn commit(&self, record: Transaction, is_last: bool) -> Result<(), Failure> {
         let (deadline, mut backoff) = (Deadline::after(LOG_WAIT), pauses());
         loop {
-            let refusal = match self.copies.commit(self.term, record.clone()).await {
+            let refusal = match self.copies.commit(self.term, record.clone(), is_last).await {
                 Err(failure) if failure.kind == FailureKind::Unavailable => failure,
                 outcome => return outcome,
             };
@@ -89,7 +89,7 @@ impl Leader {
                 "the target's log does not take the pages: {refusal}. Check that all its voters run"
             );
             if deadline.has_passed() {
-                return Err(Failure::new(FailureKind::TooLarge, text));
+                return Err(Failure::too_large(text));
             }
             self.note(record.header().database, |progress| {
                 progress.problem = Some(text)
@@ -315,7 +315,9 @@ impl<'a> Arrival<'a> {
         {
             (next, bytes) = (record.header().next, record.encoded().len());
             fail_point!("moves::before_pages");
-            leader.commit(record).await?;
+            leader
+                .commit(record, !matches!(self.wish, Wish::More))
+                .await?;
             fail_point!("moves::after_pages");
         }
         // An earlier record whose outcome was unknown may have come first.

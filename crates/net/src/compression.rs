@@ -22,9 +22,13 @@ const LEVEL: i32 = 1;
 /// Bytes by which an output grows at once, at least.
 const GROWTH_BYTES: usize = 4 << 10;
 
+#[derive(derive_more::Debug)]
+#[debug("Packer")]
 pub struct Packer(Encoder<'static>);
 
 /// Unpacks what the other side's [`Packer`] made.
+#[derive(derive_more::Debug)]
+#[debug("Unpacker")]
 pub struct Unpacker(Decoder<'static>);
 
 /// What came is nothing that a [`Packer`] made, or not the next of it.
@@ -106,18 +110,6 @@ fn room(vector: &mut Vec<u8>) -> OutBuffer<'_, Vec<u8>> {
     }
     let end = vector.len();
     OutBuffer::around_pos(vector, end)
-}
-
-impl std::fmt::Debug for Packer {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("Packer")
-    }
-}
-
-impl std::fmt::Debug for Unpacker {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("Unpacker")
-    }
 }
 
 #[cfg(test)]

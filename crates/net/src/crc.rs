@@ -5,7 +5,8 @@ use bytes::Bytes;
 use tidemark_protocol::crc::{BodyCrc, CrcError, MessageCrc, body_crc};
 use tidemark_protocol::headers::GUARD;
 
-fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &[u8])> {
+/// Returns the headers in the form that a CRC covers.
+pub fn header_pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &[u8])> {
     let pairs = headers.iter();
     pairs.map(|(name, value)| (name.as_str(), value.as_bytes()))
 }
@@ -20,7 +21,7 @@ pub(crate) fn with_crc(request: request::Builder, body: &Bytes) -> request::Buil
         method.as_str(),
         url.path_and_query().map_or("/", |it| it.as_str()),
     ];
-    let headers = request.headers_ref().into_iter().flat_map(pairs);
+    let headers = request.headers_ref().into_iter().flat_map(header_pairs);
     let guard = MessageCrc::of(&words, headers, Some(body_crc([&body[..]])));
     request.header(GUARD, guard.to_string())
 }
@@ -32,7 +33,8 @@ pub fn check_crc(response: &Response<Bytes>) -> Result<(), CrcError> {
     };
     let guard: MessageCrc = text.to_str().map_err(|_| CrcError::Missing)?.parse()?;
     let status = response.status();
-    let Some(expected) = guard.check_head(&[status.as_str()], pairs(response.headers()))? else {
+    let Some(expected) = guard.check_head(&[status.as_str()], header_pairs(response.headers()))?
+    else {
         return Ok(());
     };
     let mut crc = BodyCrc::default();

@@ -89,19 +89,14 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     pub fn new(connector: Arc<dyn Connector>, options: HttpOptions) -> Self {
-        let HttpOptions {
-            connect_wait,
-            idle_max,
-            idle_count_max,
-        } = options;
         let dial = Dial {
             connector,
-            connect_wait,
+            connect_wait: options.connect_wait,
         };
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(idle_max)
-            .pool_max_idle_per_host(idle_count_max)
+            .pool_idle_timeout(options.idle_max)
+            .pool_max_idle_per_host(options.idle_count_max)
             .build(dial);
         Self { client }
     }
@@ -170,10 +165,7 @@ impl Service<Uri> for Dial {
     }
 
     fn call(&mut self, url: Uri) -> Self::Future {
-        let Self {
-            connector,
-            connect_wait,
-        } = self.clone();
+        let (connector, connect_wait) = (Arc::clone(&self.connector), self.connect_wait);
         Box::pin(async move {
             let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
             let address = Address::of(&url).map_err(invalid)?;

@@ -16,7 +16,7 @@ mod secret;
 mod tls;
 
 pub use compression::{Packer, UnpackError, Unpacker};
-pub use crc::check_crc;
+pub use crc::{check_crc, header_pairs};
 pub use file_watch::{Content, follow as follow_files};
 pub use http::{Answer, HttpClient, HttpError, HttpOptions, read_whole};
 pub use listen::Listen;

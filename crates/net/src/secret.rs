@@ -138,12 +138,8 @@ impl Secrets {
 impl Admitted {
     /// Resolves when the secret that the node sent is no longer valid.
     pub async fn expelled(&mut self) {
-        let Self {
-            secrets,
-            shown,
-            route,
-        } = self;
-        let expelled = secrets.wait_for(|secrets| !secrets.know(*route, shown));
+        let is_unknown = |secrets: &Secrets| !secrets.know(self.route, &self.shown);
+        let expelled = self.secrets.wait_for(is_unknown);
         if expelled.await.is_err() {
             // Nobody can change the secret any more.
             std::future::pending().await

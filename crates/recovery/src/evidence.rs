@@ -81,11 +81,7 @@ impl<'s> Evidence<'s> {
             histories.extend(source.history_of(database)?.map(|found| (source, found)));
         }
         let of_database = |logs: &'s Logs<'s>| {
-            let Replay {
-                transactions,
-                positions,
-                ..
-            } = &logs.replay;
+            let (transactions, positions) = (&logs.replay.transactions, &logs.replay.positions);
             DatabaseLogs {
                 logs,
                 transactions: transactions.get(&database).map_or(&[], Vec::as_slice),

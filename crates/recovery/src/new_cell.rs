@@ -174,12 +174,7 @@ fn find_all(
     recovery: Recovery<'_>,
     target: Option<&Target<'_>>,
 ) -> anyhow::Result<(HashMap<LocalId, Position>, String)> {
-    let Recovery {
-        options,
-        goal,
-        abandoned,
-        ..
-    } = recovery;
+    let (options, goal) = (recovery.options, recovery.goal);
     let (listing, catalogue) = match remains.catalogue(goal)? {
         (found, Some(catalogue)) => (found, catalogue),
         (found, None) => return Err(no_catalogue(remains, &found)?),
@@ -201,7 +196,7 @@ fn find_all(
         let found = find(remains, database, (&catalogue, &moves), goal, target);
         let found = found.with_context(|| format!("recover {name}"))?;
         let mut losses = remains.losses(&found);
-        match (remains.abandoned(&found, &catalogue), abandoned) {
+        match (remains.abandoned(&found, &catalogue), recovery.abandoned) {
             (Some(text), Abandoned::IsLoss) if database != LocalId::CATALOGUE => losses.push(text),
             (Some(text), _) => remains.workspace.note(format!("{name}: {text}")),
             (None, _) => {}
@@ -228,7 +223,7 @@ fn find_all(
         match remains.unlisted(database, &listing, &catalogue)? {
             None if lost.iter().any(|(local, _)| *local == database) => {}
             None => drop(gone.insert(database)),
-            Some(it) if it.is_of_earlier_cell && abandoned == Abandoned::IsNoted => {
+            Some(it) if it.is_of_earlier_cell && recovery.abandoned == Abandoned::IsNoted => {
                 remains.workspace.note(format!("{}: {}", it.name, it.text));
             }
             Some(it) => {

@@ -14,8 +14,8 @@ use tidemark_consensus::SalvagedLog;
 use tidemark_engine::Stored;
 use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup};
 use tidemark_history::history_is_whole;
-use tidemark_host::DiskPath;
 use tidemark_host::data_directory::{ARCHIVE, DATABASES, IDENTITY, LOCK, SET_ASIDE};
+use tidemark_host::{DiskPath, if_there};
 use tidemark_primary::restore_is_unfinished;
 use tidemark_protocol::{Catalogue, CatalogueEntry, Epoch, LocalId, Position};
 use tidemark_server::config::JurisdictionStore;
@@ -412,10 +412,7 @@ fn is_running(directory: &DiskPath) -> bool {
 
 /// The folders in a directory, by name. None if it does not exist.
 fn folders(directory: &DiskPath) -> anyhow::Result<Vec<DiskPath>> {
-    let listed = match directory.list() {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        listed => listed,
-    };
+    let listed = if_there(directory.list()).map(Option::unwrap_or_default);
     let mut paths = listed.with_context(|| format!("list '{}'", directory.display()))?;
     paths.retain(|path| path.is_dir());
     paths.sort_unstable();

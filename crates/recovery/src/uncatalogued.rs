@@ -14,8 +14,9 @@ use std::collections::HashSet;
 
 use tidemark_engine::{Control, Database, genesis_position};
 use tidemark_history::history_is_of_deleted;
-use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
-use tidemark_protocol::{Catalogue, LocalId, Position, Seq, Statement, ValueRef};
+use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::value::without_params;
+use tidemark_protocol::{Catalogue, LocalId, Position, Seq, ValueRef};
 
 use super::evidence::{Evidence, Goal, age, text};
 use super::losses::{is_abandoned, was_restored};
@@ -119,10 +120,7 @@ pub(super) fn changed(
 ) -> anyhow::Result<HashSet<LocalId>> {
     let mut uuids = Uuids::default();
     if catalogue.changes().is_some() {
-        let statement = Statement {
-            sql: "SELECT uuid FROM changes".to_owned(),
-            params: Vec::new(),
-        };
+        let statement = without_params("SELECT uuid FROM changes");
         file.read(&[statement], control, &mut uuids)?;
     }
     Ok(uuids.0)
@@ -133,27 +131,14 @@ pub(super) fn changed(
 struct Uuids(HashSet<LocalId>);
 
 impl ResultSink for Uuids {
-    fn begin_statement(&mut self) {}
-    fn columns(&mut self, _names: &[&str]) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-    fn begin_row(&mut self) {}
     fn cell(&mut self, _index: usize, value: ValueRef<'_>) {
         if let ValueRef::Text(uuid) = value {
             self.0
                 .extend(String::from_utf8_lossy(uuid).parse::<LocalId>().ok());
         }
     }
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-    fn end_statement(&mut self, _statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
+
     fn reset(&mut self) {
         self.0.clear();
-    }
-    fn recorded(&self) -> &[u8] {
-        &[]
     }
 }

@@ -23,8 +23,8 @@ use anyhow::{Context as _, bail};
 use tidemark_client::{ClientBuilder, NodeStatus, Role};
 use tidemark_consensus::VoterFiles;
 use tidemark_engine::{Depth, Finding, Inspection, Severity};
-use tidemark_host::DiskPath;
 use tidemark_host::data_directory::{DATABASES, copy_in};
+use tidemark_host::{DiskPath, if_there};
 use tidemark_protocol::{DatabaseId, LocalId, NodeId, Position, Seq};
 use tidemark_server::{Identity, IdleDirectory};
 use tokio::time::timeout;
@@ -131,10 +131,7 @@ fn inspect(directory: &DiskPath, identity: Identity, depth: Depth) -> anyhow::Re
     };
     let mut databases = BTreeMap::new();
     let root = directory.join(DATABASES);
-    let entries = match root.list() {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        listed => listed,
-    };
+    let entries = if_there(root.list()).map(Option::unwrap_or_default);
     for path in entries.with_context(|| Unread(format!("'{}' was not listed", root.display())))? {
         let Ok(id) = path.name().parse::<LocalId>() else {
             continue; // what a deletion left

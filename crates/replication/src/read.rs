@@ -41,16 +41,11 @@ pub use self::readers::{INLINE_WAIT, Readers};
 pub use self::whole_copy::{export_failure, export_permit, verify};
 
 /// Why a node does not answer a read from its copy.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub enum Declined {
     Forward(Why),
+    #[from]
     Fail(Failure),
-}
-
-impl From<Failure> for Declined {
-    fn from(failure: Failure) -> Self {
-        Self::Fail(failure)
-    }
 }
 
 /// The oldest state that a read accepts.

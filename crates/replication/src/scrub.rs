@@ -58,6 +58,8 @@ pub trait ScrubbedCopies: Send + Sync {
 }
 
 /// The settings and counters of a node's scrub.
+#[derive(derive_more::Debug)]
+#[debug("Scrub {{ every: {every:?}, rate: {rate:?}, .. }}")]
 pub struct Scrub {
     /// The node's data directory.
     pub directory: DiskPath,
@@ -234,15 +236,6 @@ fn check_small(directory: &DiskPath, database: LocalId, position: Position) -> O
         None => position == genesis_position(),
     };
     Some((u32::try_from(bytes / PAGE_SIZE as u64).ok()?, is_intact))
-}
-
-impl std::fmt::Debug for Scrub {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Scrub")
-            .field("every", &self.every)
-            .field("rate", &self.rate)
-            .finish_non_exhaustive()
-    }
 }
 
 #[cfg(test)]

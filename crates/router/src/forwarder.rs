@@ -123,6 +123,18 @@ pub struct Outgoing<'r> {
     pub id: Option<RequestId>,
 }
 
+impl<'r> Outgoing<'r> {
+    /// Returns a request that has no body and only reads.
+    pub fn read(head: Cow<'r, Parts>, id: Option<RequestId>) -> Self {
+        Self {
+            head,
+            body: Bytes::new(),
+            effect: Effect::Reads,
+            id,
+        }
+    }
+}
+
 /// This extension of an outgoing head asks the other node for a WebSocket.
 #[derive(Clone, Copy, Debug)]
 pub struct Upgrades;
@@ -234,13 +246,8 @@ impl Forwarder {
         if let Err(refusal) = check_accepted(route.node(), upstream) {
             return Ok(Forwarded::NotRun(Err(refusal)));
         }
-        let Outgoing {
-            head,
-            body,
-            effect,
-            id,
-        } = outgoing;
-        let (effect, id) = (*effect, *id);
+        let (head, body) = (&outgoing.head, &outgoing.body);
+        let (effect, id) = (outgoing.effect, outgoing.id);
         let span = trace::forward(upstream, id);
         let mut headers = self.outgoing_headers(route, &span, &head.headers, id, remaining);
         if options.is_open_ended {
@@ -514,5 +521,5 @@ fn end_to_end(headers: &HeaderMap) -> HeaderMap {
 }
 
 pub(crate) fn unavailable(reason: impl Into<String>) -> Failure {
-    Failure::new(FailureKind::Unavailable, reason).retry_after(UNAVAILABLE_WAIT)
+    Failure::unavailable(reason).retry_after(UNAVAILABLE_WAIT)
 }

@@ -89,11 +89,7 @@ pub struct Row<'a> {
 impl<'a> Row<'a> {
     /// Returns the names and values that identify the row.
     pub fn key(self) -> impl Iterator<Item = (&'a str, ValueRef<'a>)> {
-        let Self {
-            table,
-            values,
-            rowid,
-        } = self;
+        let (table, values, rowid) = (self.table, self.values, self.rowid);
         let declared = table.layout.key.iter().filter(move |_| rowid.is_none());
         let declared = declared.map(move |at| (&*table.layout.columns[*at].name, values[*at]));
         declared.chain(rowid.map(|rowid| (table.rowid_name(), ValueRef::Integer(rowid))))

@@ -1,6 +1,5 @@
 //! Follows a database from state to state, and reports what changes.
 
-use std::fmt;
 use std::sync::Arc;
 
 use tidemark_protocol::PageNo;
@@ -48,7 +47,8 @@ impl Default for Options {
 }
 
 /// Knows the tables of one state, and which pages they have. It holds no page.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Decoder {{ options: {options:?}, .. }}")]
 pub struct Decoder {
     layouts: Arc<dyn Layouts>,
     options: Options,
@@ -212,14 +212,6 @@ impl Decoder {
             *schema = next;
         }
         Ok(())
-    }
-}
-
-impl fmt::Debug for Decoder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Decoder")
-            .field("options", &self.options)
-            .finish_non_exhaustive()
     }
 }
 

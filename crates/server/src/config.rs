@@ -18,6 +18,7 @@ use std::sync::Arc;
 use tidemark_gateway::{Limits, SpoolConfig};
 use tidemark_host::DiskPath;
 use tidemark_host::budget::{Budget, Sizes};
+use tidemark_host::data_directory::SPOOL;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::render::AnswerBounds;
@@ -41,8 +42,6 @@ pub const LISTEN_DEFAULT: SocketAddr =
 pub const PORT_DEFAULT: u16 = 8787;
 /// The default region.
 pub const REGION_DEFAULT: &str = "ENAM";
-/// The folder for the files of imports and exports, in the data directory.
-const SPOOL: &str = "spool";
 
 /// How much of its log a voter keeps. A simulation chooses small values, to reach rare paths often.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,6 +117,11 @@ impl Config {
         format!("{scheme}://{address}")
     }
 
+    /// Returns the memory that the node may use.
+    pub(crate) fn memory(&self) -> u64 {
+        tidemark_host::os::memory_bytes().min(self.memory_bytes.unwrap_or(u64::MAX))
+    }
+
     /// Applies the settings to the sizes that the machine gives.
     pub(crate) fn sizes(&self, machine: Sizes) -> Sizes {
         let spool_bytes = usize::try_from(self.spool_bytes).unwrap_or(usize::MAX);
@@ -182,12 +186,17 @@ impl Config {
 
     /// Returns the folder and the bounds of the spool.
     pub(crate) fn spool(&self, data: &DiskPath, budget: &Arc<Budget>) -> SpoolConfig {
+        let defaults = SpoolConfig::new(data.join(SPOOL));
+        let kept = data
+            .space()
+            .map_or(u64::MAX, tidemark_host::Space::kept_from_temporary_files);
         SpoolConfig {
+            free_bytes_min: defaults.free_bytes_min.min(kept),
             budget: Arc::clone(budget),
             import_bytes_max: self.import_bytes,
             age_max: self.spool_age,
             converter: self.converter.clone(),
-            ..SpoolConfig::new(data.join(SPOOL))
+            ..defaults
         }
     }
 

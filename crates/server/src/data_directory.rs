@@ -11,13 +11,15 @@
 use std::fs::TryLockError;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 use tidemark_host::data_directory::{IDENTITY, LOCK};
-use tidemark_host::{DiskFile, DiskPath, SystemRandom};
+use tidemark_host::{DiskFile, DiskPath, ReserveDisk, SystemRandom};
 use tidemark_protocol::env::Random;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Incarnation, NodeId};
+use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 
@@ -33,6 +35,8 @@ const IDENTITY_COMMENT: &str = "\
 pub struct DataDirectory {
     directory: DiskPath,
     identity: Identity,
+    /// The node's request to stop, once it runs. That ends the writes that wait for room on the disk.
+    stop: Arc<OnceLock<CancellationToken>>,
     /// The lock ends with the file handle.
     _lock: DiskFile,
 }
@@ -109,14 +113,22 @@ impl DataDirectory {
         } else {
             NewId::Required
         };
-        Self::open_as(
+        let mut opened = Self::open_as(
             &DiskPath::system(&config.data),
             role,
             &config.cluster,
             config.node_id,
             new_id,
             &SystemRandom,
-        )
+        )?;
+        if role == Role::Primary {
+            let stop = Arc::clone(&opened.stop);
+            let may_wait = move || stop.get().is_some_and(|stop| !stop.is_cancelled());
+            let disk = ReserveDisk::open(&config.data, may_wait);
+            let disk = disk.map_err(io_error("measure the disk of", &opened.directory))?;
+            opened.directory = DiskPath::new(Arc::new(disk), &config.data);
+        }
+        Ok(opened)
     }
 
     /// Opens `directory`, and checks that it belongs to this role and cluster. A new directory gets a new identity.
@@ -187,6 +199,7 @@ impl DataDirectory {
         Ok(Self {
             directory,
             identity,
+            stop: Arc::default(),
             _lock: lock,
         })
     }
@@ -196,6 +209,11 @@ impl DataDirectory {
         &self.identity
     }
 
+    /// Lets writes wait for room on a full disk, until `stop` is cancelled.
+    pub(crate) fn wait_for_room_until(&self, stop: CancellationToken) {
+        self.stop.get_or_init(|| stop);
+    }
+
     pub(crate) fn path(&self) -> &DiskPath {
         &self.directory
     }
@@ -203,12 +221,13 @@ impl DataDirectory {
     /// Records the address that the node listens on, for scripts that gave it port 0.
     pub(crate) fn write_address(&self, address: SocketAddr) -> Result<(), DataDirectoryError> {
         let path = self.directory.join(LISTEN_FILE);
-        path.replace(format!("{address}\n").as_bytes())
-            .map_err(|source| DataDirectoryError::Io {
-                doing: "write",
-                path,
-                source,
-            })
+        let line = format!("{address}\n");
+        // The disk may be full.
+        if path.read_to_string().is_ok_and(|old| old == line) {
+            return Ok(());
+        }
+        path.replace(line.as_bytes())
+            .map_err(io_error("write", &path))
     }
 }
 

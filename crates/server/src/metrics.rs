@@ -1,4 +1,4 @@
-//! The metrics that no part of a node owns: its budget, the engine's cache hits and misses, and dropped log lines.
+//! The metrics that no part of a node owns: its budget and resources, the engine's cache hits and misses, and dropped log lines.
 
 use std::fmt::Error;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-use tidemark_engine::{CacheFigures, cache_figures};
+use tidemark_engine::cache_figures;
 use tidemark_host::budget::Budget;
+use tidemark_host::{DiskPath, Scrape, os};
 
 use crate::logging;
 
@@ -18,64 +18,84 @@ use crate::logging;
 pub(crate) struct ProcessCollector;
 
 impl Collector for ProcessCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
-        let CacheFigures {
-            statement_hits,
-            statement_misses,
-            page_hits,
-            page_misses,
-        } = cache_figures();
-        for (name, help, figure) in [
-            (
-                "tidemark_engine_statement_cache_hits",
-                "Texts of SQL that a connection had prepared already",
-                statement_hits,
-            ),
-            (
-                "tidemark_engine_statement_cache_misses",
-                "Texts of SQL that had to be prepared",
-                statement_misses,
-            ),
-            (
-                "tidemark_engine_page_cache_hits",
-                "Pages that a connection had in its page cache",
-                page_hits,
-            ),
-            (
-                "tidemark_engine_page_cache_misses",
-                "Pages that a connection had to read from the WAL or the file",
-                page_misses,
-            ),
-            (
-                "tidemark_dropped_log_lines",
-                "Log lines that were not written, as too many waited for whoever reads them",
-                logging::dropped_lines(),
-            ),
-        ] {
-            let counter = ConstCounter::new(figure);
-            counter.encode(encoder.encode_descriptor(
-                name,
-                help,
-                None,
-                counter.metric_type(),
-            )?)?;
-        }
-        Ok(())
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
+        let (mut out, caches) = (Scrape::new(encoder, "tidemark"), cache_figures());
+        let help = "Texts of SQL that a connection had prepared already";
+        out.counter("engine_statement_cache_hits", help, caches.statement_hits)?;
+        let help = "Texts of SQL that had to be prepared";
+        out.counter(
+            "engine_statement_cache_misses",
+            help,
+            caches.statement_misses,
+        )?;
+        let help = "Pages that a connection had in its page cache";
+        out.counter("engine_page_cache_hits", help, caches.page_hits)?;
+        let help = "Pages that a connection had to read from the WAL or the file";
+        out.counter("engine_page_cache_misses", help, caches.page_misses)?;
+        let help = "Log lines that were not written, as too many waited for whoever reads them";
+        out.counter("dropped_log_lines", help, logging::dropped_lines())
     }
 }
 
-/// Reports how much of each pool is reserved.
+/// Reports what a node has and what it uses: its pools, and the memory, file handles and disk beneath them.
 #[derive(Debug)]
-pub(crate) struct BudgetCollector(pub(crate) Arc<Budget>);
+pub(crate) struct ResourceCollector {
+    budget: Arc<Budget>,
+    data: DiskPath,
+    memory_bytes: u64,
+}
 
-impl Collector for BudgetCollector {
+impl ResourceCollector {
+    pub(crate) fn new(budget: Arc<Budget>, data: DiskPath, memory_bytes: u64) -> Self {
+        Self {
+            budget,
+            data,
+            memory_bytes,
+        }
+    }
+}
+
+impl Collector for ResourceCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
-        let help = "What is reserved of each pool of the node's budget";
-        let mut gauges =
-            encoder.encode_descriptor("tidemark_budget_used", help, None, MetricType::Gauge)?;
-        for (pool, used) in self.0.used() {
-            let used = ConstGauge::new(i64::try_from(used).unwrap_or(i64::MAX));
-            used.encode(gauges.encode_family(&[("pool", pool)])?)?;
+        let gauge = |figure: usize| ConstGauge::new(i64::try_from(figure).unwrap_or(i64::MAX));
+        for (name, help, pools) in [
+            (
+                "tidemark_budget_used",
+                "What is reserved of each pool of the node's budget",
+                Vec::from_iter(self.budget.used()),
+            ),
+            (
+                "tidemark_budget_size",
+                "The size of each pool of the node's budget",
+                Vec::from_iter(self.budget.sizes()),
+            ),
+        ] {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (pool, figure) in pools {
+                gauge(figure).encode(family.encode_family(&[("pool", pool)])?)?;
+            }
+        }
+        let mut out = Scrape::new(encoder, "tidemark");
+        if let Some(bytes) = os::resident_bytes() {
+            let help = "Memory of the process, without the pages of files";
+            out.gauge("memory_used_bytes", help, bytes)?;
+        }
+        let help = "Memory that the process may use, by its machine, container or unit";
+        out.gauge("memory_limit_bytes", help, self.memory_bytes)?;
+        if let Some(count) = os::open_files() {
+            out.gauge("file_handles_used", "File handles of the process", count)?;
+        }
+        let help = "File handles that the node may have";
+        out.gauge(
+            "file_handles_limit",
+            help,
+            self.budget.file_handles.limit as u64,
+        )?;
+        if let Ok(space) = self.data.space() {
+            let help = "Free space on the disk of the data directory";
+            out.gauge("disk_free_bytes", help, space.free)?;
+            let help = "Size of the disk of the data directory";
+            out.gauge("disk_size_bytes", help, space.all)?;
         }
         Ok(())
     }
@@ -94,12 +114,25 @@ mod tests {
         let budget = Arc::new(Budget::default());
         let _held = budget.answer_bytes.reserve_anyway(Holder::REQUEST, 7);
         let (mut registry, mut text) = (Registry::default(), String::new());
-        registry.register_collector(Box::new(BudgetCollector(Arc::clone(&budget))));
+        let data = DiskPath::system(std::env::temp_dir());
+        registry.register_collector(Box::new(ResourceCollector::new(
+            Arc::clone(&budget),
+            data,
+            1 << 30,
+        )));
         encode(&mut text, &registry).expect("it is written to memory");
         assert!(
             text.contains("\ntidemark_budget_used{pool=\"answer_bytes\"} 7\n"),
             "{text}"
         );
-        assert_eq!(text.matches("{pool=").count(), budget.used().count());
+        assert!(
+            text.contains("\ntidemark_budget_size{pool=\"exports\"} 4\n"),
+            "{text}"
+        );
+        assert_eq!(text.matches("{pool=").count(), 2 * budget.used().count());
+        for name in ["memory_limit_bytes", "file_handles_used", "disk_size_bytes"] {
+            let (_, rest) = text.split_once(&format!("\ntidemark_{name} ")).expect(name);
+            assert!(!rest.starts_with('0'), "{text}");
+        }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use tidemark_host::budget::{Budget, Sizes};
-use tidemark_host::os::memory_bytes;
+use tidemark_host::os::resident_bytes;
 use tidemark_host::{Environment, SystemClock, SystemRandom, ThreadPool};
 use tidemark_net::{TlsConnector, TlsListener};
 use tidemark_protocol::node::Role;
@@ -52,10 +52,13 @@ pub fn run_in(
     Box::pin(async move {
         let tls = Tls::open(&config).await?;
         let secrets = Secrets::open(&config)?;
-        let memory = usize::try_from(memory_bytes()).unwrap_or(usize::MAX);
+        let memory = usize::try_from(config.memory()).unwrap_or(usize::MAX);
         let handles = file_handles::raise_limit() / config.nodes_in_process;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let budget = Budget::new(config.sizes(Sizes::within(memory, handles, cores)));
+        let disk = directory.path().space().context("measure the disk")?;
+        let machine = Sizes::within(memory, handles, cores).on_disk(disk);
+        let budget = Budget::new(config.sizes(machine));
+        budget.keep_within(memory, resident_bytes);
         let setup = Setup {
             config: &config,
             identity: directory.identity(),
@@ -86,6 +89,7 @@ pub fn run_in(
                  build inside the checkout, or with LIBSQLITE3_FLAGS=-USQLITE_ENABLE_MEMORY_MANAGEMENT"
             );
         }
+        directory.wait_for_room_until(stop.clone());
         tokio::select! {
             ended = serve(setup, &directory, &tls, listener, stop) => ended,
             never = tls.reload_on_change() => match never {},
@@ -101,9 +105,7 @@ async fn serve(
     listener: TcpListener,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let Setup {
-        config, address, ..
-    } = setup;
+    let (config, address) = (setup.config, setup.address);
     let server = Server::start(setup).await?;
     if let Err(error) = directory.write_address(address) {
         server.stop().await;

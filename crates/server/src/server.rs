@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, Copies, JurisdictionStore, NodeCertificates, StreamCompression};
 use crate::data_directory::Identity;
-use crate::metrics::{BudgetCollector, ProcessCollector};
+use crate::metrics::{ProcessCollector, ResourceCollector};
 use crate::secrets::Secrets;
 
 /// The folder of the audit trail, in the data directory.
@@ -48,6 +48,8 @@ pub struct Setup<'a> {
 }
 
 /// A node that has recovered from its files and is ready to serve.
+#[derive(derive_more::Debug)]
+#[debug("Server {{ .. }}")]
 pub struct Server {
     node: RunningNode,
     router: Dispatch,
@@ -126,38 +128,27 @@ impl Server {
     /// finishes the requests in flight, and the node makes everything durable. A node that failed is not stopped: its next
     /// start recovers from the files.
     pub async fn serve(self, listener: impl Listen, stop: CancellationToken) -> anyhow::Result<()> {
-        let Self {
-            node,
-            router,
-            bounds,
-        } = self;
         let close = CancellationToken::new();
         let retire = async {
             stop.cancelled().await;
-            if let RunningNode::Primary(primary) = &node {
+            if let RunningNode::Primary(primary) = &self.node {
                 primary.retire().await;
             }
             close.cancel();
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            () = tidemark_gateway::serve(listener, router, close.clone(), bounds) => {}
+            () = tidemark_gateway::serve(listener, self.router, close.clone(), self.bounds) => {}
             () = retire => unreachable!("pending for ever"),
-            error = node.failed() => return Err(error),
+            error = self.node.failed() => return Err(error),
         }
-        node.stop().await;
+        self.node.stop().await;
         Ok(())
     }
 
     /// Stops a node that has not begun to serve.
     pub(crate) async fn stop(self) {
         self.node.stop().await;
-    }
-}
-
-impl std::fmt::Debug for Server {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Server").finish_non_exhaustive()
     }
 }
 
@@ -187,9 +178,7 @@ impl Setup<'_> {
     }
 
     fn primary_config(&self) -> anyhow::Result<PrimaryConfig> {
-        let Self {
-            config, identity, ..
-        } = self;
+        let (config, identity) = (self.config, self.identity);
         let is_rehearsal = tidemark_primary::is_rehearsal(&self.data())?;
         let advertise = self.own_urls().next();
         let advertise = advertise.unwrap_or_else(|| config.url_of(self.address));
@@ -229,7 +218,10 @@ impl Setup<'_> {
             databases: config.databases(),
             persist_every_bytes: config.checkpoint_every_bytes,
             // The log is purged in whole segments, and keeps a few for reuse.
-            log_segment_bytes: (config.checkpoint_every_bytes / 4).clamp(1 << 20, 64 << 20),
+            log_segment_bytes: (config.checkpoint_every_bytes / 4)
+                .min(self.data().space()?.all / 128)
+                .clamp(1 << 20, 64 << 20),
+            database_bytes_max: config.database_bytes,
             history: config.history,
             archive,
             backup,
@@ -251,9 +243,7 @@ impl Setup<'_> {
     }
 
     fn replica_config(&self) -> anyhow::Result<ReplicaConfig> {
-        let Self {
-            config, address, ..
-        } = *self;
+        let (config, address) = (self.config, self.address);
         let first = config.upstreams.first().cloned();
         let first = first.context("a replica needs an upstream")?;
         let own = || (!address.ip().is_unspecified()).then(|| config.url_of(address));
@@ -286,11 +276,7 @@ impl Setup<'_> {
         directory: Arc<tidemark_directory::Directory>,
         mut registry: Registry,
     ) -> anyhow::Result<Dispatch> {
-        let Self {
-            config,
-            environment,
-            ..
-        } = self;
+        let (config, environment) = (self.config, &self.environment);
         let identity = tidemark_gateway::Identity {
             node: self.identity.node,
             region: config.region.clone(),
@@ -307,7 +293,12 @@ impl Setup<'_> {
             ]),
         );
         registry.register_collector(Box::new(ProcessCollector));
-        registry.register_collector(Box::new(BudgetCollector(Arc::clone(&environment.budget))));
+        let resources = ResourceCollector::new(
+            Arc::clone(&environment.budget),
+            self.data(),
+            config.memory(),
+        );
+        registry.register_collector(Box::new(resources));
         let (changes, queries) = config.watch(&self.data());
         let threads = || Arc::clone(&environment.threads);
         let clock = Arc::clone(&environment.clock);

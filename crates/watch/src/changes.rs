@@ -43,7 +43,7 @@ use tidemark_host::Threads;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::changes::{ChangeSource, ChangeStream, ChangesRequest, Item, Opened};
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tidemark_protocol::{DatabaseId, Failure};
 
 pub use self::config::ChangesConfig;
 use self::consumer::Consumer;
@@ -98,6 +98,8 @@ impl ChangeSource for Changes {
 }
 
 /// Keeps a consumer's unfinished call, which makes [`ChangeStream::next`] safe to cancel.
+#[derive(derive_more::Debug)]
+#[debug("Stream")]
 struct Stream(BoxStream<'static, Result<Item, Failure>>);
 
 impl Stream {
@@ -117,13 +119,7 @@ impl Stream {
 #[async_trait]
 impl ChangeStream for Stream {
     async fn next(&mut self) -> Result<Item, Failure> {
-        let ended = || Err(Failure::new(FailureKind::Internal, "the stream has ended"));
+        let ended = || Err(Failure::internal("the stream has ended"));
         self.0.next().await.unwrap_or_else(ended)
-    }
-}
-
-impl std::fmt::Debug for Stream {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Stream")
     }
 }

@@ -10,7 +10,8 @@ use std::time::Instant;
 use tidemark_engine::{Control, Database, ReadError, View, table_layout};
 use tidemark_protocol::node::Difference;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
-use tidemark_protocol::{PAGE_SIZE, PageNo, Position, Statement, ValueRef};
+use tidemark_protocol::value::without_params;
+use tidemark_protocol::{PAGE_SIZE, PageNo, Position, ValueRef};
 use tidemark_rows::{Pages, Queryable, compare};
 
 use crate::changes::past::differing_pages;
@@ -80,10 +81,7 @@ impl Pages for State<'_> {
 
 impl Queryable for State<'_> {
     fn select(&self, sql: &str, take: &mut dyn FnMut(ValueRef<'_>)) -> bool {
-        let statement = Statement {
-            sql: sql.to_owned(),
-            params: Vec::new(),
-        };
+        let statement = without_params(sql);
         let mut sink = Values {
             take,
             is_wanted: self.is_wanted,

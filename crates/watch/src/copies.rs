@@ -1,16 +1,16 @@
 //! What this crate needs of a voter or a replica.
 
 use std::any::Any;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_engine::{Database, Listeners};
 use tidemark_host::Deadline;
+use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, Delivered, Execute, Executed, Failure, Freshness, LocalId,
-    OnMiss, Position, ReadContract, Rights, Statement, Why,
+    OnMiss, Position, ReadContract, Rights, Why,
 };
 
 /// A node's copies of databases. Its methods take UUIDs.
@@ -67,8 +67,9 @@ impl CopyInfo {
 }
 
 /// An open copy. It neither sleeps nor is replaced meanwhile, so hold this briefly, but longer than any view of it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Deref)]
 pub struct OpenCopy {
+    #[deref]
     database: Arc<Database>,
     _guard: Arc<dyn Any + Send + Sync>,
 }
@@ -80,14 +81,6 @@ impl OpenCopy {
             database,
             _guard: guard,
         }
-    }
-}
-
-impl Deref for OpenCopy {
-    type Target = Arc<Database>;
-
-    fn deref(&self) -> &Arc<Database> {
-        &self.database
     }
 }
 
@@ -118,10 +111,7 @@ impl dyn Copies {
         if let Some(position) = self.find(database).and_then(|copy| copy.meets(&contract)) {
             return Ok(Admitted::At(position, Delivered::default()));
         }
-        let nothing = Statement {
-            sql: "SELECT 1".to_owned(),
-            params: Vec::new(),
-        };
+        let nothing = without_params("SELECT 1");
         let call = Deadline::after(contract.deadline).call(Rights::ALL, None);
         let request = Execute {
             read: contract.read,

@@ -25,7 +25,6 @@ mod tests;
 mod written;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,6 +95,8 @@ impl Default for QueriesConfig {
 }
 
 /// A node's watched queries. Dropping this ends their subscriptions and tasks.
+#[derive(derive_more::Debug)]
+#[debug("Queries")]
 pub struct Queries(Arc<Shared>);
 
 /// What the databases of a node share.
@@ -155,11 +156,5 @@ impl Drop for Queries {
         for database in databases.values() {
             database.end(Why::UnknownDatabase);
         }
-    }
-}
-
-impl fmt::Debug for Queries {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Queries")
     }
 }

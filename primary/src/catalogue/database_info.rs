@@ -10,7 +10,7 @@ use tidemark_protocol::{Catalogue, CatalogueEntry, Failure, LocalId, PAGE_SIZE, 
 
 use super::CatalogueView;
 use super::pending_branch::is_pending;
-use crate::failures::{no_database, not_leading, read_failure};
+use crate::failures::{not_leading, read_failure};
 
 /// How long a request waits until a pending branch can be read, and so measured.
 const SIZE_WAIT: Duration = Duration::from_secs(10);
@@ -28,6 +28,7 @@ pub(crate) fn describe(
         primary_location_hint: entry.primary_location_hint.clone(),
         jurisdiction: entry.jurisdiction.clone(),
         replicated: entry.replicated,
+        size_limit: entry.size_limit,
         file_size: PAGE_SIZE as u64,
         num_tables: 0,
         primary_region: leader_region.unwrap_or_else(|| catalogue.primary_region().clone()),
@@ -43,7 +44,7 @@ impl CatalogueView {
             let entry = catalogue.get(database).filter(|entry| entry.is_visible());
             entry
                 .cloned()
-                .ok_or_else(|| no_database(database.uuid_if_first()))
+                .ok_or_else(|| Failure::no_database(database.uuid_if_first()))
         };
         visible(&*self.require()?)?;
         let handle = self.databases.handle(database).await?;

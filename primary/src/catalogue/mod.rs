@@ -10,14 +10,15 @@ mod pending_branch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::RwLock;
 pub(crate) use tidemark_cells::{integer, remove_setting, set_setting, statement, text};
 use tidemark_consensus::ManifestFile;
 use tidemark_directory::Directory;
 use tidemark_engine::{Control, Database, ReadError};
 use tidemark_history::Archive;
 use tidemark_host::Deadline;
-use tidemark_protocol::catalogue::{CatalogueReader, CatalogueReading, Deletion, DeletionReader};
+use tidemark_protocol::catalogue::{
+    CatalogueReader, CatalogueReading, Deletion, DeletionReader, SIZE_LIMIT,
+};
 use tidemark_protocol::render::{RowCollector, RowShape};
 use tidemark_protocol::{
     Catalogue, DatabaseId, Execute, Failure, FailureKind, LocalId, Position, RequestId, Rights,
@@ -38,6 +39,15 @@ pub(crate) use self::pending_branch::is_pending;
 /// Time for one write to the catalogue.
 pub(crate) const CATALOGUE_DEADLINE: Duration = Duration::from_secs(10);
 
+/// Returns the statement that gives a listed database a size limit of its own, or takes that away.
+pub(crate) fn set_size_limit(database: LocalId, limit: Option<u64>) -> Statement {
+    let set = "INSERT OR REPLACE INTO settings(key, value) SELECT ? || uuid, ? FROM databases WHERE uuid = ?";
+    match limit {
+        Some(bytes) => statement(set, [text(SIZE_LIMIT), integer(bytes), text(database)]),
+        None => remove_setting(SIZE_LIMIT, database),
+    }
+}
+
 /// The effect of a newer catalogue.
 struct Adopted {
     new: Arc<Catalogue>,
@@ -52,15 +62,14 @@ pub(crate) struct CatalogueView {
     pub(crate) databases: Arc<Databases>,
     pub(crate) tracker: Arc<LeaderTracker>,
     pub(crate) directory: Arc<Directory>,
-    /// The position of `current`, for those who wait for a change.
+    /// The position of [`Self::get`], for those who wait for a change.
     pub(crate) position: watch::Sender<Option<Position>>,
     shipper: Arc<Shipper>,
     archive: Option<Arc<Archive>>,
     manifest: ManifestFile,
     /// Set once the manifest says that the cluster has cells.
     marked: OnceCell<()>,
-    current: RwLock<Option<Arc<Catalogue>>>,
-    /// The position of `current`. The lock is held during a refresh, so that an older state never replaces a newer one.
+    /// The same position. The lock is held during a refresh, so that an older state never replaces a newer one.
     refreshing: tokio::sync::Mutex<Option<Position>>,
 }
 
@@ -87,14 +96,13 @@ impl CatalogueView {
             archive,
             manifest,
             marked: OnceCell::new(),
-            current: RwLock::default(),
             refreshing: tokio::sync::Mutex::default(),
         })
     }
 
     /// The newest state that this node has read. While a caller holds it, each change copies all of it.
     pub(crate) fn get(&self) -> Option<Arc<Catalogue>> {
-        self.current.read().clone()
+        self.databases.context.catalogue.read().clone()
     }
 
     /// Like [`Self::get`], for a request that fails without a catalogue.
@@ -216,7 +224,7 @@ impl CatalogueView {
 
     /// Publishes a newer state of the catalogue.
     fn adopt(&self, reading: CatalogueReading) -> Adopted {
-        let mut current = self.current.write();
+        let mut current = self.databases.context.catalogue.write();
         match (reading, &mut *current) {
             (CatalogueReading::Changes(changes), Some(current)) => {
                 self.shipper.jurisdictions.change(&changes);

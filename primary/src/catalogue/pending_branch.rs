@@ -9,7 +9,6 @@ use tidemark_protocol::{Catalogue, DatabaseId, Failure};
 use tokio::time::{Instant, timeout_at};
 
 use super::CatalogueView;
-use crate::failures::no_database;
 use crate::pipeline::DatabaseHandle;
 
 /// How often a waiting request checks that there is still something to wait for.
@@ -28,7 +27,7 @@ impl CatalogueView {
         deadline: Deadline,
     ) -> Result<Arc<DatabaseHandle>, Failure> {
         let entry = catalogue.owned(catalogue.local(uuid));
-        let database = entry.ok_or_else(|| no_database(uuid))?.id;
+        let database = entry.ok_or_else(|| Failure::no_database(uuid))?.id;
         let handle = self.databases.handle_as(database, Some(uuid)).await?;
         if is_pending(catalogue, &handle) {
             Box::pin(self.wait_filled(&handle, deadline)).await?;

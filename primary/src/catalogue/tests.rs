@@ -19,7 +19,7 @@ async fn rule_5_a_follower_that_has_not_read_the_decision_does_so_before_it_serv
     view.write(hide, None, term).await.unwrap();
     view.refresh().await.unwrap();
     let mut read_at = view.refreshing.lock().await;
-    (*view.current.write(), *read_at) = (before, None);
+    (*view.databases.context.catalogue.write(), *read_at) = (before, None);
     assert!(view.get().unwrap().owned(database).is_some());
     drop(read_at);
 

@@ -7,14 +7,14 @@ use tidemark_consensus::{Command, Proposed, TableSnapshot};
 use tidemark_engine::Database;
 use tidemark_host::DiskPath;
 use tidemark_moves::{Held, MovableCopies};
-use tidemark_protocol::{Failure, FailureKind, LocalId, Statement, Term, Transaction};
+use tidemark_protocol::{Failure, LocalId, Statement, Term, Transaction};
 use tokio::sync::oneshot;
 
 use crate::catalogue::is_pending;
-use crate::failures::{no_database, shut_down, unknown};
+use crate::failures::{shut_down, unknown};
 use crate::history::PastStates;
 use crate::membership::Membership;
-use crate::pipeline::{DatabaseHandle, WriterHold};
+use crate::pipeline::{DatabaseAdmission, DatabaseHandle, WriterHold};
 
 #[derive(Debug)]
 pub(crate) struct VoterCopies {
@@ -27,7 +27,7 @@ impl VoterCopies {
         let catalogue = || self.history.catalogue.require();
         catalogue()?
             .get(database)
-            .ok_or_else(|| no_database(database.uuid_if_first()))?;
+            .ok_or_else(|| Failure::no_database(database.uuid_if_first()))?;
         let handle = self.history.databases.handle(database).await?;
         handle.caught_up().await?;
         match is_pending(&*catalogue()?, &handle) {
@@ -60,7 +60,19 @@ impl MovableCopies for VoterCopies {
     }
 
     /// The writer gets the record like that of another leader.
-    async fn commit(&self, term: Term, record: Transaction) -> Result<(), Failure> {
+    async fn commit(&self, term: Term, record: Transaction, is_last: bool) -> Result<(), Failure> {
+        let (context, bytes) = (&self.history.databases.context, record.encoded().len());
+        if self.history.consensus.is_interleaved(bytes) {
+            context.disk_room.refresh().await;
+        }
+        let admission = DatabaseAdmission::new(Arc::clone(context), record.header().database);
+        admission.take_room(bytes, !is_last).map_err(|refusal| {
+            let text = format!("the target cannot keep the pages: {refusal}");
+            match is_last || refusal.kind.retryable() {
+                true => Failure::unavailable(text),
+                false => Failure::too_large(text),
+            }
+        })?;
         let (done, outcome) = oneshot::channel();
         // The caller may be gone.
         let done = |outcome| drop(done.send(outcome));
@@ -69,7 +81,7 @@ impl MovableCopies for VoterCopies {
             .propose(term, Command::Transaction(record), done);
         match outcome.await.unwrap_or(Proposed::Unknown) {
             Proposed::Committed { .. } => Ok(()),
-            Proposed::Refused(why) => Err(Failure::new(FailureKind::Unavailable, why.to_string())),
+            Proposed::Refused(why) => Err(Failure::unavailable(why.to_string())),
             Proposed::Unknown => Err(unknown(None, "contact with the log was lost")),
         }
     }

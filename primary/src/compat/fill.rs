@@ -15,7 +15,7 @@ use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::{Catalogue, Failure, LocalId};
 use tokio::time::sleep;
 
-use crate::failures::{no_database, not_leading};
+use crate::failures::not_leading;
 use crate::leader::{Leader, LeaderResources};
 use crate::sabotage;
 use crate::standstill::for_commit;
@@ -38,16 +38,12 @@ struct Fill<'p> {
 }
 
 /// Why a try failed.
+#[derive(derive_more::From)]
 enum FillError {
     /// The pages of the origin cannot be had on this node.
     NoOrigin(Failure),
+    #[from]
     Other(Failure),
-}
-
-impl From<Failure> for FillError {
-    fn from(failure: Failure) -> Self {
-        Self::Other(failure)
-    }
 }
 
 impl LeaderResources {
@@ -158,7 +154,7 @@ impl Fill<'_> {
     /// may be down now, such as the last leader.
     fn note_members(&self, catalogue: &Catalogue) -> Result<(), Failure> {
         let entry = catalogue.get(self.branch);
-        let entry = entry.ok_or_else(|| no_database(self.branch.uuid_if_first()))?;
+        let entry = entry.ok_or_else(|| Failure::no_database(self.branch.uuid_if_first()))?;
         let consensus = &self.leader.consensus;
         for member in consensus.members().members {
             let known = catalogue.member(member.node);

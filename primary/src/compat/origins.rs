@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use tidemark_consensus::MemberStatus;
 use tidemark_net::PeerHttpError;
 use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::{Failure, FailureKind, NodeId};
+use tidemark_protocol::{Failure, NodeId};
 use tokio::time::timeout;
 
 use crate::history::{BODY_BYTES_MAX, PastStates};
@@ -78,7 +78,7 @@ async fn keep(State(history): State<Arc<PastStates>>, request: Request) -> Respo
     let kept = timeout(ANSWER_WAIT, async {
         let body = to_bytes(body, BODY_BYTES_MAX).await.ok();
         let origin = body.and_then(|body| Origin::parse(std::str::from_utf8(&body).ok()?));
-        let malformed = || Failure::new(FailureKind::BadRequest, "the body names no state");
+        let malformed = || Failure::bad_request("the body names no state");
         history.keep_for_leader(origin.ok_or_else(malformed)?).await
     });
     match kept.await {

@@ -6,8 +6,6 @@ use tidemark_engine::{EngineError, OpenError, RebuildError};
 use tidemark_host::DiskPath;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, with_causes};
 
-use crate::failures::no_database;
-
 /// A database cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -86,12 +84,11 @@ impl DatabasesError {
     /// Words this for a client that asked for `database`.
     pub(crate) fn into_failure(self, database: DatabaseId) -> Failure {
         if let Self::Gone { .. } = self {
-            return no_database(database);
+            return Failure::no_database(database);
         }
         if let Self::Replacing { .. } = self {
             let text = format!("database {database} is being replaced by a peer's copy");
-            return Failure::new(FailureKind::Unavailable, text)
-                .retry_after(Duration::from_millis(200));
+            return Failure::unavailable(text).retry_after(Duration::from_millis(200));
         }
         let kind = match self.is_damage() {
             true => FailureKind::Damaged,

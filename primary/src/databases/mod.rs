@@ -28,7 +28,7 @@ use tidemark_engine::{
 use tidemark_history::Archive;
 use tidemark_host::budget::{Holder, Reservation};
 use tidemark_host::{DiskPath, on_thread, poll_until};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Position, Seq, with_causes};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Position, Seq, with_causes};
 use tidemark_replication::read::export_permit;
 use tokio::sync::Mutex;
 
@@ -225,7 +225,11 @@ impl Databases {
 
     /// The open databases.
     pub(crate) fn all(&self) -> Vec<Arc<DatabaseHandle>> {
-        self.all_and_asleep().0
+        let open = |slot: &Slot| match slot {
+            Slot::Open(handle) => Some(Arc::clone(handle)),
+            Slot::Asleep(_) => None,
+        };
+        self.slots.read().values().filter_map(open).collect()
     }
 
     /// The open databases and the positions of the sleeping ones, at one moment.
@@ -283,7 +287,7 @@ impl Databases {
                 });
                 if files.is_none() && self.peek(database).is_none() {
                     let text = "this node has no file handles to open the database: try again, or raise its limit of open files";
-                    return Err(Failure::new(FailureKind::Overloaded, text));
+                    return Err(Failure::overloaded(text));
                 }
                 let named = uuid.unwrap_or(database.uuid_if_first());
                 self.open(database)

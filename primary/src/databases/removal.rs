@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tidemark_cells::answers::{KEPT_MS, WRITES_MAX};
 use tidemark_consensus::Manifest;
 use tidemark_engine::{genesis_position, is_open};
-use tidemark_host::{DiskPath, poll_until};
+use tidemark_host::{DiskPath, if_there, poll_until};
 use tidemark_protocol::catalogue::{Catalogue, Hidden};
 use tidemark_protocol::{LocalId, RequestId};
 use tokio::task::JoinHandle;
@@ -168,8 +168,6 @@ impl Databases {
 }
 
 fn remove_directory(path: &DiskPath) -> Result<(), DatabasesError> {
-    match path.remove_dir_all() {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(io_error("remove", path)),
-    }
+    if_there(path.remove_dir_all()).map_err(io_error("remove", path))?;
+    Ok(())
 }

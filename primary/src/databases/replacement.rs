@@ -136,7 +136,7 @@ impl Databases {
         let (handed, durable, proposed) = match old {
             Some(Slot::Open(old)) => {
                 old.mark_replaced().await;
-                (Some(old.watch_newest()), None, old.proposed().clone())
+                (Some(old.watch_newest()), None, old.proposed.clone())
             }
             Some(Slot::Asleep(old)) => (None, Some(old.durable), old.proposed),
             None => (None, None, HighestProposed::default()),

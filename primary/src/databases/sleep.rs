@@ -1,7 +1,7 @@
 //! Idle databases close their files, and open them again for the next request or transaction.
 //!
 //! An open database costs connections, page caches, file handles and page hashes. A sleeping one costs an entry in a map.
-//! One scan per [`SCAN_EVERY`] covers all of them, so no database has a timer.
+//! One scan per [`SCAN_EVERY`] covers all of them, so no database has a timer. Scans come sooner while handles or memory are short.
 //!
 //! A handle is dropped only under the write lock of the map, while the map has the only reference and the writer is idle.
 //! So no request or committed transaction is on its way to it, and all that was committed is durable in its files.
@@ -46,11 +46,9 @@ impl Databases {
         scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = scan.tick() => {}
+                _ = scan.tick() => self.all().iter().for_each(|handle| handle.write_if_quiet()),
+                () = self.file_handles().shortage() => {}
                 () = stop.cancelled() => return,
-            }
-            for handle in self.all() {
-                handle.write_if_quiet();
             }
             self.put_all_to_sleep(self.idle(&rule)).await;
         }
@@ -114,9 +112,7 @@ impl Databases {
         let count = i64::try_from(open.len() + 1).unwrap_or(i64::MAX);
         self.context.metrics.open_databases.set(count);
         // An export or an import may outlast `idle_wait`. Each scan would then wait for a checkpoint in vain.
-        let handles = self.file_handles();
-        let files = (handles.databases.used(), handles.share_of_databases());
-        let idle = rule.pick(now, open, files);
+        let idle = rule.pick(now, open, self.file_handles().to_keep());
         idle.filter(|id| self.peek(*id).is_some_and(|handle| is_unused(&handle)))
             .collect()
     }
@@ -171,7 +167,7 @@ impl Databases {
             *here = Slot::Asleep(Asleep {
                 durable,
                 was_open: true,
-                proposed: handle.proposed().clone(),
+                proposed: handle.proposed.clone(),
             });
             handle
         })

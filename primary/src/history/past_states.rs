@@ -19,13 +19,13 @@ use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::node::{HistoryEntry, HistoryQuery, Moment};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, Catalogue, CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId,
-    Position, ShortBookmark,
+    Position, ShortBookmark, with_causes,
 };
 
 use crate::catalogue::CatalogueView;
 use crate::config::PrimaryConfig;
 use crate::databases::Databases;
-use crate::failures::{no_database, shut_down};
+use crate::failures::shut_down;
 use crate::pipeline::DatabaseHandle;
 use crate::standstill::while_moving;
 
@@ -77,7 +77,7 @@ impl FailureContext {
             "{what} of database {} is not in its history{kept}",
             self.database
         );
-        Failure::new(FailureKind::BadRequest, text)
+        Failure::bad_request(text)
     }
 
     fn failure(&self, what: &str, error: HistoryError) -> Failure {
@@ -96,9 +96,9 @@ impl FailureContext {
             | HistoryError::Rebuild(_)
             | HistoryError::Busy
             | HistoryError::Large(_)) => {
+                let error = with_causes(&error);
                 tracing::error!(database = %self.database, %error, "history cannot be read");
-                let text = format!("{what} cannot be read from the history: {error}");
-                Failure::new(FailureKind::Internal, text)
+                Failure::internal(format!("{what} cannot be read from the history: {error}"))
             }
         }
     }
@@ -109,7 +109,7 @@ pub(crate) fn still_fetching(what: &str) -> Failure {
     let text = format!(
         "{what} is not in the leader's history yet: the leader is fetching it from the other voters. Try again"
     );
-    Failure::new(FailureKind::Unavailable, text).retry_after(BUSY_WAIT)
+    Failure::unavailable(text).retry_after(BUSY_WAIT)
 }
 
 /// A voter's access to the past states of its databases.
@@ -143,8 +143,7 @@ impl PastStates {
 
     pub(crate) fn archive(&self) -> Result<&Arc<Archive>, Failure> {
         self.archive.as_ref().ok_or_else(|| {
-            let text = "no past states are kept: this cell runs with history = 0s";
-            Failure::new(FailureKind::BadRequest, text)
+            Failure::bad_request("no past states are kept: this cell runs with history = 0s")
         })
     }
 
@@ -171,7 +170,7 @@ impl PastStates {
                         let text = format!(
                             "the state {short} does not exist: the database is at {newest}"
                         );
-                        Err(Failure::new(FailureKind::BadRequest, text))
+                        Err(Failure::bad_request(text))
                     }
                 }
             }
@@ -223,8 +222,7 @@ impl PastStates {
         let kept = archive.ensure_recorded(self, database, present);
         match kept.await {
             Err(error @ HistoryError::Busy) => {
-                Err(Failure::new(FailureKind::Unavailable, error.to_string())
-                    .retry_after(BUSY_WAIT))
+                Err(Failure::unavailable(error.to_string()).retry_after(BUSY_WAIT))
             }
             kept => {
                 let failures = self.failures(catalogue, catalogue.uuid_of(database));
@@ -344,7 +342,7 @@ fn entry_of<'c>(
 ) -> Result<&'c CatalogueEntry, Failure> {
     catalogue
         .get(handle.id())
-        .ok_or_else(|| no_database(handle.uuid()))
+        .ok_or_else(|| Failure::no_database(handle.uuid()))
 }
 
 /// The newest state that readers see.

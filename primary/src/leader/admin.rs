@@ -3,12 +3,11 @@
 use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_cells::{is_unmet, note_deleted_by, require_owned};
 use tidemark_protocol::catalogue::{ORIGIN, REVOKED};
-use tidemark_protocol::node::{DatabaseInfo, EditDatabase, Outcome, RevokedToken};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, RequestId, Statement, Value};
+use tidemark_protocol::node::{DatabaseInfo, EditDatabase, Outcome, RevokedToken, SizeLimit};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, RequestId, Statement, Value};
 
 use super::Leader;
-use crate::catalogue::{describe, integer, remove_setting, statement, text};
-use crate::failures::no_database;
+use crate::catalogue::{describe, integer, remove_setting, set_size_limit, statement, text};
 use crate::pipeline::WriteResult;
 
 /// Expired tokens are refused without a record.
@@ -33,7 +32,7 @@ impl Leader<'_> {
         }
         // With a request id, the catalogue's writer knows whether an earlier try deleted it.
         if !listed && request.is_none() {
-            return Err(no_database(uuid));
+            return Err(Failure::no_database(uuid));
         }
         let last_deletion_ms = match &entry {
             Some(entry) => answers::last_deletion_ms(&*self.catalogue, entry.final_name()).await?,
@@ -45,9 +44,10 @@ impl Leader<'_> {
         // An undeletion by name takes the latest deletion. So they keep their order, even if the clocks disagree.
         let now_ms = self.now_ms();
         let deleted_ms = last_deletion_ms.map_or(now_ms, |last| now_ms.max(last + 1));
-        let mut statements = self
-            .record_deletion(database, deleted_ms)
-            .unwrap_or_default();
+        let recorded = self.history.record_deletion(database, deleted_ms);
+        // Only an undeletion needs the size limit.
+        let forget_limit = || Vec::from_iter(listed.then(|| set_size_limit(database, None)));
+        let mut statements = recorded.unwrap_or_else(forget_limit);
         statements.push(delete);
         statements.extend(listed.then(|| remove_setting(ORIGIN, database)));
         let noted = request.filter(|_| self.cluster.uses_registry());
@@ -62,7 +62,7 @@ impl Leader<'_> {
             .write_if_owned((database, uuid), statements, request)
             .await?;
         if !listed && !deleted.wrote {
-            return Err(no_database(uuid));
+            return Err(Failure::no_database(uuid));
         }
         self.catalogue.refresh_after_write().await?;
         self.cluster.let_home_hear().await;
@@ -79,15 +79,22 @@ impl Leader<'_> {
         let (entry, mut info) = {
             let catalogue = self.catalogue.require()?;
             let entry = catalogue.owned(database);
-            let entry = entry.ok_or_else(|| no_database(uuid))?;
+            let entry = entry.ok_or_else(|| Failure::no_database(uuid))?;
             let info = describe(&catalogue, entry, self.membership.region_of_leader());
             (entry.clone(), info)
         };
-        if let Some(replicated) = edit.replicated {
-            let sql = "UPDATE databases SET replicated = ? WHERE uuid = ?";
-            let update = statement(sql, [Value::Integer(replicated.into()), text(database)]);
-            info.replicated = replicated;
-            let mut statements = vec![update];
+        if edit != EditDatabase::default() {
+            // Nodes read a size limit again only if the database's row was updated.
+            let sql = "UPDATE databases SET replicated = coalesce(?, replicated) WHERE uuid = ?";
+            let replicated = edit
+                .replicated
+                .map_or(Value::Null, |it| Value::Integer(it.into()));
+            let mut statements = vec![statement(sql, [replicated, text(database)])];
+            info.replicated = edit.replicated.unwrap_or(info.replicated);
+            if let Some(SizeLimit(limit)) = edit.size_limit {
+                info.size_limit = limit;
+                statements.push(set_size_limit(database, limit));
+            }
             statements.extend(self.record_answer(request, &entry, &Outcome::Edited(info.clone())));
             self.write_if_owned((database, uuid), statements, request)
                 .await?;
@@ -111,7 +118,7 @@ impl Leader<'_> {
             Err(failure) if is_unmet(&failure) => {
                 // The gateway now looks for the database, and must not find it here.
                 self.catalogue.refresh_after_write().await?;
-                Err(no_database(uuid))
+                Err(Failure::no_database(uuid))
             }
             written => written,
         }
@@ -128,7 +135,7 @@ impl Leader<'_> {
                 "{} tokens are revoked already, which is the most: change the key that signs them",
                 RevokedToken::COUNT_MAX
             );
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            return Err(Failure::bad_request(text));
         }
         let length = Value::Integer(i64::try_from(REVOKED.len()).expect("a few bytes"));
         let forget = statement(FORGET_EXPIRED, [length, text(REVOKED), integer(now)]);
@@ -163,6 +170,7 @@ mod tests {
         let request = Some(RequestId::from_bytes([1; 16]));
         let edit = EditDatabase {
             replicated: Some(false),
+            size_limit: None,
         };
         let (gave, deleted, edited) = tokio::join!(
             leader.write_catalogue(vec![give], None),
@@ -172,7 +180,7 @@ mod tests {
         assert!(gave.unwrap().wrote);
         let retried = leader.delete(uuid, request).await;
         for result in [deleted, edited.map(drop), retried] {
-            assert_eq!(result, Err(no_database(uuid)));
+            assert_eq!(result, Err(Failure::no_database(uuid)));
         }
         assert!(primary.catalogue.get().unwrap().get(id).unwrap().replicated);
     }

@@ -14,7 +14,7 @@ use tidemark_protocol::{Call, DatabaseId, Failure, Moment, Seq};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
-use crate::failures::{no_database, within};
+use crate::failures::within;
 use crate::sabotage;
 
 impl Leader<'_> {
@@ -50,7 +50,7 @@ impl Leader<'_> {
         }
         let (catalogue, handle, found) = self.find_past(source, at, deadline).await?;
         let entry = catalogue.get(handle.id());
-        let entry = entry.ok_or_else(|| no_database(source))?;
+        let entry = entry.ok_or_else(|| Failure::no_database(source))?;
         let (database, position) = (found.stay.id, found.position);
         let mut content = None;
         if database != handle.id() && position.seq != Seq::ZERO {

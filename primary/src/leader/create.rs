@@ -21,7 +21,7 @@ use tidemark_archive::Link;
 use tidemark_cells::{Claimed, name_exists};
 use tidemark_history::PastPages;
 use tidemark_host::{Deadline, timestamp};
-use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin};
+use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin, SIZE_LIMIT};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Outcome};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
@@ -30,9 +30,12 @@ use tidemark_protocol::{
 };
 
 use super::{Leader, LeaderResources};
-use crate::catalogue::{describe, set_setting, statement, text};
+use crate::catalogue::{describe, set_setting, set_size_limit, statement, text};
 use crate::failures::{not_leading, within};
 use crate::standstill::{for_commit, while_moving};
+
+/// What a new database takes of a disk, with its history and its row in the catalogue.
+const EMPTY_DATABASE_BYTES: u64 = 64 << 10;
 
 /// How a request for a database with content is carried out.
 pub(crate) enum Plan {
@@ -117,6 +120,13 @@ impl<'a> Leader<'a> {
         origin: Option<Origin>,
     ) -> Result<DatabaseInfo, Failure> {
         self.config.regions.check(&create, &self.config.region)?;
+        let room = &self.context.disk_room;
+        // An earlier try of the request may have had room.
+        if let Err(full) = room.check(&self.consensus, EMPTY_DATABASE_BYTES, true)
+            && !self.was_written(&create.name, request).await?
+        {
+            return Err(full);
+        }
         let placement = match &create.jurisdiction {
             Some(name) => Some(self.membership.check_jurisdiction(name, self.term).await?),
             None => None,
@@ -130,23 +140,27 @@ impl<'a> Leader<'a> {
             primary_location_hint: create.primary_location_hint,
             jurisdiction: create.jurisdiction,
             replicated: create.replicated,
+            size_limit: create.size_limit,
         };
         let region = self.membership.region_of_leader();
         let created = describe(&*self.catalogue.require()?, &entry, region);
         let sql = "INSERT INTO databases(uuid, name, created_at, primary_location_hint, \
                    jurisdiction, replicated) VALUES (?, ?, ?, ?, ?, ?)";
+        let hint = entry.primary_location_hint.as_ref();
         let row = [
             text(id),
             text(&entry.name),
             text(&entry.created_at),
-            entry
-                .primary_location_hint
-                .as_ref()
-                .map_or(Value::Null, text),
+            hint.map_or(Value::Null, text),
             entry.jurisdiction.as_ref().map_or(Value::Null, text),
             Value::Integer(entry.replicated.into()),
         ];
         let mut statements = vec![statement(sql, row)];
+        statements.extend(
+            entry
+                .size_limit
+                .map(|bytes| set_size_limit(id, Some(bytes))),
+        );
         statements.extend(origin.map(|origin| set_setting(ORIGIN, id, origin)));
         let listed = self.commit_name(&entry, created, statements, request).await;
         drop(placement);
@@ -300,6 +314,8 @@ impl<'a> Leader<'a> {
         let bytes = pages as usize * (PAGE_SIZE + 4);
         let is_large = self.consensus.is_interleaved(bytes);
         if is_large && new.content.is_none() && self.consensus.all_read_copies().await {
+            let room = &self.context.disk_room;
+            room.check_copy(&self.consensus, bytes as u64)?;
             let creation = self.list_unfinished(&new.create).await?;
             let link = Link {
                 database: creation.database,
@@ -325,7 +341,7 @@ impl<'a> Leader<'a> {
         let (got, wanted) = (written.await?.position.checksum, origin.position.checksum);
         if got != wanted {
             let text = format!("the new database has the checksum {got}, expected {wanted}");
-            return Err(Failure::new(FailureKind::Internal, text));
+            return Err(Failure::internal(text));
         }
         Ok((creation, is_large.then_some(origin)))
     }
@@ -354,7 +370,7 @@ impl<'a> Leader<'a> {
                     "database '{name}' was not created, because an earlier request with this request id has taken \
                      effect: use a new id to create it"
                 );
-                Err(Failure::new(FailureKind::BadRequest, text))
+                Err(Failure::bad_request(text))
             }
         }
     }
@@ -384,7 +400,12 @@ impl<'a> Leader<'a> {
             // The name must match too, because the write that names the database may still be in flight.
             let sql = "DELETE FROM databases WHERE uuid = ? AND name = ?";
             let delete = statement(sql, [text(database), text(&entry.name)]);
-            if let Err(error) = self.write_catalogue(vec![delete], None).await {
+            let sql = "DELETE FROM settings WHERE key = ? AND NOT EXISTS (SELECT 1 FROM databases WHERE uuid = ?)";
+            let forget = statement(
+                sql,
+                [text(format!("{SIZE_LIMIT}{database}")), text(database)],
+            );
+            if let Err(error) = self.write_catalogue(vec![delete, forget], None).await {
                 tracing::warn!(%database, name, %error, "a database that was never finished remains");
             } else {
                 tracing::info!(%database, name, "a database that was never finished is removed");
@@ -400,6 +421,7 @@ pub(crate) fn with_settings_of(entry: &CatalogueEntry, name: String) -> CreateDa
         primary_location_hint: entry.primary_location_hint.clone(),
         jurisdiction: entry.jurisdiction.clone(),
         replicated: entry.replicated,
+        size_limit: entry.size_limit,
     }
 }
 
@@ -412,7 +434,7 @@ fn check_size(database: DatabaseId, bytes: usize) -> Result<(), Failure> {
         "database {database} has {bytes} bytes, and the log takes at most {RECORD_BYTES_MAX} at once. The voters could not \
          copy it themselves: upgrade and start all of them, and see the leader's log for other reasons"
     );
-    Err(Failure::new(FailureKind::TooLarge, text))
+    Err(Failure::too_large(text))
 }
 
 /// Rewords the failure of a write to the catalogue as D1 does, if another database has the name.
@@ -429,8 +451,7 @@ fn not_created(failure: Failure) -> Failure {
     if failure.kind != FailureKind::Unknown {
         return failure;
     }
-    let text = format!("the database was not made: {}", failure.message);
-    Failure::new(FailureKind::Unavailable, text)
+    Failure::unavailable(format!("the database was not made: {}", failure.message))
 }
 
 #[cfg(test)]

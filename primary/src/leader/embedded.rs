@@ -103,10 +103,8 @@ impl Leader<'_> {
         self.advance_log(&named, &mut log, state).await?;
         let reply = log.as_ref().ok_or_else(not_leading)?.reply(wanted, state.1);
         drop(log);
-        let reply = reply.map_err(|error| {
-            let text = format!("database {uuid}: {error}");
-            Failure::new(FailureKind::BadRequest, text)
-        })?;
+        let reply =
+            reply.map_err(|error| Failure::bad_request(format!("database {uuid}: {error}")))?;
         if let Reply::Newest(newest) = reply {
             return Ok(Pulled::Newest(newest));
         }
@@ -121,7 +119,7 @@ impl Leader<'_> {
             Ok(Pulled::Written)
         } else {
             let text = "the copy was broken off; begin again";
-            Err(Failure::new(FailureKind::Unavailable, text).retry_after(Duration::from_secs(1)))
+            Err(Failure::unavailable(text).retry_after(Duration::from_secs(1)))
         }
     }
 
@@ -180,7 +178,7 @@ impl Leader<'_> {
         let begun = begun.ok_or_else(|| {
             let uuid = named.handle.uuid();
             let text = format!("no generation is left for the replicas of database {uuid}");
-            Failure::new(FailureKind::Internal, text)
+            Failure::internal(text)
         })?;
         self.record_generations(named, begun.generations, beginning)
             .await?;
@@ -228,7 +226,7 @@ impl Leader<'_> {
         self.write_if_owned((named.handle.id(), named.handle.uuid()), settings, None)
             .await?;
         let refreshed = self.catalogue.refresh().await;
-        refreshed.map_err(|error| Failure::new(FailureKind::Unavailable, error.to_string()))?;
+        refreshed.map_err(|error| Failure::unavailable(error.to_string()))?;
         tracing::info!(name = named.name, %generations, "new generations for embedded replicas");
         Ok(())
     }

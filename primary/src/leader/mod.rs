@@ -22,7 +22,6 @@ mod start;
 mod undelete;
 
 use std::collections::HashSet;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -118,18 +117,11 @@ impl LeaderResources {
 }
 
 /// This node as the leader of one term.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, derive_more::Deref)]
 pub(crate) struct Leader<'a> {
+    #[deref(forward)]
     resources: &'a LeaderResources,
     pub(crate) term: Term,
-}
-
-impl Deref for Leader<'_> {
-    type Target = LeaderResources;
-
-    fn deref(&self) -> &LeaderResources {
-        self.resources
-    }
 }
 
 impl Leader<'_> {

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::{Leader, unless_late};
 use crate::catalogue::is_pending;
-use crate::failures::{no_database, read_failure, shut_down, within};
+use crate::failures::{read_failure, shut_down, within};
 use crate::pipeline::{DatabaseHandle, WriteResult};
 
 /// How long a bookmark from before a recovery waits for the history of another cell.
@@ -41,7 +41,7 @@ impl Leader<'_> {
         let catalogue = self.catalogue.require()?;
         let uuid = request.database;
         let entry = catalogue.owned(catalogue.local(uuid));
-        let database = entry.ok_or_else(|| no_database(uuid))?.id;
+        let database = entry.ok_or_else(|| Failure::no_database(uuid))?.id;
         let handle = self.databases.handle_as(database, Some(uuid)).await?;
         if is_pending(&catalogue, &handle) {
             match Box::pin(self.catalogue.wait_filled(&handle, deadline)).await {

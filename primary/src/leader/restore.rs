@@ -10,14 +10,12 @@ use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
     Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Preview, Restored,
 };
-use tidemark_protocol::{
-    Bookmark, Call, Catalogue, DatabaseId, Execute, Exported, Failure, FailureKind,
-};
+use tidemark_protocol::{Bookmark, Call, Catalogue, DatabaseId, Execute, Exported, Failure};
 use tidemark_replication::read::export_failure;
 use tidemark_watch::{CompareError, differences};
 
 use super::Leader;
-use crate::failures::{no_database, read_failure, within};
+use crate::failures::{read_failure, within};
 use crate::history::present_position;
 use crate::pipeline::{DatabaseHandle, WriteResult};
 use crate::standstill::{for_commit, one_step, while_moving};
@@ -97,7 +95,7 @@ impl Leader<'_> {
         });
         let (rendered, mut position) = read.await?.map_err(|error| {
             if let ReadError::NotReadOnly { .. } = error {
-                return Failure::new(FailureKind::BadRequest, "a past state is read-only");
+                return Failure::bad_request("a past state is read-only");
             }
             if matches!(error, ReadError::Storage(_)) && handle.database().damage().is_some() {
                 // A near state shares the damaged page. The next try rebuilds it from the history.
@@ -147,7 +145,7 @@ impl Leader<'_> {
             differences(present, past, expires, &is_wanted).map_err(|error| match error {
                 _ if handle.is_closing() => handle.closing_failure(),
                 CompareError::Read(error) => read_failure(error, uuid, deadline.limit),
-                CompareError::Decode(_) => Failure::new(FailureKind::Internal, error.to_string()),
+                CompareError::Decode(_) => Failure::internal(error.to_string()),
             })
         });
         let compared = while_moving(deadline, || progress.load(Ordering::Relaxed), compared);
@@ -176,7 +174,7 @@ impl Leader<'_> {
         // A restore that changes no page is not in the request table. Its retry must not undo the writes that follow.
         let unchanged = async |present| {
             let entry = catalogue.owned(database);
-            let entry = entry.ok_or_else(|| no_database(uuid))?;
+            let entry = entry.ok_or_else(|| Failure::no_database(uuid))?;
             let outcome = Outcome::AlreadyRestored(name(present));
             let statements = self.record_answer(call.request, entry, &outcome);
             if !statements.is_empty() {
@@ -200,8 +198,7 @@ impl Leader<'_> {
         let previous = std::str::from_utf8(&written.rendered.results);
         let previous = previous.ok().and_then(|text| text.parse().ok());
         let previous = previous.ok_or_else(|| {
-            let text = "the request id was that of another request, which took effect";
-            Failure::new(FailureKind::BadRequest, text)
+            Failure::bad_request("the request id was that of another request, which took effect")
         })?;
         tracing::info!(%database, to = %position, now = %written.position, "database restored");
         Ok(restored(written.position, previous))

@@ -3,10 +3,9 @@
 
 use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_protocol::node::Outcome;
-use tidemark_protocol::{CatalogueEntry, Failure, FailureKind, RequestId, Statement};
+use tidemark_protocol::{CatalogueEntry, Failure, RequestId, Statement};
 
 use super::Leader;
-use crate::failures::no_database;
 use crate::pipeline::DatabaseHandle;
 
 impl Leader<'_> {
@@ -44,7 +43,7 @@ impl Leader<'_> {
         let text = "an earlier try of this request wrote to a database of this name, which was deleted afterwards. \
                     The request did not run again, and its first answer is no longer known. An undeleted database has \
                     what the first try committed; to write anew, use a new request id";
-        Err(Failure::new(FailureKind::BadRequest, text))
+        Err(Failure::bad_request(text))
     }
 
     async fn read_earlier_writes(
@@ -52,7 +51,7 @@ impl Leader<'_> {
         handle: &DatabaseHandle,
     ) -> Result<Vec<RequestId>, Failure> {
         let name = (self.catalogue.require()?.owned(handle.id())).map(|it| it.name.clone());
-        let name = name.ok_or_else(|| no_database(handle.uuid()))?;
+        let name = name.ok_or_else(|| Failure::no_database(handle.uuid()))?;
         answers::earlier_writes(&*self.catalogue, &name).await
     }
 }

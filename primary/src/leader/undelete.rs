@@ -9,14 +9,12 @@ use std::sync::Arc;
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin};
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{
-    Call, Catalogue, DatabaseId, Failure, FailureKind, LocalId, RequestId, Statement,
-};
+use tidemark_protocol::{Call, Catalogue, DatabaseId, Failure, RequestId, Statement};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
 use crate::catalogue::{remove_setting, set_setting};
-use crate::failures::{no_database, within};
+use crate::failures::within;
 use crate::standstill::one_step;
 
 /// Former UUIDs that one undeletion takes off the record, at most.
@@ -58,7 +56,7 @@ impl Leader<'_> {
                 Some(Origin { database, position })
             }
             None if deleted.was_empty => None,
-            None => return Err(no_database(uuid)),
+            None => return Err(Failure::no_database(uuid)),
         };
         let former = Former {
             id: database,
@@ -94,17 +92,9 @@ impl Leader<'_> {
                 "database {database} is not deleted: its name is '{}'",
                 entry.name
             );
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            return Err(Failure::bad_request(text));
         }
         Ok(catalogue)
-    }
-
-    pub(super) fn record_deletion(
-        &self,
-        database: LocalId,
-        deleted_ms: u64,
-    ) -> Option<Vec<Statement>> {
-        self.history.record_deletion(database, deleted_ms)
     }
 
     /// The statements that remove the records of former UUIDs whose history has expired.
@@ -130,7 +120,7 @@ mod tests {
     use std::time::Duration;
 
     use tidemark_host::TempDir;
-    use tidemark_protocol::Term;
+    use tidemark_protocol::{LocalId, Term};
 
     use super::*;
     use crate::calls::Operations;

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use tidemark_cells::ReplacementCheck;
 use tidemark_consensus::{Consensus, LeaderInfo};
-use tidemark_protocol::{Failure, FailureKind, Term, Why};
+use tidemark_protocol::{Failure, Term, Why};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::quorum_contact::QuorumContact;
+pub(crate) use self::quorum_contact::timeouts_factor;
 use crate::config::PrimaryConfig;
 use crate::failures::not_leading;
 
@@ -107,7 +108,7 @@ impl LeaderTracker {
             return not_leading();
         }
         let text = "the cell has no leader: a majority of its voters cannot be reached";
-        Failure::new(FailureKind::Unavailable, text).retry_after(OUTAGE_WAIT)
+        Failure::unavailable(text).retry_after(OUTAGE_WAIT)
     }
 
     /// Waits until this node serves or knows the leader, but not beyond `limit` or the time that an election takes.

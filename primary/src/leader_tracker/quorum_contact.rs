@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use fail::fail_point;
 use tidemark_consensus::Consensus;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -19,6 +20,15 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 const ALONE_AFTER: Duration = Duration::from_millis(900);
 /// After this silence a successor should be serving. It allows for one more try than an election usually needs.
 const ELECTED_AFTER: Duration = Duration::from_secs(2);
+
+/// Returns by how much the lease and the election timeouts are stretched: 1, unless a test must keep elections away on a busy
+/// machine. It is no setting, because a lease is safe only if all voters agree on it.
+pub(crate) fn timeouts_factor() -> u32 {
+    fail_point!("primary::long_timeouts", |factor: Option<String>| {
+        factor.and_then(|it| it.parse().ok()).unwrap_or(1)
+    });
+    1
+}
 
 #[derive(Debug)]
 pub(crate) struct QuorumContact {
@@ -71,12 +81,12 @@ impl QuorumContact {
 
     /// Whether the contact is so recent that no other node can have been elected.
     pub(crate) fn is_fresh(&self) -> bool {
-        sabotage::ignores_lease() || self.silence() < ALONE_AFTER
+        sabotage::ignores_lease() || self.silence() < ALONE_AFTER * timeouts_factor()
     }
 
     /// How much longer it is worth waiting for a leader. It is zero once an election should be over.
     pub(crate) fn election_wait(&self) -> Duration {
-        ELECTED_AFTER.saturating_sub(self.silence())
+        (ELECTED_AFTER * timeouts_factor()).saturating_sub(self.silence())
     }
 
     fn silence(&self) -> Duration {

@@ -219,6 +219,7 @@ mod tests {
             location: None,
             backup: None,
             knows_cells: true,
+            room: None,
         }
     }
 

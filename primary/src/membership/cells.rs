@@ -90,14 +90,14 @@ impl Membership {
                 "upgrade these nodes first, which do not know cells: {}",
                 older.join(", ")
             );
-            return Err(Failure::new(FailureKind::Unavailable, text));
+            return Err(Failure::unavailable(text));
         }
         if !silent.is_empty() {
             let text = format!(
                 "start or remove these nodes, whose version is not known: {}",
                 silent.join(", ")
             );
-            return Err(Failure::new(FailureKind::Unavailable, text));
+            return Err(Failure::unavailable(text));
         }
         Ok(())
     }
@@ -115,7 +115,7 @@ impl OwnCell for Membership {
                          node, url, region, ..
                      }| {
             let text = format!("node {node} has not named its region yet");
-            let region = region.ok_or(Failure::new(FailureKind::Unavailable, text))?;
+            let region = region.ok_or(Failure::unavailable(text))?;
             Ok(CellVoter { node, url, region })
         };
         members.into_iter().map(voter).collect()
@@ -144,6 +144,6 @@ impl OwnCell for Membership {
         let handle = self.databases.handle(LocalId::CATALOGUE).await?;
         let read = move || read_deletions(handle.database(), None);
         let read = self.databases.context.on_sql_thread(read).await?;
-        read.map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))
+        read.map_err(|error| Failure::internal(error.to_string()))
     }
 }

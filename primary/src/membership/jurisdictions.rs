@@ -23,7 +23,7 @@ use tidemark_consensus::MemberStatus;
 use tidemark_protocol::cell::{
     CellIntroduction, CellLocation, CellRefusal, CellRefusalCode, JoinRequest,
 };
-use tidemark_protocol::{Failure, FailureKind, LocalId, NodeId, Region, Statement, Term};
+use tidemark_protocol::{Failure, LocalId, NodeId, Region, Statement, Term};
 use tokio::sync::RwLockReadGuard;
 use tokio::time::sleep;
 
@@ -82,7 +82,7 @@ impl Membership {
         // A member may have restarted in another region since the last probe.
         self.probe_members().await;
         let recorded = self.record_regions(term).await;
-        recorded.map_err(|refusal| Failure::new(FailureKind::Unavailable, refusal.message))?;
+        recorded.map_err(|refusal| Failure::unavailable(refusal.message))?;
         let placement = self.placement.read().await;
         let mut unknown = None;
         for member in self.consensus.members().members {
@@ -95,7 +95,7 @@ impl Membership {
                          '{jurisdiction}': node {node} is there, and would hold the database",
                         region.as_str().to_ascii_lowercase()
                     );
-                    return Err(Failure::new(FailureKind::BadRequest, text));
+                    return Err(Failure::bad_request(text));
                 }
                 None => unknown = Some(node),
             }
@@ -107,7 +107,7 @@ impl Membership {
             "node {node} of this cell has not named its region yet, and may be outside jurisdiction '{jurisdiction}': start \
              it, upgrade it or remove it"
         );
-        Err(Failure::new(FailureKind::Unavailable, text).retry_after(PROBE_EVERY))
+        Err(Failure::unavailable(text).retry_after(PROBE_EVERY))
     }
 
     /// Refuses a node that must not hold all databases of the cell.

@@ -18,6 +18,7 @@
 mod bootstrap;
 mod cells;
 mod changes;
+mod disks;
 mod join;
 mod jurisdictions;
 mod members_table;
@@ -124,6 +125,7 @@ impl Membership {
         let this = || Arc::clone(self);
         tasks.spawn("watch the members' regions", this().watch_regions());
         tasks.spawn("lead in the wanted region", this().follow_lead_in());
+        tasks.spawn("watch the voters' disks", this().watch_disks());
         let this = this();
         tasks.spawn("enter the cell and watch for removal", async move {
             let entered = match &this.config.join {

@@ -55,7 +55,7 @@ impl Membership {
         }
     }
 
-    async fn hand_over_to(&self, to: NodeId) -> Result<NodeId, CellRefusal> {
+    pub(super) async fn hand_over_to(&self, to: NodeId) -> Result<NodeId, CellRefusal> {
         let _lock = self.lock_changes().await?;
         self.transfer_to(Some(to)).await
     }

@@ -50,12 +50,14 @@ impl Membership {
     async fn probe(&self, member: &MemberStatus) -> Option<CellIntroduction> {
         let peers = &self.peers;
         let way = peers.way(member.node, &member.address);
+        let note_room = self.databases.context.disk_room.begin_probe(member.node);
         let asked = Instant::now();
         let answer = peers.introduction_again(way).await.ok()?;
         let round_trip = asked.elapsed();
         if (answer.node, answer.incarnation) != (member.node, member.incarnation) {
             return None;
         }
+        note_room(answer.room);
         let location = answer.location.as_ref();
         let region = match location {
             Some(location) => Some(location.region.clone()),

@@ -7,6 +7,7 @@ use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{CellIntroduction, CellMember, CellStatus};
 
 use super::Membership;
+use crate::pipeline::room_of;
 
 impl Membership {
     /// The cell as this node sees it.
@@ -42,6 +43,7 @@ impl Membership {
             location: Some(self.location()),
             backup: self.has_backup(self.config.node),
             knows_cells: true,
+            room: Some(room_of(self.consensus.disk_space())),
         }
     }
 

@@ -2,15 +2,18 @@
 
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::RwLock;
 use tidemark_consensus::Consensus;
 use tidemark_host::{Environment, on_thread};
 use tidemark_protocol::render::{AnswerBounds, ServedBy};
-use tidemark_protocol::{Failure, Term};
+use tidemark_protocol::{Catalogue, Failure, Term};
 use tidemark_replication::Feed;
 use tidemark_replication::read::Readers;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use super::departure::Departures;
+use super::disk_room::DiskRoom;
 use super::interactive::OpenTransactions;
 use crate::config::PrimaryConfig;
 use crate::failures::shut_down;
@@ -21,6 +24,8 @@ use crate::metrics::Metrics;
 pub(crate) struct PipelineContext {
     /// Consensus starts after the databases are open, and is set here then.
     pub(crate) consensus: OnceLock<Consensus>,
+    /// The newest state of the catalogue that this node has read.
+    pub(crate) catalogue: RwLock<Option<Arc<Catalogue>>>,
     /// Notified when the catalogue has changed.
     pub(crate) catalogue_changed: Notify,
     /// The reason why the process must exit and recover from its files, once there is one.
@@ -34,6 +39,10 @@ pub(crate) struct PipelineContext {
     pub(crate) inline_steps_max: u64,
     pub(crate) open: Arc<OpenTransactions>,
     pub(crate) departures: Departures,
+    pub(crate) disk_room: DiskRoom,
+    pub(super) database_bytes_max: Option<u64>,
+    /// Writers run on threads outside the runtime.
+    pub(super) runtime: Handle,
     pub(crate) metrics: Metrics,
 }
 
@@ -45,6 +54,7 @@ impl PipelineContext {
     ) -> Arc<Self> {
         Arc::new(Self {
             consensus: OnceLock::new(),
+            catalogue: RwLock::default(),
             catalogue_changed: Notify::new(),
             fatal: watch::Sender::new(None),
             feed: Arc::new(Feed::new(environment.budget.feed_bytes.clone())),
@@ -58,6 +68,9 @@ impl PipelineContext {
             inline_steps_max: config.inline_steps_max,
             open: Arc::default(),
             departures: Departures::default(),
+            disk_room: DiskRoom::new(config.node, metrics.disk_refusals.clone()),
+            database_bytes_max: config.database_bytes_max,
+            runtime: Handle::current(),
             metrics,
         })
     }

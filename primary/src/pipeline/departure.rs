@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tidemark_moves::{Held, Hold};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Position, Term};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Position, Term};
 use tokio::sync::oneshot;
 
 use super::handle::DatabaseHandle;
 use super::writer::Writer;
-use crate::failures::{no_database, not_leading, shut_down};
+use crate::failures::{not_leading, shut_down};
 use crate::sabotage;
 
 /// The databases of this node that are given to another cell or may be, and those that are being deleted.
@@ -85,14 +85,14 @@ impl Departures {
         }
         let marks = self.marks.lock();
         if marks.given.contains(&database) && !sabotage::writes_after_a_move() {
-            return Err(no_database(uuid()));
+            return Err(Failure::no_database(uuid()));
         }
         if marks.deleting.contains(&database) {
             let text = format!(
                 "database {} is being deleted; the write did not happen",
                 uuid()
             );
-            return Err(Failure::new(FailureKind::Unavailable, text));
+            return Err(Failure::unavailable(text));
         }
         match marks.in_doubt.get(&database) == Some(&term) {
             true => Err(not_leading()),

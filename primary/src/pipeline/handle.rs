@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Database, EngineError, Opened, SqlFile};
 use tidemark_history::PastPages;
-use tidemark_host::budget::{Holder, Permit};
+use tidemark_host::budget::{Holder, Permit, Reservation};
 use tidemark_host::{Deadline, DiskPath, PostError, Strand, eager, poll_until};
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
@@ -33,11 +33,13 @@ use super::interactive::ReadTransactions;
 use super::spans::Spans;
 use super::undecided::Undecided;
 use super::writer::{PendingWrite, Waiter, Writer};
-use crate::failures::{damaged, no_database, shut_down, unknown};
+use crate::failures::{damaged, shut_down, unknown};
 use crate::metrics::Stage;
 
 /// How long a write that has begun waits beyond its deadline. SQL stops at the deadline and reports that a moment later.
 pub(crate) const GRACE: Duration = Duration::from_millis(100);
+/// A database with so many unanswered writes leaves the node's last places for requests to others.
+const LONG_QUEUE: usize = 16;
 /// How many statements per database are remembered as writes.
 const WRITES_KNOWN_MAX: usize = 1024;
 
@@ -116,7 +118,7 @@ pub(crate) struct DatabaseHandle {
     /// The ids of the last writes to deleted databases that had this one's name, in ascending order.
     pub(crate) earlier_writes: tokio::sync::OnceCell<Vec<RequestId>>,
     writes_known: Mutex<HashSet<u64, RandomState>>,
-    proposed: HighestProposed,
+    pub(crate) proposed: HighestProposed,
     /// The number of the idle scan during which the database was last used.
     used_at: AtomicU64,
 }
@@ -129,8 +131,10 @@ impl DatabaseHandle {
         proposed: HighestProposed,
         context: Arc<PipelineContext>,
     ) -> std::io::Result<Arc<Self>> {
-        let requests = Arc::new(Mutex::new(RequestTable::load(&directory)?));
         let Opened { database, owner } = opened;
+        let pool = context.environment.budget.kept_answer_bytes.clone();
+        let memory = Reservation::empty(pool, Holder::COMMIT.of(database.id()));
+        let requests = Arc::new(Mutex::new(RequestTable::load(&directory)?.within(memory)));
         let durable = owner.durable();
         let (id, position) = (database.id(), database.position());
         context.feed.begin(id, position.unwrap_or(durable));
@@ -183,10 +187,6 @@ impl DatabaseHandle {
 
     pub(crate) fn database(&self) -> &Arc<Database> {
         &self.database
-    }
-
-    pub(crate) fn proposed(&self) -> &HighestProposed {
-        &self.proposed
     }
 
     /// Records a use during the idle scan of this number.
@@ -276,6 +276,9 @@ impl DatabaseHandle {
             );
             Failure::new(FailureKind::Deadline, text)
         };
+        if self.context.environment.budget.requests.is_nearly_full() && self.has_long_queue() {
+            return Err(overloaded());
+        }
         let permit = deadline.timeout(Arc::clone(&self.permits).acquire_owned());
         let permit = permit.await.map_err(|_| nothing_happened())?;
         let permit = Some(permit.map_err(|_| shut_down())?);
@@ -317,7 +320,7 @@ impl DatabaseHandle {
                     || self.is_deleted() || !self.context.departures.is_deleting(self.id);
                 Box::pin(poll_until(deadline.remaining(), is_decided)).await;
                 Err(if self.is_deleted() {
-                    no_database(self.uuid())
+                    Failure::no_database(self.uuid())
                 } else {
                     failure
                 })
@@ -337,6 +340,11 @@ impl DatabaseHandle {
             Err(_elapsed) if guard.0.withdraw() => Err(nothing_happened()),
             Err(_elapsed) => Err(unknown(request, "its deadline passed")),
         }
+    }
+
+    fn has_long_queue(&self) -> bool {
+        let free = self.permits.available_permits();
+        free == 0 || self.context.writes_in_flight_max - free >= LONG_QUEUE
     }
 
     /// Step 4. Passes a committed transaction to the writer, in log order, once there is memory for it. The writer applies
@@ -671,10 +679,10 @@ impl DatabaseHandle {
     /// The failure of a request that ends because of [`Self::is_closing`].
     pub(crate) fn closing_failure(&self) -> Failure {
         if self.is_deleted() {
-            return no_database(self.uuid());
+            return Failure::no_database(self.uuid());
         }
         let text = "this copy is being replaced; start again";
-        Failure::new(FailureKind::Unavailable, text).retry_after(Duration::from_secs(1))
+        Failure::unavailable(text).retry_after(Duration::from_secs(1))
     }
 
     /// Wraps an output so that it refuses further pieces once the handle is closing.
@@ -693,11 +701,8 @@ fn between_writes(job: impl FnOnce(&mut Writer)) -> impl FnOnce(&mut Writer) {
 }
 
 fn overloaded() -> Failure {
-    Failure::new(
-        FailureKind::Overloaded,
-        "D1 DB is overloaded. Too many requests queued.",
-    )
-    .retry_after(Duration::from_millis(200))
+    Failure::overloaded("D1 DB is overloaded. Too many requests queued.")
+        .retry_after(Duration::from_millis(200))
 }
 
 #[cfg(test)]

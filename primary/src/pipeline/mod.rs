@@ -3,6 +3,7 @@
 //! 1. [`DatabaseHandle::write`] queues the request for the database's one [`Writer`], within the request's deadline.
 //! 2. [`Writer::execute`] runs the statements on the tip: the newest executed state, committed or not. The changed pages
 //!    stay in memory, in the overlay. The result is a transaction record: base position, next position, pages and answer.
+//!    A transaction for which the voters have no room is refused here ([`disk_room`]).
 //! 3. The writer proposes the record in the term that admitted the request, and continues with the next request. Short
 //!    writes that run back to back are proposed together ([`proposal_batch`]).
 //! 4. Consensus commits the record. The state machine checks that its base is the committed position. It then passes the
@@ -25,6 +26,7 @@
 mod claim;
 mod context;
 mod departure;
+mod disk_room;
 mod handle;
 mod highest_proposed;
 mod interactive;
@@ -38,6 +40,7 @@ mod writer;
 
 pub(crate) use self::context::PipelineContext;
 pub(crate) use self::departure::WriterHold;
+pub(crate) use self::disk_room::{DatabaseAdmission, DiskRoom, room_of};
 pub(crate) use self::handle::{DatabaseHandle, WriteResult};
 pub(crate) use self::highest_proposed::HighestProposed;
 pub(crate) use self::interactive::{StepOutcome, StepRunner};

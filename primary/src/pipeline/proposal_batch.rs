@@ -107,11 +107,27 @@ impl ProposalBatch {
                 }
                 dropped.store(true, Ordering::Release);
             };
+            let (term, bytes) = (executed.term, executed.transaction.encoded().len());
+            let command = Command::Transaction(executed.transaction);
             match self.context.consensus.get() {
-                Some(consensus) => {
-                    let command = Command::Transaction(executed.transaction);
-                    consensus.propose(executed.term, command, done);
+                // No other write of this database follows it. A follower's last report may be too old for so much.
+                Some(consensus) if consensus.is_interleaved(bytes) => {
+                    let (context, consensus) = (Arc::clone(&self.context), consensus.clone());
+                    let handle = self.handle.clone();
+                    self.context.runtime.spawn(async move {
+                        context.disk_room.refresh().await;
+                        if context
+                            .disk_room
+                            .check(&consensus, bytes as u64, false)
+                            .is_ok()
+                        {
+                            consensus.propose(term, command, done);
+                        } else if let Some(handle) = handle.upgrade() {
+                            handle.refused(up_to, "a voter's disk is full");
+                        }
+                    });
                 }
+                Some(consensus) => consensus.propose(term, command, done),
                 None => done(Proposed::Unknown),
             }
             self.refused |= dropped_in_time.load(Ordering::Acquire);

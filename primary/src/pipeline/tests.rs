@@ -4,11 +4,12 @@
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use tidemark_consensus::testing::{close_fence, depose, wait_until};
 use tidemark_consensus::{Command, Proposed};
-use tidemark_host::budget::Sizes;
+use tidemark_host::budget::{Holder, Sizes};
 use tidemark_host::{Deadline, DiskPath, TempDir, Threads};
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::{
@@ -24,8 +25,8 @@ use super::handle::DatabaseHandle;
 use super::interactive::{StepOutcome, StepRunner};
 use crate::calls::{Operations, call, sent};
 use crate::testing::{
-    DEADLINE, Fixed, Gate, INSERT, TABLE, database, request, serving_after, start, start_on,
-    start_with_database, start_within, write,
+    DEADLINE, Fixed, Gate, INSERT, TABLE, database, database_in, request, serving_after, start,
+    start_on, start_with_database, start_within, write,
 };
 use crate::voter::Primary;
 
@@ -359,24 +360,17 @@ async fn write_is_proposed_though_the_next_request_runs_and_runs() {
     let held = handle.hold_writer().await;
     let mut writes = Vec::new();
     for queued in 1..=2 {
-        writes.push(spawn_write(&handle, INSERT, term, DEADLINE));
+        writes.push(spawn_write(&handle, INSERT, term, 2 * DEADLINE));
         handle.has_queued(queued).await;
     }
-    let endless = spawn_write(&handle, ENDLESS, term, DEADLINE / 4);
+    let ends = Instant::now() + DEADLINE;
+    let endless = spawn_write(&handle, ENDLESS, term, DEADLINE);
     handle.has_queued(3).await;
     drop(held);
-    let both_committed = async {
-        while handle
-            .newest()
-            .is_none_or(|newest| newest.seq.0 < before.seq.0 + 2)
-        {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(DEADLINE / 5, both_committed)
-        .await
-        .unwrap();
-    assert!(!endless.is_finished());
+    while (handle.newest()).is_none_or(|newest| newest.seq.0 < before.seq.0 + 2) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        assert!(Instant::now() < ends, "the commits waited for the request");
+    }
     assert_eq!(endless.await.unwrap(), Err(FailureKind::Deadline));
     for write in writes {
         write.await.unwrap().unwrap();
@@ -516,5 +510,34 @@ async fn log_is_purged_while_a_snapshot_is_held_and_the_wal_keeps_the_writes() {
     let primary = start(home.path()).await;
     let verified = primary.verify(id.uuid_if_first()).await.unwrap();
     assert_eq!((verified.position, verified.intact), (last, true));
+    primary.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_places_for_requests_are_not_for_a_database_with_a_long_queue() {
+    let folder = TempDir::new().unwrap();
+    let primary = start(folder.path()).await;
+    let term = serving_after(&primary, Term(0)).await;
+    let noisy = database(&primary).await;
+    let quiet = database_in(&primary, "quiet", None).await;
+    // The writer stands still, so its writes queue.
+    let (go_on, held) = std::sync::mpsc::channel::<()>();
+    noisy.post(move |_| held.recv().unwrap());
+    let mut queued = Vec::from_iter((0..16).map(|_| Box::pin(write(&noisy, "SELECT 1", term))));
+    assert!(queued.iter_mut().all(|it| it.now_or_never().is_none()));
+
+    let requests = &noisy.context.environment.budget.requests;
+    let others = requests.reserve_anyway(Holder::REQUEST, requests.size() - 10);
+    let refused = write(&noisy, TABLE, term).await;
+    assert_eq!(refused, Err(FailureKind::Overloaded));
+    write(&quiet, TABLE, term).await.unwrap();
+
+    drop(others);
+    queued.push(Box::pin(write(&noisy, TABLE, term)));
+    assert!(queued[16].as_mut().now_or_never().is_none());
+    go_on.send(()).unwrap();
+    for write in queued {
+        write.await.unwrap();
+    }
     primary.stop().await;
 }

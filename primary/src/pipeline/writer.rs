@@ -25,13 +25,14 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use self::checkpoints::Checkpoints;
 use self::dirty_pages::Applies;
 use super::context::PipelineContext;
+use super::disk_room::DatabaseAdmission;
 use super::handle::{CommittedWrite, DatabaseHandle, WriteResult};
 use super::highest_proposed::HighestProposed;
 use super::interactive::{LockState, WriteLock};
 use super::proposal_batch::ProposalBatch;
 use super::spans::Spans;
 use super::undecided::{Begun, Undecided};
-use crate::failures::{no_database, not_leading, storage_failure, timed_out, unknown};
+use crate::failures::{not_leading, storage_failure, timed_out, unknown};
 use crate::metrics::{DatabaseMeter, Stage};
 use crate::sabotage;
 
@@ -90,18 +91,13 @@ pub(crate) struct InFlight {
 }
 
 /// Committed transactions did not reach the files.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 enum ApplyFailure {
     /// A write failed.
+    #[from]
     Files(EngineError),
     /// The transactions do not start from the content of the files, or do not lead to their position.
     Content(ApplyError),
-}
-
-impl From<EngineError> for ApplyFailure {
-    fn from(error: EngineError) -> Self {
-        Self::Files(error)
-    }
 }
 
 /// The one writer of a database. Its jobs run in order, on a strand.
@@ -126,13 +122,14 @@ pub(crate) struct Writer {
     pub(super) requests: Arc<parking_lot::Mutex<RequestTable>>,
     pub(super) undecided: Undecided,
     meter: DatabaseMeter,
+    admission: Arc<DatabaseAdmission>,
     pub(super) context: Arc<PipelineContext>,
 }
 
 impl Writer {
     pub(crate) fn new(
         handle: Weak<DatabaseHandle>,
-        owner: Owner,
+        mut owner: Owner,
         database: Arc<Database>,
         directory: DiskPath,
         requests: Arc<parking_lot::Mutex<RequestTable>>,
@@ -143,8 +140,13 @@ impl Writer {
         let batch = Arc::new(Mutex::new(batch));
         let while_running = Arc::clone(&batch);
         owner.set_pulse(move || lock(&while_running).propose_if_overdue());
+        let admission = Arc::new(DatabaseAdmission::new(Arc::clone(&context), database.id()));
+        if ![LocalId::CATALOGUE, LocalId::REGISTRY].contains(&database.id()) {
+            owner.set_admission(admission.clone());
+        }
         Self {
             handle,
+            admission,
             owner,
             directory,
             in_flight: VecDeque::new(),
@@ -212,7 +214,13 @@ impl Writer {
             Ok(execution) => self.add_to_batch(execution, write),
             Err(failure) => self.refuse(failure, write.waiter, write.spans),
         }
-        self.meter.overlay(self.owner.overlay_bytes());
+        self.note_overlay();
+    }
+
+    fn note_overlay(&mut self) {
+        let bytes = self.owner.overlay_bytes();
+        self.meter.overlay(bytes);
+        self.admission.settle(bytes);
     }
 
     /// Answers a request that failed. If the failure depends on the state that it saw, the answer waits for that state's
@@ -280,7 +288,7 @@ impl Writer {
     /// Checks that a write that was admitted in `term` may begin now.
     pub(super) fn may_run(&self, term: Term) -> Result<(), Failure> {
         if self.deleted {
-            return Err(no_database(self.uuid()));
+            return Err(Failure::no_database(self.uuid()));
         }
         if self.replaced || self.context.term() != Some(term) {
             // That term is over, and what the leader checked in it may no longer hold.
@@ -290,8 +298,7 @@ impl Writer {
             .departures
             .check(self.database.id(), term, || self.uuid())?;
         if self.stalled {
-            return Err(Failure::new(
-                FailureKind::Unavailable,
+            return Err(Failure::unavailable(
                 "a transaction before this one was refused; the database starts over in a moment",
             )
             .retry_after(SOON));
@@ -451,7 +458,7 @@ impl Writer {
         let began = Instant::now();
         let outcome = self.apply(&handle, acknowledged, &foreign);
         self.context.metrics.applied(transactions, began.elapsed());
-        self.meter.overlay(self.owner.overlay_bytes());
+        self.note_overlay();
         if let Err(error) = outcome {
             // The log has the transactions and the files do not, so no request may be answered from the files.
             let was_damaged = handle.is_damaged();
@@ -560,11 +567,7 @@ impl Writer {
 
     pub(crate) fn refused(&mut self, next: Position, why: &'static str) {
         self.drop_from(next, |_| {
-            Failure::new(
-                FailureKind::Unavailable,
-                format!("the write did not happen: {why}"),
-            )
-            .retry_after(SOON)
+            Failure::unavailable(format!("the write did not happen: {why}")).retry_after(SOON)
         });
     }
 
@@ -581,7 +584,7 @@ impl Writer {
         // A proposed write may be in the log before the deletion, and then an undeletion brings it back.
         self.fail_all(|entry| match entry.proposed {
             true => unknown(entry.request, "the database was deleted"),
-            false => no_database(database),
+            false => Failure::no_database(database),
         });
     }
 
@@ -641,7 +644,7 @@ impl Writer {
                 self.end_if_failed();
             }
         }
-        self.meter.overlay(self.owner.overlay_bytes());
+        self.note_overlay();
     }
 
     /// Ends the node at once if the files have failed. The database could neither apply commits nor let the log be purged.
@@ -657,18 +660,16 @@ fn execute_failure(error: ExecuteError, database: DatabaseId, limit: Duration) -
     match error {
         ExecuteError::Sql(error) => error.into(),
         ExecuteError::Answer(limit) => limit.into(),
+        ExecuteError::Refused(failure) => failure,
         ExecuteError::Forbidden { right } => Failure::lacks(right),
         ExecuteError::Deadline => timed_out(limit),
         // The process is about to end. Another voter, or this one after a restart, can run the request.
         ExecuteError::Storage(error @ EngineError::Poisoned { .. }) => {
-            let text = storage_failure(&error, database).message;
-            Failure::new(FailureKind::Unavailable, text).retry_after(SOON)
+            Failure::unavailable(storage_failure(&error, database).message).retry_after(SOON)
         }
-        error @ ExecuteError::TooLarge { .. } => {
-            Failure::new(FailureKind::TooLarge, error.to_string())
-        }
+        error @ ExecuteError::TooLarge { .. } => Failure::too_large(error.to_string()),
         error @ ExecuteError::Backlog { .. } => {
-            Failure::new(FailureKind::Overloaded, error.to_string()).retry_after(SOON)
+            Failure::overloaded(error.to_string()).retry_after(SOON)
         }
         ExecuteError::Damaged { .. } | ExecuteError::Storage(EngineError::Damaged { .. }) => {
             Failure::new(
@@ -678,12 +679,9 @@ fn execute_failure(error: ExecuteError, database: DatabaseId, limit: Duration) -
         }
         ExecuteError::Storage(error) => storage_failure(&error, database),
         ExecuteError::NotOpen { .. } => {
-            let text = format!("no transaction is open in database {database}");
-            Failure::new(FailureKind::Internal, text)
+            Failure::internal(format!("no transaction is open in database {database}"))
         }
-        error @ (ExecuteError::Budget { .. } | _) => {
-            Failure::new(FailureKind::Internal, error.to_string())
-        }
+        error @ (ExecuteError::Budget { .. } | _) => Failure::internal(error.to_string()),
     }
 }
 

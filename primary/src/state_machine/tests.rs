@@ -29,20 +29,30 @@ fn is_asked(handle: &DatabaseHandle) -> bool {
     handle.has_queued(1).now_or_never().is_some()
 }
 
+/// Sleeps in real time, which passes while the runtime's clock is paused.
+#[expect(clippy::disallowed_methods, reason = "no other clock runs")]
+async fn rest(time: Duration) {
+    let rest = tokio::task::spawn_blocking(move || std::thread::sleep(time));
+    rest.await.unwrap();
+}
+
 /// Waits until so many of the writers that are held have a job waiting. Returns how many have one a moment later.
+///
+/// Meanwhile the clock stands still, so the time for rounds never ends. The held writers keep it from jumping ahead.
 async fn asked(handles: &[Arc<DatabaseHandle>], at_least: usize) -> usize {
     let count = || handles.iter().filter(|handle| is_asked(handle)).count();
-    let reached = async {
-        while count() < at_least {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, reached).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    tokio::time::pause();
+    let begun = std::time::Instant::now();
+    while count() < at_least {
+        assert!(begun.elapsed() < DEADLINE, "{} of {at_least}", count());
+        rest(Duration::from_millis(1)).await;
+    }
+    rest(Duration::from_millis(50)).await;
+    tokio::time::resume();
     count()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn databases_checkpoint_in_rounds_and_all_at_once_after_a_deletion_made_that_fail() {
     let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
@@ -70,9 +80,8 @@ async fn databases_checkpoint_in_rounds_and_all_at_once_after_a_deletion_made_th
     removed.await.unwrap();
 
     let held = hold(&handles).await;
-    let (begun, second) = (Instant::now(), cut());
+    let second = cut();
     assert_eq!(asked(&handles, handles.len()).await, handles.len());
-    assert!(begun.elapsed() < ROUNDS_WITHIN, "they took turns first");
     drop(held);
     assert!(second.await.unwrap().unwrap().is_some());
     drop(handles);

@@ -204,6 +204,11 @@ impl Names for Primary {
         Some(catalogue.owned(catalogue.local(database))?.name.clone())
     }
 
+    fn uuid_of(&self, database: LocalId) -> DatabaseId {
+        let catalogue = self.catalogue.get();
+        catalogue.map_or(database.uuid_if_first(), |it| it.uuid_of(database))
+    }
+
     async fn locate(&self, name_or_id: &str, limit: Duration) -> Result<Option<CellId>, Failure> {
         self.resources.check_rejoined()?;
         self.moves.locate(name_or_id, Deadline::after(limit)).await

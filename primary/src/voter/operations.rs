@@ -9,7 +9,7 @@ use tidemark_protocol::node::{DatabaseReplicas, Performed, Verification};
 use tidemark_protocol::{Admin, Call, DatabaseId, Failure, Operation};
 
 use super::Primary;
-use crate::failures::{no_database, within};
+use crate::failures::within;
 use crate::leader::pull_timed_out;
 
 type Work<'w> = Pin<Box<dyn Future<Output = Result<Performed, Failure>> + Send + 'w>>;
@@ -99,7 +99,7 @@ impl Primary {
             .get()
             .is_some_and(|it| it.get(local).is_some());
         if database != DatabaseId::CATALOGUE && !is_listed {
-            return Err(no_database(database));
+            return Err(Failure::no_database(database));
         }
         let handle = self.databases.handle(local).await?;
         let source = Arc::clone(handle.database());

@@ -12,6 +12,8 @@ use crate::history::spawn_history_tasks;
 
 /// The time between two checks of the log's growth.
 const PERSIST_CHECK: Duration = Duration::from_secs(1);
+/// The least growth of the log after which a full disk causes a purge.
+const PERSIST_BYTES_MIN: u64 = 1 << 20;
 /// A voter has caught up when it has applied what the cell had committed this long ago.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
@@ -120,7 +122,9 @@ impl Primary {
         loop {
             tick.tick().await;
             let written = self.consensus.log_growth();
-            if written.saturating_sub(persisted) < self.config.persist_every_bytes {
+            // The log and the WALs give their space back sooner if the disk has little.
+            let affordable = (self.consensus.disk_space().free / 8).max(PERSIST_BYTES_MIN);
+            if written.saturating_sub(persisted) < self.config.persist_every_bytes.min(affordable) {
                 continue;
             }
             match self.consensus.snapshot(STOP_DEADLINE).await {

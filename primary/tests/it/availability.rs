@@ -1,7 +1,8 @@
 //! What a voter that does not lead answers by itself, and what is left of a cell that has lost its majority:
 //! sessions go on, and what needs a leader is told promptly that there is none.
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::json;
 use tidemark_primary::Primary;
@@ -14,10 +15,7 @@ use tidemark_protocol::{
 use crate::calls::{call, sent};
 use crate::cell::{COUNT, INSERT, database};
 use crate::harness::{named, request, rows};
-use crate::voters::{Cell, eventually};
-
-/// Less than a request waits for an election, and far less than its own deadline.
-const PROMPT: Duration = Duration::from_millis(1500);
+use crate::voters::{Cell, DEADLINE, eventually};
 
 fn row(n: i64) -> [Value; 2] {
     [Value::Integer(0), Value::Integer(n)]
@@ -117,17 +115,34 @@ async fn followers_answer_sessions_and_hand_on_what_is_the_leaders() {
     }
 }
 
-/// Fails with this kind, without keeping anybody waiting.
-async fn refused_promptly(node: &Primary, execute: Execute) -> Failure {
-    let begun = Instant::now();
-    let failure = node.execute(sent(execute.clone())).await.unwrap_err();
-    let took = begun.elapsed();
+/// Runs `work` by a clock that stands still. If it waits for any time to pass, it waits for ever.
+async fn in_no_time<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let (done, outcome) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().start_paused(true).build().unwrap();
+        // A paused clock jumps to the next timer, unless a blocking job runs.
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        runtime.spawn_blocking(move || ended.recv());
+        drop(done.send(runtime.block_on(work)));
+    });
+    let outcome = tokio::time::timeout(DEADLINE, outcome).await;
+    outcome.ok().map(Result::unwrap)
+}
+
+/// Fails as unavailable, without waiting for an election or for its deadline.
+async fn refused_promptly(node: &Arc<Primary>, execute: Execute) -> Failure {
+    let (node, request) = (Arc::clone(node), execute.clone());
+    let outcome = in_no_time(async move { node.execute(sent(request)).await }).await;
+    let outcome = outcome.unwrap_or_else(|| panic!("it waits: {execute:?}"));
+    let failure = outcome.unwrap_err();
     assert_eq!(
         failure.kind,
         FailureKind::Unavailable,
         "{failure}: {execute:?}"
     );
-    assert!(took < PROMPT, "{took:?}: {failure}: {execute:?}");
     failure
 }
 
@@ -256,7 +271,13 @@ async fn follower_that_lost_its_majority_answers_sessions_and_refuses_the_rest_p
     })
     .await;
     assert!(failure.message.contains("wanted"), "{failure}");
-    let stale = here(&primary, wanted(OnMiss::Stale, short)).await.unwrap();
+    // The limit ends its wait for the bookmark. The read itself may take as long as it needs.
+    let mut content = wanted(OnMiss::Stale, short);
+    content.call.expires += DEADLINE;
+    let outcome = primary.execute(content).await;
+    let Ok(Executed::Answer(stale)) = outcome else {
+        panic!("{outcome:?}");
+    };
     assert_eq!(rows(&stale), json!([[3]]));
     eventually("it knows that nobody leads", async || {
         primary

@@ -25,7 +25,7 @@ pub(crate) fn sent(mut execute: Execute) -> Execute {
 
 #[async_trait]
 pub(crate) trait Operations: Admin {
-    async fn ask<T: TryFrom<Performed, Error = ()>>(
+    async fn ask<T: TryFrom<Performed>>(
         &self,
         operation: Operation,
         request: Option<RequestId>,

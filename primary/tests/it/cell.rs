@@ -27,6 +27,7 @@ pub(crate) async fn database(cell: &Cell) -> DatabaseId {
         primary_location_hint: None,
         jurisdiction: None,
         replicated: true,
+        size_limit: None,
     };
     let id = Some(RequestId::from_bytes([1; 16]));
     let db = eventually("the database is made", async || {

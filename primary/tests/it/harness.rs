@@ -110,6 +110,7 @@ pub(crate) async fn create(primary: &Primary, name: &str) -> DatabaseId {
         primary_location_hint: None,
         jurisdiction: None,
         replicated: true,
+        size_limit: None,
     };
     primary.create(create, None).await.unwrap().uuid
 }

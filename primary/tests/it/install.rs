@@ -43,6 +43,7 @@ async fn create(cell: &Cell, name: &str) -> DatabaseId {
         primary_location_hint: None,
         jurisdiction: None,
         replicated: true,
+        size_limit: None,
     };
     let (_, leader) = cell.leader().await;
     leader.create(create, None).await.unwrap().uuid

@@ -1,7 +1,8 @@
 //! Transactions that stay open: who waits for them, and what ends them.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_primary::Primary;
@@ -11,6 +12,8 @@ use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
     DatabaseId, Failure, FailureKind, ReadContract, RequestId, Sql, Statement,
 };
+use tracing::instrument::WithSubscriber;
+use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::calls::{Operations, call};
 use crate::harness::{create, request, rows, run, start};
@@ -184,6 +187,32 @@ async fn a_step_is_taken_once() {
     primary.stop().await;
 }
 
+/// Counts the warnings and errors that are logged.
+#[derive(Default)]
+struct Warnings(AtomicUsize);
+
+impl Subscriber for Warnings {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.is_event() && *metadata.level() <= Level::WARN
+    }
+
+    fn event(&self, _: &Event<'_>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+
+    fn enter(&self, _: &span::Id) {}
+
+    fn exit(&self, _: &span::Id) {}
+}
+
 /// The log must be cut and the process must end, whatever a client has left open. Nothing of it comes back.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_transaction_holds_up_neither_stop_nor_deletion() {
@@ -197,13 +226,10 @@ async fn an_open_transaction_holds_up_neither_stop_nor_deletion() {
 
     let mut open = Open::begun(2, &primary, database).await;
     open.run("INSERT INTO t VALUES (1)").await;
-    let stopping = Instant::now();
-    primary.stop().await;
-    assert!(
-        stopping.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        stopping.elapsed()
-    );
+    let warnings = Arc::new(Warnings::default());
+    primary.stop().with_subscriber(Arc::clone(&warnings)).await;
+    let given_up = warnings.0.load(Ordering::Relaxed);
+    assert_eq!(given_up, 0, "a stop warns of each wait that it gives up");
     drop(primary);
     let primary = start(directory.path()).await;
     assert_eq!(numbers(&primary, database).await, serde_json::Value::Null);

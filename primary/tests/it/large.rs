@@ -21,6 +21,7 @@ async fn database(cell: &Cell) -> DatabaseId {
         primary_location_hint: None,
         jurisdiction: None,
         replicated: true,
+        size_limit: None,
     };
     let id = Some(RequestId::from_bytes([1; 16]));
     let (_, leader) = cell.leader().await;

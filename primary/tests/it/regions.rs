@@ -63,6 +63,7 @@ async fn create_in(primary: &Primary, jurisdiction: &str) -> Result<DatabaseInfo
         primary_location_hint: None,
         jurisdiction: Some(jurisdiction.to_owned()),
         replicated: true,
+        size_limit: None,
     };
     primary.create(create, None).await
 }

@@ -76,6 +76,7 @@ async fn create_repeated_under_its_request_id_finds_the_database() {
         primary_location_hint: Some("weur".to_owned()),
         jurisdiction: None,
         replicated: true,
+        size_limit: None,
     };
     let id = Some(RequestId::from_bytes([5; 16]));
     let first = primary.create(create.clone(), id).await.unwrap();

@@ -210,6 +210,7 @@ async fn database_that_is_no_longer_replicated_is_dropped_before_the_next_answer
     let replicate = async |replicated| {
         let edit = EditDatabase {
             replicated: Some(replicated),
+            size_limit: None,
         };
         primary
             .ask::<DatabaseInfo>(Operation::Edit(database, edit), None)

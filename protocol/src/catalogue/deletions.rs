@@ -1,10 +1,10 @@
 //! The catalogue's table of deleted databases. No node keeps it in memory, and the first deletion creates it.
 
 use super::reader::{bad_row, entry};
-use super::{CatalogueEntry, CatalogueError, Origin};
+use super::{CatalogueEntry, CatalogueError, Origin, SIZE_LIMIT};
 use crate::id::LocalId;
-use crate::render::{AnswerLimit, ResultSink};
-use crate::value::{Statement, Value, ValueRef};
+use crate::render::RowCollector;
+use crate::value::{Statement, Value};
 
 const SCHEMA: &str = "\
 CREATE TABLE IF NOT EXISTS deletions(
@@ -38,7 +38,7 @@ pub struct Deletion {
 impl Deletion {
     /// Returns the statements that record this deletion, and forget those before `horizon_ms`. They record nothing
     /// unless the database is still listed under the name in its entry.
-    pub fn record(&self, horizon_ms: u64) -> [Statement; 3] {
+    pub fn record(&self, horizon_ms: u64) -> [Statement; 4] {
         let time = |ms: u64| Value::Integer(ms.try_into().unwrap_or(i64::MAX));
         let origin = self.origin.map(|origin| Value::Text(origin.to_string()));
         let insert = format!(
@@ -52,8 +52,12 @@ impl Deletion {
             Value::Text(self.entry.name.clone()),
         ];
         let forget = "DELETE FROM deletions WHERE deleted_ms < ?";
+        let forget_limits = format!(
+            "DELETE FROM settings WHERE key IN (SELECT '{SIZE_LIMIT}' || uuid FROM deletions WHERE deleted_ms < ?)"
+        );
         [
             statement(SCHEMA, Vec::new()),
+            statement(&forget_limits, vec![time(horizon_ms)]),
             statement(forget, vec![time(horizon_ms)]),
             statement(&insert, row),
         ]
@@ -93,19 +97,16 @@ fn statement(sql: &str, params: Vec<Value>) -> Statement {
 
 /// Collects the rows of the table.
 #[derive(Debug, Default)]
-pub struct DeletionReader {
-    rows: Vec<Vec<Value>>,
-    row: Vec<Value>,
-}
+pub struct DeletionReader(RowCollector);
 
 impl DeletionReader {
     /// Reads the deletions of one local id, or all of them. A first local id also finds the later ones of its database.
     /// `run` runs a statement on the catalogue.
     pub fn read<E>(
         only: Option<LocalId>,
-        run: impl Fn(Statement, &mut Self) -> Result<(), E>,
+        run: impl Fn(Statement, &mut RowCollector) -> Result<(), E>,
     ) -> Result<Self, E> {
-        let mut reader = Self::default();
+        let mut reader = RowCollector::default();
         let mut has = |table: &str| {
             let exists = "SELECT 1 FROM sqlite_schema WHERE name = ?";
             run(
@@ -121,33 +122,19 @@ impl DeletionReader {
                 false => "SELECT NULL AS target, NULL AS public, NULL AS number",
             };
             let sql = format!(
-                "SELECT deleted_ms, was_empty, origin, {ENTRY}, public, coalesce(number, 0) FROM deletions \
+                "SELECT deleted_ms, was_empty, origin, (SELECT value FROM settings WHERE key = '{SIZE_LIMIT}' || uuid), \
+                 {ENTRY}, public, coalesce(number, 0) FROM deletions \
                  LEFT JOIN ({moves}) ON target = uuid WHERE coalesce(?, uuid) IN (uuid, public)"
             );
             let only = only.map_or(Value::Null, |uuid| Value::Text(uuid.to_string()));
             run(statement(&sql, vec![only]), &mut reader)?;
         }
-        Ok(reader)
+        Ok(Self(reader))
     }
 
     /// Returns the deletions that were read.
     pub fn finish(self) -> Result<Vec<Deletion>, CatalogueError> {
         let deletion = |row: &Vec<Value>| Deletion::of_row(row).ok_or_else(|| bad_row(row));
-        self.rows.iter().map(deletion).collect()
-    }
-}
-
-impl ResultSink for DeletionReader {
-    fn cell(&mut self, _index: usize, value: ValueRef<'_>) {
-        self.row.push(value.to_owned());
-    }
-
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        self.rows.push(std::mem::take(&mut self.row));
-        Ok(())
-    }
-
-    fn reset(&mut self) {
-        *self = Self::default();
+        self.0.rows.iter().map(deletion).collect()
     }
 }

@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, HashMap};
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 
+use super::origin::parse_position;
 use crate::error::{Failure, FailureKind};
 use crate::id::LocalId;
-use crate::position::{Epoch, Position, Seq, StateChecksum};
+use crate::position::{Epoch, Position, Seq};
 
 /// The prefix of the settings that hold an [`EpochEnd`]. The rest of the key is `UUID/NEW_EPOCH`.
 const ENDED: &str = "ended/";
@@ -30,27 +31,18 @@ pub struct EpochEnd {
 impl EpochEnd {
     /// Returns the key and the value of its setting.
     pub fn setting(&self) -> (String, String) {
-        let Position {
-            epoch,
-            seq,
-            checksum,
-        } = self.position;
+        let end = self.position;
         let key = format!("{ENDED}{}/{}", self.database, self.next);
-        (key, format!("{epoch} {seq} {checksum}"))
+        (key, format!("{} {} {}", end.epoch, end.seq, end.checksum))
     }
 
     /// Reads a setting. Returns `None` for one of another kind.
     pub(super) fn parse(key: &str, value: &str) -> Option<Self> {
         let (database, next) = key.strip_prefix(ENDED)?.split_once('/')?;
-        let mut parts = value.split(' ');
-        let position = Position {
-            epoch: Epoch(parts.next()?.parse().ok()?),
-            seq: Seq(parts.next()?.parse().ok()?),
-            checksum: StateChecksum(u64::from_str_radix(parts.next()?, 16).ok()?),
-        };
+
         Some(Self {
             database: database.parse().ok()?,
-            position,
+            position: parse_position(&mut value.split(' '))?,
             next: Epoch(next.parse().ok()?),
         })
     }
@@ -158,6 +150,7 @@ impl Ends {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::position::StateChecksum;
 
     const DB: LocalId = LocalId::from_bytes([1; 16]);
 

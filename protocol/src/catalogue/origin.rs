@@ -1,14 +1,13 @@
 //! The state that a branch begins with.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::id::LocalId;
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
 /// The state of another database that a branch begins with.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, derive_more::Display)]
+#[display("{database} {} {} {}", position.epoch, position.seq, position.checksum)]
 pub struct Origin {
     /// The local id under which the history has that state.
     pub database: LocalId,
@@ -30,26 +29,19 @@ impl Origin {
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split(' ');
         let database = parts.next()?.parse().ok()?;
-        let position = Position {
-            epoch: Epoch(parts.next()?.parse().ok()?),
-            seq: Seq(parts.next()?.parse().ok()?),
-            checksum: StateChecksum(u64::from_str_radix(parts.next()?, 16).ok()?),
-        };
+        let position = parse_position(&mut parts)?;
         let origin = Self { database, position };
         parts.next().is_none().then_some(origin)
     }
 }
 
-/// The value of the setting.
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Position {
-            epoch,
-            seq,
-            checksum,
-        } = self.position;
-        write!(f, "{} {epoch} {seq} {checksum}", self.database)
-    }
+/// Reads the three words of a position in a setting.
+pub(super) fn parse_position<'t>(parts: &mut impl Iterator<Item = &'t str>) -> Option<Position> {
+    Some(Position {
+        epoch: Epoch(parts.next()?.parse().ok()?),
+        seq: Seq(parts.next()?.parse().ok()?),
+        checksum: StateChecksum(u64::from_str_radix(parts.next()?, 16).ok()?),
+    })
 }
 
 #[cfg(test)]

@@ -16,13 +16,15 @@ use crate::render::{AnswerLimit, ResultSink};
 use crate::value::{Statement, Value, ValueRef};
 
 const READ_SETTINGS: &str = "SELECT key, value FROM settings";
-/// All settings but those of [`EpochEnd`]: `0` is the character after `/`.
+/// All settings but those of [`EpochEnd`] and the size limits: `0` is the character after `/`.
 const READ_FEW_SETTINGS: &str = "SELECT key, value FROM settings WHERE key < 'ended/' \
-                                 UNION ALL SELECT key, value FROM settings WHERE key >= 'ended0'";
+                                 UNION ALL SELECT key, value FROM settings WHERE key >= 'ended0' AND key < 'size_limit/' \
+                                 UNION ALL SELECT key, value FROM settings WHERE key >= 'size_limit0'";
 const READ_MEMBERS: &str = "SELECT node, incarnation, url, joined_at, left_at FROM members";
 /// The columns are not named, because a cluster of one cell lacks the last two.
-const READ_DATABASES: &str = "SELECT * FROM databases";
-const READ_CHANGED: &str = "SELECT changes.uuid, databases.* \
+const READ_DATABASES: &str =
+    "SELECT (SELECT value FROM settings WHERE key = 'size_limit/' || uuid), * FROM databases";
+const READ_CHANGED: &str = "SELECT changes.uuid, (SELECT value FROM settings WHERE key = 'size_limit/' || changes.uuid), databases.* \
                             FROM changes LEFT JOIN databases ON databases.uuid = changes.uuid \
                             WHERE number > ? ORDER BY number";
 
@@ -288,9 +290,20 @@ fn listed(row: &[Value]) -> Result<CatalogueEntry, CatalogueError> {
     entry(row).ok_or_else(|| bad_row(row))
 }
 
+/// Reads a database's size limit, followed by its row.
 pub(super) fn entry(row: &[Value]) -> Option<CatalogueEntry> {
-    let ([id, name, created_at, hint, jurisdiction, replicated], placement) =
-        row.split_first_chunk()?;
+    let (
+        [
+            size_limit,
+            id,
+            name,
+            created_at,
+            hint,
+            jurisdiction,
+            replicated,
+        ],
+        placement,
+    ) = row.split_first_chunk()?;
     let id: LocalId = text(id)?.parse().ok()?;
     let uuid = placement.first().and_then(text);
     Some(CatalogueEntry {
@@ -302,6 +315,10 @@ pub(super) fn entry(row: &[Value]) -> Option<CatalogueEntry> {
         primary_location_hint: text(hint),
         jurisdiction: text(jurisdiction),
         replicated: *replicated != Value::Integer(0),
+        size_limit: match size_limit {
+            Value::Integer(bytes) => u64::try_from(*bytes).ok(),
+            Value::Null | Value::Real(_) | Value::Text(_) | Value::Blob(_) => None,
+        },
     })
 }
 
@@ -310,7 +327,7 @@ fn changed(row: &[Value]) -> Result<(LocalId, Option<Arc<CatalogueEntry>>), Cata
     let (id, row) = row.split_first().ok_or_else(|| bad_row(row))?;
     let id: Option<LocalId> = text(id).and_then(|id| id.parse().ok());
     let id = id.ok_or_else(|| bad_row(row))?;
-    let entry = if row.first() == Some(&Value::Null) {
+    let entry = if row.get(1) == Some(&Value::Null) {
         None
     } else {
         Some(Arc::new(listed(row)?))

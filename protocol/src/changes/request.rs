@@ -7,7 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::Cursor;
-use crate::{Bookmark, Failure, FailureKind, Moment};
+use crate::{Bookmark, Failure, Moment};
 
 /// The version of the order of changes. Cursors that count in another order fail their check.
 const ORDER_VERSION: u8 = 1;
@@ -49,13 +49,13 @@ impl ChangesRequest {
     /// Fails if the parameters do not go together.
     pub fn validate(&self) -> Result<(), Failure> {
         if self.net && self.until.is_none() {
-            return Err(bad("net=true needs a bookmark in until"));
+            return Err(Failure::bad_request("net=true needs a bookmark in until"));
         }
         if let Since::Cursor(cursor) = self.since
             && let Some(inside) = cursor.inside
             && inside.request_check != self.check()
         {
-            return Err(bad(format!(
+            return Err(Failure::bad_request(format!(
                 "cursor {cursor} is inside a transaction or a snapshot: resume with the same tables, format and net"
             )));
         }
@@ -64,8 +64,20 @@ impl ChangesRequest {
 }
 
 /// A stream begins now, with a snapshot, at a cursor or at a past moment.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::From,
+    derive_more::Display,
+)]
 #[serde(try_from = "String", into = "String")]
+#[display(rename_all = "lowercase")]
 pub enum Since {
     /// At the present state of the node that is asked.
     #[default]
@@ -73,21 +85,10 @@ pub enum Since {
     /// With all rows of that state.
     Snapshot,
     /// After a cursor or a bookmark.
+    #[from(Cursor, Bookmark)]
     Cursor(Cursor),
     /// After the state that a time or a short bookmark names.
     Moment(Moment),
-}
-
-impl From<Cursor> for Since {
-    fn from(cursor: Cursor) -> Self {
-        Self::Cursor(cursor)
-    }
-}
-
-impl From<Bookmark> for Since {
-    fn from(bookmark: Bookmark) -> Self {
-        Self::Cursor(bookmark.into())
-    }
 }
 
 impl From<Moment> for Since {
@@ -95,17 +96,6 @@ impl From<Moment> for Since {
         match moment {
             Moment::Bookmark(bookmark) => bookmark.into(),
             Moment::Time(_) | Moment::Ago(_) | Moment::Short(_) => Self::Moment(moment),
-        }
-    }
-}
-
-impl fmt::Display for Since {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Now => f.write_str("now"),
-            Self::Snapshot => f.write_str("snapshot"),
-            Self::Cursor(cursor) => cursor.fmt(f),
-            Self::Moment(moment) => moment.fmt(f),
         }
     }
 }
@@ -120,7 +110,7 @@ impl FromStr for Since {
             ("snapshot", _) => Ok(Self::Snapshot),
             (_, Ok(cursor)) => Ok(Self::Cursor(cursor)),
             (_, Err(_)) => text.parse::<Moment>().map(Self::from).map_err(|error| {
-                bad(format!(
+                Failure::bad_request(format!(
                     "since takes now, snapshot, a cursor or a moment; {error}"
                 ))
             }),
@@ -131,23 +121,27 @@ impl FromStr for Since {
 crate::string_conversions!(Since, both);
 
 /// The form of the elements of `changes`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+)]
 #[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
 pub enum Format {
     /// A [`Change`](super::Change).
     #[default]
     Tidemark = 0,
     /// Debezium's envelope of a row. Its `source.cursor` resumes after that row.
     Debezium = 1,
-}
-
-impl fmt::Display for Format {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Tidemark => "tidemark",
-            Self::Debezium => "debezium",
-        })
-    }
 }
 
 impl FromStr for Format {
@@ -157,7 +151,7 @@ impl FromStr for Format {
         match text {
             "tidemark" => Ok(Self::Tidemark),
             "debezium" => Ok(Self::Debezium),
-            _ => Err(bad(format!(
+            _ => Err(Failure::bad_request(format!(
                 "format is '{text}', expected tidemark or debezium"
             ))),
         }
@@ -183,12 +177,16 @@ impl Tables {
             bytes += name.as_ref().len() + 1;
             if bytes > Self::BYTES_MAX {
                 let max = Self::BYTES_MAX;
-                return Err(bad(format!("tables exceeds the limit of {max} bytes")));
+                return Err(Failure::bad_request(format!(
+                    "tables exceeds the limit of {max} bytes"
+                )));
             }
             all.insert(name.as_ref().to_ascii_lowercase());
         }
         if all.is_empty() {
-            return Err(bad("tables names no table: leave it out to get all"));
+            return Err(Failure::bad_request(
+                "tables names no table: leave it out to get all",
+            ));
         }
         Ok(Self(all))
     }
@@ -220,8 +218,9 @@ impl FromStr for Tables {
 
     fn from_str(text: &str) -> Result<Self, Failure> {
         if text.starts_with('[') {
-            let names = serde_json::from_str::<Vec<String>>(text)
-                .map_err(|error| bad(format!("tables is not an array of names: {error}")))?;
+            let names = serde_json::from_str::<Vec<String>>(text).map_err(|error| {
+                Failure::bad_request(format!("tables is not an array of names: {error}"))
+            })?;
             return Self::new(names);
         }
         let names = text.split(',').map(str::trim);
@@ -251,8 +250,4 @@ impl TryFrom<Names> for Tables {
             Names::List(names) => Self::new(names),
         }
     }
-}
-
-fn bad(text: impl Into<String>) -> Failure {
-    Failure::new(FailureKind::BadRequest, text)
 }

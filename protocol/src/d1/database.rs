@@ -2,16 +2,19 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::error::{Failure, FailureKind};
+use crate::error::Failure;
 use crate::id::{DatabaseId, Region};
-use crate::node::{CreateDatabase, DatabaseInfo, EditDatabase};
+use crate::node::{CreateDatabase, DatabaseInfo, EditDatabase, SizeLimit};
 use crate::placement::CellId;
+use crate::position::PAGE_SIZE;
 use crate::regions::is_jurisdiction;
 
 /// Longest name of a database, in bytes. D1 states none; this one fits a file name.
 pub const NAME_BYTES_MAX: usize = 128;
+/// The largest size limit. JavaScript's numbers are exact up to here.
+const SIZE_LIMIT_MAX: u64 = (1 << 53) - 1;
 /// The name under which tools reach the catalogue; no database may have it.
 const NAME_RESERVED: &str = "catalogue";
 
@@ -52,6 +55,9 @@ pub struct Database {
     pub jurisdiction: Option<String>,
     /// Whether replicas hold it.
     pub read_replication: ReadReplication,
+    /// The bytes that its file may grow to, if it has a limit of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_limit: Option<u64>,
     /// Region of the primary.
     pub running_in_region: String,
     /// Region of the cell's first leader.
@@ -88,60 +94,39 @@ const VERSION: &str = "production";
 
 impl From<DatabaseInfo> for Database {
     fn from(info: DatabaseInfo) -> Self {
-        let DatabaseInfo {
-            uuid,
-            name,
-            created_at,
-            primary_location_hint,
-            jurisdiction,
-            replicated,
-            file_size,
-            num_tables,
-            primary_region,
-            first_region,
-            cell,
-        } = info;
-        let mode = if replicated {
+        let mode = if info.replicated {
             ReplicationMode::Auto
         } else {
             ReplicationMode::Disabled
         };
         Self {
-            uuid,
-            name,
+            uuid: info.uuid,
+            name: info.name,
             version: VERSION.to_owned(),
-            created_at,
-            num_tables,
-            file_size,
-            jurisdiction,
+            created_at: info.created_at,
+            num_tables: info.num_tables,
+            file_size: info.file_size,
+            jurisdiction: info.jurisdiction,
             read_replication: ReadReplication { mode },
-            running_in_region: primary_region.to_string(),
-            created_in_region: first_region.into(),
-            primary_location_hint,
-            cell,
+            size_limit: info.size_limit,
+            running_in_region: info.primary_region.to_string(),
+            created_in_region: info.first_region.into(),
+            primary_location_hint: info.primary_location_hint,
+            cell: info.cell,
         }
     }
 }
 
 impl From<DatabaseInfo> for DatabaseSummary {
     fn from(info: DatabaseInfo) -> Self {
-        let DatabaseInfo {
-            uuid,
-            name,
-            created_at,
-            jurisdiction,
-            primary_region,
-            cell,
-            ..
-        } = info;
         Self {
-            uuid,
-            name,
+            uuid: info.uuid,
+            name: info.name,
             version: VERSION.to_owned(),
-            created_at,
-            jurisdiction,
-            running_in_region: cell.map(|_| primary_region.into()),
-            cell,
+            created_at: info.created_at,
+            jurisdiction: info.jurisdiction,
+            running_in_region: info.cell.map(|_| info.primary_region.into()),
+            cell: info.cell,
         }
     }
 }
@@ -164,6 +149,9 @@ pub struct CreateBody {
     /// Whether replicas hold it; they do unless told otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_replication: Option<ReadReplication>,
+    /// The bytes that its file may grow to, in place of the cell's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_limit: Option<u64>,
 }
 
 /// The body of `PUT`, which must say everything, and of `PATCH`.
@@ -175,6 +163,29 @@ pub struct EditBody {
     /// Whether replicas hold the database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_replication: Option<ReadReplication>,
+    /// How large its file may grow. Even a `PUT` leaves that unchanged if it is missing, because D1's clients do not know it.
+    #[serde(
+        default,
+        deserialize_with = "given",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub size_limit: Option<SizeLimit>,
+}
+
+/// Tells `null` from a missing property.
+fn given<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SizeLimit>, D::Error> {
+    SizeLimit::deserialize(from).map(Some)
+}
+
+fn check_size_limit(limit: Option<u64>) -> Result<(), Failure> {
+    match limit {
+        Some(bytes) if !(PAGE_SIZE as u64..=SIZE_LIMIT_MAX).contains(&bytes) => {
+            let text =
+                format!("{bytes} is not a number of bytes from {PAGE_SIZE} to {SIZE_LIMIT_MAX}");
+            Err(invalid_property("size_limit", text))
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 impl EditBody {
@@ -188,7 +199,7 @@ impl EditBody {
         match &self.name {
             Some(name) if name != current => {
                 let text = format!("'{name}' is not '{current}', and databases cannot be renamed");
-                Err(invalid("name", text))
+                Err(invalid_property("name", text))
             }
             _ => Ok(()),
         }
@@ -196,14 +207,13 @@ impl EditBody {
 
     /// The request to the node. `whole`: the body stands for the whole database, not for changes.
     pub fn validate(self, whole: bool) -> Result<EditDatabase, Failure> {
-        let Self {
-            name: _,
-            read_replication,
-        } = self;
+        let read_replication = self.read_replication;
         if whole && read_replication.is_none() {
-            return Err(invalid("read_replication", "Required"));
+            return Err(invalid_property("read_replication", "Required"));
         }
+        check_size_limit(self.size_limit.and_then(|SizeLimit(bytes)| bytes))?;
         Ok(EditDatabase {
+            size_limit: self.size_limit,
             replicated: read_replication.map(|given| given.mode == ReplicationMode::Auto),
         })
     }
@@ -254,17 +264,13 @@ impl BranchBody {
     /// The name, once it is known to be sound.
     pub fn name(&self) -> Result<&str, Failure> {
         let name = self.name.as_deref();
-        let name = name.ok_or_else(|| invalid("name", "Required"))?;
+        let name = name.ok_or_else(|| invalid_property("name", "Required"))?;
         check_name(name)?;
         Ok(name)
     }
 }
 
 pub(crate) fn parsed<'b, T: Deserialize<'b>>(body: &'b [u8]) -> Result<T, Failure> {
-    let malformed = |why: &dyn fmt::Display| {
-        let text = format!("The request is malformed: {why}");
-        Failure::new(FailureKind::BadRequest, text)
-    };
     let read = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
     // Serde would take a list for the values of an object.
     match body.trim_ascii_start() {
@@ -281,36 +287,33 @@ impl CreateBody {
 
     /// The request to the node, once every property is known to be sound.
     pub fn validate(self) -> Result<CreateDatabase, Failure> {
-        let Self {
-            name,
-            primary_location_hint,
-            cell: _,
-            jurisdiction,
-            read_replication,
-        } = self;
-        let name = name.ok_or_else(|| invalid("name", "Required"))?;
+        let name = self
+            .name
+            .ok_or_else(|| invalid_property("name", "Required"))?;
         check_name(&name)?;
-        let primary_location_hint = match primary_location_hint {
+        let primary_location_hint = match self.primary_location_hint {
             Some(hint) => {
                 let region: Region = hint
                     .parse()
-                    .map_err(|error| invalid("primary_location_hint", error))?;
+                    .map_err(|error| invalid_property("primary_location_hint", error))?;
                 Some(region.as_str().to_ascii_lowercase())
             }
             None => None,
         };
-        if let Some(given) = &jurisdiction
+        if let Some(given) = &self.jurisdiction
             && !is_jurisdiction(given)
         {
             // Which there are, the node knows that makes the database.
             let text = format!("'{given}' is not of lowercase letters, digits and '-'");
-            return Err(invalid("jurisdiction", text));
+            return Err(invalid_property("jurisdiction", text));
         }
-        let replicated = read_replication.unwrap_or_default().mode == ReplicationMode::Auto;
+        let replicated = self.read_replication.unwrap_or_default().mode == ReplicationMode::Auto;
+        check_size_limit(self.size_limit)?;
         Ok(CreateDatabase {
+            size_limit: self.size_limit,
             name,
             primary_location_hint,
-            jurisdiction,
+            jurisdiction: self.jurisdiction,
             replicated,
         })
     }
@@ -328,22 +331,24 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
             "has {} bytes, at most {NAME_BYTES_MAX} are allowed",
             name.len()
         );
-        return Err(invalid("name", text));
+        return Err(invalid_property("name", text));
     }
     if !shaped {
         let text = format!("'{name}' does not match ^[a-zA-Z0-9][a-zA-Z0-9_-]*$");
-        return Err(invalid("name", text));
+        return Err(invalid_property("name", text));
     }
     if name.parse::<DatabaseId>().is_ok() || name == NAME_RESERVED {
-        return Err(invalid("name", format!("'{name}' is reserved")));
+        return Err(invalid_property("name", format!("'{name}' is reserved")));
     }
     Ok(())
 }
 
 /// D1's text for a property that will not do.
-fn invalid(property: &str, reason: impl std::fmt::Display) -> Failure {
-    Failure::new(
-        FailureKind::BadRequest,
-        format!("Invalid property: {property} => {reason}"),
-    )
+pub fn invalid_property(name: &str, reason: impl fmt::Display) -> Failure {
+    Failure::bad_request(format!("Invalid property: {name} => {reason}"))
+}
+
+/// Refuses a request that cannot be read.
+pub fn malformed(reason: &dyn fmt::Display) -> Failure {
+    Failure::bad_request(format!("The request is malformed: {reason}"))
 }

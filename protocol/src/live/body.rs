@@ -1,6 +1,5 @@
 //! The answer to one query, and the ETag that names it.
 
-use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
@@ -8,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 
-use crate::{Failure, FailureKind};
+use crate::Failure;
 
 /// The answer to one query, without `meta`. Equal rows give an equal body at every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,13 +28,12 @@ impl Body {
         }
 
         let elements: Vec<Element<'_>> = serde_json::from_slice(results).map_err(|error| {
-            let text = format!("the answer to the query cannot be read: {error}");
-            Failure::new(FailureKind::Internal, text)
+            Failure::internal(format!("the answer to the query cannot be read: {error}"))
         })?;
         let [element] = &elements[..] else {
             let count = elements.len();
             let text = format!("Invalid property: sql => has {count} statements, expected 1");
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            return Err(Failure::bad_request(text));
         };
         let json = Bytes::copy_from_slice(element.results.get().as_bytes());
         let etag = ETag::of(&json);
@@ -44,7 +42,8 @@ impl Body {
 }
 
 /// The first 128 bits of a body's SHA-256. Its text is 32 hex digits; HTTP's headers add quotation marks.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, derive_more::Display)]
+#[display("{:032x}", u128::from_be_bytes(*_0))]
 pub struct ETag([u8; 16]);
 
 impl ETag {
@@ -53,12 +52,6 @@ impl ETag {
         let mut first = [0; 16];
         first.copy_from_slice(&Sha256::digest(body)[..16]);
         Self(first)
-    }
-}
-
-impl fmt::Display for ETag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", u128::from_be_bytes(self.0))
     }
 }
 
@@ -101,6 +94,7 @@ impl<'de> Deserialize<'de> for ETag {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::FailureKind;
 
     #[test]
     fn an_etag_is_half_of_sha_256_in_any_of_its_forms() {

@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json};
 use super::{ETag, Watch};
 use crate::d1::{ErrorItem, QueryBounds, parse_params};
 use crate::render::ValueForm;
-use crate::{Bookmark, Failure, FailureKind, Statement};
+use crate::{Bookmark, Failure, Statement};
 
 /// The longest message of a client. A longer one ends the socket, so clients refuse such a watch themselves.
 pub const MESSAGE_BYTES_MAX: usize = 128 << 10;
@@ -84,7 +84,7 @@ impl WatchMessage {
         let every = every.transpose().map_err(|error| {
             let text =
                 format!("Invalid property: every => expected a duration such as 5s: {error}");
-            Failure::new(FailureKind::BadRequest, text)
+            Failure::bad_request(text)
         })?;
         Ok(Watch {
             id: self.id,
@@ -129,7 +129,7 @@ pub enum ServerMessage {
         status: u16,
         /// D1's error code, or one of our own.
         code: u32,
-        /// The name of the [`FailureKind`].
+        /// The name of the [`FailureKind`](crate::FailureKind).
         kind: String,
         /// The reason, for people.
         message: String,

@@ -2,6 +2,8 @@
 
 use std::fs::File;
 
+use serde::{Deserialize, Serialize};
+
 use super::{HistoryQuery, Moment, RevokedToken};
 use crate::dump::{DumpOptions, DumpOutput};
 use crate::embedded::Wanted;
@@ -162,11 +164,19 @@ pub struct CreateDatabase {
     pub jurisdiction: Option<String>,
     /// Whether replicas hold it.
     pub replicated: bool,
+    /// The bytes that its file may grow to, in place of the cell's default.
+    pub size_limit: Option<u64>,
 }
+
+/// How large a database's file may grow. In JSON it is a number of bytes, or `null` for the default of the database's cell.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SizeLimit(pub Option<u64>);
 
 /// A request to change a database's entry in the catalogue. A field that is `None` is left unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EditDatabase {
     /// Whether replicas hold it.
     pub replicated: Option<bool>,
+    /// How large its file may grow.
+    pub size_limit: Option<SizeLimit>,
 }

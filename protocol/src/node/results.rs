@@ -8,55 +8,42 @@ use crate::embedded::Pulled;
 use crate::index_advice::IndexAdvice;
 use crate::placement::MoveStatus;
 
-macro_rules! performed {
-    ($($variant:ident($result:ty),)*) => {
-        /// The result of an [`Operation`](super::Operation). It converts from and to the type that the operation names.
-        #[derive(Debug)]
-        pub enum Performed {
-            $(#[doc = concat!("A `", stringify!($result), "`.")] $variant($result),)*
-        }
-
-        $(
-            impl From<$result> for Performed {
-                fn from(result: $result) -> Self {
-                    Self::$variant(result)
-                }
-            }
-
-            impl TryFrom<Performed> for $result {
-                type Error = ();
-
-                fn try_from(performed: Performed) -> Result<Self, ()> {
-                    let Performed::$variant(result) = performed else {
-                        return Err(());
-                    };
-                    Ok(result)
-                }
-            }
-        )*
-    };
-}
-
-performed! {
+/// The result of an [`Operation`](super::Operation). It converts from and to the type that the operation names.
+#[derive(Debug, derive_more::From, derive_more::TryInto)]
+pub enum Performed {
+    /// The operation has no result.
     Nothing(()),
+    /// The answer to statements.
     Answer(Answer),
+    /// A bookmark.
     Bookmark(Bookmark),
+    /// The description of a database.
     Database(DatabaseInfo),
+    /// An export.
     Exported(Exported),
+    /// Entries of the history of a database.
     History(Vec<HistoryEntry>),
+    /// Advice on indexes.
     IndexAdvice(IndexAdvice),
+    /// How far a move has got.
     Move(MoveStatus),
+    /// What a restore would change.
     Preview(Preview),
+    /// What an embedded replica has pulled.
     Pulled(Pulled),
+    /// The replicas of a database.
     Replicas(DatabaseReplicas),
+    /// What a restore did.
     Restored(Restored),
+    /// What a verification found.
     Verification(Verification),
 }
 
 impl Performed {
     /// Returns the result. Panics if it has another type.
-    pub fn into_result<T: TryFrom<Self, Error = ()>>(self) -> T {
-        T::try_from(self).expect("an operation has one type of result")
+    pub fn into_result<T: TryFrom<Self>>(self) -> T {
+        let result = T::try_from(self).ok();
+        result.expect("an operation has one type of result")
     }
 }
 

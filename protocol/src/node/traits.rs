@@ -14,7 +14,7 @@ use super::{
 use crate::cluster::Counted;
 use crate::contract::Why;
 use crate::error::Failure;
-use crate::id::{ClusterId, DatabaseId, NodeId, RequestId};
+use crate::id::{ClusterId, DatabaseId, LocalId, NodeId, RequestId};
 use crate::interactive::{Step, StepResult};
 use crate::placement::CellId;
 
@@ -115,6 +115,11 @@ pub trait Names: Send + Sync {
     fn name(&self, database: DatabaseId) -> Option<String> {
         let _ = database;
         None
+    }
+
+    /// Looks up in memory the UUID of the database that the engine knows by this local id.
+    fn uuid_of(&self, database: LocalId) -> DatabaseId {
+        database.uuid_if_first()
     }
 
     /// Looks up in memory which cell a replica has a database from. `None` means the node's own cell.

@@ -1,7 +1,7 @@
 //! Keeps the memory that a large answer has reserved.
 //!
 //! One answer may have 64 MiB, and many clients may ask for such answers at once and read them slowly. An answer counts once it
-//! exceeds a mebibyte, and until its last byte is sent. So small answers never contend for the counter.
+//! exceeds 16 KiB, and until its last byte is sent. So small answers never contend for the counter.
 
 use std::any::Any;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::AnswerLimit;
 
 /// Bytes that an answer may have without being counted.
-const FREE: usize = 1 << 20;
+const FREE: usize = 16 << 10;
 
 /// Reserves so many bytes of a node's memory for answers, until the result is dropped.
 pub type AnswerMemory<'a> = dyn Fn(usize) -> Result<Box<dyn Any + Send + Sync>, AnswerLimit> + 'a;

@@ -33,9 +33,5 @@ pub struct Discard;
 impl ResultSink for Discard {
     fn cell(&mut self, _index: usize, _value: ValueRef<'_>) {}
 
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
     fn reset(&mut self) {}
 }

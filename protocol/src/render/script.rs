@@ -59,10 +59,6 @@ impl ResultSink for ScriptRenderer {
 
     fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
 
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        Ok(())
-    }
-
     fn end_statement(&mut self, statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
         let sum = match self.sum {
             Some(before) => before.then(statistics),

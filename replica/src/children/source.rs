@@ -30,6 +30,8 @@ const CONFIRM_WAIT: Duration = Duration::from_secs(30);
 /// How long the feed and the copies of a child are kept after its stream has ended. Each election ends it.
 const LINGER: Duration = Duration::from_secs(15);
 
+#[derive(derive_more::Debug)]
+#[debug("ParentSource")]
 pub(super) struct ParentSource {
     state: Arc<ReplicaState>,
     stream: StreamUse,
@@ -180,12 +182,6 @@ impl Drop for ParentSource {
             &self.state,
             (wanted, self.stream.begin_use(), Arc::clone(&self.feed)),
         );
-    }
-}
-
-impl std::fmt::Debug for ParentSource {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ParentSource")
     }
 }
 

@@ -1,9 +1,7 @@
 //! The pages of a copy that the engine does not have open: it sleeps, or its content is at no known position.
 
-use std::io;
-
 use tidemark_engine::{OldPages, PageError, PageSource, page_hash};
-use tidemark_host::{DiskFile, DiskPath};
+use tidemark_host::{DiskFile, DiskPath, if_there};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 /// The engine's name for a database's main file.
@@ -11,10 +9,8 @@ pub(crate) const MAIN_FILE: &str = "main.db";
 
 /// The pages of the closed database in `directory`. Those that only its WAL holds will be sent again.
 pub(crate) fn of_file(directory: &DiskPath) -> Result<OldPages, PageError> {
-    let mut file = match directory.join(MAIN_FILE).open() {
-        Ok(file) => MainFile(file),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(OldPages::default()),
-        Err(error) => return Err(error.into()),
+    let Some(mut file) = if_there(directory.join(MAIN_FILE).open())?.map(MainFile) else {
+        return Ok(OldPages::default());
     };
     let page_count = u32::try_from(file.0.size()? / PAGE_SIZE as u64)?;
     let mut image = [0; PAGE_SIZE];

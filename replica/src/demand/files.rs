@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidemark_directory::{ClusterSettings, Listing};
 use tidemark_engine::{Finding, ImageReceiver};
-use tidemark_host::DiskPath;
 use tidemark_host::data_directory::DATABASES;
+use tidemark_host::{DiskPath, if_there};
 use tidemark_protocol::{LocalId, PAGE_SIZE};
 
 use crate::copy::old_pages::MAIN_FILE;
@@ -183,13 +183,6 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
         .strip_prefix(MAGIC)
         .filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)?;
     serde_json::from_slice(json).ok()
-}
-
-fn if_there<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
-    match outcome {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        outcome => outcome.map(Some),
-    }
 }
 
 #[cfg(test)]

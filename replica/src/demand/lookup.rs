@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use tidemark_directory::{Directory, Listing, NAMES_PATH, Whereabouts};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId};
+use tidemark_protocol::{DatabaseId, Failure, LocalId};
 use tokio::time::{Instant, timeout};
 
 use super::files;
@@ -219,12 +219,9 @@ fn accepted(state: &ReplicaState, listing: Listing) -> Result<Listing, Failure> 
         return Ok(listing);
     }
     let text = format!("this replica does not follow cell {cell} of cluster {cluster}");
-    Err(Failure::new(FailureKind::Unavailable, text))
+    Err(Failure::unavailable(text))
 }
 
 fn starting() -> Failure {
-    Failure::new(
-        FailureKind::Unavailable,
-        "this replica has not reached its cell yet",
-    )
+    Failure::unavailable("this replica has not reached its cell yet")
 }

@@ -3,9 +3,9 @@
 use std::sync::Weak;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::gauge::ConstGauge;
+use tidemark_host::Scrape;
 
 use super::table::Held;
 use crate::state::ReplicaState;
@@ -22,21 +22,14 @@ pub(crate) struct DemandCounters {
 pub(crate) struct DemandCollector(pub(crate) Weak<ReplicaState>);
 
 impl Collector for DemandCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder) -> std::fmt::Result {
+    fn encode(&self, encoder: DescriptorEncoder) -> std::fmt::Result {
         let Some(state) = self.0.upgrade() else {
             return Ok(());
         };
-        let mut show = |name: &str, help: &str, metric: &dyn EncodeMetric| {
-            let name = format!("tidemark_replica_{name}");
-            metric.encode(encoder.encode_descriptor(&name, help, None, metric.metric_type())?)
-        };
+        let mut out = Scrape::new(encoder, "tidemark_replica");
         let age = (!state.own.holds_catalogue).then(|| state.demand.settings.age.get().as_secs());
         let help = "Time since the leader confirmed the cluster settings; 0 with --copies all";
-        show(
-            "settings_age_seconds",
-            help,
-            &ConstGauge::new(age.unwrap_or(0) as f64),
-        )?;
+        out.float("settings_age_seconds", help, age.unwrap_or(0) as f64)?;
         if !state.demand.is_loaded() {
             return Ok(());
         }
@@ -49,7 +42,7 @@ impl Collector for DemandCollector {
             ("lookup_failures", "Look-ups of a database that got no usable answer", &counters.failed_lookups),
         ];
         for (name, help, counter) in counters {
-            show(name, help, counter)?;
+            out.put(name, help, counter)?;
         }
         let table = state.demand.table.read();
         let count = |test: fn(&&Held) -> bool| Some(table.all().filter(test).count() as u64);
@@ -64,7 +57,7 @@ impl Collector for DemandCollector {
         ];
         for (name, help, value) in gauges {
             if let Some(value) = value {
-                show(name, help, &ConstGauge::new(value as f64))?;
+                out.float(name, help, value as f64)?;
             }
         }
         Ok(())

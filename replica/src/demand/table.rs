@@ -90,7 +90,7 @@ impl Held {
             listing,
             followed: None,
             paused_ms: 0,
-            read: Age::new(),
+            read: Age::default(),
             added: Instant::now(),
             checked: Instant::now(),
             keepers: Arc::default(),

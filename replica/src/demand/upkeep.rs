@@ -108,7 +108,12 @@ async fn load(state: &Arc<ReplicaState>) -> io::Result<()> {
         if let Some(earlier) = table.of_uuid(listing.entry.uuid).map(Held::id) {
             placing::remove(state, table, earlier);
         }
-        if !state.may_hold(&listing.entry) {
+        // The database may have moved into the own cell while the replica had no catalogue.
+        let is_outdated = state.catalogue().is_some_and(|catalogue| {
+            let own = catalogue.owned(catalogue.local(listing.entry.uuid));
+            own.is_some_and(|own| own.moves > listing.entry.moves)
+        });
+        if is_outdated || !state.may_hold(&listing.entry) {
             files::remove(state, id);
             continue;
         }

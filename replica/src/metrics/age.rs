@@ -15,18 +15,14 @@ pub(crate) struct Age {
 
 impl Default for Age {
     fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl Age {
-    pub(crate) fn new() -> Self {
         Self {
             started: Instant::now(),
             event_ms: AtomicU64::new(0),
         }
     }
+}
 
+impl Age {
     /// Returns the time since the event, or since the start if there was none.
     pub(crate) fn get(&self) -> Duration {
         let event = Duration::from_millis(self.event_ms.load(Ordering::Relaxed));

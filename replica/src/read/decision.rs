@@ -44,6 +44,8 @@ pub(crate) enum Miss {
     Unreadable {
         reason: String,
     },
+    /// The copy is closed, and the node cannot open more files.
+    NoHandles,
     Gone,
 }
 

@@ -17,8 +17,8 @@ use std::io;
 use std::sync::Arc;
 
 use tidemark_engine::claimed_position;
-use tidemark_host::DiskPath;
 use tidemark_host::data_directory::{DATABASES, SET_ASIDE};
+use tidemark_host::{DiskPath, if_there};
 use tidemark_protocol::catalogue::AncestryQuery;
 use tidemark_protocol::{Epoch, LocalId};
 use tokio::sync::oneshot;
@@ -41,10 +41,8 @@ pub(crate) async fn set_aside(
     let _alone = state.setting_aside.lock().await;
     let (restore, stream) = (Arc::new(restore), Arc::clone(stream));
     let held = blocking(state, |state| {
-        match state.config.directory.join(UNFINISHED).remove_dir_all() {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => state.resources.on_disk(),
-        }
+        if_there(state.config.directory.join(UNFINISHED).remove_dir_all())?;
+        state.resources.on_disk()
     });
     let mut held = held.await?;
     held.retain(|database| state.is_from(&stream, *database));

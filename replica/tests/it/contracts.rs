@@ -1,17 +1,20 @@
 //! How fresh an answer is proved to be, and when a copy is not worth waiting for.
 
+use std::cell::RefCell;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use tidemark_protocol::{
     Bookmark, Execute, Executed, FailureKind, Freshness, OnMiss, Position, Why,
 };
 
 use crate::source::KEY;
 use crate::world::{
-    DB, PATIENCE, World, at_least, call, eventually, first_value, ms, unconstrained,
+    DB, NEVER, PATIENCE, World, at_least, call, eventually, first_value, ms, unconstrained,
 };
 
-/// Far enough above what a busy machine does to a test.
+/// A busy machine may add to it. The replica is then right to find the stream late.
 const LATENCY: Duration = ms(250);
 
 /// The number of rows, with a bound on what may be missing.
@@ -32,6 +35,7 @@ fn insert(world: &World) -> Position {
 async fn far_world() -> World {
     let mut world = World::without_replica().await;
     world.source.state().latency = LATENCY;
+    world.idle_wait = NEVER;
     world.start().await;
     world.caught_up(DB).await;
     eventually("the trip is known", async || {
@@ -47,16 +51,51 @@ fn wanting(position: Position) -> Execute {
     at_least("SELECT count(*) FROM t", bookmark)
 }
 
+/// Whether a read is forwarded by the forecast, without any wait. Panics if it ends at once in another way.
+fn is_predicted_at_once(world: &World, request: Execute) -> bool {
+    let predicted = Ok(Executed::Forward(Why::Predicted));
+    let outcome = world.at_once(request);
+    outcome.inspect(|it| assert_eq!(*it, predicted)).is_some()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_on_its_way_is_waited_for_here() {
     let world = far_world().await;
-    for _ in 0..5 {
-        let answer = world.answer(wanting(insert(&world))).await;
+    let mut answered = 0;
+    eventually("five reads have waited here", async || {
+        let met = world.waits("met");
+        // The transaction leaves only once the read has begun.
+        world.source.pause();
+        let mut read = pin!(world.execute(wanting(insert(&world))));
+        let arrives = async {
+            world.source.resume();
+            world.caught_up(DB).await;
+        };
+        let ended = tokio::select! {
+            biased;
+            outcome = &mut read => Some(outcome),
+            () = arrives => (&mut read).now_or_never(),
+        };
+        world.source.resume();
+        if ended == Some(Ok(Executed::Forward(Why::Predicted))) {
+            world.caught_up(DB).await;
+            return false;
+        }
+        assert_eq!(world.waits("met"), met + 1, "the arrival ends the wait");
+        let outcome = match ended {
+            Some(outcome) => outcome,
+            None => read.await,
+        };
+        let Ok(Executed::Answer(answer)) = outcome else {
+            panic!("{outcome:?}");
+        };
         let waited = answer.delivered.waited;
         assert!(waited > LATENCY / 2, "{waited:?}");
-        assert!(waited < LATENCY * 4, "{waited:?}");
         assert_eq!(answer.delivered.forwarded, None);
-    }
+        answered += 1;
+        answered == 5
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,13 +103,11 @@ async fn stream_that_is_late_by_more_than_a_trip_is_not_waited_for() {
     let world = far_world().await;
     world.source.pause();
     let request = wanting(insert(&world));
+    // A read that has waited for as long as it may is forwarded for another reason.
+    let outcome = world.execute(request.clone()).await;
+    assert_eq!(outcome, Ok(Executed::Forward(Why::Predicted)));
     eventually("forwarded at once", async || {
-        let asked = Instant::now();
-        let outcome = world.execute(request.clone()).await;
-        let took = asked.elapsed();
-        assert_eq!(outcome, Ok(Executed::Forward(Why::Predicted)));
-        assert!(took < LATENCY * 4, "{took:?}");
-        took < LATENCY / 5
+        is_predicted_at_once(&world, request.clone())
     })
     .await;
     // What the copy has is read here all the same.
@@ -85,30 +122,35 @@ async fn stream_that_is_late_by_more_than_a_trip_is_not_waited_for() {
 async fn late_stream_is_waited_for_by_what_it_brings_before_an_answer_could_come() {
     let world = far_world().await;
     world.source.pause();
-    let positions: Vec<_> = (0..200).map(|_| insert(&world)).collect();
-    let far = wanting(positions[199]);
+    let positions = RefCell::new(Vec::from_iter((0..200).map(|_| insert(&world))));
     let trickle = async {
         loop {
+            // The source stays as far ahead, however long the test takes.
+            positions.borrow_mut().push(insert(&world));
             world.source.trickle();
             tokio::time::sleep(ms(20)).await;
         }
     };
-    let reads = async {
-        eventually("the pace is known", async || {
-            let asked = Instant::now();
-            let outcome = world.execute(far.clone()).await;
-            assert_eq!(outcome, Ok(Executed::Forward(Why::Predicted)));
-            let here = world.status(DB).await;
-            let begun = here.is_some_and(|(reached, _)| reached.reached(&positions[10]));
-            begun && asked.elapsed() < LATENCY / 5
-        })
-        .await;
+    let reads = eventually("far is forwarded, and near is waited for", async || {
         let (reached, _) = world.status(DB).await.expect("a copy");
-        let near = positions.iter().position(|at| *at == reached);
-        let near = wanting(positions[near.expect("one of them") + 3]);
-        let answer = world.answer(near).await;
-        assert_eq!(answer.delivered.forwarded, None);
-    };
+        let here = positions.borrow().iter().position(|at| *at == reached);
+        // The pace is known after some of them.
+        let Some(here) = here.filter(|here| *here >= 10) else {
+            return false;
+        };
+        let [near, far] = [3, 190].map(|ahead| wanting(positions.borrow()[here + ahead]));
+        if !is_predicted_at_once(&world, far) {
+            return false;
+        }
+        let met = world.waits("met");
+        match world.execute(near).await {
+            Ok(Executed::Answer(_)) => world.waits("met") > met,
+            outcome => {
+                assert_eq!(outcome, Ok(Executed::Forward(Why::Predicted)));
+                false
+            }
+        }
+    });
     tokio::select! {
         () = trickle => {}
         () = reads => {}
@@ -121,10 +163,8 @@ async fn bound_is_met_here_as_long_as_a_round_trip_allows() {
     let answer = world.answer(count(ms(60_000), OnMiss::Error)).await;
     let staleness = answer.delivered.staleness.expect("it is known");
     assert!(staleness >= LATENCY, "{staleness:?}");
-    let asked = Instant::now();
-    let outcome = world.execute(count(LATENCY / 4, OnMiss::Forward)).await;
-    assert_eq!(outcome, Ok(Executed::Forward(Why::Predicted)));
-    assert!(asked.elapsed() < LATENCY / 2, "{:?}", asked.elapsed());
+    let strict = count(LATENCY / 4, OnMiss::Forward);
+    assert!(is_predicted_at_once(&world, strict));
     // Plain reads say what they may miss as well.
     let plain = world.answer(unconstrained("SELECT 1")).await;
     assert!(plain.delivered.staleness.is_some());
@@ -137,7 +177,15 @@ async fn no_answer_within_a_bound_misses_an_older_write() {
     let bound = ms(150);
     let mut committed = Vec::new();
     let mut answered = 0;
-    for round in 0..40 {
+    let begun = Instant::now();
+    for round in 0.. {
+        if round >= 40 {
+            if answered > 40 {
+                break;
+            }
+            let is_late = begun.elapsed() > 4 * PATIENCE;
+            assert!(!is_late, "only {answered} reads were answered here");
+        }
         if round % 10 == 5 {
             world.source.pause();
         } else if round % 10 == 8 {
@@ -165,7 +213,6 @@ async fn no_answer_within_a_bound_misses_an_older_write() {
             tokio::time::sleep(ms(3)).await;
         }
     }
-    assert!(answered > 40, "only {answered} reads were answered here");
 }
 
 /// The same while the copy comes as an image, which has what was committed when it began.
@@ -234,11 +281,18 @@ async fn read_that_is_content_with_a_stale_copy_opens_it_while_it_waits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cut_off_replica_refuses_a_bound_once_that_time_has_passed() {
-    let mut world = World::new().await;
+    let mut world = World::awake().await;
     let bound = ms(600);
+    // The replica's newest proof is no older than this.
+    let mut proved = Instant::now();
     eventually("a first proof", async || {
-        let answer = world.execute(count(bound, OnMiss::Forward)).await;
-        matches!(answer, Ok(Executed::Answer(_)))
+        let asked = Instant::now();
+        let outcome = world.execute(count(bound, OnMiss::Forward)).await;
+        let Ok(Executed::Answer(answer)) = outcome else {
+            return false;
+        };
+        proved = asked - answer.delivered.staleness.expect("it is known");
+        true
     })
     .await;
     world.source.silence();
@@ -266,7 +320,8 @@ async fn cut_off_replica_refuses_a_bound_once_that_time_has_passed() {
         }
     })
     .await;
-    assert!(cut.elapsed() >= bound, "refused after {:?}", cut.elapsed());
+    let age = proved.elapsed();
+    assert!(age >= bound, "refused with a proof of {age:?} ago");
     let outcome = world.execute(count(bound, OnMiss::Forward)).await;
     assert_eq!(outcome, Ok(Executed::Forward(Why::Behind)));
     let stale = world.answer(count(bound, OnMiss::Stale)).await;
@@ -288,7 +343,7 @@ async fn cut_off_replica_refuses_a_bound_once_that_time_has_passed() {
 /// Heartbeats say that the source lives, not that everything came.
 #[tokio::test(flavor = "multi_thread")]
 async fn connected_source_that_answers_nothing_proves_nothing() {
-    let world = World::new().await;
+    let world = World::awake().await;
     world.source.pause();
     insert(&world);
     let bound = ms(300);

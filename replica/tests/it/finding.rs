@@ -1,9 +1,8 @@
 //! Several nodes might lead: the replica finds the one that does, wherever it was told to begin.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tidemark_protocol::Health;
-use tidemark_replica::CONNECT_WAIT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -70,11 +69,10 @@ async fn node_that_takes_connections_and_says_nothing_is_not_waited_for() {
     let hung = format!("http://{}", hanging.local_addr().unwrap());
     let leader = world.source.url();
     world.upstreams = vec![hung.clone(), follower(&hung).await, leader.clone()];
-    let begun = Instant::now();
     world.start().await;
     world.caught_up(DB).await;
-    let took = begun.elapsed();
-    assert!(took < CONNECT_WAIT - Duration::from_secs(1), "{took:?}");
+    let given_up = world.disconnects("slow");
+    assert_eq!(given_up, 0, "the leader was tried only after that");
     assert_eq!(world.node().upstream(), Some(leader));
 }
 

@@ -1,16 +1,21 @@
 //! Contracts: what a session is promised, what happens when the promise cannot be kept here, and what
 //! belongs to the primary whatever happens.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Instant;
 
+use futures_util::FutureExt;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, Epoch, Execute, Executed, FailureKind, Freshness, LocalId,
-    OnMiss, Position, ReadContract, RequestId, Seq, Why,
+    OnMiss, Position, ReadContract, RequestId, Seq, Sql, Why,
 };
 
 use crate::source::KEY;
 use crate::world::{
-    DB, World, at_least, eventually, first_value, here_at_least, ms, request, unconstrained,
+    DB, PATIENCE, World, at_least, ends_before, eventually, first_value, here_at_least, ms,
+    request, sent, unconstrained,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,10 +32,7 @@ async fn bookmark_ahead_is_waited_for() {
         world.source.resume();
     });
     assert_eq!(value, "one");
-    assert_eq!(
-        world.metric("tidemark_replica_waits_total{outcome=\"met\"}"),
-        1
-    );
+    assert_eq!(world.waits("met"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,22 +46,29 @@ async fn bookmark_missed_follows_the_rule_of_the_request() {
     let reached = world.source.position(DB);
     let wanted = world.write("INSERT INTO t VALUES (1, 'one')");
     let mut request = at_least("SELECT count(*) FROM t", world.source.bookmark(DB));
-    // A tenth of it must do for the read itself, on a machine that has more to do.
-    request.call.limit = ms(2000);
+    request.call.limit = ms(1000);
 
     request.on_miss = OnMiss::Forward;
     let started = Instant::now();
     let behind = Ok(Executed::Forward(Why::Behind));
-    assert_eq!(world.execute(request.clone()).await, behind);
+    // Time is left to forward it.
+    let outcome = ends_before(ms(800), world.execute(request.clone())).await;
+    assert_eq!(outcome, behind);
     let waited = started.elapsed();
-    assert!(waited >= ms(1000), "gave up after {waited:?}");
-    assert!(
-        waited < ms(2000),
-        "no time is left to forward after {waited:?}"
-    );
+    assert!(waited >= ms(500), "gave up after {waited:?}");
 
     request.on_miss = OnMiss::Stale;
-    let answer = world.answer(request.clone()).await;
+    let missed = world.waits("missed");
+    let mut read = pin!(world.answer(request.clone()));
+    // Time is left for the read itself, which may need another thread.
+    let wait_ends = poll_fn(|context| match read.poll_unpin(context) {
+        Poll::Pending if world.waits("missed") == missed => Poll::Pending,
+        answer @ (Poll::Pending | Poll::Ready(_)) => Poll::Ready(answer),
+    });
+    let answer = match ends_before(ms(950), wait_ends).await {
+        Poll::Ready(answer) => answer,
+        Poll::Pending => read.await,
+    };
     assert_eq!(first_value(&answer), 0);
     assert_eq!(
         answer.bookmark,
@@ -82,10 +91,11 @@ async fn without_a_stream_a_bookmark_ahead_is_forwarded_at_once() {
     world.write("INSERT INTO t VALUES (1, 'one')");
     let request = at_least("SELECT v FROM t", world.source.bookmark(DB));
     eventually("forwarded at once", async || {
-        let started = Instant::now();
+        // Until the replica has noticed the loss, it waits or finds the stream late.
+        let late = Ok(Executed::Forward(Why::Predicted));
+        let outcome = world.at_once(request.clone()).filter(|it| *it != late);
         let behind = Ok(Executed::Forward(Why::Behind));
-        assert_eq!(world.execute(request.clone()).await, behind);
-        started.elapsed() < ms(1000)
+        outcome.inspect(|it| assert_eq!(*it, behind)).is_some()
     })
     .await;
 }
@@ -261,7 +271,7 @@ async fn bookmark_of_another_history_is_lost_and_of_a_later_epoch_is_ahead() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_read_leaves_the_thread_it_came_on_and_keeps_its_deadline() {
-    let world = World::new().await;
+    let world = World::awake().await;
     let count = |n: u64| {
         format!(
             "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {n}) \
@@ -271,10 +281,9 @@ async fn long_read_leaves_the_thread_it_came_on_and_keeps_its_deadline() {
     assert_eq!(world.value(unconstrained(&count(100_000))).await, 100_000);
     let mut endless = unconstrained(&count(1_000_000_000_000));
     endless.call.limit = ms(200);
-    let started = Instant::now();
-    let failure = world.execute(endless).await.unwrap_err();
+    let read = world.node().execute(sent(endless));
+    let failure = ends_before(ms(300), read).await.unwrap_err();
     assert_eq!(failure.kind, FailureKind::Deadline);
-    assert!(started.elapsed() < ms(2000), "took {:?}", started.elapsed());
 }
 
 /// A session that reads and is written to by others never goes back, through lost connections and
@@ -286,7 +295,15 @@ async fn session_never_goes_back() {
     let mut bookmark = world.source.bookmark(DB);
     let mut last = 0;
     let mut answered = 0;
-    for round in 1..=200_u64 {
+    let begun = Instant::now();
+    for round in 1_u64.. {
+        if round > 200 {
+            if answered > 20 {
+                break;
+            }
+            let is_late = begun.elapsed() > 4 * PATIENCE;
+            assert!(!is_late, "only {answered} reads were answered here");
+        }
         world.write(&format!("UPDATE t SET v = '{round}' WHERE id = 0"));
         match round % 50 {
             20 => world.source.hang_up(),
@@ -317,5 +334,4 @@ async fn session_never_goes_back() {
             Executed::Forward(_) => tokio::time::sleep(ms(5)).await,
         }
     }
-    assert!(answered > 20, "only {answered} reads were answered here");
 }

@@ -1,9 +1,11 @@
 //! A source, a replica that follows it, and what a test asks of them.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use prometheus_client::registry::Registry;
 use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::{
@@ -23,6 +25,8 @@ use crate::source::{SECRET, Source};
 
 /// Long enough for a slow machine; nothing that works takes as long.
 pub const PATIENCE: Duration = Duration::from_secs(15);
+/// Longer than any test runs.
+pub const NEVER: Duration = Duration::from_secs(3600);
 /// Silence that the replica bears besides three heartbeats.
 pub const SILENCE_SLACK: Duration = Duration::from_millis(1500);
 /// The database most tests use.
@@ -66,6 +70,16 @@ impl World {
         let mut world = Self::without_replica().await;
         world.start().await;
         world.caught_up(DB).await;
+        world
+    }
+
+    /// Like [`World::new`], with a copy that never sleeps. No read has to wait for its files.
+    pub async fn awake() -> Self {
+        let mut world = Self::without_replica().await;
+        world.idle_wait = NEVER;
+        world.start().await;
+        world.caught_up(DB).await;
+        world.read_newest("SELECT 1").await;
         world
     }
 
@@ -191,6 +205,13 @@ impl World {
         self.metric(&metric)
     }
 
+    /// Counts the reads whose wait for the copy has ended in this way.
+    pub fn waits(&self, outcome: &str) -> u64 {
+        self.metric(&format!(
+            "tidemark_replica_waits_total{{outcome=\"{outcome}\"}}"
+        ))
+    }
+
     /// Whether the replica has sent the page hashes of [`DB`].
     pub fn sent_hashes(&self) -> bool {
         let state = self.source.state();
@@ -232,8 +253,16 @@ impl World {
         })
     }
 
+    /// Runs a request. Its limit decides how long it waits for the copy, but its statements get all the time that they need.
     pub async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
-        self.node().execute(sent(request)).await
+        let mut request = sent(request);
+        request.call.expires += PATIENCE;
+        self.node().execute(request).await
+    }
+
+    /// Returns the outcome of a request if the replica has it without waiting for anything.
+    pub fn at_once(&self, request: Execute) -> Option<Result<Executed, Failure>> {
+        self.execute(request).now_or_never()
     }
 
     /// Runs a request that must be answered here.
@@ -259,6 +288,22 @@ pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
             "not within {PATIENCE:?}: {what}"
         );
         tokio::time::sleep(Duration::from_millis(3)).await;
+    }
+}
+
+/// Panics unless the timers of `work` end it before `time` has passed.
+///
+/// Timers fire in their order, however late. So this holds on a busy machine too, provided that `work` waits for no other thread.
+pub async fn ends_before<T>(time: Duration, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    tokio::select! {
+        biased;
+        outcome = &mut work => outcome,
+        // The block makes this time begin after that of `work`.
+        () = async { tokio::time::sleep(time).await } => {
+            let outcome = work.now_or_never();
+            outcome.unwrap_or_else(|| panic!("it still waits after {time:?}"))
+        }
     }
 }
 

@@ -22,8 +22,9 @@ const WRONG: u64 = 1 << 40;
 /// How often a COMMIT is sent at most.
 const TRIES_MAX: u32 = 8;
 /// Codes of a transaction that did not take place, or of a statement that was not done.
-const REFUSALS: [&str; 5] = [
+const REFUSALS: [&str; 6] = [
     "SQLITE_BUSY",
+    "SQLITE_FULL",
     "SQLITE_INTERRUPT",
     "STREAM_EXPIRED",
     "TRANSACTION_CLOSED",

@@ -175,16 +175,37 @@ impl Faults {
 
     /// It is `now_ms`: undoes what is over, and does what comes next.
     pub(crate) fn step(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
+        self.undo_what_is_over(sim, now_ms);
+        if now_ms >= self.next_ms {
+            self.next_ms = now_ms + self.random.u64(PAUSE_MS);
+            self.strike(sim, now_ms);
+        }
+    }
+
+    /// Like [`Self::step`], but the only faults are a leader that is killed and one that hangs, by turns.
+    pub(crate) fn fail_over(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
+        self.undo_what_is_over(sim, now_ms);
+        let Some(at) = self.leader(CellId::HOME).filter(|_| now_ms >= self.next_ms) else {
+            return;
+        };
+        self.next_ms = now_ms + 2 * LASTS_MS.end;
+        let kind =
+            [Kind::Crash, Kind::Hold][usize::from(self.counts.values().sum::<u64>() % 2 == 1)];
+        *self.counts.entry(kind).or_default() += 1;
+        if kind == Kind::Hold {
+            return self.hold(sim, at, now_ms + LASTS_MS.end);
+        }
+        self.crash(sim, at, End::Kill);
+        self.active.push((now_ms + LASTS_MS.end, Undo::Start(at)));
+    }
+
+    fn undo_what_is_over(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
         let (over, active) = std::mem::take(&mut self.active)
             .into_iter()
             .partition(|(until, _)| *until <= now_ms);
         self.active = active;
         for (_, undo) in over {
             self.undo(sim, undo);
-        }
-        if now_ms >= self.next_ms {
-            self.next_ms = now_ms + self.random.u64(PAUSE_MS);
-            self.strike(sim, now_ms);
         }
     }
 
@@ -315,14 +336,7 @@ impl Faults {
                 }
                 self.active.push((until, Undo::Repair(links)));
             }
-            Kind::Hold => {
-                self.note(&format!("hold {}", self.name(at)));
-                let links = self.links_of(at);
-                for (a, b) in &links {
-                    sim.hold(self.name(*a), self.name(*b));
-                }
-                self.active.push((until, Undo::Release(links)));
-            }
+            Kind::Hold => self.hold(sim, at, until),
             Kind::SlowLink => {
                 self.note(&format!("long way {} to {}", self.name(at), self.name(to)));
                 sim.set_link_max_message_latency(self.name(at), self.name(to), SLOW_LINK);
@@ -340,6 +354,15 @@ impl Faults {
             }
         }
         *self.counts.entry(kind).or_default() += 1;
+    }
+
+    fn hold(&mut self, sim: &Sim<'_>, at: usize, until: u64) {
+        self.note(&format!("hold {}", self.name(at)));
+        let links = self.links_of(at);
+        for (a, b) in &links {
+            sim.hold(self.name(*a), self.name(*b));
+        }
+        self.active.push((until, Undo::Release(links)));
     }
 
     fn trouble(&mut self, at: usize, trouble: Trouble) {
@@ -383,15 +406,18 @@ impl Faults {
         self.active.push((until, Undo::Repair(links)));
     }
 
+    fn leader(&self, cell: CellId) -> Option<usize> {
+        let name = self.sites[0].monitor.leader(cell)?;
+        self.sites.iter().position(|site| site.name == name)
+    }
+
     /// A leader, or anybody.
     fn victim(&mut self) -> usize {
         let cell = match self.sites[0].layout.cells {
             1 => CellId::HOME,
             _ => cell_of(self.sites[self.random.usize(..self.sites.len())].node),
         };
-        let leader = self.sites[0].monitor.leader(cell);
-        let leader = leader.and_then(|name| self.sites.iter().position(|site| site.name == name));
-        match leader {
+        match self.leader(cell) {
             Some(leader) if self.random.bool() => leader,
             _ => self.random.usize(..self.sites.len()),
         }

@@ -55,6 +55,8 @@ pub struct Options {
     pub work: Option<Duration>,
     /// Clients that begin to write and forget to commit: instead of faults, it is looked at what they cost.
     pub forgetful: u32,
+    /// Whether leaders are killed or hang, one after another, instead of all other faults.
+    pub failovers: bool,
 }
 
 /// What became of a run.
@@ -157,6 +159,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         layout,
         rest: tuning.rest,
         forgetful: options.forgetful,
+        failovers: options.failovers,
         changes: options.changes,
         seed,
         monitor: Arc::clone(&monitor),
@@ -236,7 +239,9 @@ impl Runner<'_> {
                 }
                 Phase::Working => {
                     let until = *self.work_until.get_or_insert(now_ms + millis(work));
-                    if now_ms < until {
+                    if now_ms < until && self.table.failovers {
+                        self.faults.fail_over(&mut self.sim, now_ms);
+                    } else if now_ms < until {
                         self.faults.step(&mut self.sim, now_ms);
                     } else {
                         self.faults.heal(&mut self.sim);

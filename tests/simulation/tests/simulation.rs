@@ -73,6 +73,32 @@ fn a_seed_with_faults_of_disks_replays() {
     assert_eq!(once(), once());
 }
 
+/// The first seed has three voters, and the second five.
+#[test]
+fn a_client_of_a_replica_writes_again_soon_when_the_leader_is_killed_or_hangs() {
+    for seed in ["1009", "1010"] {
+        let (succeeded, text) = sim(&["--once", "--seed", seed, "--failovers", "--work", "60"]);
+        assert!(
+            succeeded && text.contains(r#"{"Crash":2,"Hold":2}"#),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn clusters_of_several_cells_keep_what_they_promise_with_faults_of_disks() {
+    let (succeeded, text) = sim(&[
+        DISK_FAULTS,
+        "--cells",
+        "--once",
+        "--seed",
+        "2",
+        "--work",
+        "30",
+    ]);
+    assert!(succeeded, "{text}");
+}
+
 /// The manual says what they cost: one write waits for 5 s, the next for half of that, and so on, down to half a second.
 #[test]
 fn two_hundred_clients_that_forget_to_commit_cost_the_stated_seconds_and_no_more() {
@@ -103,18 +129,20 @@ fn check_found_with(options: &[&str], point: &str, words: &[&str]) {
 
 #[test]
 fn clusters_that_answer_before_they_commit_are_found() {
-    // With this seed the checkers see the loss. Many others fail before that, because their clients cannot go on.
+    // With this seed the checkers see a read that lacks an acknowledged write. Many others fail before that,
+    // because their clients cannot go on.
     let args = [
         "--once",
         "--seed",
-        "5",
+        "13",
         "--work",
         "15",
         "--break",
         "sabotage::gate",
     ];
     let (succeeded, text) = sim(&args);
-    assert!(!succeeded && text.contains("is not there"), "{text}");
+    assert!(!succeeded, "{text}");
+    assert!(text.contains("had been acknowledged"), "{text}");
 }
 
 #[test]

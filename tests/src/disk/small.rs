@@ -1,7 +1,7 @@
-//! A cell whose nodes each have a file system of their own, in memory, that can be filled.
+//! A cell whose nodes each have a file system of their own that can be filled.
 
 use std::fs::{File, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -18,14 +18,15 @@ const BALLAST: &str = "ballast";
 #[derive(Debug)]
 pub struct SmallDiskCell {
     // First: its directories can only go when nothing is mounted on them.
-    _mounts: Mounts,
+    _disks: SmallDisks,
     /// The cell.
     pub cell: Cell,
 }
 
-/// Where something is mounted. Detaches it when dropped, though processes may still use it.
+/// A program that gives each node a file system of its own. Drop it before the nodes. That detaches the file systems, though
+/// processes may still use them.
 #[derive(Debug)]
-struct Mounts {
+pub struct SmallDisks {
     directory: TempDir,
 }
 
@@ -48,28 +49,10 @@ impl SmallDiskCell {
 
     /// Starts what `layout` says with `mib` MiB of disk each, and waits until all are ready.
     pub async fn start(program: &str, layout: Layout, mib: u32) -> Self {
-        let directory = tempfile::Builder::new()
-            .prefix("tidemark-mounts-")
-            .tempdir()
-            .expect("make a temporary directory");
-        let mounts = Mounts { directory };
-        let list = mounts.list();
-        let script = format!(
-            "#!/bin/sh\n\
-             for word; do [ \"$before\" = --data ] && data=$word; before=$word; done\n\
-             mkdir -p \"$data\"\n\
-             if ! mountpoint -q \"$data\"; then\n\
-               mount -t tmpfs -o size={mib}m tidemark-test \"$data\" || exit\n\
-               echo \"$data\" >>'{list}'\n\
-             fi\n\
-             exec '{program}' \"$@\"\n",
-            list = list.display(),
-        );
-        let branch_view = mounts.directory.path().join("node");
-        write_script(&branch_view, &script);
-        let cell = Cell::of(&branch_view.to_string_lossy(), layout).await;
+        let disks = SmallDisks::in_memory(program, mib);
+        let cell = Cell::of(&disks.program(), layout).await;
         Self {
-            _mounts: mounts,
+            _disks: disks,
             cell,
         }
     }
@@ -92,6 +75,15 @@ impl SmallDiskCell {
         }
     }
 
+    /// Takes all the room but this many MiB.
+    pub fn leave(node: &Node, mib: u64) {
+        let disk = rustix::fs::statvfs(node.data()).expect("measure the disk");
+        let bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(mib << 20);
+        let mut ballast = File::create_new(ballast(node)).expect("make the ballast");
+        std::io::copy(&mut std::io::repeat(0).take(bytes), &mut ballast)
+            .expect("write the ballast");
+    }
+
     /// Gives the room back.
     pub fn free(node: &Node) {
         // Emptied first: a process that ends could otherwise still hold the room.
@@ -100,14 +92,67 @@ impl SmallDiskCell {
     }
 }
 
-impl Mounts {
+impl SmallDisks {
+    /// Wraps `program`. The files count as the memory of the process that wrote them.
+    pub fn in_memory(program: &str, mib: u32) -> Self {
+        let mount = format!(r#"mount -t tmpfs -o size={mib}m tidemark-test "$data""#);
+        Self::mounted_by(&mount, program)
+    }
+
+    /// Wraps `program`, with ext4 on a loop device. `None` reports a skip.
+    pub fn on_disk(program: &str, mib: u32) -> Option<Self> {
+        let found = Command::new("sh")
+            .args(["-c", "losetup --find && command -v mkfs.ext4"])
+            .output();
+        if !found.is_ok_and(|found| found.status.success()) {
+            tidemark_skip::skipped("there is no loop device or no mkfs.ext4 here");
+            return None;
+        }
+        let mount = format!(
+            r#"truncate -s {mib}M "$data.disk" && mkfs.ext4 -q -m 0 "$data.disk" &&
+               device=$(losetup --find --show --direct-io=on "$data.disk") &&
+               {{ mount "$device" "$data"; losetup --detach "$device"; rmdir "$data/lost+found"; }}"#
+        );
+        Some(Self::mounted_by(&mount, program))
+    }
+
+    fn mounted_by(mount: &str, program: &str) -> Self {
+        let directory = tempfile::Builder::new()
+            .prefix("tidemark-mounts-")
+            .tempdir()
+            .expect("make a temporary directory");
+        let disks = Self { directory };
+        let script = format!(
+            "#!/bin/sh\n\
+             for word; do [ \"$before\" = --data ] && data=$word; before=$word; done\n\
+             [ -n \"$data\" ] && mkdir -p \"$data\"\n\
+             if [ -n \"$data\" ] && ! mountpoint -q \"$data\"; then\n\
+               {mount} || exit\n\
+               echo \"$data\" >>'{list}'\n\
+             fi\n\
+             exec '{program}' \"$@\"\n",
+            list = disks.list().display(),
+        );
+        write_script(disks.program().as_ref(), &script);
+        disks
+    }
+
+    /// The program that nodes are to be started with.
+    pub fn program(&self) -> String {
+        self.directory
+            .path()
+            .join("node")
+            .to_string_lossy()
+            .into_owned()
+    }
+
     /// The file with the paths, one a line.
     fn list(&self) -> PathBuf {
         self.directory.path().join("list")
     }
 }
 
-impl Drop for Mounts {
+impl Drop for SmallDisks {
     fn drop(&mut self) {
         for mounted in std::fs::read_to_string(self.list())
             .unwrap_or_default()

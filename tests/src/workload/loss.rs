@@ -31,7 +31,7 @@ impl Workload {
         history.reads.retain(|read| read.rows() <= last);
         assert_sound(&history, &rows);
 
-        let database = one_node(restored).database(DATABASE);
+        let database = one_node(restored, None).database(DATABASE);
         for row in rows.iter().rev().take(REPEATED) {
             let write = history.writes.iter().find(|write| write.value == row.value);
             let request = write

@@ -10,6 +10,7 @@ mod parents;
 mod past;
 mod retries;
 mod routing;
+mod tenants;
 mod transactions;
 mod under_load;
 mod users;

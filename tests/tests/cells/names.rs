@@ -4,6 +4,8 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use tidemark_protocol::crc::MessageCrc;
+use tidemark_protocol::headers::{CELL, FORWARDED_BY, GUARD};
 use tidemark_tests::{Api, Cells, Point, Reply, wait};
 
 use crate::PROGRAM;
@@ -243,6 +245,13 @@ async fn a_name_is_not_called_taken_while_the_home_has_yet_to_hear_of_the_deleti
     let mut cells = Cells::start(PROGRAM, TWO).await;
     let (home, far) = (cells.api(0).await, cells.api(1).await);
     result(&create(&far, "shop", 1, 1).await);
+    // A creation is answered before the home hears of it. This refusal comes only afterwards.
+    let taken = async || {
+        let refused = create(&home, "shop", 0, 4).await;
+        assert_ne!(refused.status, 200);
+        refused.text.contains("already exists").then_some(())
+    };
+    wait::soon("the home hears of the creation", taken).await;
     let name = "cells::before_tell";
     let actions = "return";
     cells.voters[1][0]
@@ -260,6 +269,55 @@ async fn a_name_is_not_called_taken_while_the_home_has_yet_to_hear_of_the_deleti
     cells.start_cell(1).await;
     let created = async || (create(&home, "shop", 0, 3).await.status == 200).then_some(());
     wait::soon("the name is free", created).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_moved_database_is_not_called_unknown_while_the_home_has_yet_to_hear_of_its_deletion() {
+    let mut cells = Cells::start(PROGRAM, TWO).await;
+    let (home, far) = (cells.api(0).await, cells.api(1).await);
+    let uuid = cells.create("shop", 0).await;
+    home.query("shop", "CREATE TABLE t AS SELECT 7 AS v")
+        .ok()
+        .await;
+    let point = |actions| Point::Set {
+        name: "cells::before_tell",
+        actions,
+    };
+    cells.voters[1][0].set_point(&point("return")).await;
+    cells.move_to("shop", 1).await;
+    delete(&far, "shop", 1).await;
+    let path = format!("{uuid}/undelete");
+    let undelete = async || {
+        let reply = send(&home, Method::POST, &path, json!({}), 2).await;
+        assert!([200, 503].contains(&reply.status), "{}", reply.text);
+        (reply.status == 200).then_some(())
+    };
+    undelete().await;
+    cells.voters[1][0].set_point(&point("off")).await;
+    wait::soon("the database is undeleted", undelete).await;
+    assert_eq!(
+        home.query("shop", "SELECT v FROM t").ok().await.rows()[0]["v"],
+        7
+    );
+}
+
+/// A node that has just started knows no cells, and so sends a creation to the home.
+#[tokio::test(flavor = "multi_thread")]
+async fn creation_that_reached_the_wrong_cell_may_be_tried_again() {
+    let cells = Cells::start(PROGRAM, TWO).await;
+    let (home, path) = (cells.api(0).await.undescribed(), Api::path(""));
+    let mut headers = vec![(FORWARDED_BY, "WEUR/replica/0000000000000101"), (CELL, "0")];
+    let sent = headers
+        .iter()
+        .map(|(name, value)| (*name, value.as_bytes()));
+    let guard = MessageCrc::of(&["POST", &path], sent, None).to_string();
+    headers.push((GUARD, &guard));
+    let body = json!({ "name": "shop", "cell": 1 }).to_string();
+    let refused = home.send(Method::POST, &path, &headers, body).await;
+    let refused = refused.unwrap();
+    assert_eq!(refused.status, 503, "{}", refused.text);
+    assert!(refused.text.contains("yet to learn"), "{}", refused.text);
+    assert_eq!(result(&create(&home, "shop", 1, 1).await)["cell"], 1);
 }
 
 /// The messages are written out, so that a change of their form shows here.

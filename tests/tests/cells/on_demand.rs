@@ -447,3 +447,28 @@ async fn copies_of_both_kinds_follow_a_database_from_cell_to_cell_and_keep_their
         wait::soon("no copy is left", is_empty).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_copy_is_dropped_if_its_database_came_to_the_own_cell_while_the_catalogue_was_gone()
+{
+    let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let api = cluster.api(0).await;
+    let first_id = cluster.create("shop", 1).await;
+    api.query("shop", "CREATE TABLE t AS SELECT 'old' AS v")
+        .ok()
+        .await;
+    cluster.add_replica("ENAM", 0, &[]).await;
+    until_local(&cluster.replicas[0], "shop", ANY, "old").await;
+    cluster.replicas[0].stop().await;
+    let catalogue = tidemark_protocol::LocalId::CATALOGUE.to_string();
+    std::fs::remove_dir_all(folder(&cluster.replicas[0], &catalogue))
+        .expect("remove the catalogue");
+
+    cluster.move_to("shop", 0).await;
+    let bookmark = set(&api, "shop", "new").await;
+    // Nobody tells the replica that its copy is outdated.
+    cluster.kill_cell(1);
+    start(&mut cluster.replicas[0]).await;
+    until_local(&cluster.replicas[0], "shop", &bookmark, "new").await;
+    until_gone(&cluster.replicas[0], &first_id).await;
+}

@@ -2,26 +2,30 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
 use tidemark_tests::history::History;
-use tidemark_tests::{Cells, Load, Seed, Workload, rounds, wait};
+use tidemark_tests::{Api, Cells, Load, LongTimeouts, Seed, Workload, rounds, wait};
 
 use crate::PROGRAM;
 
 const DATABASE: &str = Workload::DATABASE;
 
-/// Two cells of three, a replica of each kind, and 64 writers. The unoptimised nodes need the long rest.
-async fn busy_cluster(seed: Seed, transactors: u32) -> (Cells, Workload) {
-    let mut cells = Cells::start(PROGRAM, &[("ENAM", 3), ("WEUR", 3)]).await;
+/// Two cells of three, and a replica of each kind.
+async fn two_cells(program: &str) -> Cells {
+    let mut cells = Cells::start(program, &[("ENAM", 3), ("WEUR", 3)]).await;
     cells.add_replica("APAC", 0, &[]).await;
     cells.add_replica("OC", 1, &["--copies", "asked"]).await;
     cells.create(DATABASE, 0).await;
-    let load = Load {
+    cells
+}
+
+/// 64 writers. The unoptimised nodes need the long rest.
+fn heavy_load(transactors: u32) -> Load {
+    Load {
         transactors,
         rest: Duration::from_millis(400),
         ..Load::default()
-    };
-    let workload = Workload::at(&Vec::from_iter(cells.nodes()), seed, load).await;
-    (cells, workload)
+    }
 }
 
 fn light_load() -> Load {
@@ -37,12 +41,30 @@ fn assert_none_failed(history: &History) {
     assert!(history.refusals.is_empty(), "{:?}", history.refusals);
 }
 
+/// Asks once that the database be moved. Returns the state of the move, or null if a cell has no leader for the moment.
+async fn ask_to_move(api: &Api, target: usize) -> Option<Value> {
+    let reply = Cells::begin_move(api, DATABASE, target).await.ok()?;
+    assert!([200, 408, 424, 503].contains(&reply.status), "{reply:?}");
+    Some(reply.json["result"].clone())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_while_a_database_moves_there_and_back() {
-    let (cells, mut workload) = busy_cluster(Seed::of("moves"), 0).await;
+    let long = LongTimeouts::new(PROGRAM, 30);
+    let cells = two_cells(&long.program()).await;
+    let nodes = Vec::from_iter(cells.nodes());
+    let mut workload = Workload::patient_at(&nodes, Seed::of("moves"), heavy_load(0)).await;
     for round in 1..=rounds(6) {
         workload.progress(40, wait::SOON).await;
-        cells.move_to(DATABASE, round % 2).await;
+        let target = round % 2;
+        let api = cells.api(target).await;
+        wait::until("the move ends", 2 * wait::SOON, async || {
+            let status = ask_to_move(&api, target).await;
+            let status = status.expect("the node answers");
+            assert_ne!(status["state"], "refused", "{status}");
+            (status["cell"] == target).then_some(())
+        })
+        .await;
     }
     workload.progress(40, wait::SOON).await;
     assert_none_failed(&workload.check_cells(&cells).await);
@@ -52,16 +74,16 @@ async fn no_request_fails_while_a_database_moves_there_and_back() {
 async fn moves_with_killed_leaders_lose_and_double_no_write() {
     let seed = Seed::of("moves with kills");
     let mut random = seed.stream(0);
-    let (mut cells, mut workload) = busy_cluster(seed, 1).await;
+    let long = LongTimeouts::new(PROGRAM, 6);
+    let mut cells = two_cells(&long.program()).await;
+    let mut workload = Workload::at(&Vec::from_iter(cells.nodes()), seed, heavy_load(1)).await;
     for round in 1..=rounds(4) {
         workload.progress(40, wait::SOON).await;
         let (target, struck) = (round % 2, random.usize(..2));
         let leader = cells.leader(struck).await;
         let api = cells.replicas[random.usize(..2)].api();
         let arrives = wait::until("the move ends", 2 * wait::SOON, async || {
-            let reply = Cells::begin_move(&api, DATABASE, target).await.ok()?;
-            assert!([200, 408, 424, 503].contains(&reply.status), "{reply:?}");
-            (reply.json["result"]["cell"] == target).then_some(())
+            (ask_to_move(&api, target).await?["cell"] == target).then_some(())
         });
         let kill = async {
             // This spreads the kills over the steps of a move.
@@ -83,7 +105,7 @@ async fn no_request_to_other_cells_fails_while_the_home_is_away() {
     cells.create(DATABASE, 2).await;
     cells.move_to(DATABASE, 1).await;
     let others = Vec::from_iter(cells.nodes().skip(1));
-    let mut workload = Workload::at(&others, Seed::of("home away"), light_load()).await;
+    let mut workload = Workload::patient_at(&others, Seed::of("home away"), light_load()).await;
     cells.kill_cell(0);
     for round in 1..=rounds(3) {
         workload.progress(100, wait::SOON).await;

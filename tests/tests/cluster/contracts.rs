@@ -77,8 +77,20 @@ async fn insert(primary: &Node) {
         .await;
 }
 
+/// Returns a time as of which the replica has proved its copy to be complete.
+async fn proved(replica: &Api) -> Instant {
+    wait::soon("the replica answers within the bound", async || {
+        let asked = Instant::now();
+        let Said::Here(_, staleness_ms) = ask(replica, "forward").await else {
+            return None;
+        };
+        Some(asked - Duration::from_millis(staleness_ms + 1))
+    })
+    .await
+}
+
 /// From `cut` on nothing new reaches the replica: it answers for as long as the bound allows, and then says no.
-async fn refuses_once_the_bound_has_passed(replica: &Api, cut: Instant) {
+async fn refuses_once_the_bound_has_passed(replica: &Api, proved: Instant, cut: Instant) {
     wait::soon("the replica refuses", async || {
         let asked = cut.elapsed();
         match ask(replica, "error").await {
@@ -94,12 +106,8 @@ async fn refuses_once_the_bound_has_passed(replica: &Api, cut: Instant) {
         }
     })
     .await;
-    // It may have known itself to be fresh at the moment of the cut, or a little before.
-    assert!(
-        cut.elapsed() + Duration::from_millis(700) > BOUND,
-        "{:?}",
-        cut.elapsed()
-    );
+    let age = proved.elapsed();
+    assert!(age > BOUND, "refused with a proof of {age:?} ago");
     let said = ask(replica, "stale").await;
     let Said::Here(rows, staleness_ms) = said else {
         panic!("{said:?}");
@@ -138,10 +146,11 @@ async fn replica_that_is_cut_off_answers_within_the_bound_only_as_long_as_that_l
     let mut cluster = started().await;
     let replica = cluster.replicas[0].api();
     let relay: &Relay = &cluster.links[0].relay;
+    let proved = proved(&replica).await;
     relay.cut_both();
     let cut = Instant::now();
     insert(&cluster.primary).await;
-    refuses_once_the_bound_has_passed(&replica, cut).await;
+    refuses_once_the_bound_has_passed(&replica, proved, cut).await;
     // Another one, whose way is good, has the write within the bound.
     let other = cluster.replicas[1].api();
     wait::soon("another replica has it", async || {
@@ -157,9 +166,10 @@ async fn replica_that_is_cut_off_answers_within_the_bound_only_as_long_as_that_l
 async fn leader_that_stands_still_proves_nothing() {
     let mut cluster = started().await;
     let replica = cluster.replicas[0].api();
+    let proved = proved(&replica).await;
     cluster.primary.freeze();
     let cut = Instant::now();
-    refuses_once_the_bound_has_passed(&replica, cut).await;
+    refuses_once_the_bound_has_passed(&replica, proved, cut).await;
     let read = replica
         .query("shop", COUNT)
         .header("tidemark-read", "linearizable")

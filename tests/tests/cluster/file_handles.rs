@@ -26,7 +26,7 @@ fn assert_has_had_handles(node: &Node) {
     }
 }
 
-/// Each open database takes five handles, and closes a second after its use at the earliest.
+/// Each open database takes five handles.
 #[tokio::test]
 async fn writes_to_more_databases_than_can_be_open_succeed_and_outlast_a_crash() {
     let directory = tempfile::tempdir().expect("make a directory");
@@ -73,6 +73,34 @@ async fn connections_leave_handles_for_databases() {
     // This uses the connection from before, and opens the files.
     api.query("shop", "CREATE TABLE t (a)").ok().await;
     assert_has_had_handles(&node);
+}
+
+/// These reads cannot be forwarded, so each needs its copy open.
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_opens_no_more_copies_than_it_has_handles_for() {
+    let directory = tempfile::tempdir().expect("make a directory");
+    let voter = limited(directory.path(), &["primary"]).await;
+    let replica = limited(directory.path(), &["replica", "--upstream", &voter.url()]).await;
+    let (writer, reader) = (voter.api(), replica.api());
+    let create = async |number: u32| {
+        let name = format!("db{number}");
+        writer.create(&name).await;
+        let written = writer.query(&name, "CREATE TABLE t AS SELECT 1").ok().await;
+        (name, written.bookmark())
+    };
+    let written: Vec<_> = stream::iter(0..200).map(create).buffered(4).collect().await;
+    let read = async |(name, bookmark): &(String, String)| {
+        wait::soon("the replica answers", async || {
+            let read = reader.query(name, "SELECT * FROM t").bookmark(bookmark);
+            let reply = read.header("tidemark-on-miss", "error").send().await;
+            let reply = reply.expect("the replica lives");
+            assert!([200, 412, 429].contains(&reply.status), "{}", reply.text);
+            (reply.status == 200).then_some(())
+        })
+        .await;
+    };
+    stream::iter(&written).for_each_concurrent(32, read).await;
+    assert_has_had_handles(&replica);
 }
 
 /// At stake: after a restart all subscribers come at once, and a voter exits if its log cannot open a database.

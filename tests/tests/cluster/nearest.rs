@@ -48,34 +48,37 @@ async fn visit(session: &Session, visits: &mut i64) -> String {
     read.served_by.expect("a node signs").region
 }
 
+/// Visits until this region answers. A busy machine can make a near node seem far for a while.
+async fn visit_until(region: &str, session: &Session, visits: &mut i64) {
+    wait::soon(&format!("the client asks {region}"), async || {
+        (visit(session, visits).await == region).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn nearest_node_is_found_left_when_it_dies_and_returned_to() {
     let (mut cluster, client, database) = start().await;
-    let known = client.look_around().await;
-    let regions: Vec<_> = known.iter().map(|node| node.region.as_deref()).collect();
-    assert_eq!(
-        regions,
-        [Some("WEUR"), Some("EEUR"), Some("ENAM")],
-        "{known:?}"
-    );
+    wait::soon("the client knows the distances", async || {
+        let known = client.look_around().await;
+        let regions = known.iter().map(|node| node.region.as_deref());
+        regions.eq(["WEUR", "EEUR", "ENAM"].map(Some)).then_some(())
+    })
+    .await;
 
     let session = database.session(SessionStart::Unconstrained);
     let mut visits = 0;
-    assert_eq!(visit(&session, &mut visits).await, "WEUR");
+    visit_until("WEUR", &session, &mut visits).await;
 
     // Every visit succeeds while the node is killed, and counts once.
     cluster.replicas[0].kill();
-    assert_eq!(visit(&session, &mut visits).await, "EEUR");
-    for _ in 0..5 {
-        assert_eq!(visit(&session, &mut visits).await, "EEUR");
+    for _ in 0..6 {
+        visit_until("EEUR", &session, &mut visits).await;
     }
 
     cluster.replicas[0].start();
     cluster.replicas[0].ready().await;
-    wait::soon("the client is back at the nearest node", async || {
-        (visit(&session, &mut visits).await == "WEUR").then_some(())
-    })
-    .await;
+    visit_until("WEUR", &session, &mut visits).await;
 
     // And with both replicas gone the primary is left.
     for replica in &mut cluster.replicas {
@@ -91,22 +94,13 @@ async fn way_that_becomes_long_and_a_replica_that_is_cut_off_are_left() {
     client.look_around().await;
     let session = database.session(SessionStart::Unconstrained);
     let mut visits = 0;
-    assert_eq!(visit(&session, &mut visits).await, "WEUR");
+    visit_until("WEUR", &session, &mut visits).await;
     cluster.fronts[1].set_link(Link::with_delay(2 * MIDDLE));
-    wait::soon("the client has turned to the nearer one", async || {
-        (visit(&session, &mut visits).await == "EEUR").then_some(())
-    })
-    .await;
+    visit_until("EEUR", &session, &mut visits).await;
 
     // It answers still, and has lost its primary.
     cluster.links[1].cut_both();
-    wait::soon("the client has left the one that goes stale", async || {
-        (visit(&session, &mut visits).await == "WEUR").then_some(())
-    })
-    .await;
+    visit_until("WEUR", &session, &mut visits).await;
     cluster.links[1].heal_both();
-    wait::soon("the client is back", async || {
-        (visit(&session, &mut visits).await == "EEUR").then_some(())
-    })
-    .await;
+    visit_until("EEUR", &session, &mut visits).await;
 }

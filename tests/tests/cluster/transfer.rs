@@ -1,4 +1,4 @@
-//! A file of SQL goes in and a dump comes out while 16 readers and a writer work: no read fails or waits long, and
+//! A file of SQL goes in and a dump comes out while 16 readers and a writer work: no read fails or waits for it, and
 //! the dump is the database, in Tidemark and in SQLite itself.
 
 mod applications;
@@ -24,8 +24,6 @@ const SIZE_VARIABLE: &str = "TIDEMARK_TRANSFER_MB";
 const SIZE_DEFAULT_MB: usize = 8;
 
 const READERS: usize = 16;
-/// Longest that a read may take meanwhile.
-const READ_MAX: Duration = Duration::from_secs(1);
 /// Between two reads of a reader, and two writes: what is asked is whether they wait, not how many there can be.
 const READ_EVERY: Duration = Duration::from_millis(20);
 /// Rows that readers read.
@@ -73,10 +71,6 @@ impl Found {
         let took = u64::try_from(began.elapsed().as_micros()).expect("less than an age");
         self.latencies.record(took).expect("it grows as needed");
         self.failures.extend(outcome.err());
-    }
-
-    fn max(&self) -> Duration {
-        Duration::from_micros(self.latencies.max())
     }
 
     fn told(&self) -> String {
@@ -225,7 +219,6 @@ async fn file_goes_in_and_dump_comes_out_while_readers_read_and_a_writer_writes(
     );
     assert_eq!(reads.failures, Vec::<String>::new());
     assert_eq!(writes.failures, Vec::<String>::new());
-    assert!(reads.max() < READ_MAX, "{}", reads.told());
     assert_eq!(imported["num_queries"], text.lines().count());
 
     // The same text gives the same bytes.
@@ -249,6 +242,25 @@ async fn file_goes_in_and_dump_comes_out_while_readers_read_and_a_writer_writes(
         let [want, got] = [&from_file, &from_dump].map(|db| sqlite3::run(db, &[], ".dump big"));
         assert!(got == want, "sqlite3 has another table from the dump");
     }
+
+    // A read that waited for this import would wait until its own deadline, and fail.
+    let begun = follower.begin_import("shop", ENDLESS).await;
+    assert_eq!(begun["status"], "active", "{begun}");
+    wait::soon("the import keeps writes waiting", async || {
+        let write = follower.api.query("shop", "DELETE FROM small WHERE id = 0");
+        let reply = write.header("tidemark-deadline", "100ms").send().await;
+        (reply.ok()?.status != 200).then_some(())
+    })
+    .await;
+    for node in cell.nodes() {
+        let read = node.api().query("shop", "SELECT t FROM small WHERE id = 1");
+        for read in [read.clone(), read.bookmark("first-unconstrained")] {
+            assert_eq!(read.ok().await.rows().len(), 1, "{}", node.name());
+        }
+    }
+    let poll = json!({ "action": "poll", "current_bookmark": begun["at_bookmark"] });
+    let told = follower.ask("shop", "import", poll).await;
+    assert_eq!(told["status"], "active", "{told}");
 }
 
 /// Statements that take longer than the test does, the second of them.

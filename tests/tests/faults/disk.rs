@@ -1,9 +1,10 @@
-//! Disks that fail or are full, under real processes and clients at work.
+//! Disks that fail, under real processes and clients at work.
 //!
 //! A node whose log or database cannot be written or synced ends at once, by itself and saying why; the
 //! others go on; nothing that was acknowledged is lost; and with a good disk it comes back and catches up.
+//! `full_disk` has the voters that see the end of their space coming.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidemark_tests::{
     Call, Cell, Errno, FailingCalls, Layout, Load, Node, Seed, SmallDiskCell, Workload, wait,
@@ -13,8 +14,6 @@ use crate::PROGRAM;
 
 /// Time for what depends on much work.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Longest wait for an answer that says "not now".
-const PROMPT: Duration = Duration::from_secs(6);
 /// More log than a test writes until a checkpoint.
 const NEVER: &str = "1GiB";
 /// As little as a node accepts.
@@ -105,73 +104,6 @@ async fn whatever_call_fails_the_node_ends_and_has_every_acknowledged_write() {
     }
     work.progress(30, PATIENCE).await;
     work.check(&cell, PATIENCE).await;
-    cell.stop().await;
-}
-
-/// A full disk is one voter's problem; two full disks stop writes, and writes alone.
-#[tokio::test(flavor = "multi_thread")]
-async fn full_disks_stop_writes_only_with_the_quorum_and_lose_nothing() {
-    if !SmallDiskCell::available() {
-        return;
-    }
-    let seed = Seed::of("full_disks_stop_writes_only_with_the_quorum_and_lose_nothing");
-    let mut small = SmallDiskCell::start(PROGRAM, Layout::default(), 64).await;
-    let cell = &mut small.cell;
-    let mut work = Workload::start(cell, seed, LOAD).await;
-    work.progress(50, PATIENCE).await;
-
-    let first = cell.leader().await;
-    work.fault(Some(first));
-    SmallDiskCell::fill(&cell.voters[first]);
-    ended(&mut cell.voters[first], NO_ROOM).await;
-    work.progress(50, PATIENCE).await;
-
-    let second = cell.leader().await;
-    let third = 3 - first - second;
-    let newest = "SELECT count(*) AS n FROM entries";
-    // What the third has been shown to have, it must go on showing.
-    let seen = {
-        let api = cell.voters[second].api();
-        let bookmark = api.query("history", newest).ok().await.bookmark();
-        let query = cell.voters[third].api().query("history", newest);
-        query.bookmark(&bookmark).ok().await.bookmark()
-    };
-    work.fault(Some(second));
-    SmallDiskCell::fill(&cell.voters[second]);
-    ended(&mut cell.voters[second], NO_ROOM).await;
-
-    let api = cell.voters[third].api();
-    let write = || {
-        api.query("history", "INSERT INTO entries (value) VALUES (-1)")
-            .send()
-    };
-    wait::soon("the third knows that there is no quorum", async || {
-        (write().await.ok()?.status == 503).then_some(())
-    })
-    .await;
-    for _ in 0..3 {
-        let asked = Instant::now();
-        let refused = write().await.expect("an answer");
-        let took = asked.elapsed();
-        assert_eq!(refused.status, 503, "{}", refused.text);
-        assert!(refused.header("retry-after").is_some(), "{refused:?}");
-        assert!(took < PROMPT, "{took:?} for a refusal");
-        let read = api.query("history", newest).bookmark(&seen).ok().await;
-        assert!(read.rows()[0]["n"].as_i64() >= Some(100), "{}", read.text);
-    }
-
-    // Still full: no use.
-    cell.voters[first].start();
-    ended(&mut cell.voters[first], NO_ROOM).await;
-    SmallDiskCell::free(&cell.voters[first]);
-    cell.voters[first].start();
-    cell.voters[first].ready().await;
-    work.progress(50, PATIENCE).await;
-    SmallDiskCell::free(&cell.voters[second]);
-    cell.voters[second].start();
-    cell.voters[second].ready().await;
-    work.progress(50, PATIENCE).await;
-    work.check(cell, PATIENCE).await;
     cell.stop().await;
 }
 

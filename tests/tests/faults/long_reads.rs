@@ -1,7 +1,5 @@
 //! One client's long reads beside everybody else's: they leave room for short ones, and end when their client hangs up.
 
-use std::time::{Duration, Instant};
-
 use tidemark_tests::{Api, Cell, Cluster, Place, Query, Reply, wait};
 use tokio::task::JoinSet;
 
@@ -11,8 +9,7 @@ use crate::PROGRAM;
 const CLIENTS: usize = 12;
 /// Reads that nobody ends would take the readers for this long. Longer than anything here waits.
 const ENDLESS_DEADLINE: &str = "120s";
-/// What an answer may take that comes at once, on a machine that does much else.
-const AT_ONCE: Duration = Duration::from_secs(5);
+const IN_FLIGHT: &str = "tidemark_http_requests_in_flight";
 
 /// Counts up to this, or for ever.
 fn counting(last: Option<u64>) -> String {
@@ -101,30 +98,40 @@ async fn long_calls_of_functions_hold_up_nobody_else() {
     let api = cluster.primary.api();
     api.create("shared").await;
     api.query("shared", "CREATE TABLE t (a)").ok().await;
-    // Some seconds.
-    let search =
-        "SELECT instr(printf('%.*c', 600000, 'a'), printf('%.*c', 300000, 'a') || 'b') AS n";
+    let search = |length: u32| {
+        let half = length / 2;
+        format!("instr(printf('%.*c', {length}, 'a'), printf('%.*c', {half}, 'a') || 'b')")
+    };
+    let short = format!("SELECT {} AS n", search(20_000));
+    assert_eq!(api.query("shared", &short).ok().await.rows()[0]["n"], 0);
+
+    // These are a few hundred steps, and they take many minutes. Whoever waits for them waits until the test gives up.
+    let searches = Vec::from_iter((0..40).map(|more| search(1_900_000 + more)));
+    let searches = format!("SELECT {}", searches.join(" + "));
+    let in_flight = async || {
+        let figure = api.metric(IN_FLIGHT).await.expect("the node answers");
+        figure.expect("it is counted")
+    };
     let mut clients = JoinSet::new();
     for _ in 0..16 {
-        let query = api.query("shared", search);
-        clients.spawn(query.header("tidemark-deadline", "100s").send());
+        let query = api.query("shared", &searches);
+        clients.spawn(query.header("tidemark-deadline", ENDLESS_DEADLINE).send());
     }
-    let mut looks = 0;
-    let first = loop {
-        if let Some(first) = clients.try_join_next() {
-            break first;
+    let others = async {
+        wait::soon("the searches have arrived", async || {
+            (in_flight().await >= 16.0).then_some(())
+        })
+        .await;
+        for _ in 0..50 {
+            let health = api.get("/health").await.expect("the node answers");
+            assert_eq!(health.status, 200);
+            api.query("shared", "SELECT a FROM t").ok().await;
         }
-        let begun = Instant::now();
-        let health = api.get("/health").await.expect("the node answers");
-        assert_eq!(health.status, 200);
-        api.query("shared", "SELECT a FROM t").ok().await;
-        let took = begun.elapsed();
-        assert!(took < AT_ONCE / 2, "after {took:?}");
-        looks += 1;
     };
-    let first = first.expect("no panic").expect("the node answers");
-    assert_eq!(first.rows()[0]["n"], 0, "{}", first.text);
-    assert!(looks > 10, "the searches took no time: {looks} looks");
+    let answered = tokio::time::timeout(2 * wait::SOON, others).await;
+    answered.expect("nobody waits for the searches");
+    let ended = clients.try_join_next();
+    assert!(ended.is_none(), "{ended:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,7 +155,6 @@ async fn statements_end_when_the_node_says_unless_their_client_says_otherwise() 
 /// To repeat a read does no harm, so its client need not hear that its outcome is unknown.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_whose_leader_dies_are_answered_by_the_successor() {
-    const IN_FLIGHT: &str = "tidemark_http_requests_in_flight";
     let mut cell = Cell::start(PROGRAM).await;
     let leader = cell.leader().await;
     let api = cell.voters[leader].api();

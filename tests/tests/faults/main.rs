@@ -4,6 +4,7 @@ mod audit;
 mod catch_up;
 mod disk;
 mod failover;
+mod full_disk;
 mod history;
 mod kill;
 mod large;
@@ -12,6 +13,8 @@ mod long;
 mod long_reads;
 mod members;
 mod memory;
+#[cfg(feature = "long")]
+mod overload;
 mod recover;
 mod reports;
 mod scenarios;

@@ -1,9 +1,13 @@
 //! A node with 512 MiB, the least that the manual names, lives through the greatest requests that its limits allow. Each is
 //! answered, with success or with what was too much, and the next one is served.
 
+use futures_util::future::join_all;
+use futures_util::{SinkExt, StreamExt, stream};
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Bound, Cell, Confined, Layout, Reply, TransferTool};
+use tidemark_tests::{Api, Bound, Cell, Confined, Layout, Reply, TransferTool, wait};
 use tokio::task::JoinSet;
+use tokio_tungstenite::connect_async;
+use tokio_tungstenite::tungstenite::Message;
 
 use crate::PROGRAM;
 
@@ -175,10 +179,7 @@ async fn values_of_the_greatest_length_as_many_as_a_statement_can_name() {
     }
     let body =
         json!({ "sql": "SELECT length(max(randomblob(60000000), randomblob(60000000))) AS n" });
-    assert!(
-        small.crowd(body, &[400, 429]).await > 0,
-        "nobody was served"
-    );
+    assert!(small.crowd(body, &[429]).await > 0, "nobody was served");
     assert_eq!(small.count().await, 1);
     small.lives().await;
 }
@@ -191,5 +192,132 @@ async fn a_sort_of_more_than_statements_may_have() {
     let sql = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 28000)
                SELECT count(*) AS n FROM (SELECT randomblob(10000) AS b FROM n ORDER BY b LIMIT -1 OFFSET 1)";
     assert_eq!(small.query(sql).await.rows()[0]["n"], 27_999);
+    small.lives().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_of_small_parameters_at_once() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    let marks = vec!["?"; 20_000].join(",");
+    let statement = json!({ "sql": format!("SELECT 0 IN ({marks})"), "params": vec![1; 20_000] });
+    let served = small
+        .crowd(json!({ "batch": vec![statement; 100] }), &[429])
+        .await;
+    assert!(served > 0, "nobody was served");
+    small.lives().await;
+}
+
+/// The sockets stay open, so that what each keeps of its message adds up too.
+#[tokio::test(flavor = "multi_thread")]
+async fn large_messages_of_many_web_sockets() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    let request = |id: u32, request: Value| {
+        Message::text(
+            json!({ "type": "request", "request_id": id, "request": request }).to_string(),
+        )
+    };
+    let args = json!([{ "type": "text", "value": "x".repeat(20 << 20) }]);
+    let stmt = json!({ "sql": "SELECT length(?)", "args": args });
+    let messages = [
+        Message::text(r#"{"type":"hello"}"#),
+        request(1, json!({ "type": "open_stream", "stream_id": 1 })),
+        request(
+            2,
+            json!({ "type": "execute", "stream_id": 1, "stmt": stmt }),
+        ),
+    ];
+    let url = format!("ws://{}/db/app/", small.cell.voters[0].address());
+    let ask = async |_| {
+        let (mut socket, _) = connect_async(&url).await.expect("the node lives");
+        for message in &messages {
+            socket.send(message.clone()).await.expect("the node lives");
+        }
+        loop {
+            let answer = socket.next().await.expect("an answer").expect("a frame");
+            let answer = answer.to_text().expect("text").to_owned();
+            if answer.contains(r#""request_id":2"#) {
+                return (answer, socket);
+            }
+        }
+    };
+    let answers = join_all((0..26).map(ask)).await;
+    let is_served = |answer: &str| answer.contains(&(20 << 20).to_string());
+    assert!(answers.iter().any(|(answer, _)| is_served(answer)));
+    for (answer, _) in &answers {
+        assert!(
+            is_served(answer) || answer.contains("response_error"),
+            "{answer}"
+        );
+    }
+    small.lives().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn live_queries_of_one_database_leave_room_for_those_of_another() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    small.api().create("quiet").await;
+    let watch = async |database: &str, number: u32| {
+        let url = small.cell.voters[0].url();
+        let sql = format!("SELECT+{number},hex(zeroblob(450000))");
+        let mut stream = reqwest::get(format!(
+            "{url}/tidemark/v1/databases/{database}/live?sql={sql}"
+        ))
+        .await
+        .expect("the node lives");
+        let mut text = Vec::new();
+        while text.len() < 900_000 {
+            text.extend(
+                stream
+                    .chunk()
+                    .await
+                    .expect("the node lives")
+                    .ok_or_else(|| String::from_utf8_lossy(&text).into_owned())?,
+            );
+        }
+        Ok::<_, String>(stream)
+    };
+    let mut streams = Vec::new();
+    let refusal = loop {
+        match watch("app", streams.len().try_into().expect("few")).await {
+            Ok(stream) => streams.push(stream),
+            Err(refusal) => break refusal,
+        }
+    };
+    assert!(
+        refusal.contains("bytes for live queries") && streams.len() > 60,
+        "{} {refusal}",
+        streams.len()
+    );
+    watch("quiet", 0).await.expect("it holds nothing");
+    drop(streams);
+    small.lives().await;
+}
+
+/// All of them fit into the file handles, and are used faster than they become idle.
+#[tokio::test(flavor = "multi_thread")]
+async fn more_databases_than_the_memory_can_keep_open() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    let api = small.api();
+    let tenant = async |number: u32| {
+        let name = format!("tenant-{number}");
+        api.create(&name).await;
+        let table = "CREATE TABLE t AS SELECT randomblob(20000) AS a";
+        api.query(&name, table).ok().await;
+        api.query(&name, "SELECT count(*) FROM t").ok().await;
+    };
+    stream::iter(0..600).for_each_concurrent(8, tenant).await;
+    wait::soon("the least recently used ones are closed", async || {
+        let open = api.metric("tidemark_primary_open_databases").await.ok()??;
+        (open > 1.0 && open < 450.0).then_some(())
+    })
+    .await;
     small.lives().await;
 }

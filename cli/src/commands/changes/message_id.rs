@@ -22,12 +22,7 @@ pub(super) fn message_id(
     range: &Range,
     format: Format,
 ) -> serde_json::Result<String> {
-    let ChangeSet {
-        cursor,
-        bookmark,
-        snapshot,
-        ..
-    } = event;
+    let (cursor, bookmark, snapshot) = (event.cursor, event.bookmark, event.snapshot);
     let is_first = !matches!(range.since, Since::Cursor(it) if it.inside.is_some());
     let is_whole = is_first && event.last && range.tables.is_none();
     if is_whole && !snapshot && !range.net && format == Format::Tidemark {

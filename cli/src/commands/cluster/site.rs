@@ -16,15 +16,8 @@ pub(super) struct Site {
     address: Address,
 }
 
-/// The text is no site.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{text}' is not of the form REGION=HOST or REGION=HOST:PORT, such as WEUR=db-eu.example")]
-pub(super) struct SiteError {
-    text: String,
-}
-
 impl FromStr for Site {
-    type Err = SiteError;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let site = || {
@@ -33,9 +26,8 @@ impl FromStr for Site {
             let address = address(&format!("https://{authority}"))?;
             Some(Self { region, address })
         };
-        site().ok_or_else(|| SiteError {
-            text: text.to_owned(),
-        })
+        let form = "REGION=HOST or REGION=HOST:PORT, such as WEUR=db-eu.example";
+        site().ok_or_else(|| format!("'{text}' is not of the form {form}"))
     }
 }
 

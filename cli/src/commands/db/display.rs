@@ -54,6 +54,10 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark, backup: Option<
         ("uuid", Some(info.uuid.clone())),
         ("created", Some(local(&info.created_at))),
         ("size", info.file_size.map(|it| HumanBytes(it).to_string())),
+        (
+            "size limit",
+            info.size_limit.map(|it| HumanBytes(it).to_string()),
+        ),
         ("tables", info.num_tables.map(|it| it.to_string())),
         (
             "leader in",

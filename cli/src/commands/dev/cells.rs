@@ -53,19 +53,14 @@ pub(super) async fn demonstrate(sites: &[Site], data: &Path) -> anyhow::Result<(
     sample::ensure(&client).await?;
     println!("tidemark dev has a cell in each region:\n");
     for site in sites {
-        let Site {
-            region,
-            address,
-            delay,
-            ..
-        } = site;
+        let (region, address) = (&site.region, site.address);
         let joined = during("joining", site.client()?.describe_database(SAMPLE)).await;
         joined.with_context(|| format!("wait for the cell in {region}"))?;
         let distance = match *region == home.region {
             true => "the home".to_owned(),
             false => format!(
                 "{} one way from {}",
-                humantime::format_duration(*delay),
+                humantime::format_duration(site.delay),
                 home.region
             ),
         };

@@ -1,5 +1,6 @@
 //! How far the dev cluster's replicas are: `WEUR=40ms,APAC=90ms`.
 
+use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -15,21 +16,8 @@ pub(crate) const WAN_DEFAULT: &str = "WEUR=40ms,APAC=90ms";
 /// Most replicas of a dev cluster: all of them share one process.
 const REPLICAS_MAX: usize = 16;
 
-/// Why a text is not a list of regions and delays.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum WanError {
-    #[error("'{part}' is not of the form REGION=DELAY, such as WEUR=40ms")]
-    Form { part: String },
-    #[error("'{part}': {reason}")]
-    Part { part: String, reason: String },
-    #[error("region {region} is given twice")]
-    Twice { region: Region },
-    #[error("{got} replicas are given, expected at most {max}", max = REPLICAS_MAX)]
-    TooMany { got: usize },
-}
-
 impl FromStr for Wan {
-    type Err = WanError;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut replicas: Vec<(Region, Duration)> = Vec::new();
@@ -38,24 +26,21 @@ impl FromStr for Wan {
             .map(str::trim)
             .filter(|part| !part.is_empty())
         {
-            let bad = |reason: String| WanError::Part {
-                part: part.to_owned(),
-                reason,
-            };
-            let (region, delay) = part.split_once('=').ok_or_else(|| WanError::Form {
-                part: part.to_owned(),
-            })?;
-            let region: Region = region.parse().map_err(|error| bad(format!("{error}")))?;
-            let Period(delay) = delay.parse().map_err(|error| bad(format!("{error}")))?;
+            let form = || format!("'{part}' is not of the form REGION=DELAY, such as WEUR=40ms");
+            let bad = |reason: &dyn Display| format!("'{part}': {reason}");
+            let (region, delay) = part.split_once('=').ok_or_else(form)?;
+            let region: Region = region.parse().map_err(|error| bad(&error))?;
+            let Period(delay) = delay.parse().map_err(|error| bad(&error))?;
             if replicas.iter().any(|(other, _)| *other == region) {
-                return Err(WanError::Twice { region });
+                return Err(format!("region {region} is given twice"));
             }
             replicas.push((region, delay));
         }
         if replicas.len() > REPLICAS_MAX {
-            return Err(WanError::TooMany {
-                got: replicas.len(),
-            });
+            let got = replicas.len();
+            return Err(format!(
+                "{got} replicas are given, expected at most {REPLICAS_MAX}"
+            ));
         }
         Ok(Self(replicas))
     }

@@ -92,15 +92,11 @@ impl Destination {
             only: Vec<String>,
         }
 
-        let Command {
-            destination,
-            file,
-            only,
-        } = Command::try_parse_from(words)?;
+        let given = Command::try_parse_from(words)?;
         Ok(Self {
-            output: file.or(destination.output),
-            tables: [destination.tables, only].concat(),
-            ..destination
+            output: given.file.or(given.destination.output),
+            tables: [given.destination.tables, given.only].concat(),
+            ..given.destination
         })
     }
 

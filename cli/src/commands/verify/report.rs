@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use tidemark_client::Role;
-use tidemark_engine::{Finding, Severity};
+use tidemark_engine::Severity;
 use tidemark_recovery::verify::Inspected;
 
 use crate::output::{blank_table, fitted};
@@ -47,19 +47,13 @@ pub(super) fn print(seen: &Inspected) -> anyhow::Result<()> {
         )?;
     }
     for finding in seen.all() {
-        let Finding {
-            severity,
-            path,
-            offset,
-            found,
-            expected,
-        } = finding;
-        let word = match severity {
+        let word = match finding.severity {
             Severity::Unfinished => "unfinished",
             Severity::Unread => "unread",
             Severity::Damage => "DAMAGE",
         };
-        let path = path.display();
+        let (path, offset) = (finding.path.display(), finding.offset);
+        let (found, expected) = (&finding.found, &finding.expected);
         writeln!(
             out,
             "{word}: {path}, byte {offset}: found {found}; expected {expected}"

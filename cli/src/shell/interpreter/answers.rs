@@ -1,7 +1,6 @@
 //! Writes answers: their rows, and what they cost.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::time::Duration;
 
 use tidemark_client::{AnswerStream, Answers, Error, UnreadResult};
@@ -11,7 +10,7 @@ use crate::output;
 use crate::shell::interrupt::Interrupt;
 use crate::shell::row_reader::RowReader;
 use crate::shell::{mode, render, statement};
-use crate::terminal::{self, note};
+use crate::terminal::{self, Out, note};
 
 impl Interpreter {
     /// Writes the answer to these statements, which took `waited` to begin.
@@ -20,7 +19,7 @@ impl Interpreter {
         statements: &[&str],
         mut answer: AnswerStream,
         waited: Duration,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let mut read = Read {
             waited,
@@ -64,7 +63,7 @@ impl Interpreter {
     }
 
     /// Writes a failure for programs that read what the shell writes.
-    pub(super) fn write_json_failure(&self, error: &Error, out: &mut (dyn Write + Send)) {
+    pub(super) fn write_json_failure(&self, error: &Error, out: &mut Out<'_>) {
         if self.form == Form::Json {
             // The program fails anyway, for a better reason than a closed pipe.
             let _ = writeln!(out, "{}", render::json_failure(error));
@@ -76,7 +75,7 @@ impl Interpreter {
         &self,
         answer: &mut AnswerStream,
         read: &mut Read,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let interrupt = match self.form {
             Form::Interactive => Interrupt::watch(),
@@ -104,7 +103,7 @@ impl Interpreter {
         statements: &[&str],
         answers: &Answers<UnreadResult>,
         read: &Read,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> std::io::Result<()> {
         let row_id = match self.form {
             Form::Json => return Ok(()),

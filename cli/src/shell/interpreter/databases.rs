@@ -1,7 +1,5 @@
 //! The commands that open, create, branch and delete databases.
 
-use std::io::Write;
-
 use anyhow::{Context as _, bail};
 use tidemark_client::{FailureKind, Moment, SessionStart};
 
@@ -10,7 +8,7 @@ use crate::output;
 use crate::output::named;
 use crate::shell::command::Scope;
 use crate::shell::completion::{Column, Names};
-use crate::terminal::{self, note};
+use crate::terminal::{self, Out, note};
 
 /// Lists tables and their columns for completion, up to a limit. The parameter can add views.
 const COLUMNS: &str = "SELECT s.name, x.name, s.sql LIKE '%WITHOUT%ROWID%' FROM sqlite_schema s, pragma_table_xinfo(s.name) x \
@@ -124,7 +122,7 @@ impl Interpreter {
     pub(super) async fn ask_to_drop(
         &mut self,
         name: &str,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let info = self.client.describe_database(name).await?;
         if self.form == Form::Interactive {
@@ -142,7 +140,7 @@ impl Interpreter {
         &mut self,
         name: &str,
         typed: &str,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         if typed.trim_end_matches(';') != name {
             bail!("'{typed}' is not '{name}': nothing was deleted");
@@ -159,7 +157,7 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) async fn databases(&self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    pub(super) async fn databases(&self, out: &mut Out<'_>) -> anyhow::Result<()> {
         let mut table = output::blank_table();
         table.set_header(["name", "uuid", "created"]);
         for database in self.client.list_databases().await? {

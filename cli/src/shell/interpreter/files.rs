@@ -12,7 +12,7 @@ use tidemark_protocol::dump::{EndCheck, cut_off_warning};
 
 use super::{Form, Interpreter};
 use crate::commands::transfer::{self, Destination, Endpoint};
-use crate::terminal::note;
+use crate::terminal::{Out, note};
 
 /// The longest file that `.read` takes. It is held in memory.
 const TEXT_BYTES_MAX: u64 = 32 << 20;
@@ -22,7 +22,7 @@ impl Interpreter {
     pub(super) async fn import(
         &mut self,
         words: &[String],
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let Some(source) = parsed_or_help(Source::parse_words(words), out)? else {
             return Ok(());
@@ -40,11 +40,7 @@ impl Interpreter {
     }
 
     /// Runs a file of SQL as if it was typed.
-    pub(super) async fn read(
-        &mut self,
-        path: &Path,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
+    pub(super) async fn read(&mut self, path: &Path, out: &mut Out<'_>) -> anyhow::Result<()> {
         let sql = text_of(path)?;
         let sql = with_line_feeds(&sql);
         EndCheck::text(&sql).with_context(|| format!("read '{}'", path.display()))?;
@@ -80,11 +76,7 @@ impl Interpreter {
     }
 
     /// Exports what these words say, as `tidemark export` does.
-    pub(super) async fn export(
-        &self,
-        words: &[String],
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
+    pub(super) async fn export(&self, words: &[String], out: &mut Out<'_>) -> anyhow::Result<()> {
         let Some(destination) = parsed_or_help(Destination::parse_words(words), out)? else {
             return Ok(());
         };
@@ -97,7 +89,7 @@ impl Interpreter {
     pub(super) async fn dump(
         &self,
         table: Option<String>,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let endpoint = self.endpoint()?;
         let work = transfer::dump(&endpoint, table);

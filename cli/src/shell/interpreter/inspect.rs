@@ -1,7 +1,5 @@
 //! The commands that show tables, the schema, query plans, the bookmark and the node's status.
 
-use std::io::Write;
-
 use anyhow::bail;
 use tidemark_client::NodeStatus;
 
@@ -9,6 +7,7 @@ use super::Interpreter;
 use crate::output;
 use crate::shell::{plan, render};
 use crate::terminal;
+use crate::terminal::Out;
 
 const TABLES: &str = "SELECT name, type FROM sqlite_schema \
     WHERE type IN ('table', 'view') AND substr(name, 1, 7) <> 'sqlite_' ORDER BY name";
@@ -17,7 +16,7 @@ const SCHEMA: &str = "SELECT sql FROM sqlite_schema \
     ORDER BY tbl_name, type DESC, name";
 
 impl Interpreter {
-    pub(super) fn bookmark(&self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    pub(super) fn bookmark(&self, out: &mut Out<'_>) -> anyhow::Result<()> {
         let open = self.opened()?;
         let Some(session) = &open.session else {
             bail!("there is no session: see .session");
@@ -29,7 +28,7 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) async fn tables(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    pub(super) async fn tables(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
         let result = self.run_internal(self.opened()?.prepare(TABLES)).await?;
         let table = render::table(Some(&result.columns), &result.rows);
         writeln!(out, "{}", output::fitted(table))?;
@@ -39,7 +38,7 @@ impl Interpreter {
     pub(super) async fn schema(
         &mut self,
         name: Option<String>,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let query = self.opened()?.prepare(SCHEMA).bind(name);
         let schema = self.run_internal(query).await?.typed::<String>()?;
@@ -49,11 +48,7 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) async fn explain(
-        &mut self,
-        sql: &str,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
+    pub(super) async fn explain(&mut self, sql: &str, out: &mut Out<'_>) -> anyhow::Result<()> {
         let sql = format!("EXPLAIN QUERY PLAN {sql}");
         let query = self.opened()?.prepare(&sql);
         let steps = self.run_internal(query).await?.typed::<plan::Step>()?;
@@ -61,7 +56,7 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) async fn status(&self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    pub(super) async fn status(&self, out: &mut Out<'_>) -> anyhow::Result<()> {
         let NodeStatus {
             node,
             role,

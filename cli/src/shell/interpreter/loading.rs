@@ -1,7 +1,5 @@
 //! Loads the dumps that come as input, each whole or not at all.
 
-use std::io::Write;
-
 use anyhow::Context as _;
 use tidemark_client::{Error, FailureKind, Meta};
 
@@ -9,6 +7,7 @@ use super::{Form, Interpreter};
 use crate::commands::transfer::{self, Refused};
 use crate::shell::dump::{self, Dump, Origin};
 use crate::shell::statement_queue::{BYTES_MAX, STATEMENTS_MAX};
+use crate::terminal::Out;
 
 const KEEPING: &str = "keep the dump in a temporary file";
 
@@ -17,7 +16,7 @@ impl Interpreter {
     pub(super) async fn watch_for_dump(
         &mut self,
         statement: &str,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let follows = std::mem::replace(&mut self.follows_keys_off, dump::is_keys_off(statement));
         if let Some(dump) = &mut self.loading {
@@ -41,7 +40,7 @@ impl Interpreter {
     }
 
     /// Loads the dump that was being read, if there is one.
-    pub(super) async fn end_dump(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    pub(super) async fn end_dump(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
         let Some(mut dump) = self.loading.take() else {
             return Ok(());
         };
@@ -85,11 +84,7 @@ impl Interpreter {
     }
 
     /// Runs the statements of a dump on the connection.
-    async fn replay(
-        &mut self,
-        dump: &mut Dump,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
+    async fn replay(&mut self, dump: &mut Dump, out: &mut Out<'_>) -> anyhow::Result<()> {
         let is_wrapped = dump.origin == Origin::Tidemark && dump.statements > 0;
         if is_wrapped {
             self.queue.push(&["BEGIN"]);

@@ -7,13 +7,13 @@
 //! A query that needs nothing of the connection goes by D1's route instead. That answer is several times shorter, and
 //! its rows can be written while they arrive. Queries of the past go that way too.
 
-use std::io::Write;
 use std::time::Instant;
 
 use anyhow::{Context as _, anyhow, bail};
 use tidemark_client::{
     Error, FailureKind, Progress, Query, RawResult, RequestId, Statement, TransactionState,
 };
+use tidemark_protocol::value::without_params;
 
 use super::{Form, Interpreter};
 use crate::progress::during;
@@ -21,6 +21,7 @@ use crate::shell::statement_kind::{self, Kind};
 use crate::shell::statement_queue::{QueuedStatement, Request};
 use crate::shell::{dump, statement};
 use crate::terminal;
+use crate::terminal::Out;
 
 /// Characters of a failed statement that an error shows.
 const SHOWN_MAX: usize = 60;
@@ -32,11 +33,7 @@ const FOR_IMPORT: &str = "give the whole dump to .import FILE";
 
 impl Interpreter {
     /// Takes statements that were given together. [`Interpreter::run_queued`] runs those that have not run by then.
-    pub(crate) async fn take(
-        &mut self,
-        text: &str,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
+    pub(crate) async fn take(&mut self, text: &str, out: &mut Out<'_>) -> anyhow::Result<()> {
         self.opened()?;
         if text.trim_end().rsplit('\n').next() == Some(dump::FAILED_END) {
             self.loading = None;
@@ -68,7 +65,7 @@ impl Interpreter {
     }
 
     /// Runs the statements that wait, up to the first error. That drops the others.
-    pub(crate) async fn run_queued(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    pub(crate) async fn run_queued(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
         loop {
             let has_settings = self.open.as_ref().is_some_and(|open| open.has_settings);
             let done = match self.queue.next(self.in_transaction(), has_settings) {
@@ -81,7 +78,7 @@ impl Interpreter {
     }
 
     /// Runs all that waits at the end of the input. Fails if a question or a transaction is still open.
-    pub(crate) async fn end(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    pub(crate) async fn end(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
         if let Some(super::Question::Drop(name)) = self.question.take() {
             bail!("{name} is still there: the input ends before its name was typed again");
         }
@@ -164,7 +161,7 @@ impl Interpreter {
         &mut self,
         text: &str,
         statements: &[&str],
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         if !statements.iter().any(|one| Kind::of(one).controls()) {
             return self.query(text, out).await;
@@ -187,7 +184,7 @@ impl Interpreter {
         Ok(())
     }
 
-    async fn query(&mut self, sql: &str, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    async fn query(&mut self, sql: &str, out: &mut Out<'_>) -> anyhow::Result<()> {
         let request = self.client.new_request_id();
         let answer = self.opened()?.exec(sql).request_id(request).stream();
         let started = Instant::now();
@@ -196,11 +193,7 @@ impl Interpreter {
         self.present(&[], answer, started.elapsed(), out).await
     }
 
-    async fn send(
-        &mut self,
-        steps: Vec<QueuedStatement>,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
+    async fn send(&mut self, steps: Vec<QueuedStatement>, out: &mut Out<'_>) -> anyhow::Result<()> {
         let is_wrapped = steps[0].is_wrapped;
         let sent = if self.transaction() == TransactionState::Lost {
             self.end_lost(steps[0].kind, out).await
@@ -217,7 +210,7 @@ impl Interpreter {
     }
 
     /// Answers a statement that was meant for a lost transaction. Only its end is accepted.
-    async fn end_lost(&mut self, kind: Kind, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    async fn end_lost(&mut self, kind: Kind, out: &mut Out<'_>) -> anyhow::Result<()> {
         if !matches!(kind, Kind::Commit | Kind::Rollback) {
             bail!("the statement did not run");
         }
@@ -232,7 +225,7 @@ impl Interpreter {
     async fn run_steps(
         &mut self,
         mut steps: Vec<QueuedStatement>,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let (request, form) = (self.client.new_request_id(), self.form);
         let commits_each = !self.in_transaction() && steps[0].kind == Kind::Insert;
@@ -241,10 +234,7 @@ impl Interpreter {
             .iter()
             .any(|step| statement_kind::affects_reads(&step.sql));
         open.has_new_schema |= steps.iter().any(|it| statement::changes_schema(&it.sql));
-        let statements = steps.iter().map(|step| Statement {
-            sql: step.sql.clone(),
-            params: Vec::new(),
-        });
+        let statements = steps.iter().map(|step| without_params(&step.sql));
         let statements: Vec<Statement> = statements.collect();
         let started = Instant::now();
         let progress = wait(form, request, open.connection.run(request, statements)).await?;

@@ -1,7 +1,5 @@
 //! The commands that find, read, preview and restore past states.
 
-use std::io::Write;
-
 use anyhow::Context as _;
 use tidemark_client::{HistoryQuery, Moment, Past};
 
@@ -9,7 +7,7 @@ use super::{Form, Interpreter, Question};
 use crate::commands::db::{HISTORY_LIMIT, history_text, preview_text};
 use crate::moment::short;
 use crate::progress::during;
-use crate::terminal::note;
+use crate::terminal::{Out, note};
 
 impl Interpreter {
     /// Fixes the state of a moment, so that `5m ago` does not move on between two commands.
@@ -33,11 +31,7 @@ impl Interpreter {
     }
 
     /// Lists the transactions up to the state that the shell reads.
-    pub(super) async fn history(
-        &self,
-        schema_only: bool,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
+    pub(super) async fn history(&self, schema_only: bool, out: &mut Out<'_>) -> anyhow::Result<()> {
         let query = HistoryQuery {
             until: self.past.map(Moment::from),
             schema_only,
@@ -52,11 +46,7 @@ impl Interpreter {
     }
 
     /// Shows what a restore of the open database would change.
-    pub(super) async fn preview(
-        &mut self,
-        to: Past,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
+    pub(super) async fn preview(&mut self, to: Past, out: &mut Out<'_>) -> anyhow::Result<()> {
         let compared = self
             .client
             .preview_restore(self.opened()?.database.name(), to);
@@ -70,7 +60,7 @@ impl Interpreter {
     pub(super) async fn ask_to_restore(
         &mut self,
         to: Option<Moment>,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let to = to.or(self.opened()?.previewed.map(Moment::from));
         let to =
@@ -91,7 +81,7 @@ impl Interpreter {
         previewed
     }
 
-    pub(super) async fn undo(&mut self, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+    pub(super) async fn undo(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
         let before = self.opened()?.before_restore;
         let before = before.context(
             "there is no .restore to undo: to undo a statement, see .history, then .restore",
@@ -99,11 +89,7 @@ impl Interpreter {
         self.ask_to_restore(Some(before.into()), out).await
     }
 
-    pub(super) async fn restore(
-        &mut self,
-        to: Past,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
+    pub(super) async fn restore(&mut self, to: Past, out: &mut Out<'_>) -> anyhow::Result<()> {
         let name = self.opened()?.database.name().to_owned();
         let work =
             async { Ok(during("restoring", self.client.restore_database(&name, to)).await?) };

@@ -1,6 +1,5 @@
 //! `.watch` shows the answer to a query again whenever it changes.
 
-use std::io::Write;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -8,7 +7,7 @@ use tidemark_client::{AnswerStream, FailureKind, LiveAnswer, SessionStart, Watch
 
 use super::{Form, Interpreter, Read};
 use crate::shell::interrupt::Interrupt;
-use crate::terminal::note;
+use crate::terminal::{Out, note};
 use crate::{moment, output};
 
 impl Interpreter {
@@ -17,7 +16,7 @@ impl Interpreter {
         &self,
         every: Option<Duration>,
         sql: &str,
-        out: &mut (dyn Write + Send),
+        out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let open = self.opened()?;
         ensure!(
@@ -66,11 +65,7 @@ impl Interpreter {
         }
     }
 
-    async fn show_live(
-        &self,
-        answer: LiveAnswer,
-        out: &mut (dyn Write + Send),
-    ) -> anyhow::Result<()> {
+    async fn show_live(&self, answer: LiveAnswer, out: &mut Out<'_>) -> anyhow::Result<()> {
         let summary = format!(
             "{} · {} · at {}",
             output::counted(answer.rows.len() as u64, "row"),

@@ -154,6 +154,34 @@ fn a_torn_end_is_continued() {
     }
 }
 
+/// A loss of power may also leave a block's header, and zeros in its body.
+#[test]
+fn an_end_with_a_lost_sector_is_continued() {
+    for seed in 0..12 {
+        let mut model = Model::new(seed);
+        for _ in 0..8 {
+            model.step();
+        }
+        let (mut path, mut bytes) = (model.directory().clone(), Vec::new());
+        while bytes.len() <= segment::HEADER_BYTES {
+            model.step();
+            let end = Appender::open(model.directory(), &model.past[0].position);
+            path = end.unwrap().unwrap().path().to_owned();
+            bytes = std::fs::read(&path).unwrap();
+        }
+        let length = bytes.len();
+        bytes[length - 16..].fill(0);
+        std::fs::write(&path, bytes).unwrap();
+        let left = Appender::open(model.directory(), &model.past[0].position);
+        model.continue_from(left.unwrap().unwrap());
+        for _ in 0..8 {
+            model.step();
+        }
+        assert_eq!(sound(&model), model.past.len(), "seed {seed}");
+        model.restore_test(seed, 0).unwrap();
+    }
+}
+
 /// Any bytes under a header with the right checksums are read or refused, within bounds.
 #[test]
 fn any_packed_bytes_are_read_or_refused() {

@@ -16,7 +16,7 @@ mod edits;
 pub(crate) mod tests;
 
 use std::collections::HashMap;
-use std::{fmt, io};
+use std::io;
 
 use bytes::Buf;
 use openraft::EntryPayload;
@@ -155,7 +155,8 @@ impl Encoder {
 }
 
 /// Turns deltas back into records.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("Decoder({} slots)", slots.len())]
 pub(crate) struct Decoder {
     /// Each slot's database and bytes. It has no database while the delta that reset it is missing.
     slots: Vec<(Option<LocalId>, Vec<u8>)>,
@@ -219,12 +220,6 @@ impl Decoder {
             self.slots.resize(number + 1, (None, Vec::new()));
         }
         Ok(&mut self.slots[number])
-    }
-}
-
-impl fmt::Debug for Decoder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Decoder({} slots)", self.slots.len())
     }
 }
 

@@ -7,8 +7,6 @@
 //! A number names one command of one term, and the one process that leads the term counts them. Without it, the last
 //! chunk of a command could complete another command of the same length whose own last chunk was refused.
 
-use std::fmt;
-
 use bytes::{Buf, BufMut, Bytes};
 use tidemark_protocol::transaction::{RECORD_BYTES_MAX, TRANSACTION_BYTES_MAX};
 
@@ -21,7 +19,8 @@ pub(crate) const COMMAND_BYTES_MAX: usize = TRANSACTION_BYTES_MAX;
 pub(super) const HEADER_BYTES: usize = 8 + 4 + 4 + 1;
 
 /// A range of the bytes of a command.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("part of {number}: {offset}..{} of {length}", self.end())]
 pub(crate) struct Chunk {
     /// All chunks of a command have this number, and no other command of its term has it.
     pub(super) number: u64,
@@ -160,13 +159,6 @@ impl Chunk {
     /// Returns where in the command the data ends.
     pub(super) fn end(&self) -> usize {
         (self.offset as usize).saturating_add(self.data.len())
-    }
-}
-
-impl fmt::Display for Chunk {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (number, end, length) = (self.number, self.end(), self.length);
-        write!(f, "part of {number}: {}..{end} of {length}", self.offset)
     }
 }
 

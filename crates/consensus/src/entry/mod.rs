@@ -5,17 +5,16 @@ pub(crate) mod command;
 pub(crate) mod interleaved_reassembly;
 pub(crate) mod reassembly;
 
-use std::fmt;
-
 use bytes::Bytes;
 
 use self::chunk::Chunk;
 use self::command::{Command, CommandError, KIND_CHUNK, KIND_INTERLEAVED};
 
 /// The payload that openraft replicates. It is cheap to clone, like [`Command`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::From, derive_more::Display)]
 pub(crate) enum Proposal {
     /// A command that fits one entry.
+    #[from]
     Whole(Command),
     /// One of the contiguous chunks of a command. See [`reassembly`].
     Chunk(Chunk),
@@ -49,27 +48,24 @@ impl Proposal {
         }
     }
 
+    /// Returns the disk space that the rest of its command needs: the later chunks in the log and in a temporary file, and all of
+    /// it in the WAL.
+    pub(crate) fn later_disk_bytes(&self) -> u64 {
+        match self {
+            Self::Whole(_) => 0,
+            Self::Chunk(chunk) | Self::Interleaved(chunk) => {
+                let length = u64::from(chunk.length);
+                2 * (length - chunk.end() as u64) + length
+            }
+        }
+    }
+
     /// Reads back [`Proposal::kind`] and [`Proposal::pieces`].
     pub(crate) fn decode(kind: u8, body: Bytes) -> Result<Self, CommandError> {
         match kind {
             KIND_CHUNK => Ok(Self::Chunk(Chunk::decode(body)?)),
             KIND_INTERLEAVED => Ok(Self::Interleaved(Chunk::decode_interleaved(body)?)),
             kind => Ok(Self::Whole(Command::decode(kind, body)?)),
-        }
-    }
-}
-
-impl From<Command> for Proposal {
-    fn from(command: Command) -> Self {
-        Self::Whole(command)
-    }
-}
-
-impl fmt::Display for Proposal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Whole(command) => command.fmt(f),
-            Self::Chunk(chunk) | Self::Interleaved(chunk) => chunk.fmt(f),
         }
     }
 }

@@ -399,6 +399,12 @@ impl Contents {
         Some(self.entries[place].id.index)
     }
 
+    /// Whole bytes of the entries from this index on.
+    pub(crate) fn bytes_from(&self, index: u64) -> u64 {
+        let first = self.entries.get(self.place_of(index));
+        first.map_or(0, |slot| self.whole.end - slot.whole_offset)
+    }
+
     /// Whole bytes that the start found unpurged, and that were written since.
     pub(crate) fn growth(&self) -> u64 {
         self.whole.end - self.whole.first

@@ -3,7 +3,7 @@
 //! A sync of a file that has grown also commits the file system's journal, which doubles its time. So records are written
 //! over bytes that the file has already:
 //!
-//! - A purged segment is kept as a *spare*, and becomes a later segment under a new [`Salt`].
+//! - A purged segment is kept as a *spare* unless the disk is full, and becomes a later segment under a new [`Salt`].
 //! - Without a spare, small writes that reach the end of the file put zeros ahead of themselves.
 //!
 //! # What is on disk when
@@ -180,9 +180,10 @@ impl Files {
 
     fn remove(&mut self, purged: &[u64]) -> io::Result<()> {
         let mut unnamed = Vec::new();
+        let has_room = self.directory.space().is_ok_and(|it| it.for_growth() > 0);
         for &begins in purged {
             let path = segment::path(&self.directory, begins);
-            if self.spares.len() < SPARES_MAX && !disposal::has_other_names(&path)? {
+            if has_room && self.spares.len() < SPARES_MAX && !disposal::has_other_names(&path)? {
                 let spare = path.with_extension(segment::SPARE);
                 path.rename(&spare)?;
                 self.spares.push(spare);

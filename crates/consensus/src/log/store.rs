@@ -14,11 +14,11 @@
 mod group_commit;
 
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use std::{fmt, io};
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::entry::RaftEntry;
@@ -46,6 +46,8 @@ const READ_ENTRIES_MAX: u64 = 1024;
 const UNFLUSHED_BYTES_MAX: u64 = 512 << 20;
 
 /// The log. Clones share it.
+#[derive(derive_more::Debug)]
+#[debug("LogStore {{ unflushed_bytes: {:?} }}", self.unflushed_bytes())]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
     /// Closes the log with the last clone, on whichever thread that happens.
@@ -225,6 +227,11 @@ impl LogStore {
         self.shared.state.lock().log.index_before(bytes)
     }
 
+    /// See [`Contents::bytes_from`].
+    pub(crate) fn bytes_from(&self, index: u64) -> u64 {
+        self.shared.state.lock().log.bytes_from(index)
+    }
+
     /// Bytes of all segments.
     pub(crate) fn disk_bytes(&self) -> u64 {
         self.shared.state.lock().log.bytes()
@@ -342,14 +349,6 @@ impl Shared {
 impl Drop for Owner {
     fn drop(&mut self) {
         self.0.close();
-    }
-}
-
-impl Debug for LogStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LogStore")
-            .field("unflushed_bytes", &self.unflushed_bytes())
-            .finish()
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::io;
 
-use tidemark_host::{DiskFile, DiskPath, Mode};
+use tidemark_host::{DiskFile, DiskPath, Mode, if_there};
 
 use crate::codec::damaged;
 
@@ -28,11 +28,7 @@ impl Synced {
     /// Reads the offset from the file beside the log's directory, if it has one. A damaged file gives
     /// [`io::ErrorKind::InvalidData`].
     pub(crate) fn read(log: &DiskPath) -> io::Result<Option<u64>> {
-        match path(log).read() {
-            Ok(bytes) => decode(&bytes),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        if_there(path(log).read())?.map_or(Ok(None), |bytes| decode(&bytes))
     }
 
     /// Opens the file, and records durably that the log is synced up to `end`.

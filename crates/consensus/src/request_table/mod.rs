@@ -5,7 +5,8 @@
 //! rest of the log always give the whole table.
 //!
 //! A request stays for at least [`AGE_MAX_MS`], unless [`COUNT_MAX`] others follow it. Its answer stays until younger
-//! answers fill [`ANSWERS_BYTES_MAX`]. A later retry is a new request.
+//! answers fill [`ANSWERS_BYTES_MAX`], or the node lacks the memory. So voters may differ in their answers, but not in their requests.
+//! A later retry is a new request.
 //!
 //! # Age
 //!
@@ -30,8 +31,10 @@ use std::io;
 
 use bytes::{Buf, BufMut, Bytes};
 use tidemark_engine::Finding;
-use tidemark_host::DiskPath;
-use tidemark_protocol::{Epoch, Position, RequestId, Seq, StateChecksum, Transaction};
+use tidemark_host::budget::Reservation;
+use tidemark_host::{DiskPath, if_there};
+use tidemark_protocol::transaction::{get_position, put_position};
+use tidemark_protocol::{Position, RequestId, Transaction};
 
 pub use self::after_recovery::RestoredRequests;
 use self::shared_queue::SharedQueue;
@@ -42,6 +45,8 @@ use crate::offline::voter_files::inspect_file;
 const COUNT_MAX: usize = 1_000_000;
 /// Bytes of answers kept per database.
 const ANSWERS_BYTES_MAX: usize = 32 << 20;
+/// Bytes of answers that a database keeps without asking the node's budget.
+const ANSWERS_BYTES_FREE: usize = 64 << 10;
 /// Milliseconds for which a request is remembered, at least.
 const AGE_MAX_MS: u64 = 15 * 60 * 1000;
 /// The most time that counts between two requests. It bounds the effect of a clock that jumps.
@@ -112,6 +117,8 @@ pub struct RequestTable {
     /// No answer is kept before this number: the oldest answers go first.
     answered_from: usize,
     answers_bytes: usize,
+    /// The memory of the answers. Only the table of an open database has it.
+    memory: Option<Reservation>,
     /// The file has the requests before this number.
     saved: usize,
     /// From this number on, positions never go back. A replay of the log can add requests again that were forgotten.
@@ -154,10 +161,8 @@ impl TableSnapshot {
 impl RequestTable {
     /// Reads the table that [`RequestTable::save`] left in a database's directory.
     pub fn load(directory: &DiskPath) -> io::Result<Self> {
-        let bytes = match directory.join(FILE).read() {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            Err(error) => return Err(error),
+        let Some(bytes) = if_there(directory.join(FILE).read())? else {
+            return Ok(Self::default());
         };
         let decoded = Self::decode(&bytes);
         // A copy that is marked as damaged is fetched with its table before it answers anything.
@@ -174,6 +179,25 @@ impl RequestTable {
                 ),
             )
         })
+    }
+
+    /// Keeps only the answers that this reservation can grow to, from now on.
+    #[must_use]
+    pub fn within(mut self, memory: Reservation) -> Self {
+        self.memory = Some(memory);
+        self.fit_answers();
+        self
+    }
+
+    fn fit_answers(&mut self) {
+        while let Some(memory) = &mut self.memory {
+            let wanted = self.answers_bytes.saturating_sub(ANSWERS_BYTES_FREE);
+            memory.shrink(memory.amount().saturating_sub(wanted));
+            if memory.amount() == wanted || memory.try_grow(wanted - memory.amount()) {
+                return;
+            }
+            self.forget_oldest_answer();
+        }
     }
 
     /// Returns `None` if the bytes are not a table.
@@ -244,6 +268,7 @@ impl RequestTable {
         while self.order.len() > COUNT_MAX || self.age_ms > AGE_MAX_MS {
             self.forget_oldest();
         }
+        self.fit_answers();
     }
 
     fn insert(&mut self, request: RequestId, outcome: CommittedRequest) {
@@ -299,9 +324,7 @@ where
             at_ms,
         } = outcome;
         to.put_slice(&request.to_bytes());
-        to.put_u32_le(position.epoch.0);
-        to.put_u64_le(position.seq.0);
-        to.put_u64_le(position.checksum.0);
+        put_position(&mut to, position);
         to.put_u64_le(*at_ms);
         let answer = answer.as_deref().unwrap_or_default();
         to.put_u32_le(u32::try_from(answer.len()).expect("bounded by ANSWER_BYTES_MAX"));
@@ -335,18 +358,15 @@ fn decode(bytes: &Bytes) -> Option<RequestTable> {
         }
         let mut request = [0; 16];
         from.copy_to_slice(&mut request);
-        let position = Position {
-            epoch: Epoch(from.get_u32_le()),
-            seq: Seq(from.get_u64_le()),
-            checksum: StateChecksum(from.get_u64_le()),
-        };
+        let position = get_position(&mut from);
         let at_ms = from.get_u64_le();
         let length = from.get_u32_le() as usize;
         if from.len() < length {
             return None;
         }
         let answer = from.split_to(length);
-        let answer = (!answer.is_empty()).then_some(answer);
+        // A copy, because one answer would keep the whole file in memory.
+        let answer = (!answer.is_empty()).then(|| Bytes::copy_from_slice(&answer));
         let outcome = CommittedRequest {
             position,
             answer,
@@ -373,7 +393,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use tidemark_host::TempDir;
-    use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, TransactionBuilder, TransactionHeader};
+    use tidemark_protocol::{
+        Epoch, LocalId, PAGE_SIZE, PageNo, Seq, StateChecksum, TransactionBuilder,
+        TransactionHeader,
+    };
 
     use super::*;
 
@@ -472,6 +495,29 @@ mod tests {
         assert_eq!(Command::decode(21, stored), Ok(command));
         let other = transaction(1, 1, b"[]").encoded().clone();
         assert_eq!(Command::decode(21, other), Err(CommandError::Moved));
+    }
+
+    #[test]
+    fn tables_that_share_little_memory_keep_all_requests_and_their_newest_answers() {
+        use tidemark_host::budget::{Holder, Pool};
+
+        let (pool, answer) = (Pool::new(100 << 10), [b' '; 10 << 10]);
+        let within =
+            |table: RequestTable| table.within(Reservation::empty(pool.clone(), Holder::COMMIT));
+        let answered = |table: &RequestTable| {
+            let has_answer = |number: &u64| table.get(&id(*number)).unwrap().answer.is_some();
+            Vec::from_iter((0..50).filter(has_answer))
+        };
+        let [mut first, mut whole] = [within(table(0)), table(0)];
+        for number in 0..50 {
+            first.note(&transaction(number, number, &answer));
+            whole.note(&transaction(number, number, &answer));
+        }
+        assert_eq!(answered(&first), Vec::from_iter(34..50));
+        let loaded = within(RequestTable::decode(&whole.encode()).unwrap());
+        assert_eq!(answered(&loaded), Vec::from_iter(44..50));
+        drop((first, loaded));
+        assert_eq!(pool.used(), 0);
     }
 
     #[test]

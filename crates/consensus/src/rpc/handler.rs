@@ -31,6 +31,9 @@ impl Consensus {
             Request::Append(append) if append.entries.is_empty() => {
                 Response::Append(self.handle_heartbeat(append).await?)
             }
+            Request::Append(append) if !self.has_room_for(&append.entries) => {
+                return Err(RpcError::Full);
+            }
             Request::Append(append) => {
                 Response::Append(raft.append_entries(append).await.map_err(stopped)?)
             }
@@ -98,17 +101,19 @@ impl<S: Stream<Item = AppendEntriesRequest<Cell>> + Send + 'static> AppendHandle
 }
 
 impl Consensus {
-    /// Handles the appends that arrive on a [`crate::Channel`], in order. The responses end with the requests, or after
-    /// the first append that is refused.
+    /// Handles the appends that arrive on a [`crate::Channel`], in order. The responses end with the requests, after the
+    /// first append that is refused, or before the first for which the disk has no room.
     pub(crate) fn handle_appends(
         &self,
         requests: impl Stream<Item = Bytes> + Send + 'static,
     ) -> impl Stream<Item = Result<Bytes, RpcError>> + Send + 'static {
         let unreadable = Arc::new(OnceLock::new());
-        let found = Arc::clone(&unreadable);
+        let (found, consensus) = (Arc::clone(&unreadable), self.clone());
         let appends = requests.scan(Decoder::default(), move |decoder, message| {
             let append = match Request::decode_with(&message, decoder) {
-                Ok(Request::Append(append)) => Some(append),
+                Ok(Request::Append(append)) if consensus.has_room_for(&append.entries) => {
+                    Some(append)
+                }
                 Ok(_) => None,
                 Err(error) => {
                     // The stream ends at the first error, so there is no second one.

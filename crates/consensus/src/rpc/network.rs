@@ -53,6 +53,8 @@ pub(crate) struct Network {
 }
 
 /// A client of one peer.
+#[derive(derive_more::Debug)]
+#[debug("Peer({node} at {})", member.address)]
 pub(crate) struct Peer {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) node: NodeId,
@@ -112,12 +114,6 @@ impl Peer {
             return self.wrong_response();
         };
         Ok(response)
-    }
-}
-
-impl fmt::Debug for Peer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Peer({} at {})", self.node, self.member.address)
     }
 }
 

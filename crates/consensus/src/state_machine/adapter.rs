@@ -19,6 +19,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapsh
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use tidemark_host::DiskPath;
+use tidemark_host::data_directory::LOG;
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -131,7 +132,7 @@ impl MachineAdapter {
         disk: Disk,
         signals: Signals,
     ) -> Self {
-        let directory = path.parent().unwrap_or_else(|| path.clone());
+        let directory = path.with_file_name(LOG);
         let own_command = signals.own_command.clone();
         Self {
             node,

@@ -7,7 +7,7 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use tidemark_host::DiskPath;
+use tidemark_host::{DiskPath, if_there};
 
 use crate::codec::{
     damaged, get_log_id, get_membership, no_flags, put_log_id, put_membership, take,
@@ -37,11 +37,7 @@ pub(crate) struct Applied {
 impl Applied {
     /// Reads the file. No file is the state of a new node.
     pub(crate) fn read(path: &DiskPath) -> io::Result<Self> {
-        match path.read() {
-            Ok(bytes) => Self::decode(&bytes),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(error),
-        }
+        if_there(path.read())?.map_or_else(|| Ok(Self::default()), |bytes| Self::decode(&bytes))
     }
 
     /// Replaces the file; it is durable when this returns.

@@ -20,8 +20,9 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
-use tidemark_host::DiskPath;
-use tidemark_protocol::{Epoch, LocalId, Position, Seq, StateChecksum};
+use tidemark_host::{DiskPath, if_there};
+use tidemark_protocol::transaction::{get_position, put_position};
+use tidemark_protocol::{LocalId, Position};
 
 use crate::LogIndex;
 
@@ -97,10 +98,7 @@ impl ManifestFile {
 }
 
 fn read(path: &DiskPath) -> io::Result<(Vec<u8>, Manifest)> {
-    let bytes = match path.read() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Manifest::default().encode(),
-        read => read?,
-    };
+    let bytes = if_there(path.read())?.unwrap_or_else(|| Manifest::default().encode());
     let manifest = Manifest::decode(&bytes).map_err(|error| {
         let text = format!("{}: {error}", path.display());
         io::Error::new(io::ErrorKind::InvalidData, text)
@@ -126,9 +124,7 @@ impl Manifest {
         to.put_u32_le(u32::try_from(positions.len()).expect("fewer databases than that"));
         for (database, position) in positions {
             to.put_slice(&database.to_bytes());
-            to.put_u32_le(position.epoch.0);
-            to.put_u64_le(position.seq.0);
-            to.put_u64_le(position.checksum.0);
+            put_position(&mut to, position);
         }
         let crc = crc32fast::hash(&to);
         to.put_u32_le(crc);
@@ -157,11 +153,7 @@ fn decode(bytes: &[u8]) -> Option<Manifest> {
     let entries = (0..count).map(|_| {
         let mut database = [0; 16];
         from.copy_to_slice(&mut database);
-        let position = Position {
-            epoch: Epoch(from.get_u32_le()),
-            seq: Seq(from.get_u64_le()),
-            checksum: StateChecksum(from.get_u64_le()),
-        };
+        let position = get_position(&mut from);
         (LocalId::from_bytes(database), position)
     });
     let positions = entries.collect();
@@ -174,6 +166,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use tidemark_host::TempDir;
+    use tidemark_protocol::{Epoch, Seq, StateChecksum};
 
     use super::*;
 

@@ -28,7 +28,7 @@ use crate::{Channel, Member, Transport, TransportError};
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_append_leaves_before_the_first_is_answered() {
     let root = TempDir::new().unwrap();
-    let (network, recorders) = cell_of(3, root.path()).await;
+    let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
     let (node, ..) = network.leader().await;
     // One follower is enough to be waited for, and to be watched.
     network.cut_off(*recorders.keys().find(|other| **other != node).unwrap());
@@ -65,7 +65,7 @@ async fn a_second_append_leaves_before_the_first_is_answered() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_connection_loses_and_repeats_nothing() {
     let root = TempDir::new().unwrap();
-    let (network, recorders) = cell_of(3, root.path()).await;
+    let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
     let mut seq = 0;
     for _ in 0..5 {
         let (node, ..) = network.leader().await;

@@ -238,7 +238,7 @@ async fn a_large_command_lets_others_go_before_it() {
     let root = TempDir::new().unwrap();
     let change = |config| ConsensusConfig {
         interleave_from: 100_000,
-        ..in_chunks(config)
+        ..in_chunks(without_timeouts(config))
     };
     let (network, recorders) = cell_with(3, root.path(), change).await;
     let (_, leader, term) = network.leader().await;

@@ -110,6 +110,7 @@ impl Machine for Recorder {
 
 /// Makes an adapter without a `Consensus`, with its files in this directory.
 pub(super) fn state_machine(directory: &DiskPath, machine: impl Machine) -> MachineAdapter {
+    config(directory).log_directory().create_dir_all().unwrap();
     let path = directory.join("applied");
     let applied = Applied::read(&path).unwrap();
     MachineAdapter::new(

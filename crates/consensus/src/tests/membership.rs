@@ -205,7 +205,7 @@ async fn a_dead_voter_is_replaced_in_one_change_under_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_to_go_hands_over_first() {
     let root = TempDir::new().unwrap();
-    let (network, recorders) = cell_of(3, root.path()).await;
+    let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
     let writers = Writers::start(&network, 4);
     writers.more(20).await;
     let (old, deposed, term) = network.leader().await;
@@ -227,16 +227,16 @@ async fn a_leader_that_is_to_go_hands_over_first() {
     stop(&network).await;
 }
 
+/// If writes went on only after an election timeout or the end of a lease, they would never go on here.
 async fn check_transfer(count: u64, named: bool) {
     let root = TempDir::new().unwrap();
-    let (network, recorders) = cell_of(count, root.path()).await;
+    let (network, recorders) = cell_with(count, root.path(), without_timeouts).await;
     let writers = Writers::start(&network, 16);
     for _ in 0..4 {
         writers.more(100).await;
         let (old, leader, term) = network.leader().await;
         let to = recorders.keys().find(|node| **node != old).copied();
         let to = to.filter(|_| named);
-        let begun = std::time::Instant::now();
         let handed_over = leader.transfer(to, DEADLINE).await.unwrap();
         assert_ne!(handed_over.node, old);
         assert!(
@@ -245,11 +245,8 @@ async fn check_transfer(count: u64, named: bool) {
         );
         assert!(!leader.fence().holds(term));
         writers.more(1).await;
-        let pause = begun.elapsed();
-        assert!(
-            pause < Duration::from_secs(2),
-            "writes go on {pause:?} after"
-        );
+        let (.., next) = network.leader().await;
+        assert_eq!(next.0, term.0 + 1, "one round of votes");
     }
     let record = writers.finish().await;
     let unknown = of(&record, |o| matches!(o, Proposed::Unknown));
@@ -272,7 +269,7 @@ async fn a_leadership_of_five_goes_to_the_most_advanced_voter() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leadership_stays_when_the_successor_does_not_catch_up() {
     let root = TempDir::new().unwrap();
-    let (network, recorders) = cell_of(3, root.path()).await;
+    let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
     commit(&network, 1).await;
     let (old, leader, _) = network.leader().await;
     let to = *recorders.keys().find(|node| **node != old).unwrap();
@@ -295,7 +292,7 @@ async fn a_leadership_stays_when_the_successor_does_not_catch_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_that_cannot_be_are_told_apart() {
     let root = TempDir::new().unwrap();
-    let (network, recorders) = cell_of(3, root.path()).await;
+    let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
     commit(&network, 1).await;
     let (node, leader, _) = network.leader().await;
     let other = *recorders.keys().find(|other| **other != node).unwrap();
@@ -362,7 +359,7 @@ async fn changes_that_cannot_be_are_told_apart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_left_half_way_is_finished() {
     let root = TempDir::new().unwrap();
-    let (network, recorders) = cell_of(3, root.path()).await;
+    let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
     commit(&network, 1).await;
     let (node, leader, _) = network.leader().await;
     let leaving = recorders.keys().find(|other| **other != node).unwrap();

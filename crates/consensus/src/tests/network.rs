@@ -191,6 +191,15 @@ pub(super) fn voter_config(root: &DiskPath, node: NodeId) -> ConsensusConfig {
     }
 }
 
+/// Makes the lease and the election timeouts longer than any test. The leader then changes only if it hands over.
+pub(super) fn without_timeouts(config: ConsensusConfig) -> ConsensusConfig {
+    ConsensusConfig {
+        election_min: Duration::from_secs(3600),
+        election_max: Duration::from_secs(7200),
+        ..config
+    }
+}
+
 /// Starts a voter on its files and connects it.
 pub(super) async fn start_voter(network: &TestNetwork, config: ConsensusConfig) -> Recorder {
     start_voter_on(network, config, disk()).await

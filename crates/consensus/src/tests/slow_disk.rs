@@ -51,7 +51,7 @@ async fn cell_on_disks(root: &DiskPath) -> (TestNetwork, Disks) {
             slow: Some(held.clone()),
             ..disk()
         };
-        start_voter_on(&network, voter_config(root, node), disk).await;
+        start_voter_on(&network, without_timeouts(voter_config(root, node)), disk).await;
         disks.insert(node, held);
     }
     let members = nodes.map(|node| (node, member(node))).to_vec();
@@ -107,11 +107,30 @@ async fn a_disk_that_hangs_costs_no_lease_and_nothing_is_committed_on_it() {
     let root = TempDir::new().unwrap();
     let mut hanging = Hanging::begin(root.path()).await;
     let (_, leader, term) = &hanging.leader;
-    let lease = voter_config(root.path(), NodeId(1)).election_max;
-    let begun = Instant::now();
-    while begun.elapsed() < 6 * lease {
-        leader.confirm(lease).await.unwrap();
-        leader.confirm_by_lease(lease).await.unwrap();
+    // Heartbeats alone renew the lease at both ends, again and again. One that waited for the disk would wait for ever.
+    for _ in 0..20 {
+        let since = Instant::now();
+        for voter in [leader, &hanging.follower] {
+            let renewed = async {
+                loop {
+                    let passed = since.elapsed();
+                    if voter
+                        .quorum_seen_ago()
+                        .await
+                        .is_some_and(|ago| ago < passed)
+                    {
+                        break;
+                    }
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            };
+            timeout(DEADLINE, renewed).await.expect("a new lease");
+        }
+    }
+    // Each of these takes a round of heartbeats.
+    for _ in 0..200 {
+        leader.confirm(DEADLINE).await.unwrap();
+        leader.confirm_by_lease(DEADLINE).await.unwrap();
     }
     assert_eq!(hanging.network.leader().await.2, *term, "no election");
     assert!(hanging.outcome.try_recv().is_err(), "one disk of three");

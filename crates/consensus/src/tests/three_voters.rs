@@ -13,7 +13,7 @@ use crate::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn three_voters_apply_the_same_log() {
     let root = TempDir::new().unwrap();
-    let (network, recorders) = cell_of_three(root.path()).await;
+    let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
     for seq in 1..=30 {
         commit(&network, seq).await;
     }
@@ -93,7 +93,7 @@ async fn a_leader_cut_off_loses_its_tail_and_says_that_it_does_not_know() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_keeps_in_its_log_what_a_voter_lacks() {
     let root = TempDir::new().unwrap();
-    let (network, recorders) = cell_of_three(root.path()).await;
+    let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
     commit(&network, 1).await;
     let (node, leader, _) = network.leader().await;
     let behind = *recorders.keys().find(|other| **other != node).unwrap();

@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use tidemark_host::budget::{Holder, Permit};
 use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tidemark_protocol::{DatabaseId, Failure};
 use tokio::time::{sleep, timeout};
 
 use super::{Directory, PAUSE_MAX, PAUSE_MIN, unreachable};
@@ -99,7 +99,7 @@ impl Directory {
             }
         }
         let text = format!("no cell answered for database {name_or_id} in time; try again");
-        Err(Failure::new(FailureKind::Unavailable, text))
+        Err(Failure::unavailable(text))
     }
 
     /// A home that has started on an empty disk knows no cells. `cells` keeps it from denying every database.
@@ -114,7 +114,7 @@ impl Directory {
         permit.map_err(|_late| {
             let max = self.lookups.size();
             let text = format!("this node is looking up {max} databases, its limit");
-            Failure::new(FailureKind::Overloaded, text)
+            Failure::overloaded(text)
         })
     }
 

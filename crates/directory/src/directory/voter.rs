@@ -13,20 +13,15 @@ use super::{Directory, failure_of, is_not_leader, read_json, unreachable};
 use crate::reply::to_json;
 
 /// Why a voter gave no answer.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub enum VoterError {
     /// It runs, and does not lead its cell.
     NotLeader,
     /// It runs an older version, or is a replica.
     UnknownRoute,
     /// It was not reached, or it refused.
+    #[from]
     Failed(Failure),
-}
-
-impl From<Failure> for VoterError {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
 }
 
 impl Directory {

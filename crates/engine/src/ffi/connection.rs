@@ -1,8 +1,10 @@
 //! A connection: opening it over a virtual WAL, its bounds, its counters, its errors.
 
 mod counters;
+mod load;
 mod memory;
 mod memory_limit;
+mod page_cache;
 mod vectors;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -10,10 +12,10 @@ use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use std::{fmt, ptr};
 
 use libsql_ffi as c;
 use tidemark_host::budget::{Budget, Holder, Reservation};
@@ -26,13 +28,14 @@ use super::virtual_wal::{VirtualWal, manager};
 use super::{function_call, like, math};
 use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Limits;
+use crate::read::turns::TurnTaker;
 use crate::sql::authorizer::{Action, Guards, Policy, Refusal, StatementFacts, Verdict, judge};
 use crate::sql::regexp::pattern::Patterns;
 use crate::sql::{Vacuum, deletes_node};
 
 pub use self::memory::caches_share_a_lock;
 pub(super) use self::memory::initialize;
-pub(crate) use self::memory_limit::refusal;
+pub(crate) use self::memory_limit::{NoMemory, refusal};
 pub(crate) use self::vectors::Block;
 
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
@@ -60,13 +63,9 @@ pub(crate) enum Stopped {
 }
 
 /// Called every now and then while statements run.
+#[derive(derive_more::Debug)]
+#[debug("Pulse")]
 struct Pulse(Box<dyn Fn() + Send>);
-
-impl fmt::Debug for Pulse {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Pulse")
-    }
-}
 
 /// What the callbacks of a connection see. Shared with its statements, so that it outlives them.
 #[derive(Debug, Default)]
@@ -90,12 +89,14 @@ pub(super) struct Context {
     deadline: Cell<Option<Instant>>,
     /// See [`Connection::cancel_on`].
     cancelled: RefCell<Option<Arc<AtomicBool>>>,
+    turns: RefCell<Option<TurnTaker>>,
     steps_max: Cell<Option<u64>>,
     steps: Cell<u64>,
     /// Steps between two looks at the bounds.
     look_every: Cell<u32>,
     stopped: Cell<Option<Stopped>>,
     pulse: OnceCell<Pulse>,
+    reporter: OnceCell<load::Reporter>,
     /// SQLite closes its files with the last statement, so the VFS must last as long.
     vfs: RefCell<Option<Vfs>>,
 }
@@ -131,6 +132,8 @@ struct Charge {
     budget: Arc<Budget>,
     /// The handles of the database and its WAL.
     files: Reservation,
+    /// The page cache, as it was after the last transaction.
+    cache: RefCell<Reservation>,
 }
 
 // SAFETY: SQLite is compiled thread-safe and the connection opened in multi-thread mode: it may move
@@ -183,8 +186,13 @@ impl Connection {
         // SAFETY: the connection is open, and this owns it.
         unsafe { function_call::attach(self.raw, (patterns, budget.pattern_bytes.clone())) };
         let files = budget.file_handles.databases.reserve_anyway(holder, 2);
+        let cache = RefCell::new(Reservation::empty(budget.page_cache_bytes.clone(), holder));
         let budget = Arc::clone(budget);
-        self.charge = Some(Charge { budget, files });
+        self.charge = Some(Charge {
+            budget,
+            files,
+            cache,
+        });
         self
     }
 
@@ -407,17 +415,28 @@ impl Connection {
         self.context.steps_max.set(steps_max);
         self.context.steps.set(0);
         self.context.stopped.set(None);
+        if let Some(reporter) = self.context.reporter.get() {
+            reporter.begin();
+        }
     }
 
     pub(crate) fn unbound(&self) {
         self.context.deadline.set(None);
         self.context.steps_max.set(None);
         self.context.stopped.set(None);
+        if let Some(reporter) = self.context.reporter.get() {
+            reporter.report_time();
+        }
     }
 
     /// Stops later statements once `flag` is true, as if the deadline had passed.
     pub(crate) fn cancel_on(&self, flag: Option<Arc<AtomicBool>>) {
         self.context.cancelled.replace(flag);
+    }
+
+    /// Lets later statements pause between their steps.
+    pub(crate) fn take_turns(&self, turns: Option<TurnTaker>) {
+        self.context.turns.replace(turns);
     }
 
     /// Calls `pulse` every [`PROGRESS_STEPS`] steps, on the thread that runs the statement. It can be set once.
@@ -614,12 +633,17 @@ unsafe extern "C" fn x_progress(context: *mut c_void) -> c_int {
     if context.internal.get() {
         return 0;
     }
-    context.steps.set(
-        context
-            .steps
-            .get()
-            .saturating_add(u64::from(context.look_every.get())),
-    );
+    let before = context.steps.get();
+    let steps = before.saturating_add(u64::from(context.look_every.get()));
+    context.steps.set(steps);
+    if steps / load::REPORT_STEPS > before / load::REPORT_STEPS
+        && let Some(reporter) = context.reporter.get()
+    {
+        reporter.report_time();
+    }
+    if let Some(turns) = &mut *context.turns.borrow_mut() {
+        turns.pause_if_due();
+    }
     c_int::from(context.passed().is_some())
 }
 

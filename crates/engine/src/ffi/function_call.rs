@@ -16,11 +16,35 @@ const _: () = assert!(c::SQLITE_UTF8 == UTF8 as c_int);
 
 /// A SQL function without side effects, which views, triggers and constraints may call too.
 pub(super) struct Function {
-    pub(super) name: &'static CStr,
-    pub(super) argument_count: c_int,
+    name: &'static CStr,
+    argument_count: c_int,
     /// Equal arguments give equal results, so indexes and generated columns may use it.
-    pub(super) is_deterministic: bool,
-    pub(super) run: fn(&Call<'_>) -> Result<Outcome, Failure>,
+    is_deterministic: bool,
+    run: Run,
+}
+
+type Run = fn(&Call<'_>) -> Result<Outcome, Failure>;
+
+impl Function {
+    pub(super) const fn deterministic(
+        name: &'static CStr,
+        argument_count: c_int,
+        run: Run,
+    ) -> Self {
+        Self {
+            name,
+            argument_count,
+            is_deterministic: true,
+            run,
+        }
+    }
+
+    pub(super) const fn volatile(name: &'static CStr, argument_count: c_int, run: Run) -> Self {
+        Self {
+            is_deterministic: false,
+            ..Self::deterministic(name, argument_count, run)
+        }
+    }
 }
 
 pub(super) enum Outcome {

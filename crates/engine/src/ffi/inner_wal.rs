@@ -71,6 +71,8 @@ impl WalKey {
 }
 
 /// libSQL's own WAL object of one connection. Lives from `xOpen` to `xClose`.
+#[derive(derive_more::Debug)]
+#[debug("InnerWal {{ key: {:?} }}", self.key())]
 pub(crate) struct InnerWal {
     wal: c::libsql_wal,
 }
@@ -78,14 +80,6 @@ pub(crate) struct InnerWal {
 // SAFETY: the object has no thread affinity; whoever holds the `InnerWal` holds it exclusively, and the
 // connection it belongs to is used by one thread at a time.
 unsafe impl Send for InnerWal {}
-
-impl std::fmt::Debug for InnerWal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("InnerWal")
-            .field("key", &self.key())
-            .finish()
-    }
-}
 
 /// Calls a method of the inner WAL object.
 macro_rules! call {

@@ -12,18 +12,8 @@ use tidemark_protocol::Value;
 use super::function_call::{Call, Failure, Function, Outcome};
 
 pub(super) static FUNCTIONS: [Function; 2] = [
-    Function {
-        name: c"like",
-        argument_count: 2,
-        is_deterministic: true,
-        run: |call| like(call, None),
-    },
-    Function {
-        name: c"like",
-        argument_count: 3,
-        is_deterministic: true,
-        run: with_escape,
-    },
+    Function::deterministic(c"like", 2, |call| like(call, None)),
+    Function::deterministic(c"like", 3, with_escape),
 ];
 
 fn with_escape(call: &Call<'_>) -> Result<Outcome, Failure> {

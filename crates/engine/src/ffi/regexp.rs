@@ -13,43 +13,15 @@ use crate::sql::regexp::pattern::{Pattern, Patterns};
 use crate::sql::regexp::replacement::Replacement;
 
 pub(super) static FUNCTIONS: [Function; 6] = [
-    Function {
-        // `text REGEXP pattern` passes the pattern first.
-        name: c"regexp",
-        argument_count: 2,
-        is_deterministic: true,
-        run: |call| like(call, 1, 0),
-    },
-    Function {
-        name: c"regexp_like",
-        argument_count: 2,
-        is_deterministic: true,
-        run: |call| like(call, 0, 1),
-    },
-    Function {
-        name: c"regexp_substr",
-        argument_count: 2,
-        is_deterministic: true,
-        run: |call| capture(call, Class::Integer(0)),
-    },
-    Function {
-        name: c"regexp_capture",
-        argument_count: 2,
-        is_deterministic: true,
-        run: |call| capture(call, Class::Integer(0)),
-    },
-    Function {
-        name: c"regexp_capture",
-        argument_count: 3,
-        is_deterministic: true,
-        run: |call| capture(call, call.class(2)),
-    },
-    Function {
-        name: c"regexp_replace",
-        argument_count: 3,
-        is_deterministic: true,
-        run: replace,
-    },
+    // `text REGEXP pattern` passes the pattern first.
+    Function::deterministic(c"regexp", 2, |call| like(call, 1, 0)),
+    Function::deterministic(c"regexp_like", 2, |call| like(call, 0, 1)),
+    Function::deterministic(c"regexp_substr", 2, |call| capture(call, Class::Integer(0))),
+    Function::deterministic(c"regexp_capture", 2, |call| {
+        capture(call, Class::Integer(0))
+    }),
+    Function::deterministic(c"regexp_capture", 3, |call| capture(call, call.class(2))),
+    Function::deterministic(c"regexp_replace", 3, replace),
 ];
 
 const NULL: Outcome = Outcome::Value(Value::Null);

@@ -2,7 +2,6 @@
 
 use std::ffi::{CStr, c_char, c_int, c_uchar};
 use std::marker::PhantomData;
-use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use libsql_ffi as c;
@@ -316,24 +315,12 @@ unsafe fn text<'a>(raw: *const c_char) -> Option<&'a str> {
 }
 
 /// A statement with its values bound. Resets the statement when dropped.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref, derive_more::DerefMut)]
 pub(crate) struct Bound<'run> {
+    #[deref(forward)]
+    #[deref_mut(forward)]
     statement: &'run mut Prepared,
     _lent: PhantomData<&'run [Value]>,
-}
-
-impl Deref for Bound<'_> {
-    type Target = Prepared;
-
-    fn deref(&self) -> &Prepared {
-        self.statement
-    }
-}
-
-impl DerefMut for Bound<'_> {
-    fn deref_mut(&mut self) -> &mut Prepared {
-        self.statement
-    }
 }
 
 impl Drop for Bound<'_> {

@@ -6,18 +6,8 @@ use tidemark_protocol::Value;
 use super::function_call::{Call, Failure, Function, Outcome};
 
 pub(super) static FUNCTIONS: [Function; 2] = [
-    Function {
-        name: c"concat_ws",
-        argument_count: -1,
-        is_deterministic: true,
-        run: concat_ws,
-    },
-    Function {
-        name: c"unistr",
-        argument_count: 1,
-        is_deterministic: true,
-        run: unistr,
-    },
+    Function::deterministic(c"concat_ws", -1, concat_ws),
+    Function::deterministic(c"unistr", 1, unistr),
 ];
 
 /// The arguments behind the first, with the first between them. NULL and what is empty are left out: SQLite counts

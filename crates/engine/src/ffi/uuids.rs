@@ -6,42 +6,14 @@ use uuid::Uuid;
 use super::function_call::{Call, Class, Failure, Function, Outcome};
 
 pub(super) static FUNCTIONS: [Function; 6] = [
-    Function {
-        name: c"gen_random_uuid",
-        argument_count: 0,
-        is_deterministic: false,
-        run: uuid4,
-    },
-    Function {
-        name: c"uuid4",
-        argument_count: 0,
-        is_deterministic: false,
-        run: uuid4,
-    },
-    Function {
-        name: c"uuid7",
-        argument_count: 0,
-        is_deterministic: false,
-        run: uuid7,
-    },
-    Function {
-        name: c"uuid7_timestamp_ms",
-        argument_count: 1,
-        is_deterministic: true,
-        run: |call| convert(call, timestamp_ms),
-    },
-    Function {
-        name: c"uuid_blob",
-        argument_count: 1,
-        is_deterministic: true,
-        run: |call| convert(call, |uuid| Value::Blob(uuid.as_bytes().to_vec())),
-    },
-    Function {
-        name: c"uuid_str",
-        argument_count: 1,
-        is_deterministic: true,
-        run: |call| convert(call, text),
-    },
+    Function::volatile(c"gen_random_uuid", 0, uuid4),
+    Function::volatile(c"uuid4", 0, uuid4),
+    Function::volatile(c"uuid7", 0, uuid7),
+    Function::deterministic(c"uuid7_timestamp_ms", 1, |call| convert(call, timestamp_ms)),
+    Function::deterministic(c"uuid_blob", 1, |call| {
+        convert(call, |uuid| Value::Blob(uuid.as_bytes().to_vec()))
+    }),
+    Function::deterministic(c"uuid_str", 1, |call| convert(call, text)),
 ];
 
 fn uuid4(_: &Call<'_>) -> Result<Outcome, Failure> {

@@ -14,6 +14,7 @@ use std::ptr;
 use std::sync::Arc;
 
 use libsql_ffi as c;
+use rustix::io::Errno;
 use tidemark_host::{DiskPath, Mode};
 
 use self::file::VfsFile;
@@ -142,7 +143,12 @@ unsafe extern "C" fn x_open(
             Some(_) if has(c::SQLITE_OPEN_MAIN_DB) => (*files).main_file(mode),
             Some(path) => path.open_with(mode),
         };
-        let opened = opened.map_err(|_| c::SQLITE_CANTOPEN)?;
+        let opened = opened.map_err(|error| match Errno::from_io_error(&error) {
+            // SQLite's text for CANTOPEN does not say that the disk is the cause.
+            _ if error.kind() == ErrorKind::StorageFull => c::SQLITE_FULL,
+            Some(Errno::IO) => c::SQLITE_IOERR,
+            _ => c::SQLITE_CANTOPEN,
+        })?;
         (file.cast::<VfsFile>()).write(VfsFile::new(files, opened, path, mode.creates));
         if !flags_out.is_null() {
             *flags_out = flags;
@@ -220,6 +226,34 @@ mod tests {
         fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
             self.0.lock().expect("no panic").push(directory.to_owned());
             SystemDisk.temporary_file(directory)
+        }
+    }
+
+    struct Failing(Errno);
+
+    impl Disk for Failing {
+        fn open(&self, _path: &Path, _mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
+            Err(self.0.into())
+        }
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_opened_tells_of_a_full_or_broken_disk() {
+        let home = TempDir::new().expect("made");
+        for (errno, code) in [
+            (Errno::NOSPC, Code::FULL),
+            (Errno::IO, Code::IOERR),
+            (Errno::NOENT, Code::CANTOPEN),
+        ] {
+            let directory = DiskPath::new(Arc::new(Failing(errno)), home.path().to_path_buf());
+            let files = SqliteFiles::new(crate::files::main_path(&directory));
+            let setup = Setup {
+                files: Some(&files),
+                limits: &Limits::default(),
+                busy_timeout: Duration::from_secs(1),
+            };
+            let opened = Connection::open_plain(&files.main, &setup);
+            assert_eq!(opened.err(), Some(Code(code)));
         }
     }
 

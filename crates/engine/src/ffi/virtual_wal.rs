@@ -21,6 +21,8 @@ use super::inner_wal::{InnerWal, SYNC_NORMAL};
 use super::result_code::Code;
 use super::write_back::{synced_in_steps, write_back};
 
+const FILLED: &str = "libSQL fills in every method of its own WAL and manager";
+
 /// Replaces libSQL's WAL. The default methods pass reads through and refuse writes. A WAL that takes writes implements all
 /// methods from [`VirtualWal::begin_write`] on, except `end_write`.
 pub(crate) trait VirtualWal: Send + 'static {
@@ -159,10 +161,7 @@ impl CheckpointCall {
         let _ = inner.open_again().map(|wal| write_back(&wal));
         let file = inner.file();
         let wal = inner.raw();
-        let method = wal
-            .methods
-            .xCheckpoint
-            .expect("libSQL fills in every method of its own WAL");
+        let method = wal.methods.xCheckpoint.expect(FILLED);
         // SAFETY: the arguments are those that SQLite passed to our `xCheckpoint`, which is still on
         // the stack; the object is alive and `inner` is exclusive, and with it the file.
         let checkpoint = || unsafe {
@@ -258,6 +257,19 @@ unsafe fn with<W, P, R>(
     .unwrap_or(Err(Code(c::SQLITE_INTERNAL)))
 }
 
+/// Runs `work` on libSQL's own WAL.
+///
+/// # Safety
+///
+/// As for [`with`].
+unsafe fn with_inner<W: VirtualWal, R>(
+    wal: *mut c::wal_impl,
+    work: impl FnOnce(&c::libsql_wal) -> R,
+) -> Result<R, Code> {
+    // SAFETY: by this function's contract.
+    unsafe { with(wal, |wal: &mut W| Ok(work(wal.inner()?.raw()))) }
+}
+
 fn raw(result: Result<(), Code>) -> c_int {
     result.map_or_else(|code| code.0, |()| c::SQLITE_OK)
 }
@@ -276,7 +288,7 @@ unsafe extern "C" fn x_open<W: VirtualWal>(
     unsafe {
         let built_in = c::sqlite3_wal_manager;
         let mut inner = std::mem::zeroed::<c::libsql_wal>();
-        let open = built_in.xOpen.expect("libSQL fills in its own manager");
+        let open = built_in.xOpen.expect(FILLED);
         let code = open(
             built_in.pData,
             vfs,
@@ -318,7 +330,7 @@ unsafe extern "C" fn x_close<W: VirtualWal>(
         match inner {
             Ok(Some(inner)) => {
                 let built_in = c::sqlite3_wal_manager;
-                let close = built_in.xClose.expect("libSQL fills in its own manager");
+                let close = built_in.xClose.expect(FILLED);
                 let data = inner.raw().pData;
                 close(built_in.pData, data, db, sync_flags, buffer_bytes, buffer)
             }
@@ -341,9 +353,7 @@ unsafe extern "C" fn x_log_destroy(
     // SAFETY: the arguments are those SQLite would give its own manager.
     unsafe {
         let built_in = c::sqlite3_wal_manager;
-        built_in
-            .xLogDestroy
-            .expect("libSQL fills in its own manager")(built_in.pData, vfs, name)
+        built_in.xLogDestroy.expect(FILLED)(built_in.pData, vfs, name)
     }
 }
 
@@ -360,9 +370,7 @@ unsafe extern "C" fn x_log_exists<W: VirtualWal>(
             return c::SQLITE_OK;
         }
         let built_in = c::sqlite3_wal_manager;
-        built_in
-            .xLogExists
-            .expect("libSQL fills in its own manager")(built_in.pData, vfs, name, exists)
+        built_in.xLogExists.expect(FILLED)(built_in.pData, vfs, name, exists)
     }
 }
 
@@ -576,26 +584,15 @@ unsafe extern "C" fn x_callback(_wal: *mut c::wal_impl) -> c_int {
 
 unsafe extern "C" fn x_limit<W: VirtualWal>(wal: *mut c::wal_impl, limit: c_longlong) {
     // SAFETY: `wal` came from `x_open::<W>`; the inner object is alive while it is in its slot.
-    let _ = unsafe {
-        with(wal, |wal: &mut W| {
-            let inner = wal.inner()?.raw();
-            inner.methods.xLimit.expect("libSQL fills in its own WAL")(inner.pData, limit);
-            Ok(())
-        })
-    };
+    let _ =
+        unsafe { with_inner::<W, _>(wal, |it| it.methods.xLimit.expect(FILLED)(it.pData, limit)) };
 }
 
 unsafe extern "C" fn x_exclusive_mode<W: VirtualWal>(wal: *mut c::wal_impl, op: c_int) -> c_int {
     // SAFETY: `wal` came from `x_open::<W>`; the inner object is alive while it is in its slot.
     unsafe {
-        with(wal, |wal: &mut W| {
-            let inner = wal.inner()?.raw();
-            Ok(inner
-                .methods
-                .xExclusiveMode
-                .expect("libSQL fills in its own WAL")(
-                inner.pData, op
-            ))
+        with_inner::<W, _>(wal, |it| {
+            it.methods.xExclusiveMode.expect(FILLED)(it.pData, op)
         })
     }
     .unwrap_or(0)
@@ -603,40 +600,17 @@ unsafe extern "C" fn x_exclusive_mode<W: VirtualWal>(wal: *mut c::wal_impl, op: 
 
 unsafe extern "C" fn x_heap_memory<W: VirtualWal>(wal: *mut c::wal_impl) -> c_int {
     // SAFETY: `wal` came from `x_open::<W>`; the inner object is alive while it is in its slot.
-    unsafe {
-        with(wal, |wal: &mut W| {
-            let inner = wal.inner()?.raw();
-            Ok(inner
-                .methods
-                .xHeapMemory
-                .expect("libSQL fills in its own WAL")(
-                inner.pData
-            ))
-        })
-    }
-    .unwrap_or(0)
+    unsafe { with_inner::<W, _>(wal, |it| it.methods.xHeapMemory.expect(FILLED)(it.pData)) }
+        .unwrap_or(0)
 }
 
 unsafe extern "C" fn x_file<W: VirtualWal>(wal: *mut c::wal_impl) -> *mut c::sqlite3_file {
     // SAFETY: `wal` came from `x_open::<W>`; the inner object is alive while it is in its slot.
-    unsafe {
-        with(wal, |wal: &mut W| {
-            let inner = wal.inner()?.raw();
-            Ok(inner.methods.xFile.expect("libSQL fills in its own WAL")(
-                inner.pData,
-            ))
-        })
-    }
-    .unwrap_or(ptr::null_mut())
+    unsafe { with_inner::<W, _>(wal, |it| it.methods.xFile.expect(FILLED)(it.pData)) }
+        .unwrap_or(ptr::null_mut())
 }
 
 unsafe extern "C" fn x_db<W: VirtualWal>(wal: *mut c::wal_impl, db: *mut c::sqlite3) {
     // SAFETY: `wal` came from `x_open::<W>`; the inner object is alive while it is in its slot.
-    let _ = unsafe {
-        with(wal, |wal: &mut W| {
-            let inner = wal.inner()?.raw();
-            inner.methods.xDb.expect("libSQL fills in its own WAL")(inner.pData, db);
-            Ok(())
-        })
-    };
+    let _ = unsafe { with_inner::<W, _>(wal, |it| it.methods.xDb.expect(FILLED)(it.pData, db)) };
 }

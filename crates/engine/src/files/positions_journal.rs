@@ -222,15 +222,10 @@ fn encode(id: LocalId, durable: &Position) -> Vec<u8> {
 }
 
 fn encode_entry(position: &Position) -> [u8; ENTRY_BYTES] {
-    let Position {
-        epoch,
-        seq,
-        checksum,
-    } = position;
     let mut entry = [0; ENTRY_BYTES];
-    entry[..4].copy_from_slice(&epoch.0.to_le_bytes());
-    entry[4..12].copy_from_slice(&seq.0.to_le_bytes());
-    entry[12..20].copy_from_slice(&checksum.0.to_le_bytes());
+    entry[..4].copy_from_slice(&position.epoch.0.to_le_bytes());
+    entry[4..12].copy_from_slice(&position.seq.0.to_le_bytes());
+    entry[12..20].copy_from_slice(&position.checksum.0.to_le_bytes());
     let crc = crc32fast::hash(&entry[..20]);
     entry[20..].copy_from_slice(&crc.to_le_bytes());
     entry

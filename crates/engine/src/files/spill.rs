@@ -19,10 +19,6 @@ use crate::files;
 
 /// Most bytes of one: a transaction that runs may have two images of each page.
 const SPAN: usize = 2 * RECORD_BYTES_MAX + (64 << 20);
-/// Free space is looked at each time that a file has grown by this.
-const LOOK_EVERY_BYTES: usize = 16 << 20;
-/// Bytes that are left free on the disk: for the log.
-const FREE_BYTES_MIN: u64 = 64 << 20;
 
 const MAPPED: &str = "mapped until it is dropped";
 
@@ -36,8 +32,6 @@ pub struct Spill {
     length: usize,
     /// The longest that it ever was.
     touched: usize,
-    /// The length at which free space is looked at next.
-    look_at: usize,
 }
 
 impl Spill {
@@ -50,21 +44,7 @@ impl Spill {
             file,
             length: 0,
             touched: 0,
-            look_at: 0,
         })
-    }
-
-    fn look_for_room(&self) -> io::Result<()> {
-        let free = self.directory.space()?.free;
-        let need = FREE_BYTES_MIN + LOOK_EVERY_BYTES as u64;
-        if free >= need {
-            return Ok(());
-        }
-        let text = format!(
-            "the disk of {} has {free} bytes free, of which {FREE_BYTES_MIN} are kept for the log",
-            self.directory.display()
-        );
-        Err(io::Error::new(io::ErrorKind::StorageFull, text))
     }
 }
 
@@ -97,10 +77,6 @@ impl Backing for Spill {
         if length > SPAN {
             let text = format!("a transaction of {length} bytes, at most {SPAN}");
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
-        }
-        if length > self.look_at {
-            self.look_for_room()?;
-            self.look_at = length + LOOK_EVERY_BYTES;
         }
         self.file.write_all_at(bytes, self.length as u64)?;
         self.length = length;

@@ -5,9 +5,7 @@
 //! the old file without its WAL, or the new file with the old journal. The next open then finds an unidentified content or a
 //! state that the old journal lists, but never a wrong position. The rebuild is repeated.
 
-use std::io;
-
-use tidemark_host::{DiskFile, DiskPath};
+use tidemark_host::{DiskFile, DiskPath, if_there};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::error::RebuildError;
@@ -228,11 +226,8 @@ fn keep_directory(directory: &DiskPath) -> Result<(), RebuildError> {
 }
 
 fn discard(path: &DiskPath) {
-    match path.remove_file() {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            // The next open removes it.
-            tracing::warn!(path = %path.display(), %error, "left an unfinished rebuild");
-        }
-        _ => {}
+    if let Err(error) = if_there(path.remove_file()) {
+        // The next open removes it.
+        tracing::warn!(path = %path.display(), %error, "left an unfinished rebuild");
     }
 }

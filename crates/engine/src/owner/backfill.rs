@@ -34,11 +34,11 @@ impl Owner {
         self.wal_frames().saturating_sub(self.backfill.copied)
     }
 
-    /// Returns a copier to run on another thread, unless no frame is left to copy or a copier is running. Pass the result of
+    /// Returns a copier to run on another thread, unless no frame is left to copy or a checkpoint would do nothing. Pass the result of
     /// [`Copier::run`] to [`Owner::copied`]. Until then a checkpoint does nothing and reports `busy`.
     pub fn copier(&mut self) -> Option<Copier> {
         let is_free = self.poison.is_none() && !self.backfill.is_under_way();
-        if !is_free || self.frames_to_copy() == 0 {
+        if !is_free || self.frames_to_copy() == 0 || !self.may_copy() {
             return None;
         }
         // The owner's own checkpoint tries again, and reports the failure.

@@ -1,12 +1,18 @@
 //! A checkpoint copies applied pages from the WAL to the database file, and makes them durable there.
 
+use std::io;
+
 use fail::fail_point;
-use tidemark_protocol::Position;
+use tidemark_host::{Metadata, Mode, is_disk_broken};
+use tidemark_protocol::{PAGE_SIZE, Position};
 
 use super::Owner;
 use crate::error::EngineError;
 use crate::ffi::{Code, VirtualWal};
 use crate::sql::engine_error;
+
+/// A checkpoint leaves this much of the disk free.
+const SPARED_BYTES: u64 = 1 << 20;
 
 /// How hard a checkpoint tries. Reads continue in every mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,12 +39,12 @@ pub struct CheckpointReport {
 
 impl Owner {
     /// Copies applied pages from the WAL to the database file and syncs it. Pending transactions are not in the WAL and stay
-    /// where they are. It does nothing while a copier runs.
+    /// where they are. It does nothing while a copier runs, while the content is unidentified, or if the disk has no room.
     pub fn checkpoint(&mut self, mode: CheckpointMode) -> Result<CheckpointReport, EngineError> {
         self.check_poison()?;
         self.roll_back_open()?;
         self.write_dirty_pages()?;
-        if self.backfill.is_under_way() {
+        if self.backfill.is_under_way() || !self.may_copy() {
             return Ok(CheckpointReport {
                 wal_frames: self.wal_frames(),
                 backfilled: self.backfill.copied,
@@ -61,7 +67,7 @@ impl Owner {
         let done = self.sql.connection().checkpoint(mode);
         let key = match self.lock()?.inner() {
             Ok(inner) => inner.key(),
-            Err(_) => return Err(self.no_wal()),
+            Err(_) => return Err(self.shared.poisoned("the connection has no WAL")),
         };
         let pages = self.shared.known.read().newest.page_count();
         self.shared.record(key, self.acknowledged, pages);
@@ -105,6 +111,34 @@ impl Owner {
             busy,
             durable,
         })
+    }
+
+    /// A replay leaves a mix of states until it ends. SQLite may not open that from the database file alone.
+    pub(super) fn may_copy(&self) -> bool {
+        self.acknowledged.is_some() && self.take_room_to_copy()
+    }
+
+    /// Takes the space by which a checkpoint makes the database file grow, because one that fails leaves the file between two
+    /// states. Without that space the pages stay in the WAL.
+    fn take_room_to_copy(&self) -> bool {
+        let take = || -> io::Result<bool> {
+            let wanted = u64::from(self.shared.known.read().newest.page_count()) * PAGE_SIZE as u64;
+            let file = self.shared.files.main_file(Mode::WRITE)?;
+            let Metadata {
+                size, allocated, ..
+            } = file.metadata()?;
+            let growth = wanted.saturating_sub(size.max(allocated));
+            if growth == 0 {
+                return Ok(true);
+            }
+            if self.shared.path.space()?.free < growth + SPARED_BYTES {
+                return Ok(false);
+            }
+            // Other databases checkpoint at the same time.
+            file.try_allocate(wanted).map(|_| true)
+        };
+        // The checkpoint meets any other error again, and reports it.
+        take().unwrap_or_else(|error| is_disk_broken(&error))
     }
 
     /// Call it when the database file has all frames, and is synced.

@@ -65,12 +65,7 @@ impl Copier {
     /// Copies the frames, and blocks until the disk has them.
     pub fn run(self) -> Copied {
         let copied = catch_unwind(AssertUnwindSafe(|| self.copy()));
-        Copied(copied.unwrap_or_else(|_| {
-            Err(EngineError::Poisoned {
-                database: self.shared.id,
-                reason: "a panic beside the owner".to_owned(),
-            })
-        }))
+        Copied(copied.unwrap_or_else(|_| Err(self.shared.poisoned("a panic beside the owner"))))
     }
 
     /// Returns `None` if it could not begin. Nothing has changed then.

@@ -77,7 +77,7 @@ impl Owner {
             before_statement: &|| release_savepoints(&wal),
             stays_open: true,
         };
-        let ran = self.sql.run(Texts::of(statements), options, sink);
+        let ran = self.run_by_turns(Texts::of(statements), options, sink);
         let only_read = matches!(&ran, Ok(ran) if ran.count == 1 && ran.unended.is_none());
         let pages = match only_read {
             true => Ok(pages),
@@ -118,6 +118,7 @@ impl Owner {
         self.interactive = None;
         match self.end_transaction(Ok(()), control)? {
             Some((pages, pages_after)) => {
+                self.admit(&pages, pages_after, false)?;
                 let made = self.record(base, pages, pages_after, stamp, &[]);
                 made.map(Some)
             }

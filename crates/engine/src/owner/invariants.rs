@@ -25,10 +25,7 @@ impl Owner {
         let contradiction = self.contradiction()?;
         match contradiction {
             None => Ok(()),
-            Some(reason) => Err(self.poison(EngineError::Poisoned {
-                database: self.shared.id,
-                reason,
-            })),
+            Some(reason) => Err(self.poison(self.shared.poisoned(&reason))),
         }
     }
 

@@ -15,14 +15,15 @@
 //! * `written` maps a page to its newest image in `current`. A rollback must report these pages to SQLite.
 //! * `ROLLBACK TO` may need the images of `current` below `fixed` again, so they are never replaced.
 //!
-//! A transaction is kept in memory up to [`IN_MEMORY_MAX`], and in an unnamed file beyond that.
+//! A transaction is kept in memory up to [`IN_MEMORY_MAX`], and in an unnamed file beyond that. It moves there earlier if the
+//! node's budget has no room for it.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::{io, mem};
 
 use tidemark_host::DiskPath;
-use tidemark_host::budget::Pool;
+use tidemark_host::budget::{Pool, Reservation};
 use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
 
@@ -44,6 +45,9 @@ const PAGE_MAX: u32 = CURRENT - 1;
 pub(crate) const PAGES_BYTES_MAX: usize = RECORD_BYTES_MAX - ANSWER_BYTES_MAX;
 /// Bytes of a transaction that are kept in memory.
 pub(crate) const IN_MEMORY_MAX: usize = if cfg!(test) { 1 << 20 } else { 32 << 20 };
+
+/// Memory is reserved in whole portions, so small transactions do not touch the budget.
+const PORTION: usize = 1 << 20;
 
 /// Superseded images are not dropped until there are this many.
 const HIDDEN_MIN: usize = if cfg!(test) { 4 } else { 1024 };
@@ -74,6 +78,8 @@ pub(crate) struct Overlay {
     latest: HashMap<PageNo, Place>,
     /// Bytes of `pending`.
     bytes: usize,
+    /// The memory of `pending`, `sealed` and `current`, as far as large transactions have reserved it.
+    memory: Reservation,
     /// Pages of the running transaction.
     current: Option<TransactionBuilder>,
     written: HashMap<PageNo, usize>,
@@ -90,7 +96,7 @@ pub(crate) struct Overlay {
 
 impl Overlay {
     /// Large transactions spill to a file in `directory`. Those above `record_bytes_max` are refused.
-    pub(crate) fn new(directory: DiskPath, record_bytes_max: usize) -> Self {
+    pub(crate) fn new(directory: DiskPath, record_bytes_max: usize, memory: Reservation) -> Self {
         Self {
             directory,
             pages_bytes_max: pages_bytes_max(record_bytes_max),
@@ -101,6 +107,7 @@ impl Overlay {
             first_serial: 0,
             latest: HashMap::new(),
             bytes: 0,
+            memory,
             current: None,
             written: HashMap::new(),
             hidden: Vec::new(),
@@ -179,6 +186,8 @@ impl Overlay {
     /// Makes SQLite drop its page cache when the next transaction begins.
     pub(crate) fn invalidate(&mut self) {
         self.stale = true;
+        // A sealed transaction may have been dropped.
+        self.release_memory();
     }
 
     /// Adds the record of the sealed transaction to the pending ones.
@@ -226,6 +235,7 @@ impl Overlay {
         self.bytes = 0;
         self.sealed = None;
         self.stale = true;
+        self.release_memory();
     }
 
     /// Takes the oldest `count` pending transactions, in order to apply them.
@@ -238,6 +248,7 @@ impl Overlay {
             .iter()
             .map(|transaction| transaction.encoded().len())
             .sum::<usize>();
+        self.release_memory();
         applied
     }
 
@@ -292,6 +303,26 @@ impl Overlay {
         Code(Code::FULL)
     }
 
+    /// Returns whether a running transaction of this size may stay in memory.
+    fn reserve_memory(&mut self, bytes: usize) -> bool {
+        if bytes <= PORTION {
+            return true;
+        }
+        let wanted = (self.bytes + bytes) / PORTION * PORTION;
+        let more = wanted.saturating_sub(self.memory.amount());
+        bytes <= IN_MEMORY_MAX && (more == 0 || self.memory.try_grow(more))
+    }
+
+    /// Gives back what was reserved for transactions that have left the overlay, or its memory.
+    fn release_memory(&mut self) {
+        let running = self.sealed.as_ref().map(|(pages, _)| pages);
+        let running = running.or(self.current.as_ref());
+        let running = running.filter(|pages| pages.is_in_memory());
+        let needed = self.bytes + running.map_or(0, TransactionBuilder::byte_count);
+        self.memory
+            .shrink(self.memory.amount().saturating_sub(needed));
+    }
+
     /// Adds pages to the running transaction.
     fn add(
         &mut self,
@@ -299,7 +330,7 @@ impl Overlay {
         pages: PageList<'_>,
         commit: bool,
     ) -> Result<(), Code> {
-        if current.is_in_memory() && current.byte_count() > IN_MEMORY_MAX {
+        if current.is_in_memory() && !self.reserve_memory(current.byte_count()) {
             let file = Spill::new(&self.directory);
             let moved = file.and_then(|file| current.keep_in(Box::new(file)));
             moved.map_err(|error| no_room(&error))?;
@@ -370,6 +401,7 @@ impl VirtualWal for Overlay {
     /// of such a transaction would become part of the next one.
     fn end_read(&mut self) {
         self.forget_current();
+        self.release_memory();
         if let Ok(inner) = self.inner() {
             inner.end_read();
         }

@@ -34,7 +34,7 @@ pub struct Pinned {
 
 impl Pinned {
     pub fn begin(database: &Arc<Database>) -> Result<Self, EngineError> {
-        let mut reader = database.readers().detach(database.shared())?;
+        let mut reader = database.readers.detach(database.shared())?;
         reader.forget();
         reader.sql.take_savepoint();
         reader.sql.begin_read()?;
@@ -91,11 +91,9 @@ impl Pinned {
         sink: &mut S,
     ) -> Result<Position, ReadError> {
         let shared = self.database.shared();
-        let damaged = ReadError::Damaged {
-            database: shared.id,
-        };
+
         let (Some(reader), Some(newest)) = (&mut self.reader, shared.position()) else {
-            return Err(damaged);
+            return Err(shared.unreadable());
         };
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(ReadError::NotReadOnly { statement: 0 });
@@ -146,7 +144,7 @@ impl Drop for Pinned {
         // A reader that cannot be reset is closed.
         if sql.roll_back().and_then(|()| sql.reset_settings()).is_ok() && !sql.has_other_like() {
             let readers_max = self.database.shared().options.readers_max;
-            self.database.readers().attach(reader, readers_max);
+            self.database.readers.attach(reader, readers_max);
         }
     }
 }

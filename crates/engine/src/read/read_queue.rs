@@ -3,13 +3,15 @@
 //! Such a read needs a permit to run on a SQL thread. There are two kinds of permits, so that endless reads do not keep out
 //! those that take a few milliseconds:
 //!
-//! 1. With a *lasting* permit, a read runs until it ends. Usually one is free.
+//! 1. With a *lasting* permit, a read runs until it ends, by [turns](super::turns). Usually one is free.
 //! 2. If none is free, a *brief* permit lets the read run for [`BRIEF`], which is enough for most. A read is not tried this way
 //!    if one of SQLite's steps may take longer, because a step cannot be interrupted.
 //! 3. A read that has not finished then waits for a lasting permit and starts over.
 //!
 //! A database has one permit fewer than readers. The last reader serves the reads that run on the thread that received them.
 //! The whole node has fewer permits than SQL threads, because writes need those too.
+//!
+//! When the node has few places for requests left, a read that would wait for others of its own database is refused.
 //!
 //! If the caller drops the future, the read stops, even in the middle of a statement.
 
@@ -23,6 +25,7 @@ use tidemark_host::{Threads, on_thread};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout_at;
 
+use super::turns::Turns;
 use crate::database::Database;
 use crate::error::ReadError;
 
@@ -39,6 +42,7 @@ const READERS_PER_BRIEF: usize = 4;
 pub(crate) struct ReadQueue {
     lasting: Arc<Semaphore>,
     brief: Arc<Semaphore>,
+    turns: Turns,
 }
 
 /// Permission for a read to run on a SQL thread.
@@ -50,12 +54,14 @@ pub struct ReadPermit {
     pub(crate) is_brief: bool,
     /// Becomes true when the caller stops waiting for the read.
     pub(crate) caller_gone: Arc<AtomicBool>,
+    /// A read with a brief permit takes no turns.
+    pub(crate) turns: Option<Turns>,
     _slots: Slots,
 }
 
 /// These are held until the read has really stopped, even if its caller is gone.
 #[derive(Debug)]
-struct Slots {
+pub(super) struct Slots {
     _of_database: OwnedSemaphorePermit,
     _of_node: Permit,
 }
@@ -71,17 +77,22 @@ impl Drop for Caller {
 }
 
 impl ReadQueue {
-    pub(crate) fn new(readers_max: usize) -> Self {
+    pub(crate) fn new(readers_max: usize, turns: Turns) -> Self {
         let brief = (readers_max / READERS_PER_BRIEF).max(1);
         let lasting = readers_max.saturating_sub(brief + 1).max(1);
         Self {
             lasting: Arc::new(Semaphore::new(lasting)),
             brief: Arc::new(Semaphore::new(brief)),
+            turns,
         }
     }
 }
 
-async fn acquire(of_database: &Arc<Semaphore>, of_node: &WaitingPool, holder: Holder) -> Slots {
+pub(super) async fn acquire(
+    of_database: &Arc<Semaphore>,
+    of_node: &WaitingPool,
+    holder: Holder,
+) -> Slots {
     let never = "no permit is ever closed";
     Slots {
         _of_database: Arc::clone(of_database).acquire_owned().await.expect(never),
@@ -122,14 +133,23 @@ impl Database {
         R: FnMut(&ReadPermit) -> Result<T, ReadError> + Send + 'static,
     {
         let caller = Caller::default();
-        let grant = |until, is_brief, permit| ReadPermit {
+        let ReadQueue {
+            lasting,
+            brief,
+            turns,
+        } = &self.read_queue;
+        let grant = |until, is_brief: bool, permit| ReadPermit {
+            turns: (!is_brief).then(|| turns.clone()),
             until,
             is_brief,
             caller_gone: Arc::clone(&caller.0),
             _slots: permit,
         };
-        let ReadQueue { lasting, brief } = self.read_queue();
         let (budget, holder) = (self.budget(), Holder::REQUEST.of(self.id()));
+        let readers_max = self.shared().options.readers_max;
+        if budget.requests.is_nearly_full() && lasting.available_permits() == 0 {
+            return Some(Err(ReadError::Busy { readers_max }));
+        }
         // The read keeps its place in this queue while it is tried with a brief permit.
         let mut lasting = pin!(timeout_at(
             deadline.into(),
@@ -158,7 +178,6 @@ impl Database {
             }
         };
         let Ok(permit) = found else {
-            let readers_max = self.shared().options.readers_max;
             return Some(Err(ReadError::Busy { readers_max }));
         };
         let permit = grant(deadline, false, permit);

@@ -119,6 +119,9 @@ impl DerefMut for PooledReader<'_> {
 impl Drop for PooledReader<'_> {
     fn drop(&mut self) {
         let reader = self.reader.take().filter(|_| !std::thread::panicking());
+        if let Some(reader) = &reader {
+            reader.sql.connection().reserve_or_empty_cache();
+        }
         let mut state = self.readers.state.lock();
         // A broken reader was closed above, outside the lock.
         match reader {
@@ -182,6 +185,7 @@ impl Readers {
 
     /// Adds a reader without a transaction to the pool, or closes it if the pool is full.
     pub(crate) fn attach(&self, reader: Reader, readers_max: usize) {
+        reader.sql.connection().reserve_or_empty_cache();
         let mut state = self.state.lock();
         if state.open >= readers_max {
             // Closing does I/O, so it happens outside the lock.

@@ -61,7 +61,7 @@ impl Database {
         shared
             .position()
             .ok_or(EngineError::Unidentified { database })?;
-        let reader = self.readers().detach(shared)?;
+        let reader = self.readers.detach(shared)?;
         let wal = Arc::clone(&reader.wal);
         let located = lock(&wal).pin();
         Ok(View {
@@ -185,7 +185,7 @@ impl Drop for View {
         let is_sound = |it: &Borrowed| !it.is_broken && !it.reader.sql.has_other_like();
         if let Some(borrowed) = borrowed.filter(|it| is_sound(it) && !std::thread::panicking()) {
             let readers_max = self.database.shared().options.readers_max;
-            self.database.readers().attach(borrowed.reader, readers_max);
+            self.database.readers.attach(borrowed.reader, readers_max);
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Turns SQLite's errors into those of the engine and of D1.
 
+use tidemark_protocol::render::AnswerLimit;
+
 use super::RunError;
 use crate::error::{EngineError, SqlError};
-use crate::ffi::{Code, Connection, Stopped, refusal};
+use crate::ffi::{Code, Connection, NoMemory, Stopped, refusal};
 use crate::sql::sql_buffer::refusal_in;
 
 /// A failure that is not SQLite's.
@@ -58,7 +60,14 @@ pub(crate) fn failure(
     if code.primary() == Code::NOMEM
         && let Some(refusal) = refusal()
     {
-        return coded(refusal, code, statement);
+        let NoMemory::Ever(size) = refusal else {
+            return RunError::Answer(AnswerLimit::Memory);
+        };
+        let mib = size >> 20;
+        let text = format!(
+            "the statements that run now would take more than {mib} MiB of this node's memory"
+        );
+        return coded(text, code, statement);
     }
     if code.primary() == Code::READONLY {
         return RunError::NotReadOnly { statement };

@@ -10,23 +10,15 @@ use crate::ffi::{Code, Connection, Prepared};
 impl Sql {
     /// Opens a transaction that takes its snapshot with the first statement that reads.
     pub(crate) fn begin_read(&mut self) -> Result<(), EngineError> {
-        let Self {
-            connection,
-            begin_read,
-            ..
-        } = self;
-        run_own(connection, begin_read, c"BEGIN", "begin a read transaction")
+        let kept = &mut self.begin_read;
+        run_own(&self.connection, kept, c"BEGIN", "begin a read transaction")
     }
 
     pub(crate) fn begin_write(&mut self) -> Result<(), EngineError> {
-        let Self {
-            connection,
-            begin_write,
-            ..
-        } = self;
+        let kept = &mut self.begin_write;
         run_own(
-            connection,
-            begin_write,
+            &self.connection,
+            kept,
             c"BEGIN IMMEDIATE",
             "begin a write transaction",
         )
@@ -34,10 +26,8 @@ impl Sql {
 
     /// Commits. A constraint that was deferred to the end is the statement's failure.
     pub(crate) fn commit(&mut self, statement: usize) -> Result<(), RunError> {
-        let Self {
-            connection, commit, ..
-        } = self;
-        let result = with_own(connection, commit, c"COMMIT", Prepared::run_to_end);
+        let kept = &mut self.commit;
+        let result = with_own(&self.connection, kept, c"COMMIT", Prepared::run_to_end);
         result.map_err(|code| failure(&self.connection, code, None, statement, "commit"))
     }
 
@@ -46,34 +36,22 @@ impl Sql {
         if self.connection.is_autocommit() {
             return Ok(()); // SQLite did so itself
         }
-        let Self {
-            connection,
-            rollback,
-            ..
-        } = self;
-        run_own(connection, rollback, c"ROLLBACK", "roll back")
+        let kept = &mut self.rollback;
+        run_own(&self.connection, kept, c"ROLLBACK", "roll back")
     }
 
     /// Pages of the database as this connection sees it, changes in hand included.
     pub(crate) fn page_count(&mut self) -> Result<u32, EngineError> {
-        let Self {
-            connection,
-            page_count,
-            ..
-        } = self;
-        let pages = integer(connection, page_count, c"PRAGMA page_count", "count pages")?;
+        let kept = &mut self.page_count;
+        let pages = integer(&self.connection, kept, c"PRAGMA page_count", "count pages")?;
         Ok(u32::try_from(pages).unwrap_or(u32::MAX))
     }
 
     pub(super) fn schema_version(&mut self) -> Result<u64, EngineError> {
-        let Self {
-            connection,
-            schema_version,
-            ..
-        } = self;
+        let kept = &mut self.schema_version;
         integer(
-            connection,
-            schema_version,
+            &self.connection,
+            kept,
             c"PRAGMA schema_version",
             "read the schema's version",
         )

@@ -53,6 +53,13 @@ pub(super) struct Run<'a> {
     pub(super) allows_double_quotes: bool,
 }
 
+impl RunOptions<'_> {
+    /// Whether the request is tried with a step budget, on a thread that has other work. A file of SQL never is.
+    pub(crate) fn is_try(&self) -> bool {
+        self.rules == Rules::Request && self.control.steps_max.is_some()
+    }
+}
+
 impl<'a> Run<'a> {
     pub(super) fn new(options: RunOptions<'a>, describes: bool) -> Self {
         Self {
@@ -77,9 +84,8 @@ impl<'a> Run<'a> {
         self.pages.unwrap_or_else(self.options.pages_known)
     }
 
-    /// Whether the request is tried with a step budget, on a thread that has other work. A file of SQL never is.
     pub(super) fn is_try(&self) -> bool {
-        self.options.rules == Rules::Request && self.options.control.steps_max.is_some()
+        self.options.is_try()
     }
 
     /// Whether one step of the statement may take longer than others can wait for.
@@ -198,6 +204,10 @@ impl Sql {
         });
         let mut duration = started.elapsed();
         let (rows_read, rows_written) = (prepared.take_rows_read(), prepared.take_rows_written());
+        // A try that was stopped starts over.
+        if !(run.is_try() && matches!(stepped, Err(RunError::Budget | RunError::Deadline))) {
+            connection.report_rows(rows_read, rows_written);
+        }
         let steps = prepared.take_steps();
         let watched = connection.unwatch_nested();
         let watched = watched

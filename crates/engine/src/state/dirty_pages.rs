@@ -16,8 +16,6 @@
 //! dirty pages, as a power loss may lose the end of the WAL. The log has their transactions, because it is purged only up to
 //! the durable position.
 
-use std::fmt;
-
 use rpds::RedBlackTreeMapSync;
 use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Transaction};
@@ -33,7 +31,8 @@ struct Image {
 /// The dirty pages of one state. A clone shares them.
 ///
 /// Pages beyond the state's end may remain. Nobody reads them, and a transaction has every page by which it grows the database.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("DirtyPages({:?})", self.len())]
 pub(crate) struct DirtyPages(RedBlackTreeMapSync<PageNo, Image>);
 
 impl DirtyPages {
@@ -80,11 +79,5 @@ impl DirtyPages {
 impl Default for DirtyPages {
     fn default() -> Self {
         Self(RedBlackTreeMapSync::new_sync())
-    }
-}
-
-impl fmt::Debug for DirtyPages {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("DirtyPages").field(&self.len()).finish()
     }
 }

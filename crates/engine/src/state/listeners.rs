@@ -7,7 +7,6 @@
 //! Listeners belong to the node and not to the open files. So they keep no database open, and outlive its sleep.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -31,7 +30,8 @@ pub trait Listener: Send + Sync + 'static {
 type List = Arc<Vec<Arc<dyn Listener>>>;
 
 /// The listeners of all databases of a node.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("Listeners({count:?})")]
 pub struct Listeners {
     /// Saves the lookup while nobody listens.
     count: AtomicUsize,
@@ -39,6 +39,8 @@ pub struct Listeners {
 }
 
 /// Removes a listener when it is dropped. A call that has begun may still reach it.
+#[derive(derive_more::Debug)]
+#[debug("Listening({database:?})")]
 pub struct Listening {
     listeners: Arc<Listeners>,
     database: LocalId,
@@ -74,18 +76,6 @@ impl Drop for Listening {
             all.remove(&self.database);
         }
         self.listeners.count.fetch_sub(1, Ordering::SeqCst);
-    }
-}
-
-impl fmt::Debug for Listeners {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Listeners").field(&self.count).finish()
-    }
-}
-
-impl fmt::Debug for Listening {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Listening").field(&self.database).finish()
     }
 }
 

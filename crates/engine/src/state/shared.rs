@@ -26,6 +26,7 @@ use tidemark_host::DiskPath;
 use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::{LocalId, Position, Seq};
 
+use crate::error::{EngineError, ReadError};
 use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
 use crate::files;
 use crate::files::open_directory::OpenDirectory;
@@ -123,9 +124,8 @@ impl Shared {
             busy_timeout,
         };
         let connection = Connection::open(&self.files.main, wal, &setup)?;
-        let Options {
-            budget, patterns, ..
-        } = &self.options;
+        let (budget, patterns) = (&self.options.budget, &self.options.patterns);
+        connection.report_load(budget, self.id);
         Ok(connection.charged_to(budget, patterns.clone(), Holder::REQUEST.of(self.id)))
     }
 
@@ -145,6 +145,15 @@ impl Shared {
     /// Whether a page was found that does not have its known hash.
     pub(crate) fn is_damaged(&self) -> bool {
         self.known.damage().is_some()
+    }
+
+    pub(crate) fn unreadable(&self) -> ReadError {
+        ReadError::Damaged { database: self.id }
+    }
+
+    pub(crate) fn poisoned(&self, reason: &str) -> EngineError {
+        let (database, reason) = (self.id, reason.to_owned());
+        EngineError::Poisoned { database, reason }
     }
 
     pub(crate) fn branch_view(&self) -> Option<BranchView> {

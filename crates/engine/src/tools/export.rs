@@ -35,9 +35,7 @@ impl Database {
         deadline: Instant,
         output: DumpOutput,
     ) -> Result<Position, ExportError> {
-        let damaged = || ReadError::Damaged {
-            database: self.id(),
-        };
+        let damaged = || self.shared().unreadable();
         self.position().ok_or_else(damaged)?;
         let shared = self.shared();
         let control = Control::until(deadline);

@@ -13,7 +13,7 @@
 
 use std::io::{self, Read};
 
-use tidemark_host::{DiskFile, DiskPath};
+use tidemark_host::{DiskFile, DiskPath, if_there};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::ffi;
@@ -101,10 +101,9 @@ fn look(directory: &DiskPath, id: LocalId, depth: Depth, seen: &mut Inspection) 
         }
         Err(error) => return Err(error),
     };
-    let frames = match wal_path.open() {
-        Ok(file) => Frames::read(&file, &wal_path)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Frames::default(),
-        Err(error) => return Err(error),
+    let frames = match if_there(wal_path.open())? {
+        Some(file) => Frames::read(&file, &wal_path)?,
+        None => Frames::default(),
     };
     let length = main.size()?;
     let whole = u32::try_from(length / PAGE_SIZE as u64).unwrap_or(u32::MAX);
@@ -311,10 +310,8 @@ impl Content {
 }
 
 fn read_if_there(path: &DiskPath) -> io::Result<Option<Vec<u8>>> {
-    let mut file = match path.open() {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
+    let Some(mut file) = if_there(path.open())? else {
+        return Ok(None);
     };
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;

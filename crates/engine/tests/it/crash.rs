@@ -193,7 +193,7 @@ fn a_power_loss_is_repaired_from_the_log() {
     assert!(found.0 > 0 && found.1 > 0, "{found:?}");
 }
 
-/// The replay itself may outgrow the WAL and be checkpointed, and die. It starts again where it started.
+/// The replay may be asked for checkpoints, and die. It starts again where it started.
 #[test]
 fn a_replay_that_is_interrupted_starts_again() {
     let (mut node, mut log) = new_node();
@@ -244,6 +244,11 @@ fn a_crash_during_a_replay_leaves_files_that_the_next_replay_repairs() {
     cut(&copy.join("positions"), JOURNAL_BYTES_MIN);
     let mut replaying = Node::open(&copy);
     assert_eq!(replaying.owner.replay(&log[0]).unwrap(), None);
+    // A purge of the log asks for this at any time.
+    replaying
+        .owner
+        .checkpoint(CheckpointMode::Truncate)
+        .unwrap();
     let (_directory, copy) = killed(&copy);
     let (found, bytes) = recover(&copy, &log, node.owner.position().unwrap());
     assert_eq!(found, None);

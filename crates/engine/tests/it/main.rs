@@ -25,6 +25,7 @@ mod index_advice;
 mod inspect;
 mod interactive;
 mod listeners;
+mod memory;
 mod migrations;
 mod mix;
 mod pinned;

@@ -1,9 +1,11 @@
 //! ReadQueue of long reads: room beside those that never end, and an end for those that nobody waits for.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidemark_engine::{Database, Options, ReadError, ReadPermit};
+use tidemark_host::budget::Holder;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -79,6 +81,27 @@ async fn endless_reads_leave_room_for_others_until_their_callers_go() {
         };
         timeout(PATIENCE, all_ended).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn the_last_places_for_requests_are_not_for_reads_that_would_wait() {
+    let options = Options {
+        readers_max: 3,
+        ..Options::default()
+    };
+    let (noisy, quiet) = (Node::with(&options), Node::with(&options));
+    let mut endless = pin!(count(Arc::clone(&noisy.database), u64::MAX, 4 * PATIENCE));
+    // One poll takes the only lasting permit.
+    assert!(timeout(Duration::ZERO, &mut endless).await.is_err());
+    let requests = &options.budget.requests;
+    let _others = requests.reserve_anyway(Holder::REQUEST, requests.size() - 10);
+    let refused = count(Arc::clone(&noisy.database), 1000, PATIENCE).await;
+    assert!(
+        matches!(refused, Err(ReadError::Busy { .. })),
+        "{refused:?}"
+    );
+    let counted = count(Arc::clone(&quiet.database), 1000, PATIENCE).await;
+    assert_eq!(counted.unwrap(), 1000);
 }
 
 #[tokio::test]

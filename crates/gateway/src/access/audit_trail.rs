@@ -17,8 +17,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
-use tidemark_host::{DiskFile, DiskPath, Mode, panic_text};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tidemark_host::{DiskFile, DiskPath, Mode, if_there, panic_text};
+use tidemark_protocol::{DatabaseId, Failure};
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -75,7 +75,8 @@ pub(crate) struct AuditFilter {
 }
 
 /// The audit trail of a node. Clones share it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("AuditTrail(..)")]
 pub struct AuditTrail(Arc<WriterHandle>);
 
 struct WriterHandle {
@@ -127,13 +128,11 @@ impl AuditTrail {
     pub(super) async fn query(&self, filter: AuditFilter) -> Result<Vec<AuditEntry>, Failure> {
         let (answer, found) = oneshot::channel();
         if !self.0.send(Command::Query(filter, answer)) {
-            let text = "the audit trail is busy";
-            let busy = Failure::new(FailureKind::Overloaded, text);
+            let busy = Failure::overloaded("the audit trail is busy");
             return Err(busy.retry_after(Duration::from_secs(1)));
         }
         let failed = |reason: &dyn fmt::Display| {
-            let text = format!("the audit trail cannot be read: {reason}");
-            Failure::new(FailureKind::Internal, text)
+            Failure::internal(format!("the audit trail cannot be read: {reason}"))
         };
         let found = found.await.map_err(|_| failed(&"the node ends"))?;
         found.map_err(|error| failed(&error))
@@ -155,12 +154,6 @@ impl Drop for WriterHandle {
         if let Some(Err(_)) = self.thread.take().map(JoinHandle::join) {
             warn!("the thread of the audit trail panicked");
         }
-    }
-}
-
-impl fmt::Debug for AuditTrail {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AuditTrail(..)")
     }
 }
 
@@ -257,10 +250,8 @@ impl RotatingFile {
         let (since, until) = (date(filter.since), date(filter.until));
         let mut found = VecDeque::new();
         for path in [&self.former(), &self.path] {
-            let text = match path.read() {
-                Ok(text) => text,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                Err(error) => return Err(error),
+            let Some(text) = if_there(path.read())? else {
+                continue;
             };
             // A line that was cut off is skipped.
             let lines = text.split(|byte| *byte == b'\n');

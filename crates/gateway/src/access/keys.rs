@@ -2,7 +2,6 @@
 //!
 //! jsonwebtoken has no backend for ring, which this program uses anyway. [`PROVIDER`] is that backend.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
@@ -49,7 +48,8 @@ pub enum KeyError {
 }
 
 /// The public keys, any of which may have signed a token.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("TokenKeys({})", _0.len())]
 pub struct TokenKeys(Vec<DecodingKey>);
 
 impl TokenKeys {
@@ -138,13 +138,9 @@ impl TokenKeys {
     }
 }
 
-impl fmt::Debug for TokenKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "TokenKeys({})", self.0.len())
-    }
-}
-
 /// A private key, which signs tokens.
+#[derive(derive_more::Debug)]
+#[debug("SigningKey {{ public: {:?}, .. }}", BASE64_URL_SAFE.encode(public))]
 pub struct SigningKey {
     /// The key in PKCS #8.
     der: Vec<u8>,
@@ -215,15 +211,6 @@ impl SigningKey {
         let key = EncodingKey::from_ed_der(&self.der);
         let signed = encode(&Header::new(Algorithm::EdDSA), claims, &key);
         signed.expect("claims are plain data, and the key was used before")
-    }
-}
-
-impl fmt::Debug for SigningKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let public = BASE64_URL_SAFE.encode(&self.public);
-        f.debug_struct("SigningKey")
-            .field("public", &public)
-            .finish_non_exhaustive()
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind};
+use tidemark_protocol::{DatabaseId, Failure};
 use tokio::time::Instant;
 
 use super::audit::Principal;
@@ -94,7 +94,7 @@ impl RateLimit {
             return Ok(());
         }
         let text = format!("more rows were read {whose} than this node's limit of {max} a second");
-        Err(Failure::new(FailureKind::Overloaded, text).retry_after(wait))
+        Err(Failure::overloaded(text).retry_after(wait))
     }
 
     fn count_one(&self, used: &Account, max: u64, rows: u64) {
@@ -117,6 +117,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use std::sync::Arc;
+
+    use tidemark_protocol::FailureKind;
 
     use super::*;
     use crate::access::audit::Subject;

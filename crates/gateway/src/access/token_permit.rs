@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 
 use super::audit::{Principal, Subject};
 
@@ -27,7 +27,7 @@ impl TokenPermit {
         let permit = Self(Some(Arc::clone(subject)));
         if before >= max {
             let text = format!("this token has {max} requests in progress, which is its limit");
-            return Err(Failure::new(FailureKind::Overloaded, text).retry_after(RETRY_WAIT));
+            return Err(Failure::overloaded(text).retry_after(RETRY_WAIT));
         }
         Ok(permit)
     }

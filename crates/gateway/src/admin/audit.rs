@@ -4,6 +4,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request};
 use axum::response::Response;
 use serde::Deserialize;
+use tidemark_protocol::d1::{invalid_property, malformed};
 use tidemark_protocol::{Failure, Right};
 
 use crate::access::audit_trail::AuditFilter;
@@ -12,7 +13,6 @@ use crate::d1::time_travel::moment;
 use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{invalid_property, malformed};
 use crate::metrics::Route;
 
 const LIMIT_DEFAULT: u64 = 100;

@@ -2,6 +2,7 @@
 
 use axum::extract::Request;
 use axum::response::Response;
+use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::index_advice::{IndexAdvice, IndexQuestion};
 use tidemark_protocol::{Failure, Operation};
 use tidemark_router::forwarder::Effect;
@@ -9,7 +10,7 @@ use tidemark_router::forwarder::Effect;
 use crate::gateway::Shared;
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{NamePath, check_database, invalid_property, variables};
+use crate::http::paths::{NamePath, check_database, variables};
 use crate::metrics::Route;
 use crate::statistics::is_cut;
 

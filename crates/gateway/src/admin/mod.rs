@@ -4,6 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod console;
 pub(crate) mod copies;
 pub(crate) mod index_advice;
+pub(crate) mod load;
 pub(crate) mod map;
 pub(crate) mod monitoring;
 pub(crate) mod openapi;

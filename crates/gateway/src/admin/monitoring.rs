@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::text;
 use serde::Deserialize;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 
 use crate::gateway::Shared;
 use crate::http::envelope;
@@ -39,7 +39,7 @@ pub(crate) async fn ready(
     let ready = gateway.health.ready().and_then(|()| {
         if must_catch_up && !gateway.health.has_caught_up() {
             let why = "this voter has not caught up with its cell yet";
-            return Err(Failure::new(FailureKind::Unavailable, why));
+            return Err(Failure::unavailable(why));
         }
         gateway.health.keeps_up()
     });

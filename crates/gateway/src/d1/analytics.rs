@@ -21,6 +21,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use tidemark_protocol::d1::malformed;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right};
 
 use self::grouping::Grouping;
@@ -29,7 +30,7 @@ use crate::access::Caller;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{check_database, malformed};
+use crate::http::paths::check_database;
 use crate::metrics::Route;
 use crate::statistics::{Hour, HourFigures, Query, milliseconds};
 
@@ -135,7 +136,7 @@ impl Question {
         let bytes = body.len();
         if bytes > QUESTION_BYTES_MAX {
             let text = format!("the question has {bytes} bytes, the limit is {QUESTION_BYTES_MAX}");
-            return Err(Failure::new(FailureKind::TooLarge, text));
+            return Err(Failure::too_large(text));
         }
         serde_json::from_slice(body).map_err(|error| malformed(&error))
     }
@@ -352,18 +353,15 @@ fn narrow(wanted: &mut Wanted, filter: &Value) -> Result<(), String> {
                 if !matches!(what, "datetimeHour" | "datetime" | "date") {
                     return Err(unknown());
                 }
-                let Span {
-                    first,
-                    last,
-                    begins,
-                } = span(moment)?;
+                let span = span(moment)?;
+                let (first, last) = (span.first, span.last);
                 let (start, end) = (*wanted.hours.start(), *wanted.hours.end());
                 wanted.hours = match bound {
                     "eq" => start.max(first)..=end.min(last),
                     "geq" => start.max(first)..=end,
                     "gt" => start.max(Hour(last.0.saturating_add(u64::from(what == "date"))))..=end,
                     "leq" => start..=end.min(last),
-                    "lt" if begins => start..=end.min(Hour(first.0.saturating_sub(1))),
+                    "lt" if span.begins => start..=end.min(Hour(first.0.saturating_sub(1))),
                     "lt" => start..=end.min(first),
                     _ => return Err(unknown()),
                 };

@@ -36,8 +36,7 @@ pub(crate) async fn by_path(gateway: Shared, path: NamePath, request: Request) -
 pub(crate) async fn by_header(gateway: Shared, request: Request) -> Response {
     let named = header::text(request.headers(), headers::DATABASE);
     let database = named.map(str::to_owned).ok_or_else(|| {
-        let text = format!("Invalid header: {} => Required", headers::DATABASE);
-        Failure::new(FailureKind::BadRequest, text)
+        Failure::bad_request(format!("Invalid header: {} => Required", headers::DATABASE))
     });
     run(&gateway, database, request).await
 }

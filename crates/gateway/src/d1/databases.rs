@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidemark_directory::{ClusterSettings, SETTINGS_PATH};
 use tidemark_protocol::contract::DEADLINE_MAX;
-use tidemark_protocol::d1::{CreateBody, Database, DatabaseSummary, EditBody, ResultInfo};
+use tidemark_protocol::d1::{
+    CreateBody, Database, DatabaseSummary, EditBody, ResultInfo, invalid_property, malformed,
+};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, ListDatabases};
 use tidemark_protocol::placement::{CellId, Cells, Destination};
 use tidemark_protocol::{DatabaseId, Failure, Operation, Right, headers};
@@ -27,7 +29,7 @@ use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{self, DatabasePath, NamePath, invalid_property, malformed, no_database};
+use crate::http::paths::{self, DatabasePath, NamePath, no_database};
 use crate::metrics::Route;
 
 /// The page sizes are D1's.
@@ -49,6 +51,8 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
         let gateway = &*gateway;
         let work = |options| async move {
             if let Some(cell) = wanted.filter(|cell| *cell != gateway.directory.own()) {
+                // A voter whose cell has yet to join knows no other cell.
+                gateway.health.ready()?;
                 return Err(refusal_of(gateway, create, cell));
             }
             caller
@@ -123,11 +127,15 @@ fn refusal_of(gateway: &Gateway, create: &CreateDatabase, cell: CellId) -> Failu
     };
     let (name, jurisdiction) = (&create.name, create.jurisdiction.as_deref());
     let refuse = |cells: &Cells| {
-        cells
-            .choose(name, jurisdiction, &wanted, None, &gateway.regions)
-            .err()
+        let chosen = cells.choose(name, jurisdiction, &wanted, None, &gateway.regions);
+        chosen.err().unwrap_or_else(|| {
+            let text = format!(
+                "database '{name}' was not created, because the node that was asked had yet to learn of cell {cell}: try again"
+            );
+            Failure::unavailable(text)
+        })
     };
-    let refusal = gateway.directory.cells().as_deref().and_then(refuse);
+    let refusal = gateway.directory.cells().as_deref().map(refuse);
     refusal.unwrap_or_else(|| invalid_property("cell", format!("the cluster has no cell {cell}")))
 }
 

@@ -3,6 +3,7 @@
 use axum::extract::Request;
 use axum::response::Response;
 use serde_json::{Map, Value};
+use tidemark_protocol::d1::{invalid_property, malformed};
 use tidemark_protocol::placement::{Destination, MoveAction, MoveStatus};
 use tidemark_protocol::{Failure, Operation};
 use tidemark_router::forwarder::Effect;
@@ -12,7 +13,7 @@ use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{DatabasePath, invalid_property, malformed};
+use crate::http::paths::DatabasePath;
 use crate::metrics::Route;
 
 /// A destination is short, and a tree of JSON takes many times its bytes.

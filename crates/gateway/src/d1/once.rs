@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use tidemark_protocol::node::{FirstAnswer, Outcome, Restored};
-use tidemark_protocol::{Failure, FailureKind, RequestId, headers};
+use tidemark_protocol::{Failure, RequestId, headers};
 
 use super::databases::described;
 use super::time_travel::restored;
@@ -80,7 +80,7 @@ fn answer_again(asked: Asked<'_>, first: FirstAnswer) -> Result<Response, Failur
                 headers::REQUEST_ID,
                 first.name
             );
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            return Err(Failure::bad_request(text));
         }
     })
 }

@@ -7,7 +7,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::d1::{BranchBody, UndeleteBody};
+use tidemark_protocol::d1::{BranchBody, UndeleteBody, invalid_property, malformed};
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery, Moment, Preview, Restored};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
@@ -23,7 +23,7 @@ use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{self, DatabasePath, invalid_property, malformed};
+use crate::http::paths::{self, DatabasePath};
 use crate::metrics::Route;
 use crate::sql_request::{Probed, probe};
 
@@ -266,8 +266,41 @@ async fn undelete_here(
         }
     }
     options.remaining()?;
-    let undelete = Operation::Undelete(found?, new_name);
-    Ok(described(caller.change(undelete, &options).await?).into())
+    let database = found.as_ref().ok().copied();
+    let undelete = async {
+        caller
+            .change(Operation::Undelete(found?, new_name), &options)
+            .await
+    };
+    let undeleted = undelete.await;
+    let is_unknown = |it: &Failure| it.kind == FailureKind::NoDatabase;
+    if directory.has_cells() && undeleted.as_ref().is_err_and(is_unknown) {
+        check_home_has_heard(call, database, &options).await?;
+    }
+    Ok(described(undeleted?).into())
+}
+
+/// Fails if a database that this cell cannot undelete may have been deleted in another. The home hears of a move or a deletion only
+/// after the client, and may do so at any moment.
+async fn check_home_has_heard(
+    call: &DatabaseCall<'_>,
+    database: Option<DatabaseId>,
+    options: &RequestOptions,
+) -> Result<(), Failure> {
+    let (directory, deadline) = (&call.gateway.directory, options.deadline);
+    let mut cell = directory.locate(&call.database, deadline).await?;
+    if let (None, Some(database)) = (cell, database) {
+        let deleted_in = directory.locate_deleted(database, deadline).await?;
+        cell = deleted_in.filter(|cell| *cell != directory.own());
+    }
+    let Some(cell) = cell.filter(|cell| !directory.is_removed(*cell)) else {
+        return Ok(());
+    };
+    Err(Failure::unavailable(format!(
+        "database {} was not undeleted, because the home cell last knew it in cell {cell} and has yet to hear of its deletion: \
+         try again",
+        call.database
+    )))
 }
 
 /// Creates a database from a present or past state of another one.

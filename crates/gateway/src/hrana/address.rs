@@ -1,15 +1,10 @@
 //! Finds the database that a request is for.
 
 use axum::http::HeaderName;
-use axum::http::header::HOST;
 use axum::http::request::Parts;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 
-use crate::http::header;
-use crate::http::paths::check_database;
-
-/// Names the database, for clients that can send it.
-const NAMESPACE: HeaderName = HeaderName::from_static("x-namespace");
+use crate::http::paths::{check_database, outside_path};
 
 /// Comes with requests to a database that its client believes to be encrypted.
 const ENCRYPTION_KEY: HeaderName = HeaderName::from_static("x-turso-encryption-key");
@@ -20,27 +15,6 @@ pub(super) fn database(in_path: Option<String>, head: &Parts) -> Result<String, 
     check_database(&name)?;
     refuse_key(head)?;
     Ok(name)
-}
-
-/// Returns the database of a request whose path names none.
-pub(super) fn outside_path(head: &Parts) -> Result<String, Failure> {
-    if let Some(named) = head.headers.get(&NAMESPACE) {
-        let named = named.to_str().map(str::to_owned);
-        return named
-            .map_err(|_| Failure::new(FailureKind::BadRequest, "x-namespace is not plain text"));
-    }
-    let host = header::text(&head.headers, HOST).unwrap_or_default();
-    // The last label of a host name has a letter, and that of an IP address has none.
-    let (name, _) = host.rsplit_once(':').unwrap_or((host, ""));
-    let is_address = name.ends_with(|end: char| end.is_ascii_digit() || end == ']');
-    match name.split_once('.') {
-        Some((label, _)) if !is_address && !label.is_empty() => Ok(label.to_owned()),
-        _ => {
-            let text = "no database is named: put it into the URL, as in http://host/db/NAME/, or into the header \
-                        x-namespace, or before the name of the host";
-            Err(Failure::new(FailureKind::NoDatabase, text))
-        }
-    }
 }
 
 /// Returns the head with the database in its path, because the host name is not forwarded.
@@ -61,7 +35,7 @@ pub(super) fn addressed(head: &Parts, name: &str) -> Parts {
 pub(super) fn refuse_key(head: &Parts) -> Result<(), Failure> {
     if head.headers.contains_key(&ENCRYPTION_KEY) {
         let text = "this database is not encrypted: the client sent a key for it";
-        return Err(Failure::new(FailureKind::BadRequest, text));
+        return Err(Failure::bad_request(text));
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use tidemark_protocol::connection_state::{
     ConnectionState, Counters, DEFER_FOREIGN_KEYS, FOREIGN_KEYS, QUERY_ONLY,
 };
 use tidemark_protocol::interactive::Mode;
-use tidemark_protocol::{Bookmark, Failure, FailureKind, RequestId};
+use tidemark_protocol::{Bookmark, Failure, RequestId};
 
 use super::refusal::refusal;
 use super::savepoints::Savepoints;
@@ -195,7 +195,7 @@ pub(super) fn read(baton: &str) -> Result<Baton, Failure> {
         };
         Some(Baton { seen, state })
     };
-    parts().ok_or_else(|| Failure::new(FailureKind::BadRequest, "Received an invalid baton"))
+    parts().ok_or_else(|| Failure::bad_request("Received an invalid baton"))
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tidemark_host::{Deadline, DiskFile, DiskPath};
 use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput, TRANSACTION_BEGIN, TRANSACTION_END};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Exported, Failure, FailureKind, Freshness, OnMiss, Operation,
@@ -34,13 +35,14 @@ use tokio::task::yield_now;
 use tracing::warn;
 
 use super::address::{addressed, database};
+use super::job::is_of_bookmark;
 use super::refusal;
 use crate::access::Caller;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::header::BOOKMARK;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{PathParts, invalid_property, variables};
+use crate::http::paths::{PathParts, variables};
 use crate::metrics::Route;
 use crate::sql_request::{Probed, probe};
 use crate::transfer::spool;
@@ -143,7 +145,7 @@ async fn catch_up(
 ) -> Result<DumpSource, Failure> {
     if let Freshness::At(_) = options.freshness {
         let text = "a dump shows the present state: for a past one, make a branch of it and dump the branch";
-        return Err(Failure::new(FailureKind::BadRequest, text));
+        return Err(Failure::bad_request(text));
     }
     let has_bookmark =
         head.headers.contains_key(&BOOKMARK) || matches!(options.read, ReadContract::Bookmark(_));
@@ -194,10 +196,7 @@ async fn catch_up(
             continue;
         }
         // The database was restored or recreated since this client saw it. The leader has the newest state.
-        let is_lost = matches!(
-            failure.kind,
-            FailureKind::BadBookmark | FailureKind::LostBookmark
-        );
+        let is_lost = is_of_bookmark(failure.kind);
         if has_bookmark || !is_lost || options.read == ReadContract::FirstPrimary {
             return Err(failure);
         }
@@ -313,7 +312,7 @@ impl Reader {
         let is_there = |progress: &Progress| progress.bytes > bytes || progress.end.is_some();
         match self.progress.wait_for(is_there).await {
             Ok(progress) => Ok((progress.bytes, progress.end.clone())),
-            Err(_) => Err(Failure::new(FailureKind::Internal, "the export vanished")),
+            Err(_) => Err(Failure::internal("the export vanished")),
         }
     }
 
@@ -365,5 +364,5 @@ impl Reader {
 
 fn unreadable(error: &io::Error) -> Failure {
     let text = format!("this node cannot read the dump that it writes: {error}");
-    Failure::new(FailureKind::Internal, text)
+    Failure::internal(text)
 }

@@ -23,13 +23,13 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tidemark_protocol::contract::DEADLINE_MAX;
+use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Pulled, Wanted};
 use tidemark_protocol::{Failure, FailureKind, Operation, RequestId};
-use tidemark_router::forwarder::{Effect, Outgoing};
+use tidemark_router::forwarder::Outgoing;
 use tidemark_router::{Attempt, ExtraRetry, Routable};
 
 use super::address::{addressed, database};
@@ -38,7 +38,7 @@ use crate::access::Caller;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{PathParts, invalid_property, variables};
+use crate::http::paths::{PathParts, variables};
 use crate::metrics::Route;
 use crate::transfer::Transfers;
 use crate::transfer::spool::SpoolWriter;
@@ -144,12 +144,7 @@ impl Routable for PullRequest<'_> {
     }
 
     fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
-        Outgoing {
-            head: Cow::Owned(addressed(self.head, self.name)),
-            body: Bytes::new(),
-            effect: Effect::Reads,
-            id,
-        }
+        Outgoing::read(Cow::Owned(addressed(self.head, self.name)), id)
     }
 
     fn forwarded(&self, response: Response) -> Response {

@@ -43,8 +43,7 @@ impl Stream<'_> {
             }
             Ok(StepResult::Refused { failure, .. }) | Err(failure) => failure,
             Ok(StepResult::Ended(_) | StepResult::OutOfOrder | StepResult::Forward(_)) => {
-                let text = "this node leads no more: the transaction did not begin";
-                Failure::new(FailureKind::Unavailable, text)
+                Failure::unavailable("this node leads no more: the transaction did not begin")
             }
         };
         self.abandon();
@@ -206,8 +205,7 @@ impl Stream<'_> {
 
     async fn step(&mut self, action: Action) -> Result<Result<StepResult, Failure>, Stop> {
         let Some(Open(transaction, number)) = self.state.open else {
-            let text = "no transaction is open";
-            return Ok(Err(Failure::new(FailureKind::Internal, text)));
+            return Ok(Err(Failure::internal("no transaction is open")));
         };
         let deadline = match self.options.left() {
             Ok(deadline) => deadline,
@@ -319,6 +317,5 @@ fn of_the_end(over: EndReason) -> Refusal {
 }
 
 fn used() -> Failure {
-    let text = "Received a baton that has already been used";
-    Failure::new(FailureKind::BadRequest, text)
+    Failure::bad_request("Received a baton that has already been used")
 }

@@ -56,6 +56,14 @@ impl Answer for Reply {
             Self::Message(..) => StatusCode::OK,
         }
     }
+
+    fn bytes(&self) -> u64 {
+        match self {
+            Self::Http(response) => response.bytes(),
+            Self::Message(Ok(Some(result)), _) => result.len() as u64,
+            Self::Message(..) => 0,
+        }
+    }
 }
 
 pub(super) struct Job<'r> {
@@ -179,7 +187,7 @@ impl Job<'_> {
             let text = format!(
                 "the request has {statements} statements, the limit is {max}: split it into several, inside of a transaction if they belong together"
             );
-            return Err(Failure::new(FailureKind::TooLarge, text));
+            return Err(Failure::too_large(text));
         }
         Ok(())
     }
@@ -309,7 +317,7 @@ fn steps(request: &wire::Request) -> usize {
     }
 }
 
-fn is_of_bookmark(kind: FailureKind) -> bool {
+pub(super) fn is_of_bookmark(kind: FailureKind) -> bool {
     matches!(kind, FailureKind::BadBookmark | FailureKind::LostBookmark)
 }
 

@@ -43,24 +43,24 @@ pub(crate) mod wire;
 use std::sync::Arc;
 
 use axum::extract::rejection::PathRejection;
-use axum::extract::ws::WebSocketUpgrade;
-use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::{Path, Request};
 use axum::http::Method;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use tidemark_protocol::d1::malformed;
 use tidemark_protocol::{Failure, FailureKind};
 
-use self::address::{database, outside_path, refuse_key};
+use self::address::{database, refuse_key};
 use self::job::{Job, Reply, Work};
 use self::v1::{Several, Single, V1Request};
 use self::wire::{Cursor, Pipeline, is_too_large};
 use crate::admin::console;
 use crate::gateway::{Gateway, Shared};
 use crate::http::options::RequestOptions;
-use crate::http::paths::{NamePath, check_database, malformed, variables};
+use crate::http::paths::{NamePath, check_database, outside_path, variables};
+use crate::http::web_socket::Upgrade;
 use crate::metrics::Route;
 
 /// The database in the path, if the route has one.
@@ -97,28 +97,19 @@ pub(crate) fn match_path(method: &Method, path: &str) -> Option<DatabaseInPath> 
         .then(|| Ok(Some(Path(name.to_owned()))))
 }
 
-/// How a request asks for a WebSocket, or does not.
-type Upgrade = Result<WebSocketUpgrade, WebSocketUpgradeRejection>;
-
 /// Serves `/`: a WebSocket for clients, and the console for browsers.
-pub(crate) async fn root(gateway: Shared, upgrade: Upgrade, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    match upgrade {
+pub(crate) async fn root(gateway: Shared, request: Request) -> Response {
+    let (mut head, _) = request.into_parts();
+    match Upgrade::of(&mut head).await {
         Ok(upgrade) => connect(gateway.0, outside_path(&head), head, upgrade),
         Err(_) => console::page(head.headers).await,
     }
 }
 
 /// Serves the URL of a database, which only WebSockets use.
-pub(crate) async fn root_of(
-    gateway: Shared,
-    named: NamePath,
-    upgrade: Upgrade,
-    request: Request,
-) -> Response {
-    let (head, _) = request.into_parts();
-
-    match upgrade {
+pub(crate) async fn root_of(gateway: Shared, named: NamePath, request: Request) -> Response {
+    let (mut head, _) = request.into_parts();
+    match Upgrade::of(&mut head).await {
         Ok(upgrade) => connect(gateway.0, variables(named), head, upgrade),
         Err(rejection) => rejection.into_response(),
     }
@@ -128,7 +119,7 @@ fn connect(
     gateway: Arc<Gateway>,
     name: Result<String, Failure>,
     head: Parts,
-    upgrade: WebSocketUpgrade,
+    upgrade: Upgrade,
 ) -> Response {
     let name = refuse_key(&head).and(name);
     match name.and_then(|name| check_database(&name).map(|()| name)) {
@@ -207,7 +198,7 @@ async fn run(gateway: &Gateway, path: DatabaseInPath, request: Request, form: Fo
 fn read<T: DeserializeOwned>(body: &Bytes) -> Result<T, Failure> {
     serde_json::from_slice(body).map_err(|error| {
         if is_too_large(&error) {
-            return Failure::new(FailureKind::TooLarge, error.to_string());
+            return Failure::too_large(error.to_string());
         }
         malformed(&error)
     })

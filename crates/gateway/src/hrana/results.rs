@@ -91,13 +91,12 @@ pub(super) fn without_rows(result: &Bytes) -> Bytes {
 
 /// Writes the lines of a cursor for a statement that ran.
 pub(super) fn lines(out: &mut Vec<u8>, step: usize, result: &Bytes) {
-    let Parts {
-        cols,
-        rows,
-        affected_row_count,
-        last_insert_rowid,
-        ..
-    } = parts(result);
+    let parts = parts(result);
+    let (cols, changes, rowid) = (
+        parts.cols,
+        parts.affected_row_count,
+        parts.last_insert_rowid,
+    );
     let mut line = |text: std::fmt::Arguments<'_>| {
         out.write_fmt(text).expect("a Vec takes every write");
         out.push(b'\n');
@@ -105,11 +104,11 @@ pub(super) fn lines(out: &mut Vec<u8>, step: usize, result: &Bytes) {
     line(format_args!(
         r#"{{"type":"step_begin","step":{step},"cols":{cols}}}"#
     ));
-    for row in rows {
+    for row in parts.rows {
         line(format_args!(r#"{{"type":"row","row":{row}}}"#));
     }
     line(format_args!(
-        r#"{{"type":"step_end","affected_row_count":{affected_row_count},"last_insert_rowid":{last_insert_rowid}}}"#
+        r#"{{"type":"step_end","affected_row_count":{changes},"last_insert_rowid":{rowid}}}"#
     ));
 }
 

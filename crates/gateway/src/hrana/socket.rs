@@ -9,27 +9,34 @@
 
 mod connection;
 mod exchange;
+mod metered;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use axum::http::header::{
     AUTHORIZATION, CONNECTION, CONTENT_LENGTH, SEC_WEBSOCKET_EXTENSIONS, SEC_WEBSOCKET_KEY,
     SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
 };
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use futures_util::SinkExt;
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
 use tidemark_host::eager::eager;
 use tidemark_protocol::headers;
-use tokio::time::{Instant, interval, sleep_until};
+use tokio::time::{Instant, interval, sleep_until, timeout};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::error::{CapacityError, Error as SocketError};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data};
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use self::connection::{Connection, Violation};
 use self::exchange::Client;
+use self::metered::{Metered, Refused};
 use crate::gateway::Gateway;
+use crate::http::web_socket::{Io, Upgrade, close, fragment};
 use crate::http::{envelope, header};
 
 /// The subprotocols, in order of preference.
@@ -40,22 +47,24 @@ const PING_EVERY: Duration = Duration::from_secs(20);
 pub(crate) const HELLO_WAIT: Duration = Duration::from_secs(75);
 /// Bytes read at a time. The library clears as many before each read.
 const READ_BYTES: usize = 4096;
-/// Longest reason that a frame can close a socket with.
-pub(crate) const REASON_BYTES_MAX: usize = 123;
+/// A larger answer goes in fragments.
+const FRAGMENT_BYTES: usize = 64 << 10;
+/// How long a client may leave a fragment unread while it sends a large message. Others wait for that message's memory.
+const SEND_WAIT: Duration = Duration::from_secs(10);
+
+type Socket = WebSocketStream<Metered<Io>>;
 
 /// Takes the connection over. `name` is that of the database, `head` the head of its request.
 pub(super) fn upgrade(
     gateway: Arc<Gateway>,
     name: String,
     head: Parts,
-    upgrade: WebSocketUpgrade,
+    upgrade: Upgrade,
 ) -> Response {
-    let offered = header::text(&head.headers, SEC_WEBSOCKET_PROTOCOL);
-    let is_known = offered.is_none_or(|offered| {
-        let mut offered = offered.split(',');
-        offered.any(|offered| PROTOCOLS.contains(&offered.trim()))
-    });
-    if !is_known {
+    let offered = || header::list(&head.headers, SEC_WEBSOCKET_PROTOCOL);
+    let mut known = PROTOCOLS.into_iter();
+    let protocol = known.find(|known| offered().any(|it| it == *known));
+    if protocol.is_none() && header::text(&head.headers, SEC_WEBSOCKET_PROTOCOL).is_some() {
         let text = format!(
             "none of the subprotocols is spoken here: {}",
             PROTOCOLS.join(", ")
@@ -68,24 +77,25 @@ pub(super) fn upgrade(
             return ([(CONNECTION, "close")], envelope::failure(&failure)).into_response();
         }
     };
-    let bytes_max = gateway.admission.limits().body_bytes_max;
-    let mut response = upgrade
-        .protocols(PROTOCOLS)
-        .max_message_size(bytes_max)
-        .max_frame_size(bytes_max)
-        .read_buffer_size(READ_BYTES)
-        .on_upgrade(move |socket| {
-            eager(async move {
-                let head = template(head);
-                let mut connection = Connection::new(Client {
-                    gateway,
-                    name,
-                    head,
-                });
-                serve(socket, &mut connection).await;
-                connection.end().await;
-            })
-        });
+    let (mut response, io) = upgrade.accept();
+    let headers = protocol.map(|it| (SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(it)));
+    response.headers_mut().extend(headers);
+    tokio::spawn(async move {
+        let Some(io) = io.await else { return };
+        let (admission, head) = (&gateway.admission, template(head));
+        let bytes_max = admission.limits().body_bytes_max;
+        let io = Metered::new(io, admission.message_bytes(), bytes_max);
+        eager(async move {
+            let mut connection = Connection::new(Client {
+                gateway,
+                name,
+                head,
+            });
+            serve(io, bytes_max, &mut connection).await;
+            connection.end().await;
+        })
+        .await;
+    });
     response.extensions_mut().insert(permit);
     response
 }
@@ -110,32 +120,50 @@ fn template(mut head: Parts) -> Parts {
 }
 
 /// Reads and answers messages until the client goes or breaks the protocol.
-async fn serve(mut socket: WebSocket, connection: &mut Connection) {
+async fn serve(io: Metered<Io>, bytes_max: usize, connection: &mut Connection) {
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(bytes_max))
+        .max_frame_size(Some(bytes_max))
+        .read_buffer_size(READ_BYTES);
+    let open = |io| Socket::from_raw_socket(io, Role::Server, Some(config));
+    let mut socket = open(io).await;
     let mut pings = interval(PING_EVERY);
     let mut hello_due = std::pin::pin!(sleep_until(Instant::now() + HELLO_WAIT));
     loop {
         let (has_room, was_admitted) = (connection.has_room(), connection.was_admitted);
+        socket.get_mut().takes_large_messages = was_admitted;
         let outgoing = tokio::select! {
             biased;
             () = &mut hello_due, if !was_admitted => {
-                close(close_code::POLICY, &format!("no hello was accepted within {HELLO_WAIT:?}"))
+                close(CloseCode::Policy, &format!("no hello was accepted within {HELLO_WAIT:?}"))
             }
-            Some(answer) = connection.next_answer() => Message::text(answer),
-            message = socket.recv(), if has_room => match message {
+            Some((answer, _counted)) = connection.next_answer() => match send_text(&mut socket, answer).await {
+                Some(()) => continue,
+                None => return,
+            },
+            message = socket.next(), if has_room => match message {
                 Some(Ok(Message::Text(text))) => match connection.receive(&text).await {
-                    Ok(()) => continue,
-                    Err(Violation(code, reason)) => close(code, &reason),
+                    Ok(()) => {
+                        if socket.get_mut().take_permit().is_some() {
+                            drop(text);
+                            // A pong may wait in the old socket. A broken connection shows at the next read.
+                            let _ = socket.flush().await;
+                            socket = open(socket.into_inner()).await;
+                        }
+                        continue;
+                    }
+                    Err(Violation(code, reason)) => close(code.into(), &reason),
                 },
                 Some(Ok(Message::Binary(_))) => {
-                    close(close_code::UNSUPPORTED, "this protocol has text alone")
+                    close(CloseCode::Unsupported, "this protocol has text alone")
                 }
-                Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
+                Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => continue,
                 Some(Ok(Message::Close(_))) => {
                     // The library has queued the answer to it. A client that is gone needs none.
-                    let _ = socket.flush().await;
+                    let _ = timeout(SEND_WAIT, socket.flush()).await;
                     return;
                 }
-                Some(Err(error)) => match explain(error) {
+                Some(Err(error)) => match explain(&error) {
                     Some(close) => close,
                     None => return,
                 },
@@ -144,30 +172,47 @@ async fn serve(mut socket: WebSocket, connection: &mut Connection) {
             _ = pings.tick() => Message::Ping(Vec::new().into()),
         };
         let is_last = matches!(outgoing, Message::Close(_));
-        if socket.send(outgoing).await.is_err() || is_last {
+        if send(&mut socket, outgoing).await.is_none() || is_last {
             return;
         }
     }
 }
 
+async fn send_text(socket: &mut Socket, mut text: Bytes) -> Option<()> {
+    let mut kind = Data::Text;
+    while text.len() > FRAGMENT_BYTES {
+        send(socket, fragment(text.split_to(FRAGMENT_BYTES), kind, false)).await?;
+        kind = Data::Continue;
+    }
+    send(socket, fragment(text, kind, true)).await
+}
+
+/// After `None` the socket must be dropped.
+async fn send(socket: &mut Socket, frame: Message) -> Option<()> {
+    match socket.get_ref().has_large_message() {
+        true => Box::pin(timeout(SEND_WAIT, socket.send(frame)))
+            .await
+            .ok()?
+            .ok(),
+        false => socket.send(frame).await.ok(),
+    }
+}
+
 /// Returns the frame that tells the client why its message could not be read. `None`: the connection is broken.
-fn explain(error: axum::Error) -> Option<Message> {
-    let error = *error.into_inner().downcast::<SocketError>().ok()?;
+fn explain(error: &SocketError) -> Option<Message> {
     if let SocketError::Capacity(CapacityError::MessageTooLong { max_size, .. }) = error {
         let reason = format!(
             "the message exceeds the limit of {max_size} bytes: send less at a time, or raise --body-size"
         );
-        Some(close(close_code::SIZE, &reason))
+        Some(close(CloseCode::Size, &reason))
     } else if matches!(error, SocketError::Utf8(_)) {
-        Some(close(close_code::INVALID, "the message is not UTF-8"))
+        Some(close(CloseCode::Invalid, "the message is not UTF-8"))
     } else if matches!(error, SocketError::Protocol(_)) {
-        Some(close(close_code::PROTOCOL, &error.to_string()))
+        Some(close(CloseCode::Protocol, &error.to_string()))
+    } else if let SocketError::Io(error) = error {
+        let ours = error.get_ref()?.downcast_ref::<Refused>()?;
+        Some(close(CloseCode::Policy, &ours.to_string()))
     } else {
         None
     }
-}
-
-fn close(code: u16, reason: &str) -> Message {
-    let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].into();
-    Message::Close(Some(CloseFrame { code, reason }))
 }

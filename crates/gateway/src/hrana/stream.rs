@@ -14,6 +14,7 @@ use tidemark_protocol::dump::EndCheck;
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::node::{Answer, Executed, Rules};
 use tidemark_protocol::render::RowShape;
+use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Statement, Why,
 };
@@ -308,10 +309,7 @@ impl<'r> Stream<'r> {
             return self.one_by_one(&sql).await;
         }
         if has_work {
-            let statement = Statement {
-                sql,
-                params: Vec::new(),
-            };
+            let statement = without_params(sql);
             let ran = self.submit(vec![statement], RowShape::Typed, Rules::Script);
             if let Err(failed) = ran.await? {
                 return Ok(Err(failed.refusal));
@@ -327,10 +325,7 @@ impl<'r> Stream<'r> {
         for (step, one) in statements(sql).enumerate().skip(first) {
             // Each write needs an id of its own, or the node takes it for a retry of the one before.
             self.place.1 = step;
-            let statement = Statement {
-                sql: sql[one.start..one.end].to_owned(),
-                params: Vec::new(),
-            };
+            let statement = without_params(&sql[one.start..one.end]);
             let done = self.perform(one.kind, statement).await;
             if let Err(refused) = done.map_err(|stop| stop.after(&vec![DONE; step]))? {
                 return Ok(Err(refused));
@@ -355,10 +350,7 @@ impl<'r> Stream<'r> {
         if !matches!(known, Kind::Plain | Kind::Vacuum) {
             return Ok(Ok(Bytes::from_static(COMMAND.as_bytes())));
         }
-        let statement = Statement {
-            sql: sql.to_owned(),
-            params: Vec::new(),
-        };
+        let statement = without_params(sql);
         let described = self.run(vec![statement], RowShape::Descriptions).await?;
         Ok(match described {
             Ok(mut described) => Ok(described.remove(0)),
@@ -383,7 +375,7 @@ impl<'r> Stream<'r> {
     ) -> Result<Ran, Stop> {
         if self.bytes > ANSWER_BYTES_MAX {
             let text = format!("the answer exceeds the limit of {ANSWER_BYTES_MAX} bytes");
-            let failure = Failure::new(FailureKind::TooLarge, text);
+            let failure = Failure::too_large(text);
             return Ok(Err(self.failed(&failure)));
         }
         if self.state.open.is_some() {
@@ -424,7 +416,7 @@ impl<'r> Stream<'r> {
             Ok(Executed::Forward(why)) if !self.wrote => Err(Stop::Forward(why)),
             Ok(Executed::Forward(_)) => {
                 let text = "this node leads no more: the statement did not run";
-                let failure = Failure::new(FailureKind::Unavailable, text);
+                let failure = Failure::unavailable(text);
                 Ok(Err(self.failed(&failure)))
             }
             // A baton cannot tell the new owner of a refused BEGIN.

@@ -9,22 +9,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
-use axum::http::HeaderMap;
 use axum::http::header::CONTENT_LENGTH;
+use axum::http::request::Parts;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use tidemark_host::budget::{Budget, Holder, Pool, Reservation};
+use tidemark_host::budget::{Budget, Holder, Pool, Reservation, WaitingPool};
 use tidemark_host::{Deadline, Environment, Threads};
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 
 use crate::http::options::deadline_passed;
-use crate::http::{crc, header};
+use crate::http::{crc, header, paths};
 use crate::limits::Limits;
 
 /// Body bytes are counted in units of this.
 const UNIT_BYTES: usize = 1024;
 /// A body up to this size is not counted, since the limit on requests bounds their number.
 const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
+/// The memory of a parsed parameter, besides its text.
+const VALUE_BYTES: usize = 48;
 /// How much of an oversized body is read and discarded. A client that does not read while it sends would otherwise miss
 /// the refusal.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
@@ -48,6 +50,18 @@ pub(crate) type BodyPermit = Option<Reservation>;
 pub(crate) struct HeldBody {
     pub(crate) bytes: Bytes,
     counted: BodyPermit,
+    /// The memory of what it is parsed into.
+    _parsed: BodyPermit,
+}
+
+impl HeldBody {
+    fn new(bytes: Bytes, counted: BodyPermit) -> Self {
+        Self {
+            bytes,
+            counted,
+            _parsed: None,
+        }
+    }
 }
 
 impl Admission {
@@ -65,32 +79,47 @@ impl Admission {
 
     /// Takes the permit for one request. Dropping it releases it.
     pub(crate) fn enter(&self) -> Result<RequestPermit<'_>, Failure> {
-        take_one(&self.budget.requests).ok_or_else(overloaded)
+        take_one(&self.budget.requests, Holder::REQUEST).ok_or_else(overloaded)
     }
 
     /// Takes the further permit that a long poll needs. Long polls leave half of the places to other requests.
-    pub(crate) fn enter_long_poll(&self) -> Result<RequestPermit<'_>, Failure> {
-        take_one(&self.budget.long_polls).ok_or_else(|| {
+    pub(crate) fn enter_long_poll(&self, head: &Parts) -> Result<RequestPermit<'_>, Failure> {
+        take_one(&self.budget.long_polls, holder(head)).ok_or_else(|| {
             let max = self.budget.long_polls.size();
             let text = format!(
                 "{max} long polls wait at this node, which is its limit: use live queries, or a cache"
             );
-            Failure::new(FailureKind::Overloaded, text).retry_after(OVERLOADED_WAIT)
+            Failure::overloaded(text).retry_after(OVERLOADED_WAIT)
         })
     }
 
     /// Counts bytes that a WebSocket holds among the bodies, until the result is dropped.
-    pub(crate) fn hold(&self, bytes: usize) -> Result<BodyPermit, Failure> {
+    pub(crate) fn hold(&self, head: &Parts, bytes: usize) -> Result<BodyPermit, Failure> {
         let mut counted = None;
-        self.grow(&mut counted, bytes)?;
+        self.grow(head, &mut counted, bytes)?;
         Ok(counted)
+    }
+
+    /// Returns the memory for large messages of WebSockets that are being read.
+    pub(crate) fn message_bytes(&self) -> WaitingPool {
+        self.budget.message_bytes.clone()
+    }
+
+    /// Counts the copy of an answer that a WebSocket has yet to send. Its request has run, so it cannot be refused.
+    pub(crate) fn count_answer(&self, bytes: usize) -> BodyPermit {
+        let count = || {
+            self.budget
+                .answer_bytes
+                .reserve_anyway(Holder::REQUEST, bytes)
+        };
+        (bytes > UNCOUNTED_BYTES_MAX).then(count)
     }
 
     /// Reads and decodes a whole body by `deadline`. The rest of a refused body is discarded until then, and the refusal is the
     /// same however long that takes.
     pub(crate) async fn read(
         &self,
-        head: &HeaderMap,
+        head: &Parts,
         body: Body,
         deadline: Deadline,
     ) -> Result<HeldBody, Failure> {
@@ -107,15 +136,12 @@ impl Admission {
 
     async fn read_bounded(
         &self,
-        head: &HeaderMap,
+        head: &Parts,
         body: &mut BodyDataStream,
     ) -> Result<HeldBody, Failure> {
         let max = self.limits.body_bytes_max;
-        let announced = header::parsed::<usize>(head, CONTENT_LENGTH);
-        let too_large = || {
-            let text = format!("the body exceeds the limit of {max} bytes");
-            Failure::new(FailureKind::TooLarge, text)
-        };
+        let announced = header::parsed::<usize>(&head.headers, CONTENT_LENGTH);
+        let too_large = || Failure::too_large(format!("the body exceeds the limit of {max} bytes"));
         if announced.is_some_and(|bytes| bytes > max) {
             return Err(too_large());
         }
@@ -129,13 +155,13 @@ impl Admission {
                     return failure;
                 }
                 let text = format!("The request is malformed: its body broke off: {error}");
-                Failure::new(FailureKind::BadRequest, text)
+                Failure::bad_request(text)
             })?;
             got += chunk.len();
             if got > max {
                 return Err(too_large());
             }
-            self.grow(&mut counted, got)?;
+            self.grow(head, &mut counted, got)?;
             if got == chunk.len() {
                 first = chunk; // a body in one piece is not copied
             } else {
@@ -147,29 +173,64 @@ impl Admission {
             }
         }
         let bytes = if all.is_empty() { first } else { all.freeze() };
-        let body = HeldBody { bytes, counted };
-        if body.bytes.first() == Some(&b'{') {
-            return Ok(body);
+        let mut body = HeldBody::new(bytes, counted);
+        if body.bytes.first() != Some(&b'{') {
+            body = Box::pin(self.decode(head, body)).await?;
         }
-        Box::pin(self.decode(head, body)).await
+        Ok(HeldBody {
+            _parsed: self.reserve_parsed(head, &body.bytes)?,
+            ..body
+        })
+    }
+
+    /// Reserves what parsing may allocate. A parameter of two bytes takes twenty times that.
+    fn reserve_parsed(&self, head: &Parts, body: &[u8]) -> Result<BodyPermit, Failure> {
+        if body.len() <= UNCOUNTED_BYTES_MAX {
+            return Ok(None);
+        }
+        let bytes = body.len() + separators(body).min(self.limits.query.values_max) * VALUE_BYTES;
+        let pool = &self.budget.parsed_bytes;
+        // The largest request is not refused for its size, and leaves room for small ones.
+        let reserved = pool.try_reserve(holder(head), bytes.min(pool.size() / 4 * 3));
+        reserved.map(Some).ok_or_else(|| no_memory("parsed_bytes"))
     }
 
     /// Grows the share of the bound on all bodies that one body holds, so that it covers `bytes`.
-    fn grow(&self, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
+    fn grow(&self, head: &Parts, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(());
         }
-        let empty = || Reservation::empty(self.budget.body_bytes.clone(), Holder::REQUEST);
+        let empty = || Reservation::empty(self.budget.body_bytes.clone(), holder(head));
         let held = counted.get_or_insert_with(empty);
         let more = bytes
             .next_multiple_of(UNIT_BYTES)
             .saturating_sub(held.amount());
-        held.try_grow(more).then_some(()).ok_or_else(overloaded)
+        held.try_grow(more)
+            .then_some(())
+            .ok_or_else(|| no_memory("body_bytes"))
     }
 }
 
-fn take_one(pool: &Pool) -> Option<RequestPermit<'_>> {
-    let mut permit = Reservation::empty(pool, Holder::REQUEST);
+/// Counts the commas of JSON that lie outside its strings.
+fn separators(json: &[u8]) -> usize {
+    let (mut count, mut is_in_string, mut bytes) = (0, false, json.iter());
+    while let Some(byte) = bytes.find(|byte| matches!(byte, b',' | b'"' | b'\\')) {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b',' => count += usize::from(!is_in_string),
+            _ => drop(bytes.next()),
+        }
+    }
+    count
+}
+
+/// Returns the holder of what a request reserves before its database is looked up.
+fn holder(head: &Parts) -> Holder {
+    paths::database_of(head).map_or(Holder::REQUEST, |name| Holder::REQUEST.named(&name))
+}
+
+fn take_one(pool: &Pool, holder: Holder) -> Option<RequestPermit<'_>> {
+    let mut permit = Reservation::empty(pool, holder);
     permit.try_grow(1).then_some(permit)
 }
 
@@ -183,8 +244,16 @@ pub(crate) async fn discard(mut body: BodyDataStream) {
     }
 }
 
+/// Adds the pool to D1's message, which programs look for.
+fn no_memory(pool: &str) -> Failure {
+    let mut failure = overloaded();
+    failure.message +=
+        &format!(" Other requests take the memory that this body needs (the pool {pool}).");
+    failure
+}
+
 /// The message is D1's own.
 fn overloaded() -> Failure {
     let text = "D1 DB is overloaded. Too many requests queued.";
-    Failure::new(FailureKind::Overloaded, text).retry_after(OVERLOADED_WAIT)
+    Failure::overloaded(text).retry_after(OVERLOADED_WAIT)
 }

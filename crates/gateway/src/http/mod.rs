@@ -6,5 +6,6 @@ pub(crate) mod compression;
 pub(crate) mod cors;
 pub(crate) mod paths;
 pub(crate) mod sockets;
+pub(crate) mod web_socket;
 
 pub(crate) use tidemark_router::http::{crc, envelope, header, options};

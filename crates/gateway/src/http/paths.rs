@@ -1,17 +1,26 @@
 //! Reads the account and the database from a path, and names the paths that several modules need.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
-use std::fmt::Display;
 
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
+use axum::http::HeaderName;
+use axum::http::header::HOST;
+use axum::http::request::Parts;
 use serde::{Deserialize, Deserializer};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, d1};
+use tidemark_protocol::d1::malformed;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, d1, headers};
+
+use super::header;
 
 pub(crate) use tidemark_router::http::{HEALTH, READY, no_database};
 
 /// The prefix of Tidemark's additions to D1's API.
 pub(crate) const OWN: &str = "/tidemark/v1/";
+
+/// Names the database, for libSQL's clients that can send it.
+const NAMESPACE: HeaderName = HeaderName::from_static("x-namespace");
 
 /// A path with one variable part.
 pub(crate) type NamePath = Result<Path<String>, PathRejection>;
@@ -34,16 +43,43 @@ pub(crate) fn database(path: DatabasePath) -> Result<String, Failure> {
     Ok(database)
 }
 
+/// Returns the database of a request whose path names none.
+pub(crate) fn outside_path(head: &Parts) -> Result<String, Failure> {
+    if let Some(named) = head.headers.get(&NAMESPACE) {
+        let named = named.to_str().map(str::to_owned);
+        return named.map_err(|_| Failure::bad_request("x-namespace is not plain text"));
+    }
+    let host = header::text(&head.headers, HOST).unwrap_or_default();
+    // The last label of a host name has a letter, and that of an IP address has none.
+    let (name, _) = host.rsplit_once(':').unwrap_or((host, ""));
+    let is_address = name.ends_with(|end: char| end.is_ascii_digit() || end == ']');
+    match name.split_once('.') {
+        Some((label, _)) if !is_address && !label.is_empty() => Ok(label.to_owned()),
+        _ => {
+            let text = "no database is named: put it into the URL, as in http://host/db/NAME/, or into the header \
+                        x-namespace, or before the name of the host";
+            Err(Failure::new(FailureKind::NoDatabase, text))
+        }
+    }
+}
+
+/// Returns the name or UUID of the database that a request of any route is about. The text is not checked.
+pub(crate) fn database_of(head: &Parts) -> Option<Cow<'_, str>> {
+    let parts = head.uri.path().split('/').filter(|part| !part.is_empty());
+    match Vec::from_iter(parts.take(7))[..] {
+        ["client", "v4", "accounts", _, "d1", "database", name]
+        | ["tidemark", "v1", "databases", name, ..]
+        | ["db" | "d1", name, ..] => Some(name.into()),
+        ["client" | "tidemark" | "metrics", ..] => None,
+        ["query" | "execute"] => header::text(&head.headers, headers::DATABASE).map(Cow::from),
+        _ => outside_path(head).ok().map(Cow::from),
+    }
+}
+
 /// Returns the variable parts of a path. Fails if they are not text.
 pub(crate) fn variables<T>(path: Result<Path<T>, PathRejection>) -> Result<T, Failure> {
     let Path(parts) = path.map_err(|rejection| malformed(&rejection.body_text()))?;
     Ok(parts)
-}
-
-/// Returns the failure for a request that cannot be parsed.
-pub(crate) fn malformed(reason: &dyn Display) -> Failure {
-    let text = format!("The request is malformed: {reason}");
-    Failure::new(FailureKind::BadRequest, text)
 }
 
 /// Reads a value. A failure names the field that has caused it.
@@ -59,12 +95,6 @@ pub(crate) fn parse_query<'a, T: Deserialize<'a>>(query: &'a str) -> Result<T, F
     parse_fields(serde_urlencoded::Deserializer::new(pairs))
 }
 
-/// Returns the failure for a property of a body or a query string, in D1's words.
-pub(crate) fn invalid_property(name: &str, reason: impl Display) -> Failure {
-    let text = format!("Invalid property: {name} => {reason}");
-    Failure::new(FailureKind::BadRequest, text)
-}
-
 /// Checks only the form of `account`. Tidemark has no accounts, so it accepts any.
 fn check_account(account: &str) -> Result<(), Failure> {
     let plain = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
@@ -72,7 +102,7 @@ fn check_account(account: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let text = "The request is malformed: the account is not of letters, digits, '-' and '_'";
-    Err(Failure::new(FailureKind::BadRequest, text))
+    Err(Failure::bad_request(text))
 }
 
 /// Checks that a text is a database's UUID or name. It refuses the catalogue: a write to it breaks the cluster, and a

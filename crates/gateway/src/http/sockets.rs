@@ -9,7 +9,7 @@ use std::time::Duration;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tidemark_host::budget::{Budget, Holder, Reservation};
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 use tokio_util::sync::CancellationToken;
 
 /// How long a client should wait that got no permit.
@@ -58,7 +58,7 @@ impl Sockets {
         let text = format!(
             "This node has {before} WebSockets and streams open, {reason}: try again later, or use another node"
         );
-        Err(Failure::new(FailureKind::Overloaded, text).retry_after(RETRY_WAIT))
+        Err(Failure::overloaded(text).retry_after(RETRY_WAIT))
     }
 }
 

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tidemark_host::Io;
 use tidemark_host::budget::Holder;
 use tidemark_host::eager::eager;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -130,7 +130,7 @@ async fn answer(
     } else {
         let text =
             "This node has too many HTTP/2 streams open: try again later, or use another node";
-        let failure = Failure::new(FailureKind::Overloaded, text);
+        let failure = Failure::overloaded(text);
         let mut response = envelope::failure(&failure);
         response.extensions_mut().insert(failure);
         if invite_retry(request.headers(), &mut response) {

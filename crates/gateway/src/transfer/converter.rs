@@ -49,9 +49,9 @@ async fn run(
     file: Arc<SpoolFile>,
     conversion: Conversion,
 ) -> Result<(Arc<SpoolFile>, Converted), Failure> {
-    let Some(program) = &spool.config().converter else {
+    let Some(program) = &spool.config.converter else {
         let text = "this node converts no files: use `tidemark import` or `tidemark export`";
-        return Err(Failure::new(FailureKind::BadRequest, text));
+        return Err(Failure::bad_request(text));
     };
     let room = Arc::clone(&spool);
     let prepared = spawn_blocking(move || prepare(&room, &file, conversion)).await;
@@ -81,7 +81,7 @@ fn prepare(
         file_bytes_max,
     };
     let made =
-        TempDir::with_prefix_in(CONVERSION_PREFIX, &spool.config().directory).and_then(|folder| {
+        TempDir::with_prefix_in(CONVERSION_PREFIX, &spool.config.directory).and_then(|folder| {
             folder.path().join(JOB).write(serde_json::to_vec(&job)?)?;
             file.path().hard_link(&folder.path().join(INPUT))?;
             Ok((folder, file_bytes_max))
@@ -105,5 +105,5 @@ fn outcome(output: &Output, file_bytes_max: u64) -> Result<Converted, Failure> {
             output.status
         ),
     };
-    Err(Failure::new(FailureKind::BadRequest, text))
+    Err(Failure::bad_request(text))
 }

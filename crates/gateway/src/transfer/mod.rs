@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidemark_host::budget::{Budget, Holder, Reservation};
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -85,8 +85,7 @@ impl Transfers {
 
     pub(crate) fn spool(&self) -> Result<&Arc<Spool>, Failure> {
         self.spool.as_ref().ok_or_else(|| {
-            let text = "this node has no spool directory, which imports and exports need";
-            Failure::new(FailureKind::BadRequest, text)
+            Failure::bad_request("this node has no spool directory, which imports and exports need")
         })
     }
 
@@ -97,7 +96,7 @@ impl Transfers {
             let max = pool.size();
             let text =
                 format!("{max} imports and exports are running on this node, which is the limit");
-            Failure::new(FailureKind::Overloaded, text).retry_after(HOLD)
+            Failure::overloaded(text).retry_after(HOLD)
         })
     }
 
@@ -107,7 +106,7 @@ impl Transfers {
         pool.try_reserve(Holder::REQUEST, 1).ok_or_else(|| {
             let max = pool.size();
             let text = format!("{max} files are coming in to this node, which is the limit");
-            Failure::new(FailureKind::Overloaded, text).retry_after(HOLD)
+            Failure::overloaded(text).retry_after(HOLD)
         })
     }
 

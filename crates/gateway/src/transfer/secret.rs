@@ -1,6 +1,5 @@
 //! Two kinds of 16 bytes in hex: the secret of a link, and the hash of a file.
 
-use std::fmt;
 use std::str::FromStr;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -8,11 +7,14 @@ use std::str::FromStr;
 pub(crate) struct NotHex;
 
 /// The unguessable part of a link.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, derive_more::Display, derive_more::Debug)]
+#[display("{:032x}", u128::from_be_bytes(*_0))]
+#[debug("Secret(..)")] // A secret must not appear in a log.
 pub(crate) struct Secret(pub(crate) [u8; 16]);
 
 /// The md5 of a file, which D1 uses as its name.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, derive_more::Display)]
+#[display("{:032x}", u128::from_be_bytes(*_0))]
 pub(crate) struct Etag(pub(crate) [u8; 16]);
 
 fn parse(text: &str) -> Result<[u8; 16], NotHex> {
@@ -34,24 +36,5 @@ impl FromStr for Etag {
 
     fn from_str(text: &str) -> Result<Self, NotHex> {
         parse(text).map(Self)
-    }
-}
-
-impl fmt::Display for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", u128::from_be_bytes(self.0))
-    }
-}
-
-impl fmt::Display for Etag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", u128::from_be_bytes(self.0))
-    }
-}
-
-/// A secret must not appear in a log.
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
     }
 }

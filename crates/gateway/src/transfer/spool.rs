@@ -17,7 +17,7 @@ use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_host::{DiskFile, DiskPath, Mode};
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -74,7 +74,7 @@ pub(crate) enum SpoolError {
     #[error("{max} files are in transit on this node, which is the limit")]
     Files { max: usize },
     #[error(
-        "the disk of this node has {free} bytes free, of which {min} are kept for its log: no room for a file"
+        "the disk of this node has {free} bytes free, and {min} are kept for its log: no room for a file"
     )]
     LowDisk { free: u64, min: u64 },
     #[error("this node cannot {doing} a file in transit: {source}")]
@@ -88,12 +88,13 @@ impl From<SpoolError> for Failure {
     fn from(error: SpoolError) -> Self {
         let text = error.to_string();
         match error {
-            SpoolError::Full { .. } | SpoolError::Files { .. } => {
-                Failure::new(FailureKind::Overloaded, text).retry_after(FULL_WAIT)
+            SpoolError::Io { source, .. } if source.kind() != io::ErrorKind::StorageFull => {
+                Failure::internal(text)
             }
-            SpoolError::LowDisk { .. } | SpoolError::Io { .. } => {
-                Failure::new(FailureKind::Internal, text)
-            }
+            SpoolError::Full { .. }
+            | SpoolError::Files { .. }
+            | SpoolError::LowDisk { .. }
+            | SpoolError::Io { .. } => Failure::overloaded(text).retry_after(FULL_WAIT),
         }
     }
 }
@@ -101,7 +102,7 @@ impl From<SpoolError> for Failure {
 /// The directory, and how much is in it.
 #[derive(Debug)]
 pub struct Spool {
-    config: SpoolConfig,
+    pub(crate) config: SpoolConfig,
     made: AtomicU64,
 }
 
@@ -121,10 +122,6 @@ impl Spool {
             config,
             made: AtomicU64::new(0),
         }))
-    }
-
-    pub(crate) fn config(&self) -> &SpoolConfig {
-        &self.config
     }
 
     /// Creates a file. It blocks, as do the other file operations here.
@@ -294,8 +291,7 @@ impl SpoolFile {
     /// Returns a response with the file, which counts against the limits until the download ends.
     pub(crate) async fn sent(self: Arc<Self>) -> Result<Response, Failure> {
         let opened = open(&self.path).await.map_err(|error| {
-            let text = format!("this node cannot read the file: {error}");
-            Failure::new(FailureKind::Internal, text)
+            Failure::internal(format!("this node cannot read the file: {error}"))
         })?;
         let bytes = self.bytes;
         let held = stream::iter((0..bytes).step_by(CHUNK_BYTES)).then(move |offset| {

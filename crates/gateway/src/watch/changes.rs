@@ -47,9 +47,7 @@ pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -
             Ok(source) => consumer.source = Some(source),
             Err(pointer) => return Ok(pointer),
         }
-        let Search {
-            uuid, is_for_node, ..
-        } = consumer.search;
+        let (uuid, is_for_node) = (consumer.search.uuid, consumer.search.is_for_node);
         let framing = match is_for_node {
             true => Framing::Sealed,
             false => Framing::accepted(&head.headers).unwrap_or(Framing::Lines),

@@ -20,12 +20,12 @@ use axum::http::header::{CACHE_CONTROL, ETAG, IF_NONE_MATCH, VARY};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::Response;
-use bytes::Bytes;
+use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::live::{Body, ETag, Read, ReadAnswer, ReadOutcome};
 use tidemark_protocol::{
     DatabaseId, Executed, Failure, FailureKind, Freshness, Moment, ReadContract, RequestId, headers,
 };
-use tidemark_router::forwarder::{Effect, Outgoing};
+use tidemark_router::forwarder::Outgoing;
 use tidemark_router::trace;
 use tidemark_router::{Attempt, Routable};
 
@@ -158,12 +158,7 @@ impl Routable for Get<'_> {
     }
 
     fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
-        Outgoing {
-            head: Cow::Borrowed(self.head),
-            body: Bytes::new(),
-            effect: Effect::Reads,
-            id,
-        }
+        Outgoing::read(Cow::Borrowed(self.head), id)
     }
 
     fn forwarded(&self, mut response: Response) -> Response {
@@ -190,7 +185,7 @@ impl Get<'_> {
     /// Runs a long poll. The token may be revoked while it waits, and the node may stop.
     async fn poll(mut self) -> Result<Response, Failure> {
         let (gateway, query) = (self.gateway, self.query);
-        let _permit = gateway.admission.enter_long_poll()?;
+        let _permit = gateway.admission.enter_long_poll(self.head)?;
         let response = tokio::select! {
             biased;
             response = gateway.route(self.caller, Some(self.database)).run(&mut self, &query.options) => response,
@@ -213,7 +208,7 @@ impl Get<'_> {
         }
         let statement = self.query.statement.clone();
         if !only_reads(&statement.sql) {
-            return Err(paths::invalid_property(
+            return Err(invalid_property(
                 "sql",
                 "must be a SELECT to read a past state by GET",
             ));
@@ -238,11 +233,7 @@ impl Get<'_> {
     }
 
     fn respond(&self, database: DatabaseId, answer: ReadAnswer) -> Response {
-        let Gateway {
-            statistics,
-            environment,
-            ..
-        } = self.gateway;
+        let (statistics, environment) = (&self.gateway.statistics, &self.gateway.environment);
         if answer.tally.statements > 0 {
             let query = statistics.identify(std::slice::from_ref(&self.query.statement));
             let (bytes, now_ms) = (answer.body.json.len(), environment.clock.unix_ms());
@@ -302,5 +293,5 @@ fn weak(etag: ETag) -> HeaderValue {
 }
 
 fn unavailable(text: &str) -> Failure {
-    Failure::new(FailureKind::Unavailable, text).retry_after(RETRY_WAIT)
+    Failure::unavailable(text).retry_after(RETRY_WAIT)
 }

@@ -12,12 +12,12 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
+use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::live::{ETag, WatchMessage};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
 
 use self::watches::Watches;
-use self::wire::Upgrade;
 use super::message::Message;
 use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
 use crate::access::{Caller, Credential};
@@ -25,7 +25,8 @@ use crate::gateway::{Gateway, Shared};
 use crate::http::cors;
 use crate::http::header::FORWARDED_BY;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{NamePath, check_database, invalid_property, parse_query, variables};
+use crate::http::paths::{NamePath, check_database, parse_query, variables};
+use crate::http::web_socket::Upgrade;
 use crate::metrics::Route;
 
 /// The id in the answers of a stream for one query.
@@ -33,7 +34,7 @@ const ONLY_ID: u64 = 1;
 
 pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (mut head, _) = request.into_parts();
-    let upgrade = Upgrade::of(&mut head).await;
+    let upgrade = Upgrade::of(&mut head).await.ok();
     let mut credential = gateway.credential(&head);
     // A browser sends its token in a message, and could not see why its upgrade was refused.
     let awaits_token = upgrade.is_some()

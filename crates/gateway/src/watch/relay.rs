@@ -25,7 +25,7 @@ use tidemark_protocol::changes::{Cursor, StreamError};
 use tidemark_protocol::crc::body_crc;
 use tidemark_protocol::d1::Envelope;
 use tidemark_protocol::live::{ClientMessage, ETag};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, headers};
+use tidemark_protocol::{DatabaseId, Failure, headers};
 use tokio::time::{Instant, timeout_at};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message as Frame;
@@ -122,7 +122,7 @@ impl Relay {
 
     /// Returns the next message, or `None` if it is not for the subscriber. It is cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<Message>, Failure> {
-        let silent = |_| lost(format!("the leader was silent for {SILENCE_MAX:?}"));
+        let silent = |_| Failure::unavailable(format!("the leader was silent for {SILENCE_MAX:?}"));
         loop {
             let read = timeout_at(self.heard_at + SILENCE_MAX, self.link.read());
             let sealed = read.await.map_err(silent)??;
@@ -149,7 +149,7 @@ impl Link {
                     let text = format!(
                         "a change exceeds the {MESSAGE_BYTES_MAX} bytes that a node relays: ask the leader"
                     );
-                    return Err(Failure::new(FailureKind::TooLarge, text));
+                    return Err(Failure::too_large(text));
                 }
                 Ok(end.map(|_| std::mem::take(line).freeze()))
             }
@@ -191,7 +191,8 @@ pub(super) fn parse(json: Bytes, ends_if_stale: &mut bool) -> Result<Option<Mess
     if json.is_empty() {
         return Ok(None);
     }
-    let unreadable = |error| lost(format!("a message of the leader cannot be read: {error}"));
+    let unreadable =
+        |error| Failure::unavailable(format!("a message of the leader cannot be read: {error}"));
     let outline: Outline = serde_json::from_slice(&json).map_err(unreadable)?;
     let cursor = || outline.cursor.or(outline.bookmark).ok_or_else(broken);
     let is_lost = *ends_if_stale;
@@ -203,7 +204,7 @@ pub(super) fn parse(json: Bytes, ends_if_stale: &mut bool) -> Result<Option<Mess
             json,
         },
         "end" => Message::End(cursor()?),
-        "stale" if is_lost => return Err(lost(outline.message)),
+        "stale" if is_lost => return Err(Failure::unavailable(outline.message)),
         "stale" => Message::Stale(outline.message),
         "error" => {
             let error: StreamError = serde_json::from_slice(&json).map_err(unreadable)?;
@@ -226,7 +227,9 @@ pub(super) fn seal(bytes: &mut Vec<u8>, start: usize) {
 pub(super) fn unseal(mut bytes: Bytes) -> Result<Bytes, Failure> {
     let crc = bytes.split_off(bytes.len().saturating_sub(CRC_DIGITS));
     if crc != crc_text(&bytes) {
-        return Err(lost("a message was damaged on its way from node to node"));
+        return Err(Failure::unavailable(
+            "a message was damaged on its way from node to node",
+        ));
     }
     Ok(bytes)
 }
@@ -243,7 +246,7 @@ async fn refusal(response: Response) -> Failure {
         return broken();
     };
     if error.code == NO_ROUTE {
-        return lost(
+        return Failure::unavailable(
             "this needs the database's leader, which runs an older release without streams and live queries: upgrade the voters",
         );
     }
@@ -259,9 +262,5 @@ async fn refusal(response: Response) -> Failure {
 }
 
 fn broken() -> Failure {
-    lost("the connection to the leader broke")
-}
-
-fn lost(reason: impl Into<String>) -> Failure {
-    Failure::new(FailureKind::Unavailable, reason)
+    Failure::unavailable("the connection to the leader broke")
 }

@@ -83,13 +83,12 @@ impl Framing {
         let failure = match message {
             Message::Data { json, .. } => match self.write_rows(out, &json) {
                 Ok(()) => return false,
-                Err(error) => Failure::new(
-                    FailureKind::Internal,
-                    format!("the changes cannot be unwrapped: {error}"),
-                ),
+                Err(error) => {
+                    Failure::internal(format!("the changes cannot be unwrapped: {error}"))
+                }
             },
             Message::End(_) => return true,
-            Message::Stale(reason) => Failure::new(FailureKind::Unavailable, reason),
+            Message::Stale(reason) => Failure::unavailable(reason),
             Message::Error(_, failure) => failure,
         };
         self.write_message(out, failure.into())
@@ -236,10 +235,7 @@ pub(super) fn stay_open(
 pub(super) fn last_event_id(head: &HeaderMap) -> Result<Option<Cursor>, Failure> {
     let id = head.get("last-event-id").filter(|id| !id.is_empty());
     let cursor = id.map(|id| String::from_utf8_lossy(id.as_bytes()).parse::<Cursor>());
-    cursor.transpose().map_err(|error| {
-        Failure::new(
-            FailureKind::BadRequest,
-            format!("Invalid header: last-event-id => {error}"),
-        )
-    })
+    cursor
+        .transpose()
+        .map_err(|error| Failure::bad_request(format!("Invalid header: last-event-id => {error}")))
 }

@@ -11,11 +11,11 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Request};
 use axum::response::Response;
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidemark_host::{Backoff, jitter};
+use tidemark_protocol::d1::malformed;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Right, Why};
-use tidemark_router::forwarder::{Effect, Outgoing, Upgrades};
+use tidemark_router::forwarder::{Outgoing, Upgrades};
 use tidemark_router::{Access, Attempt, Routable};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -23,7 +23,7 @@ use super::relay::Relay;
 use crate::access::{Caller, Credential};
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{OWN, malformed, no_database};
+use crate::http::paths::{OWN, no_database};
 use crate::metrics::Route;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -258,10 +258,7 @@ impl Outage {
 
 /// Returns the failure of a source at this node that has handed its subscriber back.
 pub(super) fn handed_back() -> Failure {
-    Failure::new(
-        FailureKind::Unavailable,
-        "the last copy cannot serve it any more",
-    )
+    Failure::unavailable("the last copy cannot serve it any more")
 }
 
 async fn try_once<O: Open>(
@@ -361,12 +358,7 @@ impl<O: Open> Routable for Opening<'_, O> {
     }
 
     fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
-        Outgoing {
-            head: Cow::Borrowed(&self.head),
-            body: Bytes::new(),
-            effect: Effect::Reads,
-            id,
-        }
+        Outgoing::read(Cow::Borrowed(&self.head), id)
     }
 
     fn forwarded(&self, response: Response) -> Self::Output {

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -76,7 +76,7 @@ impl Registration {
             let text = format!(
                 "this token has {max} sockets, watches and streams at this node, which is its limit"
             );
-            return Err(Failure::new(FailureKind::Overloaded, text));
+            return Err(Failure::overloaded(text));
         }
         alarms.insert(number, Arc::clone(alarm));
         let token = Arc::clone(token);
@@ -126,8 +126,7 @@ async fn check_all(gateway: Arc<Gateway>) {
         };
         for token in tokens {
             let checked = match stops {
-                true => Err(Failure::new(
-                    FailureKind::Unavailable,
+                true => Err(Failure::unavailable(
                     "this node is stopping: resume at another",
                 )),
                 false => check(&gateway, &mut token.credential.lock()),

@@ -39,6 +39,7 @@ async fn create_answers_the_whole_object() {
         primary_location_hint: Some("eeur".to_owned()),
         jurisdiction: None,
         replicated: true,
+        size_limit: None,
     };
     assert_eq!(
         server.node.created(),

@@ -71,6 +71,8 @@ struct State {
     branched: Vec<(DatabaseId, Option<Moment>)>,
     deleted: Vec<RequestId>,
     upstream: Option<String>,
+    /// It becomes the upstream at the next look-up of a name.
+    elected: Option<String>,
     election_wait: Duration,
     not_ready: bool,
     panics_on_status: bool,
@@ -150,6 +152,10 @@ impl Double {
         self.with(|state| state.upstream = upstream);
     }
 
+    pub(crate) fn follow_during_next_request(&self, upstream: String) {
+        self.with(|state| state.elected = Some(upstream));
+    }
+
     /// Makes it report an election that is worth waiting for.
     pub(crate) fn set_election_wait(&self, election_wait: Duration) {
         self.with(|state| state.election_wait = election_wait);
@@ -226,6 +232,7 @@ fn info(uuid: &str, name: &str) -> DatabaseInfo {
         primary_location_hint: Some("weur".to_owned()),
         jurisdiction: None,
         replicated: true,
+        size_limit: None,
         file_size: 8192,
         num_tables: 2,
         primary_region: region(),
@@ -345,7 +352,10 @@ impl Lists for Double {
 
 impl Names for Double {
     fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
-        self.with(|state| found(state, name_or_id).map(|info| info.uuid))
+        self.with(|state| {
+            state.upstream = state.elected.take().or(state.upstream.take());
+            found(state, name_or_id).map(|info| info.uuid)
+        })
     }
 
     fn name(&self, database: DatabaseId) -> Option<String> {
@@ -509,6 +519,7 @@ impl Double {
                 primary_location_hint: create.primary_location_hint.clone(),
                 jurisdiction: create.jurisdiction.clone(),
                 replicated: create.replicated,
+                size_limit: create.size_limit,
                 ..info("aaaaaaaa-0000-7000-8000-000000000001", &create.name)
             };
             state.created.push((create, request));

@@ -551,6 +551,19 @@ async fn follower_that_is_elected_does_itself_what_it_had_passed_on() {
 }
 
 #[tokio::test]
+async fn voter_that_becomes_a_follower_during_a_request_lets_the_leader_say_what_exists() {
+    let (voter, leader) = (Server::leading().await, Server::leading().await);
+    voter.node.forget_databases();
+    voter.node.follow_during_next_request(leader.base.clone());
+    let edit = voter.ask(Method::PATCH, &format!("{DATABASES}/{KNOWN}"));
+    let got = edit
+        .body(r#"{"read_replication":{"mode":"disabled"}}"#)
+        .await;
+    assert_eq!(got.result()["uuid"], KNOWN);
+    assert_eq!(leader.node.edited().len(), 1);
+}
+
+#[tokio::test]
 async fn follower_that_is_elected_repeats_a_read_that_its_leader_did_not_answer() {
     let leader = upstream(|stream, _| async move { drop(stream) }).await;
     let follower = Server::replica_of(&leader).await;

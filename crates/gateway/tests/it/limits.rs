@@ -244,7 +244,11 @@ async fn bodies_held_at_once_are_bounded_together() {
     until(|| server.node.executed().len() == 1).await;
 
     let got = server.query(body_of(60_000)).await;
-    assert_eq!(got.failure(429, 7500, "overloaded"), OVERLOADED);
+    let message = got.failure(429, 7500, "overloaded");
+    assert!(
+        message.starts_with(OVERLOADED) && message.contains("body_bytes"),
+        "{message}"
+    );
     // Small ones are not counted.
     server.query(SELECT).await.result();
     held.abort();
@@ -254,6 +258,35 @@ async fn bodies_held_at_once_are_bounded_together() {
         }
     };
     in_time(again).await;
+}
+
+#[tokio::test]
+async fn bodies_of_one_database_leave_room_for_that_of_another() {
+    let server = Server::leading_within(|sizes| sizes.body_bytes = 400 << 10).await;
+    server.node.script([Reply::Hang]);
+    let held = server
+        .query(body_of(399 << 10))
+        .header("tidemark-deadline", "120s");
+    let held = tokio::spawn(held.send());
+    until(|| server.node.executed().len() == 1).await;
+    assert_eq!(server.query(body_of(20_000)).await.status, 429);
+    // Its body is read before it turns out that there is no such database.
+    for path in [
+        "/client/v4/accounts/a/d1/database/other/query",
+        "/d1/other/query",
+    ] {
+        assert_eq!(
+            server.post(path, body_of(20_000)).await.status,
+            404,
+            "{path}"
+        );
+        assert_eq!(
+            server.post(path, body_of(40_000)).await.status,
+            429,
+            "{path}"
+        );
+    }
+    held.abort();
 }
 
 #[tokio::test]

@@ -44,7 +44,7 @@ const FILE: &str = r#"{"action":"init","etag":"0123456789abcdef0123456789abcdef"
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the description, below [`DATABASES`] where it begins with a dot, with a body that it understands.
-const TABLE: [(&str, &str, &str, Needs); 74] = [
+const TABLE: [(&str, &str, &str, Needs); 75] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -175,6 +175,7 @@ const TABLE: [(&str, &str, &str, Needs); 74] = [
         Everywhere,
     ),
     ("GET", "/tidemark/v1/audit", "", Everywhere),
+    ("GET", "/tidemark/v1/load?seconds=1", "", Everywhere),
     // What is in the link is the token.
     ("PUT", "/tidemark/v1/uploads/{secret}", "", Nothing),
     ("GET", "/tidemark/v1/downloads/{secret}", "", Nothing),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
-use tidemark_gateway::{GatewayConfig, ServeConfig};
+use tidemark_gateway::GatewayConfig;
 use tidemark_host::budget::Holder;
 use tidemark_protocol::node::Role;
 use tokio::net::TcpStream;
@@ -22,7 +22,9 @@ const MESSAGE_BYTES_MAX: usize = 100_000;
 
 /// Starts a server with one place for connections that are not sockets.
 async fn start(sockets_max: usize) -> Server {
-    let serving = within(|sizes| (sizes.connections, sizes.sockets) = (1, sockets_max));
+    let mut serving = within(|sizes| (sizes.connections, sizes.sockets) = (1, sockets_max));
+    // A stop that waited for a socket would outlast the test.
+    serving.0.drain = Duration::from_secs(3600);
     let change = |config: &mut GatewayConfig| {
         config.limits.body_bytes_max = MESSAGE_BYTES_MAX;
     };
@@ -94,8 +96,7 @@ async fn sockets_leave_places_for_other_requests_and_do_not_delay_a_stop() {
     assert_eq!(refusal.status(), 429);
     assert_eq!(server.get("/health").await.status, 200);
     server.stop.cancel();
-    let drain = ServeConfig::default().drain;
-    timeout(drain / 2, server.ended).await.unwrap().unwrap();
+    in_time(server.ended).await.unwrap();
 }
 
 #[tokio::test]

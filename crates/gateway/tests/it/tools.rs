@@ -30,7 +30,15 @@ async fn replication_is_changed_by_put_and_patch() {
         assert_eq!(database["read_replication"]["mode"], json!(mode), "{body}");
         assert_eq!(database["uuid"], json!(KNOWN));
     }
-    let edit = |replicated| (EditDatabase { replicated }, Some(KNOWN.parse().unwrap()));
+    let edit = |replicated| {
+        (
+            EditDatabase {
+                replicated,
+                size_limit: None,
+            },
+            Some(KNOWN.parse().unwrap()),
+        )
+    };
     let wanted = [edit(Some(false)), edit(Some(true)), edit(None)];
     assert_eq!(server.node.edited(), wanted);
 

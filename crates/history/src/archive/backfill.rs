@@ -24,7 +24,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, FileInfo, History, Link, Merge, MissingRange, MissingTail};
-use tidemark_host::{Backoff, DiskPath, Mode};
+use tidemark_host::{Backoff, DiskPath, Mode, TempDir};
 use tidemark_protocol::{Failure, Incarnation, LocalId, Position, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -36,7 +36,7 @@ use super::restore_test::has_failed_test;
 use super::retention::{note_deleted, noted_deleted};
 use super::routes::Listing;
 use super::shared::Shared;
-use super::{Archive, HistoryError, PAGES, ScratchFolder, disk_space};
+use super::{Archive, HistoryError, PAGES, disk_space};
 use crate::Databases;
 
 /// This file holds the time of the last gap that all members were asked about, in milliseconds since 1970.
@@ -75,11 +75,8 @@ impl BackfillState {
             done: AtomicUsize::new(NEVER),
             shared: Arc::clone(shared),
         });
-        registry.register(
-            "fetching",
-            "1 while this voter may lack history that another member has",
-            FetchingGauge(Arc::clone(&state)),
-        );
+        let help = "1 while this voter may lack history that another member has";
+        registry.register("fetching", help, FetchingGauge(Arc::clone(&state)));
         state
     }
 
@@ -324,7 +321,7 @@ impl Archive {
             return Ok(());
         }
         let ended = end(&own);
-        let scratch = ScratchFolder::new(self.scratch(database));
+        let scratch = TempDir::at(self.scratch(database));
         if listing.linked && depth < Link::ANCESTORS_MAX {
             // The link will be read from the parent's history here, beside which the scratch folder lies.
             let link =

@@ -64,47 +64,30 @@ pub(crate) struct BackupTestMetrics {
 
 impl BackupStatus {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register(
-            "copied_timestamp_seconds",
-            "Up to when the history was copied elsewhere, in seconds since 1970; 0: it is not to be",
-            self.until.clone(),
-        );
-        registry.register(
-            "copy_stopped",
-            "1 while the history is not copied elsewhere, because the store refuses, fails or is away",
-            self.status.stopped.clone(),
-        );
+        let help = "Up to when the history was copied elsewhere, in seconds since 1970; 0: it is not to be";
+        registry.register("copied_timestamp_seconds", help, self.until.clone());
+        let help = "1 while the history is not copied elsewhere, because the store refuses, fails or is away";
+        registry.register("copy_stopped", help, self.status.stopped.clone());
+        let help = "Old objects of the copy elsewhere that the store did not remove when it was last asked to";
         registry.register(
             "copy_unremoved_objects",
-            "Old objects of the copy elsewhere that the store did not remove when it was last asked to",
+            help,
             self.status.unremoved.clone(),
         );
-        let BackupTestMetrics {
-            done,
-            failures,
-            failed_databases,
-            newest,
-        } = &self.tests;
-        registry.register(
-            "copy_proofs",
-            "Databases that were restored out of the copy elsewhere and found to be as they were",
-            done.clone(),
-        );
-        registry.register(
-            "copy_proof_failures",
-            "Databases that could not be restored out of the copy elsewhere",
-            failures.clone(),
-        );
+        let tests = &self.tests;
+        let help =
+            "Databases that were restored out of the copy elsewhere and found to be as they were";
+        registry.register("copy_proofs", help, tests.done.clone());
+        let help = "Databases that could not be restored out of the copy elsewhere";
+        registry.register("copy_proof_failures", help, tests.failures.clone());
+        let help = "Databases whose copy elsewhere failed its last proof";
         registry.register(
             "copy_unproved_databases",
-            "Databases whose copy elsewhere failed its last proof",
-            failed_databases.clone(),
+            help,
+            tests.failed_databases.clone(),
         );
-        registry.register(
-            "copy_proved_timestamp_seconds",
-            "When a database was last restored out of the copy elsewhere, in seconds since 1970; 0: there is none",
-            newest.clone(),
-        );
+        let help = "When a database was last restored out of the copy elsewhere, in seconds since 1970; 0: there is none";
+        registry.register("copy_proved_timestamp_seconds", help, tests.newest.clone());
     }
 }
 

@@ -8,7 +8,7 @@ use std::io::Write;
 use bytes::Bytes;
 use tidemark_archive::block::{BlockHeader, HEADER_BYTES};
 use tidemark_archive::{ArchiveError, BlockReader};
-use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, Position};
+use tidemark_protocol::{Failure, LocalId, PAGE_SIZE, Position};
 
 use super::files::failed;
 use super::routes::PIECE_BYTES_MAX;
@@ -87,5 +87,5 @@ impl Archive {
 
 fn broken() -> HistoryError {
     let text = "transactions arrived damaged from another voter's history: try again";
-    HistoryError::Remote(Failure::new(FailureKind::Unavailable, text))
+    HistoryError::Remote(Failure::unavailable(text))
 }

@@ -8,7 +8,7 @@
 use std::io;
 
 use bytes::{Buf, BufMut};
-use tidemark_host::DiskPath;
+use tidemark_host::{DiskPath, if_there};
 
 pub(super) const FILE: &str = "reach";
 const MAGIC: &[u8; 8] = b"TMRCH\0\0\x01";
@@ -27,21 +27,15 @@ pub(super) struct Coverage {
 /// Whether the history in this folder has every database, so that one which it lacks is empty. Without a readable file
 /// `reach`, the answer is no.
 pub fn history_is_whole(directory: &DiskPath) -> io::Result<bool> {
-    let bytes = match directory.join(FILE).read() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        read => read?,
-    };
-    Ok(Coverage::decode(&bytes).is_some_and(|coverage| coverage.is_whole))
+    let found = if_there(directory.join(FILE).read())?.and_then(|bytes| Coverage::decode(&bytes));
+    Ok(found.is_some_and(|coverage| coverage.is_whole))
 }
 
 impl Coverage {
     /// Reads the file, if it covers all entries up to `index`, after which the log begins. Otherwise the coverage begins
     /// now.
     pub(super) fn open(directory: &DiskPath, index: Option<u64>, now_ms: u64) -> io::Result<Self> {
-        let found = match directory.join(FILE).read() {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            found => found.ok().and_then(|bytes| Self::decode(&bytes)),
-        };
+        let found = if_there(directory.join(FILE).read())?.and_then(|bytes| Self::decode(&bytes));
         if let Some(found) = found.filter(|found| found.index >= index) {
             return Ok(found);
         }

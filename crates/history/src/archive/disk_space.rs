@@ -47,7 +47,7 @@ pub(crate) fn is_scarce(folder: &DiskPath) -> Result<bool, ArchiveError> {
 }
 
 fn look(folder: &DiskPath) -> Result<Room, ArchiveError> {
-    let Space { free, all } = folder
+    let Space { free, all, .. } = folder
         .space()
         .map_err(|error| failed(DOING, folder, error))?;
     Ok(Room {

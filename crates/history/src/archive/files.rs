@@ -1,10 +1,10 @@
-//! Lists the folders and files of the archive, and removes scratch folders.
+//! Lists the folders and files of the archive.
 
 use std::io;
 use std::sync::atomic::Ordering;
 
 use tidemark_archive::{ArchiveError, Ends};
-use tidemark_host::DiskPath;
+use tidemark_host::{DiskPath, if_there};
 use tidemark_protocol::LocalId;
 
 use super::{Archive, HistoryError, SyncedFiles};
@@ -42,28 +42,6 @@ impl Archive {
     }
 }
 
-/// A folder that is removed when this value is dropped.
-#[derive(Debug)]
-pub(crate) struct ScratchFolder(DiskPath);
-
-impl ScratchFolder {
-    /// The folder need not exist yet.
-    pub(crate) fn new(path: DiskPath) -> Self {
-        Self(path)
-    }
-
-    pub(crate) fn path(&self) -> &DiskPath {
-        &self.0
-    }
-}
-
-impl Drop for ScratchFolder {
-    fn drop(&mut self) {
-        // The next start removes what is left.
-        let _ = self.0.remove_dir_all();
-    }
-}
-
 /// Returns the databases that have a folder in `root`.
 pub(super) fn folders(root: &DiskPath) -> io::Result<Vec<LocalId>> {
     let paths = root.list()?.into_iter();
@@ -82,8 +60,5 @@ pub(super) fn failed(doing: &'static str, path: &DiskPath, source: io::Error) ->
 }
 
 pub(crate) fn remove_if_present(path: &DiskPath) -> io::Result<()> {
-    match path.remove_file() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    if_there(path.remove_file()).map(drop)
 }

@@ -13,14 +13,14 @@ use std::io;
 use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, Ends, History, Merge, MissingTail, Start};
 use tidemark_engine::{Database, Options, genesis_position};
-use tidemark_host::DiskPath;
 use tidemark_host::data_directory::copy_in;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{Catalogue, LocalId, PAGE_SIZE, PageNo, Position, Seq, with_causes};
 
 use super::coverage::{self, Coverage};
 use super::files::{failed, folders, remove_if_present};
 use super::retention::{note_deleted, noted_deleted};
-use super::{EndsFile, FOLDER, HistoryError, OWNER, PAGES, SCRATCH, ScratchFolder};
+use super::{EndsFile, FOLDER, HistoryError, OWNER, PAGES, SCRATCH};
 
 /// The data directory of a recovered cell, with its databases in place.
 #[derive(Debug)]
@@ -147,7 +147,7 @@ fn merge_histories(
     }
     sources
         .sort_by_cached_key(|source| old_position.is_some_and(|at| source.page_count(at).is_err()));
-    let staging = ScratchFolder::new(directory.with_extension(SCRATCH));
+    let staging = TempDir::at(directory.with_extension(SCRATCH));
     let mut merge = Merge::begin(History::open(directory)?, staging.path(), PAGES)?;
     for source in &sources {
         for missing in merge.history().missing_ranges(0, later) {

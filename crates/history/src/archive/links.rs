@@ -18,14 +18,10 @@ impl Archive {
     /// Begins the history of a branch that was made at `clock_ms`, durably. Does nothing if it has begun already, or if the
     /// parent's history lacks the origin or depends on too many others.
     pub async fn link(&self, link: Link, clock_ms: u64) -> Result<(), HistoryError> {
-        let Link {
-            database,
-            origin,
-            pages,
-        } = link;
+        let (database, origin) = (link.database, link.origin);
         self.pins.request(origin);
         let is_kept = self.read(origin.database, move |parent| {
-            Ok(parent.page_count(origin.position).ok() == Some(pages)
+            Ok(parent.page_count(origin.position).ok() == Some(link.pages)
                 && Link::origins(parent.directory())?.len() < Link::ANCESTORS_MAX)
         });
         if !is_kept.await? {
@@ -100,11 +96,7 @@ impl Archive {
         link: Link,
         horizon_ms: u64,
     ) -> Result<(), HistoryError> {
-        let Link {
-            database,
-            origin,
-            pages,
-        } = link;
+        let (database, origin) = (link.database, link.origin);
         let is_expired = self.read(origin.database, move |parent| {
             let folder = parent.directory();
             let deleted_ms =
@@ -124,7 +116,7 @@ impl Archive {
             if Link::read(&directory)?.is_none() {
                 return Ok(());
             }
-            disk_space::check(&directory, 2 * u64::from(pages) * PAGE_SIZE as u64)?;
+            disk_space::check(&directory, 2 * u64::from(link.pages) * PAGE_SIZE as u64)?;
             let image = link.detach(&directory, &scratch, PAGES);
             shared.removals.fetch_add(1, Ordering::AcqRel);
             image.map(|image| shared.report_synced(&image))

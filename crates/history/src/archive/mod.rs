@@ -65,7 +65,7 @@ use self::coverage::Coverage;
 pub use self::coverage::history_is_whole;
 use self::ends_file::EndsFile;
 pub use self::error::HistoryError;
-pub(crate) use self::files::{ScratchFolder, remove_if_present};
+pub(crate) use self::files::remove_if_present;
 pub use self::inherit::{RestoredCell, inherit_history};
 pub use self::lookup::Gap;
 use self::past_states::PastStates;
@@ -109,6 +109,8 @@ pub struct ArchiveConfig {
 }
 
 /// The histories of all databases of a voter.
+#[derive(derive_more::Debug)]
+#[debug("Archive {{ root: {root:?}, common: {shared:?}, .. }}")]
 pub struct Archive {
     root: DiskPath,
     retention: Duration,
@@ -129,15 +131,6 @@ pub struct Archive {
     backup: BackupStatus,
     /// Retention spares these states, because branches need them.
     pub pins: RetentionPins,
-}
-
-impl std::fmt::Debug for Archive {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Archive")
-            .field("root", &self.root)
-            .field("common", &self.shared)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Archive {
@@ -169,16 +162,10 @@ impl Archive {
         let queued = environment.budget.history_queue_bytes.clone();
         let shared = Arc::new(Shared::new(queued, Coverage::open(&root, index, now_ms)?));
         let registry = registry.sub_registry_with_prefix("tidemark_history");
-        registry.register(
-            "written_bytes",
-            "Bytes of transactions written to the history, packed",
-            shared.written.clone(),
-        );
-        registry.register(
-            "paused",
-            "1 while transactions are not kept in the history, for lack of room or because its files failed",
-            shared.is_paused.clone(),
-        );
+        let help = "Bytes of transactions written to the history, packed";
+        registry.register("written_bytes", help, shared.written.clone());
+        let help = "1 while transactions are not kept in the history, for lack of room or because its files failed";
+        registry.register("paused", help, shared.is_paused.clone());
         let backup = BackupStatus::default();
         backup.register(registry);
         let tests = RestoreTestMetrics::default();

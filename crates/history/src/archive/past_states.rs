@@ -15,15 +15,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, State};
 use tidemark_engine::{Database, Opened, Options, Owner, Prepared};
-use tidemark_host::DiskPath;
 use tidemark_host::budget::{Holder, Permit};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{LocalId, Position};
 use tokio::time::Instant;
 
 pub use self::pages::PastPages;
 use self::pages::{Content, Fetcher, snapshot_of};
 pub use self::remote::{REMOTE_PAGES_MAX, RemoteState};
-use super::files::ScratchFolder;
 use super::{Archive, HistoryError, PAGES, disk_space};
 
 /// The cache holds at most this many states. Evicted ones live on while they are read. Each may take the space of a whole
@@ -56,7 +55,7 @@ struct OpenState {
     /// It is never locked. It keeps the files open.
     _owner: Mutex<Owner>,
     // This field is last, so that the folder is removed after the files are closed.
-    _folder: ScratchFolder,
+    _folder: TempDir,
 }
 
 /// A past state that may be asked for again.
@@ -230,11 +229,7 @@ impl Archive {
 
     /// Returns `None` if the state is not near, or if anything fails. The rebuild that follows then reports why.
     async fn near_pages(&self, wanted: Wanted, permit: Permit) -> Option<PastPages> {
-        let Wanted {
-            database,
-            position,
-            present,
-        } = wanted;
+        let (position, present) = (wanted.position, wanted.present);
         let of = Weak::clone(&present);
         // This comes first, so that the history reaches that state.
         let now = self.on_thread(move || {
@@ -248,7 +243,7 @@ impl Archive {
             Break(same) => return Some(same),
             Continue(now) => now,
         };
-        let near = self.fetch_pages(database, permit, move |fetcher| {
+        let near = self.fetch_pages(wanted.database, permit, move |fetcher| {
             let content = Content::near(fetcher, position, now)?;
             Ok(content.and_then(|content| content.attach(&present, Some(fetcher))))
         });
@@ -287,7 +282,7 @@ impl Archive {
         pages: PastPages,
         options: Options,
     ) -> Result<PastState, HistoryError> {
-        let folder = ScratchFolder::new(self.scratch(database));
+        let folder = TempDir::at(self.scratch(database));
         let opened = self.on_thread(move || {
             let Opened { database, owner } = Database::open(folder.path(), database, &options)?;
             database.show(pages.position(), pages.content.clone());

@@ -10,13 +10,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidemark_archive::History;
-use tidemark_host::DiskPath;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{LocalId, Position};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::files::{failed, remove_if_present};
 use super::restore_test::has_failed_test;
-use super::{Archive, HistoryError, PAGES, ScratchFolder, disk_space};
+use super::{Archive, HistoryError, PAGES, disk_space};
 use crate::Databases;
 
 /// This file is in the folder of a deleted database, and says when the voter noticed the deletion.
@@ -119,7 +119,7 @@ impl Archive {
         let shared = Arc::clone(&self.shared);
         let swept = self.on_thread(move || {
             // It is declared first, so it is removed after the lock is released, or else at the next start.
-            let scratch = ScratchFolder::new(scratch);
+            let scratch = TempDir::at(scratch);
             let _alone = alone;
             let moment = Moment { now_ms, horizon_ms };
             let swept = sweep_folder(&directory, scratch.path(), is_listed, pinned, moment);

@@ -305,11 +305,6 @@ impl Writer {
                 .for_each(|path| self.shared.report_synced(path));
             return Ok(());
         }
-        let sync = |path: &DiskPath| {
-            let file = path.open()?;
-            tidemark_engine::write_back(&file)?;
-            file.sync_all()
-        };
         let mut directories = HashSet::new();
         for path in unsynced {
             match sync(path) {
@@ -372,10 +367,19 @@ impl Writer {
     }
 }
 
+fn sync(path: &DiskPath) -> io::Result<()> {
+    let file = path.open()?;
+    tidemark_engine::write_back(&file)?;
+    file.sync_all()
+}
+
 /// Writes the waiting transactions of a database. Returns their size on disk.
 fn append(tail: &mut Tail, now_ms: u64) -> Result<u64, ArchiveError> {
     let is_old = now_ms.saturating_sub(tail.end.began_ms()) > SEGMENT_MS_MAX;
     if tail.end.bytes() >= SEGMENT_BYTES_MAX || is_old {
+        // After a loss of power, only the last segment is checked.
+        let path = tail.end.path();
+        sync(path).map_err(|error| failed("sync", path, error))?;
         tail.end = tail.end.clone().rotate()?;
     }
     let before = tail.end.bytes();

@@ -35,15 +35,11 @@ const NAME: &[u8] = b"tidemark: name of a key";
 #[derive(Clone, Debug)]
 pub(super) struct EncryptionKeys(Arc<[Key]>);
 
+#[derive(derive_more::Debug)]
+#[debug("Key({name:?})")]
 struct Key {
     name: String,
     secret: [u8; KEY_BYTES],
-}
-
-impl std::fmt::Debug for Key {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Key").field(&self.name).finish()
-    }
 }
 
 impl EncryptionKeys {

@@ -111,7 +111,6 @@ pub enum BackupError {
         doing: &'static str,
         /// The path of the file.
         path: PathBuf,
-        #[source]
         source: std::io::Error,
     },
 }

@@ -19,14 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, History, Link};
-use tidemark_host::DiskPath;
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{LocalId, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::uploader::TaskError;
 use super::{BackupError, BackupStore, Download};
-use crate::archive::{Archive, HistoryError, ScratchFolder, disk_space};
+use crate::archive::{Archive, HistoryError, disk_space};
 
 /// The first round waits this long, because a start has enough to do and its first pass may have much to upload.
 const FIRST_WAIT: Duration = Duration::from_secs(3600);
@@ -202,7 +202,7 @@ impl RestoreTester {
         let files: HashSet<_> = files.collect();
         let mut backup = self.store.within(&self.archive.backup_name().await?);
         backup.first_batch = self.archive.upload_status().batches.borrow().first.clone();
-        let folder = ScratchFolder::new(self.archive.scratch(LocalId::CATALOGUE));
+        let folder = TempDir::at(self.archive.scratch(LocalId::CATALOGUE));
         let download = match Download::open_only(&backup, folder.path(), Some(&files)).await {
             Err(error @ BackupError::Empty { .. }) => {
                 // The failure of the whole backup is recorded under the catalogue.

@@ -32,7 +32,8 @@ const CREATE: &str = "create";
 const KEYS: &str = "keys";
 
 /// A bucket or folder that holds backups.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
+#[display("{client}/{prefix}")]
 pub struct BackupStore {
     pub(super) client: Arc<dyn ObjectStore>,
     /// All names of objects begin with this.
@@ -68,12 +69,6 @@ pub(super) struct Remaining {
     pub(super) count: usize,
     /// Why the first of them stayed.
     pub(super) error: Option<BackupError>,
-}
-
-impl std::fmt::Display for BackupStore {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.client, self.prefix)
-    }
 }
 
 impl BackupStore {
@@ -352,14 +347,10 @@ impl BackupStore {
 
     /// Uploads an object, with a checksum if the store demands one.
     async fn upload(&self, path: &Path, content: Bytes, mode: PutMode) -> Result<(), BackupError> {
-        let Uploads {
-            needs_checksum,
-            checksummed,
-            ..
-        } = &*self.uploads;
+        let needs_checksum = &self.uploads.needs_checksum;
         loop {
             let has_checksum = needs_checksum.load(Ordering::Relaxed);
-            let client = checksummed.as_ref().filter(|_| has_checksum);
+            let client = self.uploads.checksummed.as_ref().filter(|_| has_checksum);
             let client = client.unwrap_or(&self.client);
             let put = client.put_opts(path, content.clone().into(), mode.clone().into());
             match self.with_timeout(CREATE, path.as_ref(), put).await {

@@ -1,27 +1,36 @@
 //! Counts the file handles of a node, because a voter exits if it cannot open a file.
 //!
 //! Databases and connections are counted. A part of the limit stays for all else, such as the log, the history and files that
-//! are open for a moment. The *share* of databases is half of what connections leave.
+//! are open for a moment. The *share* of databases is half of what connections leave. An open database also takes
+//! memory, in proportion to its handles, so a node with little memory has a smaller share.
 //!
 //! | when | then |
 //! |---|---|
 //! | databases exceed their share | the least recently used ones close, and short reads open no further reader |
+//! | they exceed it by a quarter, or a request finds no memory | they close at once, without the pause between two scans |
+//! | a scan finds that the process has four fifths of its memory | half of them close |
 //! | they exceed it by half | a request waits before it opens another |
 //! | they exceed it by three quarters | a voter's log closes others before it opens one; a replica closes a copy right after its transactions |
 //! | a sixteenth of the handles is left | new connections of clients wait |
 //! | none is left | no connection is made, and a request that has waited is refused |
 
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::memory::Memory;
 use super::{Holder, Pool, Reservation};
-use crate::Deadline;
+use crate::{Deadline, block_until};
 
 /// An eighth of the limit is not counted, up to this many.
 const UNCOUNTED_MAX: usize = 1024;
 /// The files of a database with its owner and one reader.
 const FILES_OF_REQUEST: usize = 5;
+/// The memory that a database takes for each of its handles, without its page caches.
+const BYTES_PER_HANDLE: usize = 100 << 10;
 /// How long a request waits for other databases to close.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -36,6 +45,25 @@ pub struct FileHandles {
     pub connections: Pool,
     /// The handles of databases that are about to open. Otherwise all requests of a burst would see the same room.
     opening: Pool,
+    /// The largest share that the memory allows.
+    share_max: AtomicUsize,
+    shortage: Arc<Shortage>,
+    /// A database may take far more memory than its handles say, for example with a large schema.
+    pub(super) memory: OnceLock<Arc<Memory>>,
+}
+
+/// Tells the task that closes databases that others wait for it.
+#[derive(Debug, Default)]
+pub(super) struct Shortage {
+    began: Notify,
+    is_of_memory: AtomicBool,
+}
+
+impl Shortage {
+    pub(super) fn of_memory(&self) {
+        self.is_of_memory.store(true, Relaxed);
+        self.began.notify_one();
+    }
 }
 
 impl FileHandles {
@@ -46,7 +74,20 @@ impl FileHandles {
             databases: counted(),
             connections: counted(),
             opening: counted(),
+            share_max: AtomicUsize::new(usize::MAX),
+            shortage: Arc::default(),
+            memory: OnceLock::new(),
         }
+    }
+
+    /// Bounds the share of databases by the memory that they may take.
+    pub(super) fn keep_within(&self, bytes: usize) -> Arc<Shortage> {
+        self.share_max.store(bytes / BYTES_PER_HANDLE, Relaxed);
+        Arc::clone(&self.shortage)
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.databases.size()
     }
 
     pub(super) fn used(&self) -> usize {
@@ -60,10 +101,24 @@ impl FileHandles {
 
     /// Returns how many handles databases should have at most.
     pub fn share_of_databases(&self) -> usize {
-        self.databases
-            .size()
-            .saturating_sub(self.connections.used())
-            / 2
+        let left = (self.databases.size()).saturating_sub(self.connections.used());
+        (left / 2).min(self.share_max.load(Relaxed))
+    }
+
+    /// Resolves when databases should close before the next scan is due. Scans thus follow each other after a short pause at least.
+    pub async fn shortage(&self) {
+        self.shortage.began.notified().await;
+        sleep(CHECK_INTERVAL).await;
+    }
+
+    /// Returns the handles that databases have, and how many a scan should leave them.
+    pub fn to_keep(&self) -> (usize, usize) {
+        let (used, share) = (self.databases.used(), self.share_of_databases());
+        let was_short = self.shortage.is_of_memory.swap(false, Relaxed);
+        match was_short || self.memory.get().is_some_and(|it| it.is_short()) {
+            true => (used, (used / 2).clamp(share / 8, share)),
+            false => (used, share),
+        }
     }
 
     /// Whether even a committed transaction must not leave one more database open.
@@ -97,9 +152,27 @@ impl FileHandles {
         None
     }
 
+    /// Blocks for some seconds until a database can be opened for a committed transaction.
+    pub fn reserve_for_commit(&self, holder: Holder) -> Option<Reservation> {
+        let deadline = Instant::now() + WAIT_MAX;
+        loop {
+            let reserved = self.try_reserve_last(holder);
+            if reserved.is_some() || Instant::now() >= deadline {
+                return reserved;
+            }
+            block_until(
+                Instant::now() + CHECK_INTERVAL,
+                std::future::pending::<()>(),
+            );
+        }
+    }
+
     /// Reserves even the last handles, for a request that cannot wait any longer. Returns `None` if none are left.
     pub fn try_reserve_last(&self, holder: Holder) -> Option<Reservation> {
         let reserved = self.opening.reserve_anyway(holder, FILES_OF_REQUEST);
+        if (self.databases.used() + self.opening.used()) / 5 > self.share_of_databases() / 4 {
+            self.shortage.began.notify_one();
+        }
         (self.left() > 0).then_some(reserved)
     }
 }

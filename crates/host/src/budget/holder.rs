@@ -1,5 +1,7 @@
 //! In whose name something is reserved.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use tidemark_protocol::LocalId;
 
 /// The kind of work that needs a resource.
@@ -13,12 +15,20 @@ pub enum Class {
     Background,
 }
 
-/// The database and the class of a reservation. No pool treats one holder differently from another.
+/// The database and the class of a reservation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Holder {
-    /// This is `None` for work that serves several databases, or that does not know its database's local id.
-    pub database: Option<LocalId>,
+    /// This is `None` for work that serves several databases.
+    pub(super) database: Option<Database>,
     pub class: Class,
+}
+
+/// How the users of a pool know a database.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Database {
+    Local(LocalId),
+    /// The hash of what a request calls it.
+    Named(u64),
 }
 
 impl Holder {
@@ -34,7 +44,15 @@ impl Holder {
     /// Names the database.
     #[must_use]
     pub fn of(self, database: LocalId) -> Self {
-        let database = Some(database);
+        let database = Some(Database::Local(database));
+        Self { database, ..self }
+    }
+
+    /// Names the database of a request that has not looked it up yet.
+    #[must_use]
+    pub fn named(self, name_or_id: &str) -> Self {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(name_or_id);
+        let database = Some(Database::Named(hash));
         Self { database, ..self }
     }
 }

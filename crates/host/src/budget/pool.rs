@@ -1,13 +1,17 @@
-//! A pool for which nobody waits. It is one counter, and takes no lock.
+//! A pool for which nobody waits. It is one counter, and takes no lock until it is half full.
 
 use std::borrow::Borrow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 
 use super::Holder;
+use super::MIB;
+use super::holder::Database;
+use super::memory::Memory;
+use super::shares::Shares;
 
 /// A bound whose users refuse or evict when it is reached. A clone is the same pool.
 #[derive(Clone, Debug)]
@@ -17,6 +21,20 @@ pub struct Pool(Arc<Counter>);
 struct Counter {
     size: usize,
     used: AtomicUsize,
+    /// The memory of the process if the pool has a share in it, and whether its users may copy what they hold without asking.
+    memory: OnceLock<(Arc<Memory>, bool)>,
+    /// Only a fair pool has them.
+    shares: OnceLock<Shares>,
+}
+
+/// Reads a pool that refers to its reader.
+#[derive(Debug)]
+pub(super) struct WeakPool(Weak<Counter>);
+
+impl WeakPool {
+    pub(super) fn used(&self) -> usize {
+        self.0.upgrade().map_or(0, |counter| Pool(counter).used())
+    }
 }
 
 /// A part of a [`Pool`], until it is dropped. One that only borrows its pool saves counting the references to it.
@@ -25,12 +43,49 @@ pub struct Reservation<P: Borrow<Pool> = Pool> {
     pool: P,
     holder: Holder,
     amount: usize,
+    /// The part of `amount` that its database is charged with.
+    charged: usize,
 }
 
 impl Pool {
     pub fn new(size: usize) -> Self {
-        let used = AtomicUsize::new(0);
-        Self(Arc::new(Counter { size, used }))
+        Self(Arc::new(Counter {
+            size,
+            used: AtomicUsize::new(0),
+            memory: OnceLock::new(),
+            shares: OnceLock::new(),
+        }))
+    }
+
+    /// Lets a database that holds little exceed the size when others have filled the pool.
+    pub(super) fn fair(self) -> Self {
+        self.0.shares.get_or_init(Shares::default);
+        self
+    }
+
+    fn shares(&self, holder: Holder) -> Option<(&Shares, Database)> {
+        self.0.shares.get().zip(holder.database)
+    }
+
+    /// Whether `holder` would get `more` if others had `used`.
+    #[inline]
+    fn fits(&self, holder: Holder, more: usize, used: usize) -> bool {
+        let (size, used) = (self.size(), used.saturating_add(more));
+        let may_exceed = |(shares, of): (&Shares, _)| shares.may_exceed(of, more, size, used);
+        used <= size || self.shares(holder).is_some_and(may_exceed)
+    }
+
+    /// Whether `holder` would get `more` now.
+    pub fn has_room_for(&self, holder: Holder, more: usize) -> bool {
+        self.fits(holder, more, self.used())
+    }
+
+    pub(super) fn downgrade(&self) -> WeakPool {
+        WeakPool(Arc::downgrade(&self.0))
+    }
+
+    pub(super) fn share(&self, memory: Arc<Memory>, is_copied: bool) {
+        self.0.memory.get_or_init(|| (memory, is_copied));
     }
 
     #[inline]
@@ -41,6 +96,11 @@ impl Pool {
     #[inline]
     pub fn used(&self) -> usize {
         self.0.used.load(Relaxed)
+    }
+
+    /// Whether less than an eighth is left. That is for those who hold little.
+    pub fn is_nearly_full(&self) -> bool {
+        self.used() > self.size() - self.size() / 8
     }
 
     /// Reserves `amount` if it fits.
@@ -71,11 +131,11 @@ impl EncodeMetric for Pool {
 impl<P: Borrow<Pool>> Reservation<P> {
     /// Begins with nothing, and so does not touch the counter.
     pub fn empty(pool: P, holder: Holder) -> Self {
-        let amount = 0;
         Self {
             pool,
             holder,
-            amount,
+            amount: 0,
+            charged: 0,
         }
     }
 
@@ -94,26 +154,49 @@ impl<P: Borrow<Pool>> Reservation<P> {
     /// Reserves `more` if it fits, and returns whether it did.
     #[must_use]
     pub fn try_grow(&mut self, more: usize) -> bool {
-        let size = self.pool().size();
-        self.grow_if(more, |used| used.saturating_add(more) <= size)
+        let before = self.take(more, |used| self.pool().fits(self.holder, more, used));
+        before.map(|before| self.add(before, more)).is_some()
     }
 
     /// Reserves `more` if `fits` accepts what the pool's users had before, and returns whether it did.
     #[must_use]
     pub fn grow_if(&mut self, more: usize, fits: impl Fn(usize) -> bool) -> bool {
+        let before = self.take(more, fits);
+        before.map(|before| self.add(before, more)).is_some()
+    }
+
+    /// Takes `more` from the pool, and returns what its users had before.
+    fn take(&self, more: usize, fits: impl Fn(usize) -> bool) -> Option<usize> {
         let grown = |used: usize| used.checked_add(more).filter(|_| fits(used));
-        let used = &self.pool().0.used;
-        let has_grown = used.fetch_update(Relaxed, Relaxed, grown).is_ok();
-        if has_grown {
-            self.amount += more;
+        let Counter { used, memory, .. } = &*self.pool().0;
+        if self.amount.saturating_add(more) / MIB > self.amount / MIB
+            && let Some((memory, is_copied)) = memory.get()
+        {
+            let used = used.load(Relaxed);
+            let copies = usize::from(*is_copied) * used.saturating_sub(self.amount);
+            if !fits(used) || !memory.has_room_for(self.amount, more, copies) {
+                return None;
+            }
         }
-        has_grown
+        used.fetch_update(Relaxed, Relaxed, grown).ok()
+    }
+
+    /// Notes that it took `more` when the pool's users had `before`.
+    fn add(&mut self, before: usize, more: usize) {
+        self.amount += more;
+        if more > 0
+            && before.saturating_add(more) > self.pool().size() / 2
+            && let Some((shares, database)) = self.pool().shares(self.holder)
+        {
+            shares.charge(database, more);
+            self.charged += more;
+        }
     }
 
     /// Reserves `more` even beyond the pool's size.
     pub fn grow(&mut self, more: usize) {
-        self.pool().0.used.fetch_add(more, Relaxed);
-        self.amount += more;
+        let before = self.pool().0.used.fetch_add(more, Relaxed);
+        self.add(before, more);
     }
 
     /// Releases a part.
@@ -121,6 +204,12 @@ impl<P: Borrow<Pool>> Reservation<P> {
         if less > 0 {
             self.amount -= less;
             self.pool().0.used.fetch_sub(less, Relaxed);
+        }
+        if let released @ 1.. = less.min(self.charged)
+            && let Some((shares, database)) = self.pool().shares(self.holder)
+        {
+            shares.release(database, released);
+            self.charged -= released;
         }
     }
 
@@ -133,15 +222,20 @@ impl<P: Borrow<Pool>> Reservation<P> {
     pub fn merge(&mut self, mut other: Self) {
         debug_assert!(Arc::ptr_eq(&self.pool().0, &other.pool().0));
         self.amount += std::mem::take(&mut other.amount);
+        assert!(other.charged == 0 || other.holder == self.holder);
+        self.charged += std::mem::take(&mut other.charged);
     }
 
     /// Moves a part into a reservation of its own.
     pub fn split(&mut self, amount: usize) -> Reservation {
+        let charged = amount.min(self.charged);
         self.amount -= amount;
+        self.charged -= charged;
         Reservation {
             pool: self.pool().clone(),
             holder: self.holder,
             amount,
+            charged,
         }
     }
 }

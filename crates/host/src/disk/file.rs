@@ -1,8 +1,6 @@
 //! An open file of a disk.
 
-use std::fmt;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
-use std::ops::Deref;
 use std::sync::Arc;
 
 use super::OpenFile;
@@ -10,8 +8,10 @@ use super::OpenFile;
 /// An open file. It has the methods of [`OpenFile`], and a position of its own for [`Read`], [`Write`] and [`Seek`].
 ///
 /// A clone takes no further handle. The file is closed with the last one.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Deref, derive_more::Debug)]
+#[debug("{:?}", self.system_file())]
 pub struct DiskFile {
+    #[deref(forward)]
     file: Arc<dyn OpenFile>,
     appends: bool,
     position: u64,
@@ -62,14 +62,6 @@ impl DiskFile {
     }
 }
 
-impl Deref for DiskFile {
-    type Target = dyn OpenFile;
-
-    fn deref(&self) -> &Self::Target {
-        &*self.file
-    }
-}
-
 impl Read for DiskFile {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.read_at(into, self.position)?;
@@ -103,11 +95,5 @@ impl Seek for DiskFile {
         };
         self.position = position.ok_or(rustix::io::Errno::INVAL)?;
         Ok(self.position)
-    }
-}
-
-impl fmt::Debug for DiskFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.system_file().fmt(f)
     }
 }

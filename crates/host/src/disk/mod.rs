@@ -5,7 +5,9 @@
 
 mod file;
 mod path;
+mod reserve;
 mod slow;
+mod space;
 mod temp_dir;
 
 use std::fs::{self, File, TryLockError};
@@ -17,7 +19,9 @@ use std::sync::Arc;
 
 pub use file::DiskFile;
 pub use path::DiskPath;
+pub use reserve::ReserveDisk;
 pub use slow::{Flush, SlowDisk};
+pub use space::Space;
 pub use temp_dir::TempDir;
 
 use crate::os;
@@ -92,8 +96,15 @@ pub trait Disk: Send + Sync + 'static {
     /// Measures the file system that `path` is on.
     fn space(&self, path: &Path) -> io::Result<Space> {
         let seen = rustix::fs::statvfs(path)?;
+        if seen.f_blocks == 0 {
+            return Ok(Space::UNKNOWN);
+        }
         let [free, all] = [seen.f_bavail, seen.f_blocks].map(|it| it.saturating_mul(seen.f_frsize));
-        Ok(Space { free, all })
+        Ok(Space {
+            free,
+            reserved: 0,
+            all,
+        })
     }
 
     /// Makes everything on the file system of `path` durable. After `false` the caller must sync each file.
@@ -154,6 +165,12 @@ pub trait OpenFile: Send + Sync + 'static {
     /// Gives this empty file the content of `from` by sharing its blocks. After `false` the caller must write all of it.
     fn try_share_blocks(&self, from: &dyn OpenFile) -> bool {
         os::try_share_blocks(from.system_file(), self.system_file())
+    }
+
+    /// Takes the space for this many bytes from the file's start, without changing its length. Returns `false` if the file
+    /// system cannot do that.
+    fn try_allocate(&self, bytes: u64) -> io::Result<bool> {
+        os::try_allocate(self.system_file(), bytes)
     }
 
     /// Returns a descriptor that shows this file's content when it is mapped into memory.
@@ -245,12 +262,4 @@ impl From<fs::Metadata> for Metadata {
             is_dir: seen.is_dir(),
         }
     }
-}
-
-/// The bytes of a file system.
-#[derive(Clone, Copy, Debug)]
-pub struct Space {
-    /// What this process may still use.
-    pub free: u64,
-    pub all: u64,
 }

@@ -2,10 +2,8 @@
 
 use std::cmp::Ordering;
 use std::ffi::OsStr;
-use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::io::{self, BufReader, ErrorKind, Write};
-use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,9 +15,12 @@ const STEP_BYTES: usize = 1 << 20;
 /// A path on a [`Disk`]. A method means what its namesake in [`std::fs`] or of [`Path`] means.
 ///
 /// It is also a [`Path`], to be shown and taken apart. Two are compared by that alone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug, derive_more::Display, derive_more::Deref)]
+#[debug("{path:?}")]
+#[display("{}", path.display())]
 pub struct DiskPath {
     disk: Arc<dyn Disk>,
+    #[deref(forward)]
     path: PathBuf,
 }
 
@@ -236,14 +237,6 @@ impl DiskPath {
     }
 }
 
-impl Deref for DiskPath {
-    type Target = Path;
-
-    fn deref(&self) -> &Path {
-        &self.path
-    }
-}
-
 impl AsRef<Path> for DiskPath {
     fn as_ref(&self) -> &Path {
         &self.path
@@ -279,18 +272,6 @@ impl PartialOrd for DiskPath {
 impl Ord for DiskPath {
     fn cmp(&self, other: &Self) -> Ordering {
         self.path.cmp(&other.path)
-    }
-}
-
-impl fmt::Display for DiskPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.path.display(), f)
-    }
-}
-
-impl fmt::Debug for DiskPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.path, f)
     }
 }
 

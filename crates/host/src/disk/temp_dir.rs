@@ -20,6 +20,11 @@ impl TempDir {
         Ok(Self(directory.with_path(made)))
     }
 
+    /// Takes charge of a folder, which need not exist yet.
+    pub fn at(path: DiskPath) -> Self {
+        Self(path)
+    }
+
     pub fn path(&self) -> &DiskPath {
         &self.0
     }

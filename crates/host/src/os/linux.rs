@@ -22,6 +22,19 @@ pub fn try_share_blocks(from: &fs::File, to: &fs::File) -> bool {
     rustix::fs::ioctl_ficlone(to, from).is_ok()
 }
 
+/// Takes the space for the first `bytes` of a file, without changing its length. Returns `false` if the file system cannot.
+pub fn try_allocate(file: &fs::File, bytes: u64) -> io::Result<bool> {
+    use rustix::fs::{FallocateFlags, fallocate};
+    use rustix::io::{Errno, retry_on_intr};
+    if bytes == 0 {
+        return Ok(true);
+    }
+    match retry_on_intr(|| fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes)) {
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
+        outcome => Ok(outcome.map(|()| true)?),
+    }
+}
+
 /// Returns a path that starts this program. On Linux it stays the running version when an upgrade replaces the file.
 pub fn running_program() -> Option<PathBuf> {
     let running = Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists());
@@ -42,6 +55,23 @@ pub fn memory_bytes() -> u64 {
     let all = u64::from(machine.totalram).saturating_mul(u64::from(machine.mem_unit));
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     bound(&own, Path::new(CGROUP_ROOT)).map_or(all, |bound| bound.min(all))
+}
+
+/// Returns the memory of this process that the kernel cannot take back: without the pages of files.
+pub fn resident_bytes() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let (_, line) = status.split_once("\nRssAnon:")?;
+    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kib << 10)
+}
+
+/// Returns how many file handles this process has.
+pub fn open_files() -> Option<u64> {
+    // Linux 6.2 and later give the count as the size, which saves reading a long list.
+    match fs::metadata("/proc/self/fd").ok()?.len() {
+        0 => Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64),
+        count => Some(count),
+    }
 }
 
 /// Returns the lowest memory limit of a process's cgroups. `own` has a line for each hierarchy: `4:memory:/a/b`, or `0::/a/b` in

@@ -16,6 +16,6 @@ use linux as this;
 #[cfg(not(target_os = "linux"))]
 use portable as this;
 pub use this::{
-    FILE_HANDLES_MAX, end_first_when_out_of_memory, memory_bytes, running_program,
-    try_share_blocks, try_sync_file_system,
+    FILE_HANDLES_MAX, end_first_when_out_of_memory, memory_bytes, open_files, resident_bytes,
+    running_program, try_allocate, try_share_blocks, try_sync_file_system,
 };

@@ -20,6 +20,11 @@ pub fn try_share_blocks(_from: &fs::File, _to: &fs::File) -> bool {
     false
 }
 
+/// Returns `false`, so a file gets its space only when it is written.
+pub fn try_allocate(_file: &fs::File, _bytes: u64) -> io::Result<bool> {
+    Ok(false)
+}
+
 /// Returns a path that starts this program.
 pub fn running_program() -> Option<PathBuf> {
     env::current_exe().ok()
@@ -35,4 +40,14 @@ pub fn memory_bytes() -> u64 {
     let output = sysctl.args(["-n", "hw.memsize"]).output().ok();
     let bytes = output.and_then(|output| str::from_utf8(&output.stdout).ok()?.trim().parse().ok());
     bytes.unwrap_or(ASSUMED_MEMORY_BYTES)
+}
+
+/// Returns `None`, because the system call would need `unsafe`.
+pub fn resident_bytes() -> Option<u64> {
+    None
+}
+
+/// Returns how many file handles this process has.
+pub fn open_files() -> Option<u64> {
+    Some(fs::read_dir("/dev/fd").ok()?.count() as u64)
 }

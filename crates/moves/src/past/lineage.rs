@@ -164,7 +164,7 @@ impl<'h> Lineage<'h> {
     /// Turns a failure about the state `at` into one for a consumer of changes.
     pub async fn explain(&mut self, at: Option<Position>, failure: Failure) -> Failure {
         if failure.kind == FailureKind::Deadline {
-            return Failure::new(FailureKind::Unavailable, failure.message);
+            return Failure::unavailable(failure.message);
         }
         if failure.kind != FailureKind::BadRequest {
             return failure;
@@ -202,7 +202,7 @@ impl<'h> Lineage<'h> {
             let text = format!(
                 "database {uuid} is at position {present} on this node, and not yet at {at}: try again"
             );
-            return Err(Failure::new(FailureKind::Unavailable, text));
+            return Err(Failure::unavailable(text));
         }
         let (mut found, mut last) = (None, present);
         // A recovery may have begun with an older epoch than the one before it. That passes over the ends in between.
@@ -215,7 +215,7 @@ impl<'h> Lineage<'h> {
             let text = format!(
                 "position {at} of database {uuid} is from before a recovery that did not record what it lost"
             );
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            return Err(Failure::bad_request(text));
         }
         match at != last && at.reached(&last) {
             true => Err(self.lost(at)),
@@ -273,7 +273,7 @@ impl<'h> Lineage<'h> {
     fn before_undeletion(&self) -> Failure {
         let uuid = self.entry.uuid;
         let text = format!("that state is from before database {uuid} was undeleted");
-        Failure::new(FailureKind::BadRequest, text)
+        Failure::bad_request(text)
     }
 }
 

@@ -53,7 +53,7 @@ impl Members {
                     let text = format!(
                         "a voter lacks that part of the history, and cannot get it from another now: {away}. Try again"
                     );
-                    failure = Failure::new(FailureKind::Unavailable, text);
+                    failure = Failure::unavailable(text);
                 }
                 Err(_) => {}
             }

@@ -20,8 +20,7 @@ use tidemark_net::{ClusterSecret, read_whole, unauthorized};
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX};
 use tidemark_protocol::node::HistoryQuery;
 use tidemark_protocol::{
-    DatabaseId, Epoch, Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Seq,
-    ShortBookmark, headers,
+    DatabaseId, Epoch, Failure, LocalId, PAGE_SIZE, PageNo, Position, Seq, ShortBookmark, headers,
 };
 
 use super::deleted::Deleted;
@@ -90,7 +89,7 @@ impl Question {
             .ok()
             .and_then(|body| serde_json::from_slice(&body.ok()?).ok());
         // The sender's client has made no mistake, and must not take the history for gone.
-        question.ok_or_else(|| Failure::new(FailureKind::Unavailable, MALFORMED))
+        question.ok_or_else(|| Failure::unavailable(MALFORMED))
     }
 }
 
@@ -127,7 +126,7 @@ fn in_cell(stay: &Stay, failure: &Failure) -> Failure {
     let Stay { uuid, cell, .. } = stay;
     let text = format!("that part of the history of database {uuid} is in cell {cell}: {failure}");
     match failure.message == MALFORMED {
-        true => Failure::new(FailureKind::Unavailable, text + ", or of a later version"),
+        true => Failure::unavailable(text + ", or of a later version"),
         false => Failure::new(failure.kind, text),
     }
 }
@@ -211,7 +210,7 @@ impl StateElsewhere {
     }
 
     fn broke_off(&self) -> Failure {
-        let failure = Failure::new(FailureKind::Unavailable, "its answer broke off. Try again");
+        let failure = Failure::unavailable("its answer broke off. Try again");
         in_cell(&self.state.stay, &failure)
     }
 }
@@ -325,10 +324,7 @@ impl Server {
         };
         self.history.archive()?;
         self.answer(question).await.map_err(|failure| match behind {
-            Some(at) => Failure::new(
-                FailureKind::Unavailable,
-                format!("it is only at position {at}"),
-            ),
+            Some(at) => Failure::unavailable(format!("it is only at position {at}")),
             None => failure,
         })
     }
@@ -393,9 +389,7 @@ impl Server {
                 let pages = Vec::from_iter(pages.into_iter().take(REMOTE_PAGES_MAX).map(PageNo));
                 match on_thread(&*self.threads, move || state.pages().read_all(&pages)).await {
                     Some(Ok(content)) => content.into_response(),
-                    Some(Err(error)) => {
-                        refusal(Failure::new(FailureKind::Internal, error.to_string()))
-                    }
+                    Some(Err(error)) => refusal(Failure::internal(error.to_string())),
                     None => not_leader(None),
                 }
             }

@@ -9,9 +9,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_cells::moves_table::{self, RowState};
 use tidemark_cells::{Voter, text};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Moment, Position,
-};
+use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, LocalId, Moment, Position};
 
 use super::Search;
 use super::remote::Question;
@@ -113,7 +111,7 @@ impl Records {
     /// Reads what the voter's own cell knows.
     pub(super) async fn read(voter: &dyn Voter, uuid: DatabaseId) -> Result<Self, Failure> {
         let (own, former) = {
-            let unread = || Failure::new(FailureKind::Unavailable, "the catalogue is not read yet");
+            let unread = || Failure::unavailable("the catalogue is not read yet");
             let catalogue = voter.catalogue().ok_or_else(unread)?;
             let former = catalogue.former(LocalId::first(uuid)).next().cloned();
             (catalogue.cells().map(|cells| cells.own), former)
@@ -232,5 +230,5 @@ fn not_kept(stay: &Stay, reason: &str) -> Failure {
         "that state of database {uuid} is from before its move out of cell {cell}, {reason}. Choose a later state, or get it \
          from a backup with `tidemark restore --database {uuid}`"
     );
-    Failure::new(FailureKind::BadRequest, text)
+    Failure::bad_request(text)
 }

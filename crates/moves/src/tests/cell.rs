@@ -375,7 +375,7 @@ impl MovableCopies for Cell {
         })
     }
 
-    async fn commit(&self, term: Term, record: Transaction) -> Result<(), Failure> {
+    async fn commit(&self, term: Term, record: Transaction, _is_last: bool) -> Result<(), Failure> {
         self.propose(term, || {
             self.with(record.header().database, |opened, requests| {
                 requests.note(&record);

@@ -2,7 +2,6 @@
 
 use tidemark_cells::GenerationRange;
 use tidemark_engine::Owner;
-use tidemark_host::DiskPath;
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::{
     Epoch, PageNo, Position, Seq, Term, TransactionBuilder, TransactionHeader,
@@ -10,7 +9,6 @@ use tidemark_protocol::{
 
 use super::*;
 use crate::MovableCopies;
-use crate::incoming::check_room;
 use crate::source::LAST_BYTES_MAX;
 use crate::statements::KEPT_MS;
 use crate::target::LOG_WAIT;
@@ -33,7 +31,7 @@ async fn enter_epoch(cluster: &Cluster, database: LocalId) -> Position {
         pages_after: 1,
     };
     cluster.cells[0]
-        .commit(Term(1), pages.finish(header, &[]).unwrap())
+        .commit(Term(1), pages.finish(header, &[]).unwrap(), false)
         .await
         .unwrap();
     next
@@ -345,14 +343,4 @@ async fn pages_travel_once_while_the_log_refuses_them_and_then_the_move_ends() {
     sleep(LOG_WAIT).await;
     assert!(cluster.moves[0].metrics.sent_bytes.get() < 2 * status.total_bytes);
     cluster.check_refused("does not take the pages").await;
-}
-
-#[test]
-fn round_that_would_fill_the_disk_is_too_large() {
-    let folder = DiskPath::system(std::env::temp_dir());
-    assert_eq!(check_room(&folder, 3 * LAST_BYTES_MAX), Ok(()));
-    assert_eq!(
-        check_room(&folder, usize::MAX / 4).unwrap_err().kind,
-        FailureKind::TooLarge
-    );
 }

@@ -1,13 +1,13 @@
 //! An accepted connection. Its first byte shows whether it is encrypted.
 
 use std::future::Future;
+use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use std::{fmt, io};
 
 use tidemark_host::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -105,6 +105,8 @@ impl Way {
 }
 
 /// A TLS or plain connection. Its first read detects which, and shakes hands.
+#[derive(derive_more::Debug)]
+#[debug("Accepted {{ way: {way:?}, .. }}")]
 pub struct Accepted {
     state: State,
     way: Way,
@@ -238,13 +240,5 @@ impl AsyncWrite for Accepted {
             // It ends when it is dropped.
             State::Opening(_) | State::Failed => Poll::Ready(Ok(())),
         }
-    }
-}
-
-impl fmt::Debug for Accepted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Accepted")
-            .field("way", &self.way)
-            .finish_non_exhaustive()
     }
 }

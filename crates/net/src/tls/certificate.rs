@@ -33,6 +33,8 @@ const START_WAIT: Duration = Duration::from_secs(60);
 const EARLY_LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// A certificate and its key, as two files have them now.
+#[derive(derive_more::Debug)]
+#[debug("Certificate {{ files: {files:?}, .. }}")] // Without the key.
 pub struct Certificate {
     files: Files,
     /// What was in them at first.
@@ -302,6 +304,8 @@ fn refused_for(
 }
 
 /// What handshakes show.
+#[derive(derive_more::Debug)]
+#[debug("Shown {{ .. }}")]
 struct Shown {
     provider: Arc<CryptoProvider>,
     current: ArcSwap<CertifiedKey>,
@@ -322,20 +326,5 @@ impl ResolvesClientCert for Shown {
 
     fn has_certs(&self) -> bool {
         true
-    }
-}
-
-impl fmt::Debug for Shown {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shown").finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Certificate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Without the key.
-        f.debug_struct("Certificate")
-            .field("files", &self.files)
-            .finish_non_exhaustive()
     }
 }

@@ -1,8 +1,8 @@
 //! Opens connections, with TLS if the address asks for it.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
 use rustls::pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
@@ -19,7 +19,8 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_interval(Duration::from_secs(10));
 
 /// TCP, with TLS over it for `https` and `wss`.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("TlsConnector {{ trust: {:?}, .. }}", trust.name())]
 pub struct TlsConnector {
     trust: Trust,
     tls: tokio_rustls::TlsConnector,
@@ -79,13 +80,5 @@ impl Connector for TlsConnector {
             })?;
             Ok(Box::new(stream) as Box<dyn Io>)
         })
-    }
-}
-
-impl fmt::Debug for TlsConnector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TlsConnector")
-            .field("trust", &self.trust.name())
-            .finish_non_exhaustive()
     }
 }

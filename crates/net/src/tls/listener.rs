@@ -1,9 +1,9 @@
 //! Accepts TLS and plain connections on one port.
 
 use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use rustls::ServerConfig;
 use tokio::net::TcpListener;
@@ -26,6 +26,8 @@ pub enum PlainHttp {
 
 /// Accepts TLS and plain connections on one port. Each connection detects its kind and shakes hands on its first read, so a
 /// silent client does not block the others.
+#[derive(derive_more::Debug)]
+#[debug("TlsListener {{ listener: {listener:?}, plain: {plain:?}, .. }}")]
 pub struct TlsListener {
     listener: TcpListener,
     acceptor: TlsAcceptor,
@@ -85,14 +87,5 @@ impl Listen for TlsListener {
 
     fn way(io: &Accepted) -> Option<Way> {
         Some(io.way())
-    }
-}
-
-impl fmt::Debug for TlsListener {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TlsListener")
-            .field("listener", &self.listener)
-            .field("plain", &self.plain)
-            .finish_non_exhaustive()
     }
 }

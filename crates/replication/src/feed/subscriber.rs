@@ -18,8 +18,8 @@ const UNCONFIRMED_MAX: usize = 65_536;
 /// One connected replica.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
-    node: NodeId,
-    region: Region,
+    pub(crate) node: NodeId,
+    pub(crate) region: Region,
     url: Option<String>,
     pub(crate) knows_cells: bool,
     wake: Notify,
@@ -68,14 +68,6 @@ impl Subscriber {
             drop(state);
             self.wake.notify_one();
         }
-    }
-
-    pub(crate) fn node(&self) -> NodeId {
-        self.node
-    }
-
-    pub(crate) fn region(&self) -> &Region {
-        &self.region
     }
 
     /// Resolves when there may be something to send.

@@ -16,7 +16,8 @@ use tidemark_protocol::{Execute, Position};
 pub const INLINE_WAIT: Duration = Duration::from_micros(500);
 
 /// How a node runs reads.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, derive_more::Debug)]
+#[debug("Readers")]
 pub struct Readers<'a> {
     /// The threads for long reads.
     pub threads: &'a dyn Threads,
@@ -75,12 +76,6 @@ impl Readers<'_> {
             request.statements = Arc::unwrap_or_clone(statements);
         }
         Some(read)
-    }
-}
-
-impl std::fmt::Debug for Readers<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Readers")
     }
 }
 

@@ -15,17 +15,17 @@ pub fn export_permit(budget: &Budget, holders: &str) -> Result<Reservation, Fail
         .ok_or_else(|| {
             let max = budget.exports.size();
             let text = format!("{max} {holders} are running, which is this node's limit");
-            Failure::new(FailureKind::Overloaded, text).retry_after(Duration::from_secs(5))
+            Failure::overloaded(text).retry_after(Duration::from_secs(5))
         })
 }
 
 /// Returns the failure that the client of an export gets. `of_read` gives it for a failed read.
 pub fn export_failure(error: ExportError, of_read: impl FnOnce(ReadError) -> Failure) -> Failure {
     match error {
-        ExportError::Plan(error) => Failure::new(FailureKind::BadRequest, error.to_string()),
+        ExportError::Plan(error) => Failure::bad_request(error.to_string()),
         ExportError::Read(error) => of_read(error),
-        ExportError::Unwanted => Failure::new(FailureKind::Unavailable, error.to_string()),
-        error => Failure::new(FailureKind::Internal, error.to_string()),
+        ExportError::Unwanted => Failure::unavailable(error.to_string()),
+        error => Failure::internal(error.to_string()),
     }
 }
 

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use tidemark_host::Scrape;
 
 use crate::feed::Feed;
 
@@ -33,11 +34,8 @@ impl Metrics {
         let metrics = Self::default();
         let registry = registry.sub_registry_with_prefix("tidemark_replica");
         registry.register("children", "Streams to children", metrics.replicas.clone());
-        registry.register(
-            "sent_bytes",
-            "Bytes of messages sent to children, packed as they go out",
-            metrics.sent_bytes.clone(),
-        );
+        let help = "Bytes of messages sent to children, packed as they go out";
+        registry.register("sent_bytes", help, metrics.sent_bytes.clone());
         metrics
     }
 
@@ -45,26 +43,14 @@ impl Metrics {
         let metrics = Self::default();
         let registry = registry.sub_registry_with_prefix("tidemark_primary");
         registry.register("replicas", "Replicas connected", metrics.replicas.clone());
-        registry.register(
-            "shipped_transactions",
-            "Transactions sent",
-            metrics.shipped.clone(),
-        );
-        registry.register(
-            "shipped_bytes",
-            "Bytes of records sent",
-            metrics.shipped_bytes.clone(),
-        );
-        registry.register(
-            "sent_bytes",
-            "Bytes of messages given to replicas' connections, packed as they go out",
-            metrics.sent_bytes.clone(),
-        );
-        registry.register(
-            "images",
-            "Whole states sent to replicas and voters, as far as theirs differed",
-            metrics.images.clone(),
-        );
+        let help = "Transactions sent";
+        registry.register("shipped_transactions", help, metrics.shipped.clone());
+        let help = "Bytes of records sent";
+        registry.register("shipped_bytes", help, metrics.shipped_bytes.clone());
+        let help = "Bytes of messages given to replicas' connections, packed as they go out";
+        registry.register("sent_bytes", help, metrics.sent_bytes.clone());
+        let help = "Whole states sent to replicas and voters, as far as theirs differed";
+        registry.register("images", help, metrics.images.clone());
         metrics
     }
 }
@@ -74,7 +60,7 @@ impl Metrics {
 pub(crate) struct ReplicaCollector(pub(crate) Arc<Feed>);
 
 impl Collector for ReplicaCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let replicas = self.0.replicas();
         let seconds = Family::<ReplicaLabels, Gauge<f64, AtomicU64>>::default;
         let (lag, round_trip) = (seconds(), seconds());
@@ -93,24 +79,13 @@ impl Collector for ReplicaCollector {
                 round_trip.get_or_create(&labels).set(us as f64 / 1e6);
             }
         }
-        let mut put = |name: &str, help: &str, metric: &dyn EncodeMetric| {
-            let name = format!("tidemark_primary_replica_{name}");
-            metric.encode(encoder.encode_descriptor(&name, help, None, metric.metric_type())?)
-        };
-        put(
-            "confirm_lag_seconds",
-            "Age of the oldest transaction that the replica has not confirmed; 0: it has all",
-            &lag,
-        )?;
-        put(
-            "behind_transactions",
-            "Transactions that the replica has not confirmed",
-            &behind,
-        )?;
-        put(
-            "round_trip_seconds",
-            "Time that the newest message which the replica answered took there and back",
-            &round_trip,
-        )
+        let mut out = Scrape::new(encoder, "tidemark_primary_replica");
+        let help =
+            "Age of the oldest transaction that the replica has not confirmed; 0: it has all";
+        out.put("confirm_lag_seconds", help, &lag)?;
+        let help = "Transactions that the replica has not confirmed";
+        out.put("behind_transactions", help, &behind)?;
+        let help = "Time that the newest message which the replica answered took there and back";
+        out.put("round_trip_seconds", help, &round_trip)
     }
 }

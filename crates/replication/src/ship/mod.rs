@@ -69,6 +69,8 @@ pub struct ShipperConfig {
 }
 
 /// Serves the streams of all replicas that follow this node.
+#[derive(derive_more::Debug)]
+#[debug("Shipper")]
 pub struct Shipper {
     /// A voter keeps this up to date with its catalogue.
     pub jurisdictions: Jurisdictions,
@@ -219,11 +221,5 @@ impl Shipper {
             cell: self.jurisdictions.cell().unwrap_or(CellId::HOME),
             parent: None,
         })
-    }
-}
-
-impl std::fmt::Debug for Shipper {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Shipper")
     }
 }

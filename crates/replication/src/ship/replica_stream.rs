@@ -79,7 +79,7 @@ pub(crate) async fn serve(shipper: Arc<Shipper>, request: Request, socket: WebSo
     let result = ReplicaStream::begin(&shipper, &request, sink, inbox).await;
     let (node, error) = match result {
         Ok(stream) => {
-            let node = stream.subscriber.node();
+            let node = stream.subscriber.node;
             (Some(node), stream.run(request.admitted).await)
         }
         Err(error) => (None, error),
@@ -385,7 +385,7 @@ impl<'a> ReplicaStream<'a> {
         // From now on commits mark the database; earlier ones are found by the position. This comes before the checks, so that
         // the stream hears of a database that is withheld just after them.
         self.subscriber.follow(database, position);
-        let (shipper, region) = (self.shipper, self.subscriber.region());
+        let (shipper, region) = (self.shipper, &self.subscriber.region);
         let regions = &shipper.config.regions;
         if !shipper.is_parent && !shipper.jurisdictions.may_lie_in(database, region, regions) {
             return self.withhold(database, Withheld::Dropped).await;
@@ -437,7 +437,7 @@ impl<'a> ReplicaStream<'a> {
     }
 
     fn assert_within_jurisdiction(&self, database: LocalId) {
-        let (shipper, region) = (self.shipper, self.subscriber.region());
+        let (shipper, region) = (self.shipper, &self.subscriber.region);
         debug_assert!(
             !shipper
                 .jurisdictions

@@ -25,8 +25,10 @@ use crate::leader_search::LeaderSearch;
 const ANSWER_BYTES_MIN: u64 = 60;
 
 /// Why a try returned no answer.
+#[derive(derive_more::From)]
 pub(super) enum ForwardError {
     /// Another try would not help.
+    #[from]
     Failed(Failure),
     /// The request may have run.
     InDoubt(InDoubt),
@@ -38,12 +40,6 @@ pub(crate) struct InDoubt {
     pub(crate) outcome: Result<Response, Failure>,
     /// The node that did not answer, if it gives no sign of life. The retry avoids it.
     pub(crate) silent: Option<String>,
-}
-
-impl From<Failure> for ForwardError {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
 }
 
 impl ForwardError {

@@ -20,8 +20,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http_body::{Frame, SizeHint};
+use tidemark_net::header_pairs;
 use tidemark_protocol::crc::{BodyCrc, CrcError, MessageCrc, body_crc};
-use tidemark_protocol::{Failure, FailureKind, headers};
+use tidemark_protocol::{Failure, headers};
 use tracing::warn;
 
 use crate::http::envelope::{self, Pieces};
@@ -30,11 +31,6 @@ use crate::http::header::{self, FORWARDED_BY};
 const GUARD: HeaderName = HeaderName::from_static(headers::GUARD);
 /// An answer up to this size is in memory anyway, so its body gets a CRC.
 const HELD_BYTES_MAX: u64 = 1 << 30;
-
-fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &[u8])> {
-    let pairs = headers.iter();
-    pairs.map(|(name, value)| (name.as_str(), value.as_bytes()))
-}
 
 /// Returns the part of a URL that the CRC covers.
 pub fn target(uri: &Uri) -> &str {
@@ -55,7 +51,7 @@ fn declared(headers: &HeaderMap) -> Result<MessageCrc, CrcError> {
 pub fn add_to_request(head: &Parts, headers: &mut HeaderMap, body: Option<&Bytes>) {
     let body = body.map(|body| body_crc([&body[..]]));
     let words = [head.method.as_str(), target(&head.uri)];
-    let message_crc = MessageCrc::of(&words, pairs(headers), body);
+    let message_crc = MessageCrc::of(&words, header_pairs(headers), body);
     headers.insert(GUARD, text(message_crc));
 }
 
@@ -82,7 +78,7 @@ where
     let (head, body) = request.into_parts();
     let words = [head.method.as_str(), target(&head.uri)];
     let checked = declared(&head.headers)
-        .and_then(|message_crc| message_crc.check_head(&words, pairs(&head.headers)));
+        .and_then(|message_crc| message_crc.check_head(&words, header_pairs(&head.headers)));
     match checked {
         Ok(Some(crc)) => Arrival::Node(Request::from_parts(
             head,
@@ -97,7 +93,7 @@ where
 fn refused(damaged: CrcError) -> Failure {
     warn!(%damaged, "a request of another node is not what it sent");
     let text = format!("the request was damaged on its way from node to node: {damaged}");
-    Failure::new(FailureKind::Unavailable, text)
+    Failure::unavailable(text)
 }
 
 /// Returns that failure if a body could not be read because its CRC did not match.
@@ -134,7 +130,7 @@ pub async fn add_to_response(response: Response) -> Response {
     } else {
         (body, None)
     };
-    let message_crc = MessageCrc::of(&[head.status.as_str()], pairs(&head.headers), crc);
+    let message_crc = MessageCrc::of(&[head.status.as_str()], header_pairs(&head.headers), crc);
     head.headers.insert(GUARD, text(message_crc));
     Response::from_parts(head, body)
 }
@@ -148,7 +144,7 @@ pub fn check_response<B>(
 where
     B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
 {
-    let crc = declared(headers)?.check_head(&[status.as_str()], pairs(headers))?;
+    let crc = declared(headers)?.check_head(&[status.as_str()], header_pairs(headers))?;
     headers.remove(GUARD);
     Ok(match crc {
         Some(crc) => Body::new(CheckedBody::new(body, crc)),

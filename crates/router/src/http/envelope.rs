@@ -73,16 +73,11 @@ pub fn note_repeated(response: &mut Response, bookmark: &Bookmark) {
 
 /// Sets `tidemark-delivered`.
 pub fn note_delivered(response: &mut Response, delivered: Delivered) {
-    let Delivered {
-        waited,
-        staleness,
-        forwarded,
-    } = delivered;
     // Most reads wait for nothing and miss nothing.
-    let at_once = waited < Duration::from_millis(1) && forwarded.is_none();
-    let text = if at_once && staleness.is_none() {
+    let at_once = delivered.waited < Duration::from_millis(1) && delivered.forwarded.is_none();
+    let text = if at_once && delivered.staleness.is_none() {
         HeaderValue::from_static("waited-ms=0")
-    } else if at_once && staleness == Some(Duration::ZERO) {
+    } else if at_once && delivered.staleness == Some(Duration::ZERO) {
         HeaderValue::from_static("waited-ms=0, staleness-ms=0")
     } else {
         HeaderValue::try_from(delivered.to_string()).expect("plain ASCII")

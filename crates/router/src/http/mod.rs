@@ -6,7 +6,7 @@ pub mod envelope;
 pub mod header;
 pub mod options;
 
-use tidemark_protocol::{Failure, FailureKind, d1};
+use tidemark_protocol::{Failure, d1};
 
 /// Load balancers ask here whether to send requests to this node.
 pub const READY: &str = "/ready";
@@ -15,8 +15,5 @@ pub const HEALTH: &str = "/health";
 
 pub fn no_database(name_or_id: &str) -> Failure {
     let shown: String = name_or_id.chars().take(d1::NAME_BYTES_MAX).collect();
-    Failure::new(
-        FailureKind::NoDatabase,
-        format!("The database {shown} could not be found"),
-    )
+    Failure::no_database(shown)
 }

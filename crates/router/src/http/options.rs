@@ -230,8 +230,5 @@ fn plain<'h>(value: Option<&'h HeaderValue>, name: &str) -> Result<Option<&'h st
 }
 
 fn invalid(name: &str, reason: impl std::fmt::Display) -> Failure {
-    Failure::new(
-        FailureKind::BadRequest,
-        format!("Invalid header: {name} => {reason}"),
-    )
+    Failure::bad_request(format!("Invalid header: {name} => {reason}"))
 }

@@ -39,6 +39,14 @@ impl<R: Routable> Search<'_, R> {
                     kind: FailureKind::NoDatabase,
                     ..
                 }) if directory.is_needed() => return Ok(Tried::Again),
+                // An election has ended during the try. As a follower this node is ready, but may not know the database yet.
+                Err(failure)
+                    if failure.kind == FailureKind::NoDatabase
+                        && R::NEEDS_LEADER
+                        && route.upstream().is_some() =>
+                {
+                    return Ok(Tried::Again);
+                }
                 // A database that was created a moment ago may not have reached this node.
                 Ok(Attempt::UnknownDatabase) if route.upstream().is_some() => Why::UnknownDatabase,
                 Ok(Attempt::UnknownDatabase) => {

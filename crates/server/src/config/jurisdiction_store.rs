@@ -18,10 +18,8 @@ pub struct JurisdictionStore {
 
 /// The text is not of the form `NAME=URL`.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{text}' is not a jurisdiction's place: want NAME=URL, such as eu=s3://BUCKET/PREFIX")]
-pub struct JurisdictionStoreError {
-    text: String,
-}
+#[error("'{0}' is not a jurisdiction's place: want NAME=URL, such as eu=s3://BUCKET/PREFIX")]
+pub struct JurisdictionStoreError(String);
 
 impl JurisdictionStore {
     /// Returns the name and the URL.
@@ -40,9 +38,7 @@ impl FromStr for JurisdictionStore {
             url: url.into(),
         });
         let store = store.filter(|store| !store.name.is_empty() && BackupStore::is_url(&store.url));
-        store.ok_or_else(|| JurisdictionStoreError {
-            text: text.to_owned(),
-        })
+        store.ok_or_else(|| JurisdictionStoreError(text.to_owned()))
     }
 }
 

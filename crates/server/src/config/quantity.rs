@@ -7,13 +7,15 @@ use std::time::Duration;
 use serde::Deserialize;
 
 /// A length of time: `100us`, `250ms`, `10s`, `1m 30s`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, derive_more::Into)]
 #[serde(try_from = "String")]
+#[into(Duration, Option<Duration>)]
 pub struct Period(pub Duration);
 
 /// A number of bytes: `512`, `64KiB`, `32MiB`, `1GiB`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, derive_more::Into)]
 #[serde(try_from = "String")]
+#[into(u64, Option<u64>)]
 pub struct Size(pub u64);
 
 /// The text is not a length of time.
@@ -26,10 +28,8 @@ pub struct PeriodError {
 
 /// The text is not a number of bytes.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{text}' is not a number of bytes such as 4096, 64KiB, 32MiB or 1GiB")]
-pub struct SizeError {
-    text: String,
-}
+#[error("'{0}' is not a number of bytes such as 4096, 64KiB, 32MiB or 1GiB")]
+pub struct SizeError(String);
 
 /// Largest first, so that formatting finds the largest that divides.
 const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
@@ -61,9 +61,7 @@ impl FromStr for Size {
             .ok()
             .and_then(|number| number.checked_mul(unit))
             .map(Self)
-            .ok_or_else(|| SizeError {
-                text: text.to_owned(),
-            })
+            .ok_or_else(|| SizeError(text.to_owned()))
     }
 }
 
@@ -76,30 +74,6 @@ impl fmt::Display for Size {
             Some((suffix, unit)) => write!(f, "{}{suffix}", self.0 / unit),
             None => write!(f, "{}", self.0),
         }
-    }
-}
-
-impl From<Period> for Duration {
-    fn from(period: Period) -> Self {
-        period.0
-    }
-}
-
-impl From<Period> for Option<Duration> {
-    fn from(period: Period) -> Self {
-        Some(period.0)
-    }
-}
-
-impl From<Size> for u64 {
-    fn from(size: Size) -> Self {
-        size.0
-    }
-}
-
-impl From<Size> for Option<u64> {
-    fn from(size: Size) -> Self {
-        Some(size.0)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Secrets: values that never show up in a log or an error, given directly or in a file.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -10,8 +9,9 @@ use serde::Deserialize;
 pub(crate) const SECRET_LENGTH_MIN: usize = 8;
 
 /// A text that must not be shown.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Deserialize, derive_more::Debug)]
 #[serde(try_from = "String")]
+#[debug("Secret(..)")]
 pub struct Secret(String);
 
 /// Why a secret is invalid. The message never contains the secret.
@@ -100,12 +100,6 @@ impl FromStr for Secret {
 }
 
 tidemark_protocol::string_conversions!(Secret);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -308,10 +308,22 @@ settings! {
     sql_time: Period => sql_time: Option<Duration> = Limits::default().sql_time_max,
         milliseconds in 1..=DEADLINE_MAX.as_secs() * 1000;
 
+    /// Largest size of a database [default: no limit]
+    ///
+    /// A write that would make it larger fails with SQLITE_FULL. Give all voters the same size.
+    #[arg(long, env = "TIDEMARK_DATABASE_SIZE", value_name = "SIZE")]
+    database_size: Size => database_bytes: Option<u64> = None, number in 64 << 10..=u64::MAX;
+
     /// Growth of the log between checkpoints [default: 256MiB]
     #[arg(long, env = "TIDEMARK_CHECKPOINT_EVERY", value_name = "SIZE")]
     checkpoint_every: Size => checkpoint_every_bytes: u64 = tidemark_primary::PERSIST_EVERY_BYTES,
         number in 1 << 20..=1 << 40;
+
+    /// Memory that this node may use [default: all that it has]
+    ///
+    /// The default is the memory of the machine, the container or the systemd unit. Caches, open databases and requests get shares of it.
+    #[arg(long, env = "TIDEMARK_MEMORY", value_name = "SIZE")]
+    memory: Size => memory_bytes: Option<u64> = None, number in 128 << 20..=u64::MAX;
 
     /// Page cache per SQLite connection [default: 4MiB]
     #[arg(long, env = "TIDEMARK_PAGE_CACHE", value_name = "SIZE")]
@@ -397,7 +409,9 @@ settings! {
     #[arg(long, env = "TIDEMARK_STREAM_COMPRESSION", value_name = "METHOD")]
     stream_compression: StreamCompression => stream_compression: StreamCompression = StreamCompression::default();
 
-    /// Limits on the parameters, columns and length of a statement [default: sqlite]
+    /// Limits of SQL [default: sqlite]
+    ///
+    /// They bound the parameters, columns and length of a statement.
     #[arg(long, env = "TIDEMARK_SQL_LIMITS", value_name = "PROFILE")]
     sql_limits: SqlLimits => sql_limits: SqlLimits = SqlLimits::default();
 

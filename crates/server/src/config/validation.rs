@@ -146,13 +146,8 @@ impl Config {
             None if listen.ip().is_unspecified() && self.voters.is_empty() => {
                 problems.push(Problem::AdvertiseMissing { listen });
             }
-            Some(url) if !is_base_url(url) => {
-                problems.push(Problem::Url {
-                    setting: "advertise",
-                    url: url.clone(),
-                });
-            }
-            None | Some(_) => {}
+            Some(url) => problems.extend(check_url("advertise", url)),
+            None => {}
         }
         let (given, missing) = ("tls-cert", "tls-key");
         match (&self.tls_cert, &self.tls_key) {
@@ -184,21 +179,13 @@ impl Config {
         for url in &self.upstreams {
             match role {
                 Role::Primary => problems.push(Problem::UpstreamOfPrimary { url: url.clone() }),
-                Role::Replica if !is_base_url(url) => problems.push(Problem::Url {
-                    setting: "upstream",
-                    url: url.clone(),
-                }),
-                Role::Replica => {}
+                Role::Replica => problems.extend(check_url("upstream", url)),
             }
         }
         for url in self.parents.iter().cloned() {
             match role {
                 Role::Primary => problems.push(Problem::ParentOfPrimary { url }),
-                Role::Replica if !is_base_url(&url) => problems.push(Problem::Url {
-                    setting: "parent",
-                    url,
-                }),
-                Role::Replica => {}
+                Role::Replica => problems.extend(check_url("parent", &url)),
             }
         }
         let name_fits = (1..=CLUSTER_LENGTH_MAX).contains(&self.cluster.len())
@@ -225,11 +212,8 @@ impl Config {
             problems.push(Problem::ReplicaSecretAlone);
         }
         self.validate_archive(&mut problems);
-        if let Some(url) = self.otlp_endpoint.as_ref().filter(|url| !is_base_url(url)) {
-            problems.push(Problem::Url {
-                setting: "otlp-endpoint",
-                url: url.clone(),
-            });
+        if let Some(url) = &self.otlp_endpoint {
+            problems.extend(check_url("otlp-endpoint", url));
         }
         if !(0.0..=1.0).contains(&self.otlp_ratio) {
             let got = self.otlp_ratio;
@@ -281,12 +265,7 @@ impl Config {
             if self.voters[..at].iter().any(|before| before.node == *node) {
                 problems.push(Problem::VoterTwice { node: *node });
             }
-            if !is_base_url(url) {
-                problems.push(Problem::Url {
-                    setting: "voter",
-                    url: url.clone(),
-                });
-            }
+            problems.extend(check_url("voter", url));
         }
         if let Some(node) = self.node_id
             && !self.voters.iter().any(|voter| voter.node == node)
@@ -309,12 +288,7 @@ impl Config {
         let urls = self.join.iter().map(|url| ("join", url));
         let urls = urls.chain(self.home.iter().map(|url| ("home", url)));
         let urls = urls.chain(self.via.iter().map(|voter| ("via", &voter.url)));
-        for (setting, url) in urls.filter(|(_, url)| !is_base_url(url)) {
-            problems.push(Problem::Url {
-                setting,
-                url: url.clone(),
-            });
-        }
+        problems.extend(urls.filter_map(|(setting, url)| check_url(setting, url)));
         match (&self.join, self.replace) {
             (Some(url), _) if !self.voters.is_empty() => {
                 problems.push(Problem::JoinAndVoters { url: url.clone() });
@@ -323,6 +297,11 @@ impl Config {
             _ => {}
         }
     }
+}
+
+fn check_url(setting: &'static str, url: &str) -> Option<Problem> {
+    let url = url.to_owned();
+    (!is_base_url(&url)).then_some(Problem::Url { setting, url })
 }
 
 /// Whether it is `http://HOST` or `http://HOST:PORT`, or the same with `https`, with an optional slash at the end.

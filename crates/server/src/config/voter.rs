@@ -1,19 +1,20 @@
 //! A voter of the cell as text: `ID=URL`.
 
-use std::fmt;
 use std::str::FromStr;
 
 use serde::Deserialize;
 use tidemark_protocol::NodeId;
 
 /// A node's id as it is given: hexadecimal digits, leading zeros or not.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, derive_more::Into)]
 #[serde(try_from = "String")]
+#[into(Option<NodeId>)]
 pub struct HexNodeId(pub NodeId);
 
 /// A voter: `1=http://10.0.1.5:8787`.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, derive_more::Display)]
 #[serde(try_from = "String")]
+#[display("{:x}={url}", node.0)]
 pub struct Voter {
     /// Its id.
     pub node: NodeId,
@@ -23,16 +24,14 @@ pub struct Voter {
 
 /// The text is not a node's id.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{text}' is not a node id: want 1 to 16 hexadecimal digits, not all zero")]
-pub struct IdError {
-    text: String,
-}
+#[error("'{0}' is not a node id: want 1 to 16 hexadecimal digits, not all zero")]
+pub struct IdError(String);
 
 /// The text is not a voter.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum VoterError {
-    #[error("'{text}' is not a voter: want ID=URL")]
-    Form { text: String },
+    #[error("'{0}' is not a voter: want ID=URL")]
+    Form(String),
     #[error(transparent)]
     Id(#[from] IdError),
 }
@@ -45,9 +44,7 @@ impl FromStr for HexNodeId {
         match u64::from_str_radix(text, 16) {
             // Some formats use zero for "no node".
             Ok(id @ 1..) if digits => Ok(Self(NodeId(id))),
-            _ => Err(IdError {
-                text: text.to_owned(),
-            }),
+            _ => Err(IdError(text.to_owned())),
         }
     }
 }
@@ -56,9 +53,8 @@ impl FromStr for Voter {
     type Err = VoterError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (id, url) = text.split_once('=').ok_or_else(|| VoterError::Form {
-            text: text.to_owned(),
-        })?;
+        let malformed = || VoterError::Form(text.to_owned());
+        let (id, url) = text.split_once('=').ok_or_else(malformed)?;
         let HexNodeId(node) = id.parse()?;
         Ok(Self {
             node,
@@ -69,18 +65,6 @@ impl FromStr for Voter {
 
 tidemark_protocol::string_conversions!(HexNodeId);
 tidemark_protocol::string_conversions!(Voter);
-
-impl From<HexNodeId> for Option<NodeId> {
-    fn from(HexNodeId(node): HexNodeId) -> Self {
-        Some(node)
-    }
-}
-
-impl fmt::Display for Voter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}={}", self.node.0, self.url)
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -143,12 +143,10 @@ impl Buffer {
 
     /// Drops the oldest entries until the limits are met, but for `kept` of them.
     pub(super) fn trim(&mut self, context: &Context, kept: usize) {
-        let Context {
-            config, metrics, ..
-        } = context;
+        let metrics = &context.metrics;
         let (all, decoders) = (&metrics.buffer_bytes, metrics.decoders.used().max(1));
         let is_over = |bytes: &Reservation| {
-            bytes.amount() > config.buffer_bytes
+            bytes.amount() > context.config.buffer_bytes
                 || (all.used() > all.size() && bytes.amount() > all.size() / decoders)
         };
         while self.entries.len() > kept

@@ -136,9 +136,7 @@ impl Producer {
         buffer: watch::Receiver<Buffer>,
         wait_max: Duration,
     ) -> Result<(), Failure> {
-        let Self {
-            context, selection, ..
-        } = &self;
+        let (context, selection) = (&self.context, &self.selection);
         let (past, _turn) = self.past(from, wait_max).await?;
         if matches!(buffer.borrow().after(from), Found::Entry(it) if selection.can_share(it)) {
             // Another replay has filled the gap meanwhile.

@@ -152,12 +152,7 @@ impl Consumer {
     }
 
     fn look_up(&mut self) -> Result<Option<Arc<Entry>>, Failure> {
-        let Self {
-            context,
-            selection,
-            buffer,
-            ..
-        } = &*self;
+        let (context, selection, buffer) = (&self.context, &self.selection, &self.buffer);
         let at = self.position();
         let net_until = selection.request.until.filter(|_| selection.request.net);
         self.catch_up = Some(if self.cursor.is_in_snapshot() {

@@ -1,8 +1,8 @@
 //! What all streams of a node share.
 
+use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use std::{fmt, io};
 
 use tidemark_engine::View;
 use tidemark_host::Space;
@@ -10,7 +10,7 @@ use tidemark_host::budget::{Budget, Holder, Permit, Pool, WaitingPool};
 use tidemark_host::{Threads, on_thread};
 use tidemark_protocol::changes::Forward;
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, with_causes};
+use tidemark_protocol::{DatabaseId, Failure, with_causes};
 use tokio::time::timeout;
 
 use super::ChangesConfig;
@@ -24,6 +24,8 @@ use crate::{Copies, OpenCopy};
 const JOB_TIME_MAX: Duration = Duration::from_secs(600);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+#[derive(derive_more::Debug)]
+#[debug("Context({config:?})")]
 pub(super) struct Context {
     pub(super) copies: Arc<dyn Copies>,
     pub(super) past: Option<Arc<dyn Past>>,
@@ -82,10 +84,9 @@ impl Context {
         match timeout(JOB_TIME_MAX, on_thread(&*self.threads, move || work(&job))).await {
             Ok(Some(done)) => done,
             Ok(None) => Err(interrupted()),
-            Err(_) => Err(Failure::new(
-                FailureKind::TooLarge,
-                format!("reading the rows takes more than {JOB_TIME_MAX:?}: ask for fewer tables"),
-            )),
+            Err(_) => Err(Failure::too_large(format!(
+                "reading the rows takes more than {JOB_TIME_MAX:?}: ask for fewer tables"
+            ))),
         }
     }
 
@@ -97,7 +98,7 @@ impl Context {
     /// Makes the folder of temporary files, and fails unless its disk has so many times the reserve free. It blocks.
     pub(super) fn check_disk(&self, reserves: u64) -> Result<(), Failure> {
         let config = &self.config;
-        let Space { free, all } = config
+        let Space { free, all, .. } = config
             .folder
             .create_dir_all()
             .and_then(|()| config.folder.space())
@@ -109,12 +110,6 @@ impl Context {
         Err(unwritable(&io::Error::other(format!(
             "the disk has {free} bytes free, and {reserved} are kept for the log and the history"
         ))))
-    }
-}
-
-impl fmt::Debug for Context {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Context").field(&self.config).finish()
     }
 }
 
@@ -179,24 +174,19 @@ impl Turns {
 }
 
 /// Why a stream does not continue on this node.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(super) enum Stop {
     Forward(Forward),
+    #[from]
     Failed(Failure),
 }
 
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
-}
-
 pub(super) fn overloaded(text: String) -> Failure {
-    Failure::new(FailureKind::Overloaded, text).retry_after(RETRY_AFTER)
+    Failure::overloaded(text).retry_after(RETRY_AFTER)
 }
 
 pub(super) fn unavailable(text: String) -> Failure {
-    Failure::new(FailureKind::Unavailable, text).retry_after(RETRY_AFTER)
+    Failure::unavailable(text).retry_after(RETRY_AFTER)
 }
 
 pub(super) fn unwritable(error: &io::Error) -> Failure {

@@ -178,7 +178,7 @@ impl<'c> EntryBuilder<'c> {
             let text = format!(
                 "the changes at position {at} exceed the limit of {max} bytes: ask for fewer tables, or raise --spool-size"
             );
-            return Err(Failure::new(FailureKind::TooLarge, text));
+            return Err(Failure::too_large(text));
         }
         if pool.used() > max {
             return Err(overloaded(format!(

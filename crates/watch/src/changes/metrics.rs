@@ -38,56 +38,26 @@ impl Metrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("tidemark_changes");
         let mut gauge = |name, help, gauge: &Pool| registry.register(name, help, gauge.clone());
-        gauge(
-            "consumers",
-            "Streams of changes that this node serves itself",
-            &self.consumers,
-        );
-        gauge(
-            "decoders",
-            "Decoders that turn transactions into rows",
-            &self.decoders,
-        );
-        gauge(
-            "inbox_bytes",
-            "Pages that wait for decoders",
-            &self.inbox_bytes,
-        );
-        gauge(
-            "buffer_bytes",
-            "Recent changes in memory",
-            &self.buffer_bytes,
-        );
-        gauge(
-            "spool_bytes",
-            "Snapshots and large transactions in temporary files",
-            &self.spool_bytes,
-        );
-        gauge(
-            "waiting_replays",
-            "Streams that wait for their turn to read the history",
-            &self.waiting_replays,
-        );
-        gauge(
-            "waiting_snapshots",
-            "Streams that wait for their turn to take a snapshot",
-            &self.waiting_snapshots,
-        );
+        let help = "Streams of changes that this node serves itself";
+        gauge("consumers", help, &self.consumers);
+        let help = "Decoders that turn transactions into rows";
+        gauge("decoders", help, &self.decoders);
+        let help = "Pages that wait for decoders";
+        gauge("inbox_bytes", help, &self.inbox_bytes);
+        let help = "Recent changes in memory";
+        gauge("buffer_bytes", help, &self.buffer_bytes);
+        let help = "Snapshots and large transactions in temporary files";
+        gauge("spool_bytes", help, &self.spool_bytes);
+        let help = "Streams that wait for their turn to read the history";
+        gauge("waiting_replays", help, &self.waiting_replays);
+        let help = "Streams that wait for their turn to take a snapshot";
+        gauge("waiting_snapshots", help, &self.waiting_snapshots);
         let mut counter = |name, help, it: &Counter| registry.register(name, help, it.clone());
-        counter(
-            "decoded",
-            "Transactions that decoders turned into rows",
-            &self.decoded,
-        );
-        counter(
-            "jumps",
-            "Times that a decoder missed transactions",
-            &self.jumps,
-        );
-        counter(
-            "replays",
-            "Times that a stream read the history",
-            &self.replays,
-        );
+        let help = "Transactions that decoders turned into rows";
+        counter("decoded", help, &self.decoded);
+        let help = "Times that a decoder missed transactions";
+        counter("jumps", help, &self.jumps);
+        let help = "Times that a stream read the history";
+        counter("replays", help, &self.replays);
     }
 }

@@ -75,7 +75,7 @@ impl Selection {
             let text = format!(
                 "cursor {cursor} is not inside the {total} changes that it names: pass a cursor unchanged"
             );
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            return Err(Failure::bad_request(text));
         }
         Ok(Reading { entry, total, sent })
     }

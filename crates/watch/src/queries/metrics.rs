@@ -4,7 +4,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tidemark_host::budget::{Budget, Holder, Pool, Reservation};
-use tidemark_protocol::{Failure, FailureKind, LocalId};
+use tidemark_protocol::{Failure, LocalId};
 
 pub(super) struct Metrics {
     pub(super) runs: Counter,
@@ -67,9 +67,15 @@ impl Metrics {
         metrics
     }
 
-    /// Fails unless the node has room for so many more live queries and bytes.
-    pub(super) fn check_room(&self, queries: usize, bytes: usize) -> Result<(), Failure> {
-        let lacks = |pool: &Pool, more: usize| more > 0 && pool.used() + more > pool.size();
+    /// Fails unless the node has room for so many more live queries and bytes of this database.
+    pub(super) fn check_room(
+        &self,
+        database: LocalId,
+        queries: usize,
+        bytes: usize,
+    ) -> Result<(), Failure> {
+        let holder = Holder::REQUEST.of(database);
+        let lacks = |pool: &Pool, more: usize| more > 0 && !pool.has_room_for(holder, more);
         let limit = if lacks(&self.live.queries, queries) {
             format!("{} live queries", self.live.queries.size())
         } else if lacks(&self.live.bytes, bytes) {
@@ -79,7 +85,7 @@ impl Metrics {
         };
         let text =
             format!("this node has reached its limit of {limit}; try later or at another node");
-        Err(Failure::new(FailureKind::Overloaded, text))
+        Err(Failure::overloaded(text))
     }
 }
 

@@ -6,7 +6,7 @@ use tidemark_protocol::d1::ErrorItem;
 use tidemark_protocol::live::{Body, ETag};
 use tidemark_protocol::render::{Tally, ValueForm};
 use tidemark_protocol::sql::tokens;
-use tidemark_protocol::{Failure, FailureKind, PageNo, Position, Statement, Value};
+use tidemark_protocol::{Failure, PageNo, Position, Statement, Value};
 use tokio::time::Instant;
 
 /// About the memory of an entry, besides its SQL, its body and its pages.
@@ -36,7 +36,7 @@ impl Query {
             return Ok(());
         }
         let text = "Invalid property: sql => expected exactly one statement";
-        Err(Failure::new(FailureKind::BadRequest, text))
+        Err(Failure::bad_request(text))
     }
 
     /// Whether it may change the settings of its connection, which the queries of a round share.
@@ -114,5 +114,5 @@ pub(super) fn needs_interval(reason: &str) -> Failure {
     let text = format!(
         "the query {reason}, so it cannot follow each write; watch it with an interval, such as \"every\":\"5s\""
     );
-    Failure::new(FailureKind::BadRequest, text)
+    Failure::bad_request(text)
 }

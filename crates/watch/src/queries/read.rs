@@ -140,7 +140,7 @@ impl Reader<'_> {
             match request.on_miss {
                 OnMiss::Stale => {}
                 OnMiss::Forward if !copy.leads => return Ok(ReadOutcome::Forward(Why::Behind)),
-                OnMiss::Forward => return Err(Failure::new(FailureKind::Unavailable, reason)),
+                OnMiss::Forward => return Err(Failure::unavailable(reason)),
                 OnMiss::Error => return Err(Failure::new(FailureKind::Stale, reason)),
             }
         }
@@ -334,10 +334,7 @@ async fn run_alone(
         .queue_read(&*database.shared.threads, expires, read)
         .await
     else {
-        return Err(RunError::Failed(Failure::new(
-            FailureKind::Internal,
-            "the read panicked",
-        )));
+        return Err(RunError::Failed(Failure::internal("the read panicked")));
     };
     ran.map_err(|error| RunError::new(error, run_max.unwrap_or(DEADLINE_MAX)))
 }

@@ -125,7 +125,10 @@ impl Round {
             .as_ref()
             .is_none_or(|old| old.answer.bytes() < answer.bytes())
         {
-            shared.metrics.check_room(0, 1).map_err(RunError::Failed)?;
+            shared
+                .metrics
+                .check_room(self.runner.database.id, 0, 1)
+                .map_err(RunError::Failed)?;
         }
         let patch = match due.shown {
             Some(old) if old.answer.body.etag == answer.body.etag => old.patch,

@@ -164,7 +164,7 @@ fn too_large(max: usize) -> Failure {
     let text = format!(
         "the answer exceeds the limit of {max} bytes for live queries and reads by GET; add a LIMIT, or read it by POST"
     );
-    Failure::new(FailureKind::TooLarge, text)
+    Failure::too_large(text)
 }
 
 pub(super) fn too_late(limit: Duration) -> Failure {
@@ -178,7 +178,7 @@ impl RunError {
         Self::Failed(match error {
             ReadError::NotReadOnly { .. } => {
                 let text = "the statement writes, but a live query or a read by GET may only read";
-                Failure::new(FailureKind::BadRequest, text)
+                Failure::bad_request(text)
             }
             ReadError::Sql(error) if error.blames_the_file() => {
                 Failure::new(FailureKind::Damaged, error.message)
@@ -186,7 +186,7 @@ impl RunError {
             ReadError::Sql(error) => error.into(),
             ReadError::Answer(limit) => limit.into(),
             ReadError::Deadline | ReadError::Budget { .. } => too_late(limit),
-            ReadError::Busy { .. } => Failure::new(FailureKind::Overloaded, error.to_string()),
+            ReadError::Busy { .. } => Failure::overloaded(error.to_string()),
             ReadError::Damaged { .. } | ReadError::Storage(_) | _ => return Self::Unreadable,
         })
     }

@@ -17,7 +17,7 @@ mod interval;
 mod job;
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write};
+use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -37,6 +37,8 @@ use super::table::{Shown, Watcher, includes};
 const BEHIND: &str = "this node has not yet reached the state that the client has seen";
 const LAGGING: &str = "this node is too busy to keep its live queries up to date";
 
+#[derive(derive_more::Debug)]
+#[debug("Socket({:?})", self.database.uuid)]
 pub(super) struct Socket {
     database: Arc<WatchedDatabase>,
     form: ValueForm,
@@ -105,7 +107,7 @@ impl Subscription for Socket {
         if self.watches.len() >= config.socket_watches_max {
             let max = config.socket_watches_max;
             let text = format!("a socket may watch {max} queries; end one, or open another socket");
-            return Err(Failure::new(FailureKind::TooLarge, text));
+            return Err(Failure::too_large(text));
         }
         after.map_or(Ok(()), |after| self.verify(after))?;
         let query = Arc::new(Query {
@@ -119,7 +121,7 @@ impl Subscription for Socket {
                 let text = format!(
                     "Invalid property: every => is {every:?}, expected {min:?} to {EVERY_MAX:?}"
                 );
-                return Err(Failure::new(FailureKind::BadRequest, text));
+                return Err(Failure::bad_request(text));
             }
             Some(every) => {
                 Source::Interval(Box::new(Interval::new(database, query, every, run_max)?))
@@ -327,7 +329,7 @@ impl Socket {
                 let text = format!(
                     "the answers of this socket exceed the limit of {max} bytes; watch this query on another socket"
                 );
-                return Err((id, Failure::new(FailureKind::TooLarge, text)));
+                return Err((id, Failure::too_large(text)));
             }
             let shown = Shown {
                 answer: Arc::clone(answer),
@@ -401,11 +403,5 @@ impl Drop for Socket {
             self.unwatch(id);
         }
         self.database.remove_subscriber();
-    }
-}
-
-impl fmt::Debug for Socket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Socket").field(&self.database.uuid).finish()
     }
 }

@@ -27,7 +27,6 @@ pub(super) enum FromHistoryError {
     #[error("its history does not prove the state {position}")]
     History {
         position: Position,
-        #[source]
         source: HistoryError,
     },
     #[error("cannot write the table of requests")]

@@ -11,8 +11,7 @@ use tidemark_host::Deadline;
 use tidemark_moves::past::{Lineage, Next};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Failure, FailureKind, LocalId, Moment, PAGE_SIZE, PageNo, Position,
-    with_causes,
+    Catalogue, DatabaseId, Failure, LocalId, Moment, PAGE_SIZE, PageNo, Position, with_causes,
 };
 use tidemark_watch::changes::past::{
     Blocks, Commit, EmptyState, Following, Pages, Past, PastState, PutPage,
@@ -194,7 +193,7 @@ impl Blocks for Stored {
                 "the history cannot be read: {}. Try again",
                 with_causes(&error)
             );
-            Failure::new(FailureKind::Unavailable, text)
+            Failure::unavailable(text)
         })?;
         let commits = points.into_iter().map(|point| Commit {
             position: point.position,

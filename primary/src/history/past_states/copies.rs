@@ -23,7 +23,7 @@ use tidemark_host::Deadline;
 use tidemark_net::{PeerClient, PeerRequest};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::contract::LONG_WORK_MAX;
-use tidemark_protocol::{Catalogue, Failure, FailureKind, with_causes};
+use tidemark_protocol::{Catalogue, Failure, with_causes};
 use tokio::time::{sleep, timeout};
 
 use super::PastStates;
@@ -94,7 +94,7 @@ impl PastStates {
         let parent = parent.unwrap_or(origin.database.uuid_if_first());
         let failed = |reason: String| {
             let text = format!("database {parent} cannot be copied on this node: {reason}");
-            Failure::new(FailureKind::Unavailable, text)
+            Failure::unavailable(text)
         };
         let applied = timeout(MEMBER_WAIT, async {
             while !self.databases.has(branch) {

@@ -20,7 +20,6 @@ use tokio::time::{sleep, timeout};
 
 use super::{PastStates, still_fetching};
 use crate::catalogue::{last_positions, read_deletions, read_whole};
-use crate::failures::no_database;
 
 /// How long to wait until the catalogue lists a database that has files here.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(30);
@@ -45,7 +44,7 @@ impl PastStates {
             match archive.keep_last(self, database, last).await {
                 Ok(()) => {}
                 Err(error @ (HistoryError::Busy | HistoryError::Stopped)) => {
-                    return Err(Failure::new(FailureKind::Unavailable, error.to_string()));
+                    return Err(Failure::unavailable(error.to_string()));
                 }
                 // Databases must be able to leave a full disk.
                 Err(error) => {
@@ -57,7 +56,7 @@ impl PastStates {
         let environment = &self.databases.context.environment;
         let now_ms = environment.clock.unix_ms();
         let Some(mut statements) = self.record_deletion(database, now_ms) else {
-            return Ok(Vec::new());
+            return Ok(vec![crate::catalogue::set_size_limit(database, None)]);
         };
         // If the target is lost, this copy can be undeleted, and a retry must not repeat one of its writes.
         if let Some(entry) = self.catalogue.require()?.get(database)
@@ -139,7 +138,7 @@ impl PastStates {
             "the leader's history lacks the last writes to database {uuid}: it ends at {kept}. Try again when another \
              voter leads, or get what is kept as a file with `tidemark restore --database {uuid}`"
         );
-        Err(Failure::new(FailureKind::BadRequest, text))
+        Err(Failure::bad_request(text))
     }
 
     /// Whether this voter is outside a database's jurisdiction. It may have joined after the database was deleted or moved away.
@@ -160,7 +159,7 @@ impl PastStates {
             entry.final_name(),
             self.config.region
         );
-        Err(Failure::new(FailureKind::Unavailable, text))
+        Err(Failure::unavailable(text))
     }
 
     /// The jurisdiction of a database, whether or not it was deleted.
@@ -184,7 +183,7 @@ impl PastStates {
             Ok(None) => Ok(self.deleted(database).await?.entry.jurisdiction),
             Err(_) => {
                 let text = "the catalogue does not list it, and it is not deleted";
-                Err(Failure::new(FailureKind::Unavailable, text))
+                Err(Failure::unavailable(text))
             }
         }
     }
@@ -267,7 +266,7 @@ impl PastStates {
         let recorded = self.recorded(Some(first)).await?;
         let found = recorded.iter().rfind(|it| is_meant(it)).cloned();
         if found.is_none() && (!recorded.is_empty() || self.is_left_by_move(first).await?) {
-            return Err(no_database(uuid));
+            return Err(Failure::no_database(uuid));
         }
         self.check_fetched(found.as_ref().map_or(first, |it| it.entry.id), uuid)
             .await?;
@@ -275,7 +274,7 @@ impl PastStates {
             None => Some(self.look_up(first).await?.0).filter(is_meant),
             found => found,
         };
-        found.ok_or_else(|| no_database(uuid))
+        found.ok_or_else(|| Failure::no_database(uuid))
     }
 
     /// Looks up a local id that the catalogue no longer lists.
@@ -326,7 +325,7 @@ impl PastStates {
         let archive = self.archive()?;
         let last = self.last_stretch(database).await?;
         let written_ms = last
-            .ok_or_else(|| no_database(database.uuid_if_first()))?
+            .ok_or_else(|| Failure::no_database(database.uuid_if_first()))?
             .last_ms;
         let states = archive.read(LocalId::CATALOGUE, move |history| {
             let then = match history.at_time(written_ms)? {
@@ -344,7 +343,7 @@ impl PastStates {
             let copy = match copy.await {
                 Err(HistoryError::Archive(
                     ArchiveError::Gap { .. } | ArchiveError::Unknown { .. },
-                )) => return Err(no_database(database.uuid_if_first())),
+                )) => return Err(Failure::no_database(database.uuid_if_first())),
                 copy => copy.map_err(unreadable)?,
             };
             let context = &self.databases.context;
@@ -365,7 +364,7 @@ impl PastStates {
             }
         }
         Ok((
-            found.ok_or_else(|| no_database(database.uuid_if_first()))?,
+            found.ok_or_else(|| Failure::no_database(database.uuid_if_first()))?,
             was_named,
         ))
     }
@@ -373,5 +372,5 @@ impl PastStates {
 
 fn unreadable(error: impl std::fmt::Display) -> Failure {
     let text = format!("the history of deleted databases cannot be read: {error}");
-    Failure::new(FailureKind::Internal, text)
+    Failure::internal(text)
 }

@@ -17,7 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use tidemark_archive::Link;
 use tidemark_consensus::{Command, Proposed, Refusal};
 use tidemark_host::budget::Holder;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -93,10 +93,9 @@ impl Leader<'_> {
                 Ok(Proposed::Refused(refusal)) => refusal.to_string(),
                 Ok(Proposed::Unknown) | Err(_) => "the leader changed".to_owned(),
             };
-            return Err(Failure::new(
-                FailureKind::Unavailable,
-                format!("the database was not made: {reason}"),
-            ));
+            return Err(Failure::unavailable(format!(
+                "the database was not made: {reason}"
+            )));
         }
     }
 }

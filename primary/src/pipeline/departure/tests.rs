@@ -9,7 +9,7 @@ use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::node::{DatabaseInfo, EditDatabase};
 use tidemark_protocol::placement::Cells;
-use tidemark_protocol::{CellId, FailureKind, Operation, RequestId, Seq};
+use tidemark_protocol::{CellId, Failure, FailureKind, Operation, RequestId, Seq};
 
 use super::*;
 use crate::calls::Operations;
@@ -95,6 +95,7 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
     );
     let edit = EditDatabase {
         replicated: Some(false),
+        size_limit: None,
     };
     let cells = Cells {
         own: CellId::HOME,
@@ -159,5 +160,5 @@ async fn write_that_a_deletion_stops_names_the_uuid() {
     primary.delete(id.uuid_if_first(), None).await.unwrap();
     let deadline = Deadline::after(DEADLINE);
     let written = handle.write(request(id, TABLE), Seq::ZERO, term, deadline);
-    assert_eq!(written.await.map(drop), Err(no_database(uuid)));
+    assert_eq!(written.await.map(drop), Err(Failure::no_database(uuid)));
 }

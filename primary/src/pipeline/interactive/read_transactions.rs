@@ -18,7 +18,7 @@ use tidemark_engine::{Database, Pinned};
 use tidemark_host::Deadline;
 use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::interactive::{EndReason, Mode};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Position, RequestId, Seq};
+use tidemark_protocol::{DatabaseId, Failure, Position, RequestId, Seq};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -134,7 +134,7 @@ impl ReadTransactions {
             drop(all);
             let text =
                 format!("{ALL_MAX} transactions are open in this database: it takes no more");
-            return Err(Failure::new(FailureKind::Overloaded, text));
+            return Err(Failure::overloaded(text));
         }
         let older = all.insert(name, entry);
         drop(all);
@@ -211,7 +211,7 @@ impl ReadTransactions {
         uuid: DatabaseId,
         deadline: Deadline,
     ) -> Result<PinnedReader, Failure> {
-        let busy = |text: String| Failure::new(FailureKind::Overloaded, text);
+        let busy = |text: String| Failure::overloaded(text);
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let waiting = Waiting(&self.waiting);
         let permit = deadline
@@ -232,9 +232,8 @@ impl ReadTransactions {
                 "{max} transactions read at this node: it takes no more"
             ))
         })?;
-        let pinned = Pinned::begin(database).map_err(|error| {
-            Failure::new(FailureKind::Internal, storage_failure(&error, uuid).message)
-        })?;
+        let pinned = Pinned::begin(database)
+            .map_err(|error| Failure::internal(storage_failure(&error, uuid).message))?;
         Ok(PinnedReader {
             pinned,
             _permits: (permit.map_err(|_| shut_down())?, of_node),

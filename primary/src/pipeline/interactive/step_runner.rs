@@ -242,7 +242,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
             Err(failure) if failure.kind == FailureKind::Sql => return refused(step, failure),
             // SQLite also reports "busy" if others write for too long. The client may try again.
             Err(failure) if failure.kind == FailureKind::Deadline => {
-                return refused(step, Failure::new(FailureKind::Overloaded, failure.message));
+                return refused(step, Failure::overloaded(failure.message));
             }
             Err(failure) => return Err(failure),
         }
@@ -292,7 +292,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
         }
         self.await_earlier_commit().await?;
         let text = "an earlier try of this request committed the transaction: it is not done again";
-        Err(Failure::new(FailureKind::BadRequest, text))
+        Err(Failure::bad_request(text))
     }
 
     /// Waits for the outcome of a COMMIT that an earlier try proposed. No client may hear "committed" before that.
@@ -342,7 +342,7 @@ fn unconfirmed(leads: Result<bool, Failure>) -> Option<StepOutcome> {
         Ok(true) => None,
         Ok(false) => Some(StepOutcome::NotLeading),
         Err(late) => Some(StepOutcome::Refused {
-            failure: Failure::new(FailureKind::Overloaded, late.message),
+            failure: Failure::overloaded(late.message),
             is_open: false,
         }),
     }

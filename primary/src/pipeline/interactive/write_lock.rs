@@ -121,7 +121,8 @@ enum Holder {
 }
 
 /// The holder of the lock and its queues.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("{holder:?}")]
 pub(crate) struct LockState {
     holder: Holder,
     /// Writes that run before the next transaction begins.
@@ -133,12 +134,6 @@ pub(crate) struct LockState {
     forgotten: u32,
     /// The last transactions that were ended against their clients' will.
     ended: VecDeque<(RequestId, EndReason)>,
-}
-
-impl std::fmt::Debug for LockState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.holder.fmt(f)
-    }
 }
 
 impl LockState {

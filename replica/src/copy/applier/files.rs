@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidemark_engine::{
     CheckpointMode, Database, EngineError, OpenError, Opened, claimed_position, is_open,
 };
-use tidemark_host::poll_until;
+use tidemark_host::{if_there, poll_until};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, with_causes};
 use tokio::sync::oneshot;
 
@@ -272,10 +272,8 @@ impl Applier {
         self.ended = true;
         // The directory is renamed first, so that a crash cannot leave half a copy.
         let deleted = copy.directory().with_extension("deleted");
-        let rest = match deleted.remove_dir_all() {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => copy.directory().rename(&deleted),
-        };
+        let rest =
+            if_there(deleted.remove_dir_all()).and_then(|_| copy.directory().rename(&deleted));
         match rest.and_then(|()| deleted.remove_dir_all()) {
             Ok(()) => tracing::info!(db = %self.id, "a copy was removed"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_engine::{ApplyError, ImageReceiver};
+use tidemark_host::budget::Holder;
 use tidemark_protocol::trace::TARGET;
 use tidemark_protocol::{LocalId, Transaction};
 use tidemark_replication::stream::ReplicaMessage;
@@ -74,9 +75,12 @@ impl Applier {
         } else {
             copy.touch();
         }
+        let reserve = |_| handles.reserve_for_commit(Holder::COMMIT.of(self.id));
+        let files = self.asleep.and_then(reserve);
         if !self.wake(copy) {
             return;
         }
+        drop(files);
         let (Phase::Following, Some((owner, _))) = (&self.phase, &mut self.files) else {
             return; // sent before the source got the request for an image
         };

@@ -55,6 +55,9 @@ struct Args {
     /// Instead of faults: so many clients begin to write and forget to commit
     #[arg(long, default_value_t = 0, requires = "once")]
     forgetful: u32,
+    /// Instead of all other faults: leaders are killed or hang, and a replica's client must soon write again
+    #[arg(long, requires = "once")]
+    failovers: bool,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -85,6 +88,7 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         disk_faults: args.disk_faults.clone(),
         work: args.work.map(Duration::from_secs),
         forgetful: args.forgetful,
+        failovers: args.failovers,
     };
     let simulated = mad_turmoil::time::SimClocksGuard::init();
     // A thread of its own: what the main thread has drawn by now depends on its surroundings.

@@ -26,9 +26,10 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 const DATABASES: &str = "/client/v4/accounts/simulated/d1/database";
 
 /// How a node and SQLite say that a disk is broken or full. A client then knows as little as without an answer.
-const DISK_FAULTS: [&str; 4] = [
-    "the disk is broken",
+const DISK_FAULTS: [&str; 5] = [
+    "Input/output error",
     "no storage space",
+    ": 0 bytes are free",
     "disk I/O error",
     "disk is full",
 ];
@@ -121,8 +122,10 @@ impl Api {
         });
         let text = String::from_utf8_lossy(body);
         match kind {
-            Some(FailureKind::Internal) if DISK_FAULTS.iter().any(|it| text.contains(it)) => {
-                Err(Refusal::Silence)
+            Some(FailureKind::Internal) if is_disk_fault(&text) => Err(Refusal::Silence),
+            // The leader has refused the write, which may be tried again when there is room.
+            Some(FailureKind::Sql) if text.contains("the disk of voter") => {
+                Err(Refusal::Failed(FailureKind::Unavailable, text.into_owned()))
             }
             Some(kind) => Err(Refusal::Failed(kind, text.into_owned())),
             None if head.status == StatusCode::OK => {
@@ -357,4 +360,8 @@ impl Answer {
         let value = self.headers.get(name).and_then(|value| value.to_str().ok());
         value.ok_or_else(|| format!("an answer without {name}: {}", self.json))
     }
+}
+
+pub(super) fn is_disk_fault(text: &str) -> bool {
+    DISK_FAULTS.iter().any(|it| text.contains(it))
 }

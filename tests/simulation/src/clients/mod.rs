@@ -4,6 +4,7 @@
 //! random node, and record the answer. An answer that no fault explains is a violation.
 
 mod api;
+mod failovers;
 mod forgetful;
 mod late_retries;
 mod operator;
@@ -70,6 +71,8 @@ pub(crate) struct Table {
     pub(crate) rest: Duration,
     /// Clients that forget to commit. With any, nothing else is looked at, and nothing is broken.
     pub(crate) forgetful: u32,
+    /// Whether the only faults are those of leaders, and the only check is how long writes wait.
+    pub(crate) failovers: bool,
     /// Whether there are [`Watchers`].
     pub(crate) changes: bool,
     pub(crate) seed: u64,
@@ -111,6 +114,9 @@ impl Table {
         self.make_the_table(DATABASE, &api, &mut random).await?;
         if self.forgetful > 0 {
             return self.count_the_cost(&api, &mut random).await;
+        }
+        if self.failovers {
+            return self.time_the_failovers(&api).await;
         }
         let mut clients = JoinSet::new();
         for number in 0..WRITERS + SESSIONS + READERS + TRANSACTORS {

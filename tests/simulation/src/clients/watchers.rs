@@ -14,7 +14,7 @@ use tidemark_protocol::FailureKind;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::api::{Api, ApiRequest, Refusal};
+use super::api::{Api, ApiRequest, Refusal, is_disk_fault};
 use super::{ALL, LOOK_EVERY, Table};
 
 pub(super) const WATCHED: &str = "watched";
@@ -318,6 +318,9 @@ impl Watchers {
         match refusal {
             Refusal::Nobody | Refusal::Silence => self.table.monitor.note(&what),
             Refusal::Failed(kind, _) if kind.retryable() || *kind == FailureKind::Unknown => {
+                self.table.monitor.note(&what)
+            }
+            Refusal::Failed(FailureKind::Internal, text) if is_disk_fault(text) => {
                 self.table.monitor.note(&what)
             }
             Refusal::Failed(..) | Refusal::Strange(_) => self.table.monitor.violate(&what),

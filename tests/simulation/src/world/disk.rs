@@ -17,6 +17,8 @@ use tokio::time::sleep;
 
 use super::durable::{Change, Durable, Id};
 
+/// The error of a broken disk. All Unix systems give it this number.
+const EIO: i32 = 5;
 /// The size of every disk. The machine's own must not count.
 const DISK_BYTES: u64 = 1 << 40;
 
@@ -73,7 +75,7 @@ impl Life {
                 return Ok(());
             }
             Some((Trouble::Full, 0)) => ErrorKind::StorageFull.into(),
-            Some((Trouble::Broken, 0)) => io::Error::other("the disk is broken"),
+            Some((Trouble::Broken, 0)) => io::Error::from_raw_os_error(EIO),
         };
         health.has_refused = true;
         Err(error)
@@ -202,6 +204,7 @@ impl Disk for SimDisk {
         let is_full = lock(&self.0.health).trouble == Some((Trouble::Full, 0));
         Ok(Space {
             free: if is_full { 0 } else { DISK_BYTES },
+            reserved: 0,
             all: DISK_BYTES,
         })
     }

@@ -138,6 +138,16 @@ async fn paused_voter_asks_before_it_answers_the_requests_that_waited() {
 }
 
 #[tokio::test]
+async fn old_voter_that_nobody_reaches_has_stopped_when_the_rejoin_ends() {
+    let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], FAR).await;
+    create(&cluster, "shop", 1).await;
+    let backup = back_up(&mut cluster, 1).await;
+    cluster.relays[1][0].cut_both();
+    replace(&mut cluster, 1, &backup).await;
+    refuses_all(&cluster.voters[1][1], "shop", REPLACED).await;
+}
+
+#[tokio::test]
 async fn cell_that_is_cut_off_starts_and_keeps_asking() {
     let mut cluster = Cells::apart(PROGRAM, &CELLS[..2], Duration::ZERO).await;
     create(&cluster, "shop", 0).await;

@@ -32,7 +32,13 @@ const PARTS: [&str; 8] = [
 ];
 /// The other runtimes: package and version, the program in it, and what makes it run tests.
 const RUNTIMES: [(&str, &str, &str, &[&str]); 2] = [
-    ("@oven/bun-linux-x64", "1.5.0", "bin/bun", &["test"]),
+    // By itself Bun gives a test five seconds.
+    (
+        "@oven/bun-linux-x64",
+        "1.5.0",
+        "bin/bun",
+        &["test", "--timeout=100000"],
+    ),
     (
         "@deno/linux-x64-glibc",
         "2.9.6",

@@ -20,7 +20,7 @@ pub(super) fn script(name: &str) -> PathBuf {
 }
 
 /// Runs a script with the URL of each node as an argument.
-async fn works(command: &mut Command) {
+async fn works(command: &mut Command) -> Cell {
     let cell = Cell::start(PROGRAM).await;
     let leader = cell.leader().await;
     let follower = (leader + 1) % cell.voters.len();
@@ -38,6 +38,7 @@ async fn works(command: &mut Command) {
     assert!(ran.success(), "{}\n{}", ran.out, ran.err);
     assert!(ran.out.ends_with("every call was made\n"), "{}", ran.out);
     cell.verified(wait::SOON).await;
+    cell
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,7 +49,9 @@ async fn every_call_of_the_typescript_client_works() {
     };
     let mut command = Command::new(node);
     command.arg(script("every_call.mjs")).arg(package);
-    works(&mut command).await;
+    let cell = works(&mut command).await;
+    let overdue = cell.overdue_transactions();
+    assert_eq!(overdue, 0, "a transaction outlived its socket");
 }
 
 #[tokio::test(flavor = "multi_thread")]

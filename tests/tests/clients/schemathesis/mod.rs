@@ -13,8 +13,8 @@ use crate::{PROGRAM, python};
 const FIXED_SEED: u64 = 1;
 /// Requests of the random kind, for each operation, unless `TIDEMARK_ROUNDS` says how many.
 const EXAMPLES: usize = 6;
-/// Longest that a run may take, on a busy machine.
-const RUN_WAIT: Duration = Duration::from_secs(300);
+/// After this time a run counts as hung. On a very busy machine it takes over five minutes.
+const RUN_WAIT: Duration = Duration::from_secs(1200);
 
 /// Not these: that good data is accepted, since most SQL is none; and that tokens and headers are missed, since
 /// these nodes have no tokens and a request may name its database in either of two ways.
@@ -29,6 +29,11 @@ expected-statuses = ["400", "401", "403", "404", "405", "408", "412", "413", "42
 [[operations]]
 include-path-regex = "/(changes|live)$"
 parameters = { "path.database" = "never-created" }
+
+# Each measurement would take seconds. The node reads all parameters before it begins.
+[[operations]]
+include-path = "/tidemark/v1/load"
+parameters = { "header.tidemark-deadline" = "10ms" }
 
 # Here the answer says 200, and within it what is wrong with a statement; or that a version is spoken, whatever the database.
 [[operations]]

@@ -93,20 +93,25 @@ async fn forgotten_transactions_cost_a_write_a_few_seconds_once() {
     let forgetful = (2..7).map(async |number| {
         let begin = json!([
             execute("BEGIN"),
-            execute(&format!("INSERT INTO t VALUES ({number}, 0)"))
+            execute(&format!("INSERT INTO t VALUES ({number}, 0)")),
+            execute("SELECT count(*) FROM t WHERE a = 100")
         ]);
         pipeline(node, &Value::Null, &begin).await
     });
     let write = async {
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let begun = Instant::now();
         let insert = json!([execute("INSERT INTO t VALUES (100, 0)")]);
         let answer = pipeline(node, &Value::Null, &insert).await;
         assert_eq!(answer["results"][0]["type"], "ok", "{answer}");
-        begun.elapsed()
     };
-    let (_, waited) = tokio::join!(futures_util::future::join_all(forgetful), write);
-    assert!(waited < Duration::from_millis(6500), "{waited:?}");
+    let (mut later, ()) = tokio::join!(futures_util::future::join_all(forgetful), write);
+    // The write waited for the first alone: each of the others that got its turn found the row.
+    later.retain(|answer| answer["results"][1]["type"] == "ok");
+    assert!(!later.is_empty());
+    for answer in &later {
+        assert_eq!(value(answer, 2), "1", "{answer}");
+    }
+    assert!(cell.overdue_transactions() >= later.len());
     assert_eq!(
         first.refused(node, "INSERT INTO t VALUES (1, 1)").await,
         "TRANSACTION_TIMEOUT"

@@ -275,6 +275,7 @@ async fn the_rest(walk: &mut Walk, node: &Node) {
         "/tidemark/v1/cluster",
         "/tidemark/v1/tokens/revoked",
         "/tidemark/v1/audit?limit=1000",
+        "/tidemark/v1/load?seconds=1",
         "/tidemark/v1/openapi.json",
         "/health",
         "/ready",

@@ -1,8 +1,6 @@
 //! No majority anywhere: each of three voters is alone. What needs the others is refused at once, what does
 //! not goes on, and so does all when they are back.
 
-use std::time::{Duration, Instant};
-
 use tidemark_tests::{Layout, Query, Reply, wait};
 
 use super::{PATIENCE, PROGRESS, at_work, rounds};
@@ -12,10 +10,8 @@ const RELAYED: Layout = Layout {
     replicas: 1,
     relays: true,
 };
-/// What a request allows: far more than a refusal may take.
-const DEADLINE: &str = "100s";
-/// Most time for a refusal: a wait for a leader, and a machine that has more to do.
-const PROMPT: Duration = Duration::from_secs(15);
+/// What a request allows. A node that waited for it would outlast the test's patience.
+const DEADLINE: &str = "120s";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_without_a_majority_refuse_writes_at_once_and_go_on_reading() {
@@ -72,9 +68,8 @@ async fn voters_without_a_majority_refuse_writes_at_once_and_go_on_reading() {
 
 /// Nothing happened, and the answer says when to come back.
 async fn refused(node: &str, query: Query) {
-    let (reply, took) = sent(query).await;
-    assert_eq!(reply.status, 503, "{node}, after {took:?}: {}", reply.text);
-    assert!(took < PROMPT, "{node} took {took:?} to say: {}", reply.text);
+    let reply = sent(node, query).await;
+    assert_eq!(reply.status, 503, "{node}: {}", reply.text);
     assert!(
         reply.header("retry-after").is_some(),
         "{node}: {:?}",
@@ -86,9 +81,8 @@ async fn refused(node: &str, query: Query) {
 
 /// Answered by the node itself, from a state of at least so many rows.
 async fn answered(node: &str, query: Query, rows: u64) {
-    let (reply, took) = sent(query).await;
-    assert_eq!(reply.status, 200, "{node}, after {took:?}: {}", reply.text);
-    assert!(took < PROMPT, "{node} took {took:?}");
+    let reply = sent(node, query).await;
+    assert_eq!(reply.status, 200, "{node}: {}", reply.text);
     let count = reply.rows()[0]["n"].as_u64().expect("a count");
     assert!(
         count >= rows,
@@ -97,8 +91,9 @@ async fn answered(node: &str, query: Query, rows: u64) {
     assert_eq!(reply.meta()["served_by_primary"], false, "{node}");
 }
 
-async fn sent(query: Query) -> (Reply, Duration) {
-    let begun = Instant::now();
-    let reply = query.header("tidemark-deadline", DEADLINE).send().await;
-    (reply.expect("the node answers"), begun.elapsed())
+async fn sent(node: &str, query: Query) -> Reply {
+    let reply = query.header("tidemark-deadline", DEADLINE).send();
+    let reply = tokio::time::timeout(wait::SOON, reply).await;
+    let reply = reply.unwrap_or_else(|_| panic!("{node} waits for the deadline"));
+    reply.expect("the node answers")
 }

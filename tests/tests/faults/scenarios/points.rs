@@ -82,6 +82,8 @@ const REMOVAL: &[&str] = &[
 const BEGIN: &[&str] = &["primary::before_begin", "primary::after_begin"];
 /// Of a leader that gives a branch its content. Its tests are in `history::branch`.
 const BRANCH: &[&str] = &[crate::history::branch::BEFORE_FILL];
+/// Of a voter that starts. `large` has its tests.
+const TIMEOUTS: &[&str] = &["primary::long_timeouts"];
 
 const LOAD: Load = Load {
     writers: 16,
@@ -409,7 +411,7 @@ fn every_point_has_its_test() {
     found.dedup();
     let lists = [
         LEADER, VOTER, WAL, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
-        REMOVAL, BEGIN, BRANCH, JOINING, GRANTING, CLAIMING, SOURCE, TARGET, CANCEL,
+        REMOVAL, BEGIN, BRANCH, JOINING, GRANTING, CLAIMING, SOURCE, TARGET, CANCEL, TIMEOUTS,
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
     known.extend(

@@ -3,7 +3,7 @@
 //! A value may have 64 MiB, and one statement may hold hundreds of them: `max(randomblob(…), randomblob(…), …)`. Without a
 //! bound that ends the process, and with it every database of the node.
 //!
-//! Each thread counts for the statement that it runs, and draws on the shared budget one mebibyte at a time. So small
+//! Each thread counts for the statement that it runs, and draws on the shared budget half a mebibyte at a time. So small
 //! statements never contend for it. Allocations outside a client's statement are neither counted nor refused: those for opening
 //! files, commits and applies.
 
@@ -19,7 +19,7 @@ use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use super::Connection;
 
 /// What a thread takes from the budget at once, at least.
-const PORTION: i64 = 1 << 20;
+const PORTION: i64 = 512 << 10;
 
 thread_local! {
     static HERE: Here = const {
@@ -28,7 +28,7 @@ thread_local! {
             used: Cell::new(0),
             taken: Cell::new(0),
             reservation: ManuallyDrop::new(Cell::new(None)),
-            refused_by: Cell::new(None),
+            refused: Cell::new(None),
         }
     };
 }
@@ -40,8 +40,16 @@ struct Here {
     taken: Cell<i64>,
     /// It has what was taken, unless no node owns the connection. Without a destructor, the thread's state is cheaper to reach.
     reservation: ManuallyDrop<Cell<Option<Reservation<&'static Pool>>>>,
-    /// The size of the pool that refused memory to the last statement.
-    refused_by: Cell<Option<usize>>,
+    /// Why the last statement got no more memory.
+    refused: Cell<Option<NoMemory>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NoMemory {
+    /// The statement alone would take more than the pool of this size.
+    Ever(usize),
+    /// Others have it.
+    Now,
 }
 
 /// The account of one statement, on the thread that runs it. Closed when dropped. It must not be leaked.
@@ -52,7 +60,7 @@ impl Connection {
     /// Opens the account of a statement. `None`: a statement around this one has it already.
     pub(crate) fn open_account(&self) -> Option<MemoryAccount<'_>> {
         HERE.with(|here| {
-            here.refused_by.set(None);
+            here.refused.set(None);
             if here.is_kept.replace(true) {
                 return None;
             }
@@ -95,16 +103,22 @@ impl Here {
     /// Takes more from the budget, and returns whether there was so much.
     fn take_more(&self, more: i64) -> bool {
         let mut reservation = self.reservation.take();
-        let refused_by = reservation.as_mut().and_then(|reservation| {
-            let has_grown = usize::try_from(more).is_ok_and(|more| reservation.try_grow(more));
-            (!has_grown).then(|| reservation.pool().size())
+        let refused = reservation.as_mut().and_then(|reservation| {
+            let (more, size) = (
+                usize::try_from(more).unwrap_or(usize::MAX),
+                reservation.pool().size(),
+            );
+            match reservation.amount().saturating_add(more) > size {
+                true => Some(NoMemory::Ever(size)),
+                false => (!reservation.try_grow(more)).then_some(NoMemory::Now),
+            }
         });
         self.reservation.set(reservation);
-        match refused_by {
-            Some(_) => self.refused_by.set(refused_by),
+        match refused {
+            Some(_) => self.refused.set(refused),
             None => self.taken.set(self.taken.get() + more),
         }
-        refused_by.is_none()
+        refused.is_none()
     }
 }
 
@@ -114,11 +128,8 @@ pub(super) fn is_kept() -> bool {
 }
 
 /// Why the last statement on this thread got no more memory, if that was so.
-pub(crate) fn refusal() -> Option<String> {
-    HERE.with(|here| here.refused_by.get()).map(|size| {
-        let mib = size >> 20;
-        format!("the statements that run now would take more than {mib} MiB of this node's memory")
-    })
+pub(crate) fn refusal() -> Option<NoMemory> {
+    HERE.with(|here| here.refused.get())
 }
 
 /// Takes memory for the statement that runs here, or gives it back (below 0). False: there is no more for it.

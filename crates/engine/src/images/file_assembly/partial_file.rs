@@ -15,7 +15,7 @@ use crate::ffi::STEP_BYTES;
 use crate::files::hash::page_hash;
 use crate::files::{self, at};
 
-const NAME: &str = "main.db.part";
+const NAME: &str = tidemark_host::data_directory::IMAGE_PART;
 
 #[derive(Debug)]
 pub(crate) struct PartialFile {

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidemark_host::TempDir;
+use tidemark_host::budget::Holder;
 use tidemark_protocol::transaction::TransactionHeader;
 use tidemark_protocol::{Epoch, LocalId, Position, StateChecksum};
 
@@ -32,6 +33,7 @@ impl Side {
         let wal = Arc::new(Mutex::new(Overlay::new(
             DiskPath::system(std::env::temp_dir()),
             BYTES_MAX,
+            Reservation::empty(Pool::new(usize::MAX), Holder::REQUEST),
         )));
         let limits = Limits::default();
         let setup = Setup {

@@ -25,7 +25,8 @@ const SHOWN_MAX: usize = 60;
 /// A node's recent patterns, the last used first. SQLite forgets a pattern when its statement ends, and compiling one takes far
 /// longer than the `INSERT` whose `CHECK` has it.
 /// A clone is the same cache.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Patterns")]
 pub struct Patterns(Arc<Mutex<VecDeque<Cached>>>);
 
 type Cached = (Arc<Pattern>, Reservation);
@@ -61,12 +62,6 @@ impl Patterns {
         cache.truncate(CACHED_MAX);
         while memory.used() > memory.size() && cache.pop_back().is_some() {}
         Ok(pattern)
-    }
-}
-
-impl std::fmt::Debug for Patterns {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Patterns")
     }
 }
 

@@ -27,6 +27,7 @@
 use bytes::Bytes;
 use tidemark_protocol::dump::{DumpOutput, write_value_for};
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
+use tidemark_protocol::value::without_params;
 use tidemark_protocol::{Statement, ValueRef};
 
 use super::plan::{self, Plan};
@@ -37,6 +38,8 @@ const PIECE_BYTES: usize = 64 << 10;
 const PIECE_CAPACITY: usize = PIECE_BYTES + PIECE_BYTES / 4;
 
 /// The sink that writes the text. `F` says which double SQLite makes of a literal.
+#[derive(derive_more::Debug)]
+#[debug("Dump {{ unwanted: {unwanted:?}, statement: {statement:?}, .. }}")]
 pub(super) struct Dump<F> {
     plan: Plan,
     output: DumpOutput,
@@ -64,10 +67,7 @@ impl<F> Dump<F> {
 
     /// What to run. Nothing, if there are no rows to be written.
     pub(super) fn statements(&self) -> Vec<Statement> {
-        let of = |table: &plan::Table| Statement {
-            sql: table.select.clone(),
-            params: Vec::new(),
-        };
+        let of = |table: &plan::Table| without_params(&table.select);
         self.plan.tables.iter().map(of).collect()
     }
 
@@ -92,15 +92,6 @@ impl<F> Dump<F> {
 
     /// A sink can only stop a read by a bound.
     const STOP: AnswerLimit = AnswerLimit::Rows { max: 0 };
-}
-
-impl<F> std::fmt::Debug for Dump<F> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Dump")
-            .field("unwanted", &self.unwanted)
-            .field("statement", &self.statement)
-            .finish_non_exhaustive()
-    }
 }
 
 impl<F: FnMut(&str) -> Option<f64>> ResultSink for Dump<F> {

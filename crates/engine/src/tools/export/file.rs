@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use tidemark_host::budget::{Budget, Holder, Sizes};
+use tidemark_protocol::Rules;
 use tidemark_protocol::convert::SQLITE_MAGIC;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::render::{Discard, ResultSink};
-use tidemark_protocol::{Rules, Statement};
+use tidemark_protocol::value::without_params;
 
 use super::{dump, modules, read};
 use crate::error::{EngineError, ExportError, ReadError};
@@ -176,10 +177,7 @@ impl SqliteFile {
 
     pub fn read<S: ResultSink>(&mut self, sql: &str, sink: &mut S) -> Result<(), FileError> {
         let control = Control::until(Instant::now() + FOREVER);
-        let statement = Statement {
-            sql: sql.to_owned(),
-            params: Vec::new(),
-        };
+        let statement = without_params(sql);
         let ran = read(&mut self.sql, &[statement], &control, sink);
         ran.map_err(|error| self.failed(&describe(error)))
     }

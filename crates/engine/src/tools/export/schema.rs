@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::sql::{tokens, unquoted};
-use tidemark_protocol::value::{Statement, Value, ValueRef};
+use tidemark_protocol::value::{Statement, Value, ValueRef, without_params};
 
 use super::plan::Plan;
 use crate::error::PlanError;
@@ -87,10 +87,7 @@ impl SchemaReader {
             READ_APPLICATION_ID,
             READ_DOUBLE_QUOTES,
         ];
-        texts.map(|sql| Statement {
-            sql: sql.to_owned(),
-            params: Vec::new(),
-        })
+        texts.map(without_params)
     }
 
     pub(super) fn finish(self, options: &DumpOptions) -> Result<Plan, PlanError> {

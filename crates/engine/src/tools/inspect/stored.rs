@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tidemark_host::DiskPath;
+use tidemark_host::{DiskPath, if_there};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use super::wal::Frames;
@@ -12,6 +12,8 @@ use crate::files::positions_journal;
 use crate::files::{MAIN, POSITIONS, WAL, is_marked, set_aside};
 
 /// The files of a database that no process has open. Only the checksum of the pages says which position they hold.
+#[derive(derive_more::Debug)]
+#[debug("Stored {{ positions: {positions:?}, .. }}")]
 pub struct Stored {
     /// The sound entries of the journal, oldest first. Each was committed.
     pub positions: Vec<Position>,
@@ -76,20 +78,11 @@ impl Stored {
     }
 }
 
-impl std::fmt::Debug for Stored {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Stored")
-            .field("positions", &self.positions)
-            .finish_non_exhaustive()
-    }
-}
-
 fn content(main: &DiskPath, wal: &DiskPath) -> io::Result<Content> {
     let main = main.open()?;
-    let frames = match wal.open() {
-        Ok(file) => Frames::read(&file, wal)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Frames::default(),
-        Err(error) => return Err(error),
+    let frames = match if_there(wal.open())? {
+        Some(file) => Frames::read(&file, wal)?,
+        None => Frames::default(),
     };
     let whole = main.size()? / PAGE_SIZE as u64;
     let whole = u32::try_from(whole).map_err(io::Error::other)?;

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Rights};
+use tidemark_protocol::{DatabaseId, Failure, Rights};
 use tidemark_router::Access;
 
 use super::{Caller, Permissions};
@@ -114,7 +114,7 @@ impl Access for Caller<'_> {
             Err(not_ready) => not_ready,
             // The node became ready after the first lookup.
             Ok(()) if self.resolve(name_or_id, options).is_some() => {
-                Failure::new(FailureKind::Unavailable, "the node is still starting")
+                Failure::unavailable("the node is still starting")
             }
             Ok(()) => no_database(name_or_id),
         }

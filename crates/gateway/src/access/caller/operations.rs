@@ -13,7 +13,7 @@ use crate::http::options::RequestOptions;
 
 impl Caller<'_> {
     /// Performs an operation that changes nothing. `T` is the type of its result.
-    pub(crate) async fn ask<T: TryFrom<Performed, Error = ()>>(
+    pub(crate) async fn ask<T: TryFrom<Performed>>(
         &self,
         operation: Operation,
         options: &RequestOptions,
@@ -23,7 +23,7 @@ impl Caller<'_> {
     }
 
     /// Performs an operation that may change something, so that a late answer means an unknown outcome.
-    pub(crate) async fn change<T: TryFrom<Performed, Error = ()>>(
+    pub(crate) async fn change<T: TryFrom<Performed>>(
         &self,
         operation: Operation,
         options: &RequestOptions,
@@ -33,7 +33,7 @@ impl Caller<'_> {
     }
 
     /// Like [`Self::change`], for a job that has a deadline of its own.
-    pub(crate) async fn run<T: TryFrom<Performed, Error = ()>>(
+    pub(crate) async fn run<T: TryFrom<Performed>>(
         &self,
         operation: Operation,
         deadline: Deadline,

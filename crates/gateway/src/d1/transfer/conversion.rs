@@ -51,7 +51,7 @@ pub(super) async fn to_sql(
         let text = format!(
             "the file has {bytes} bytes, a node converts at most {TEXT_BYTES_MAX}: use `tidemark import`"
         );
-        return Err(Failure::new(FailureKind::TooLarge, text));
+        return Err(Failure::too_large(text));
     }
     let table = table_for(Path::new(&source.name), source.table.as_deref());
     let columns = match columns(caller, database, table).await {
@@ -66,13 +66,7 @@ pub(super) async fn to_sql(
 
 /// Describes a file of SQL that cannot run as it is: it is compressed, or its lines end in CR alone.
 pub(super) async fn implied_source(gateway: &Gateway, file: &SpoolFile) -> Option<SourceFile> {
-    gateway
-        .transfers
-        .spool()
-        .ok()?
-        .config()
-        .converter
-        .as_ref()?;
+    gateway.transfers.spool().ok()?.config.converter.as_ref()?;
     let head = head(file).await.ok()?;
     let is_needed = match Content::of(&head) {
         Content::Gzip | Content::Zstd => true,
@@ -116,13 +110,9 @@ async fn columns(
     let read = caller.execute(Execute::new(call, database, vec![statement]));
     let Executed::Answer(answer) = await_outcome(DEADLINE_DEFAULT, read).await? else {
         let text = "this node does not lead its cell any more; nothing was imported";
-        return Err(Failure::new(FailureKind::Unavailable, text));
+        return Err(Failure::unavailable(text));
     };
-    let [listed]: [Listed; 1] = serde_json::from_slice(&answer.results).map_err(|error| {
-        Failure::new(
-            FailureKind::Internal,
-            format!("read the columns of the table: {error}"),
-        )
-    })?;
+    let [listed]: [Listed; 1] = serde_json::from_slice(&answer.results)
+        .map_err(|error| Failure::internal(format!("read the columns of the table: {error}")))?;
     Ok(listed.results.rows)
 }

@@ -8,7 +8,7 @@ use tidemark_protocol::dump::{
     EndCheck, FIRST_LINE, TRANSACTION_BEGIN, TRANSACTION_END, cut_off_warning,
 };
 
-use super::encoding::{refused, unreadable};
+use super::encoding::unreadable;
 
 /// Bytes that are read at a time.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -18,12 +18,12 @@ pub(super) fn check(file: &DiskFile, bytes: u64) -> Result<Option<&'static str>,
     let unreadable = |error| unreadable(&error);
     if lacks_commit(file, bytes).map_err(unreadable)? {
         let text = "the file is a dump that broke off before its COMMIT: make the dump again";
-        return Err(refused(text.to_owned()));
+        return Err(Failure::bad_request(text.to_owned()));
     }
     let checked = EndCheck::file(BufReader::with_capacity(BUFFER_BYTES, file.at(0)));
     checked
         .map_err(unreadable)?
-        .map_err(|cut| refused(cut.to_string()))?;
+        .map_err(|cut| Failure::bad_request(cut.to_string()))?;
     let from = bytes.saturating_sub(BUFFER_BYTES as u64);
     let tail = read(file, bytes, from, BUFFER_BYTES).map_err(unreadable)?;
     let tail = String::from_utf8_lossy(&tail);

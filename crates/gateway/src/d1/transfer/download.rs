@@ -7,9 +7,8 @@ use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::Response;
-use bytes::Bytes;
 use tidemark_protocol::Failure;
-use tidemark_router::forwarder::{Effect, Outgoing};
+use tidemark_router::forwarder::Outgoing;
 use tokio::time::Instant;
 
 use super::upload::{nowhere, parsed, unknown_link};
@@ -42,12 +41,7 @@ pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request
         if options.forwarded || node.upstream().is_none() {
             return nowhere(node);
         }
-        let outgoing = Outgoing {
-            head: Cow::Borrowed(&head),
-            body: Bytes::new(),
-            effect: Effect::Reads,
-            id: options.request,
-        };
+        let outgoing = Outgoing::read(Cow::Borrowed(&head), options.request);
         let forwarded = gateway.forwarder.forward(route, outgoing, &options).await?;
         forwarded.into_answer(route)
     };
@@ -55,10 +49,8 @@ pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request
 }
 
 async fn sent(download: Download<Arc<SpoolFile>>) -> Result<Response, Failure> {
-    let Download {
-        file, name, title, ..
-    } = download;
-    let mut response = file.sent().await?;
+    let name = download.name;
+    let mut response = download.file.sent().await?;
     let headers = response.headers_mut();
     let media_type = if name.ends_with(".sql") {
         "application/sql"
@@ -70,7 +62,7 @@ async fn sent(download: Download<Arc<SpoolFile>>) -> Result<Response, Failure> {
         true => char::from(byte).to_string(),
         false => format!("%{byte:02X}"),
     };
-    let title: String = title.bytes().map(encoded).collect();
+    let title: String = download.title.bytes().map(encoded).collect();
     // Browsers take the second name, and curl the first.
     let disposition = format!("attachment; filename=\"{name}\"; filename*=UTF-8''{title}");
     let disposition = HeaderValue::try_from(disposition).expect("both names are printable ASCII");

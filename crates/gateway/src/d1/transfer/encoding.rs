@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16LE};
 use tidemark_host::DiskFile;
+use tidemark_protocol::Failure;
 use tidemark_protocol::convert::{Content, HEAD_BYTES};
-use tidemark_protocol::{Failure, FailureKind};
 
 use crate::transfer::spool::{Spool, SpoolFile};
 
@@ -37,14 +37,14 @@ pub(super) fn in_utf_8(
         Content::Other(what) => Some(what),
     };
     if let Some(what) = other {
-        return Err(refused(format!("the file is {what}")));
+        return Err(Failure::bad_request(format!("the file is {what}")));
     }
     let Some((encoding, _)) = Encoding::for_bom(&begin).filter(|(found, _)| *found != UTF_8) else {
         return Ok((file, opened));
     };
     if file.bytes() % 2 == 1 {
         let length = file.bytes();
-        return Err(refused(format!(
+        return Err(Failure::bad_request(format!(
             "the file is not UTF-16, as its mark says: it has {length} bytes, an odd number"
         )));
     }
@@ -82,7 +82,7 @@ fn decode_utf_16(
             } else {
                 u16::from_be_bytes(unit)
             };
-            return Err(refused(format!(
+            return Err(Failure::bad_request(format!(
                 "the file is not UTF-16, as its mark says: line {line} has half a character, 0x{unit:04x}"
             )));
         }
@@ -94,13 +94,9 @@ fn decode_utf_16(
     }
 }
 
-pub(super) fn refused(text: String) -> Failure {
-    Failure::new(FailureKind::BadRequest, text)
-}
-
 pub(super) fn unreadable(error: &io::Error) -> Failure {
     let text = format!("this node cannot read the file that was uploaded: {error}");
-    Failure::new(FailureKind::Internal, text)
+    Failure::internal(text)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use tidemark_host::Deadline;
 use tidemark_host::budget::Reservation;
 use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::convert::{Conversion, FileFormat, OutputFile};
+use tidemark_protocol::d1::{invalid_property, malformed};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
@@ -26,14 +27,15 @@ use tracing::{info, warn};
 
 use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
-use super::routing::{Routed, route_export};
+use super::routing::route_export;
 use super::{RUN_MAX, moved, spawn_job};
 use crate::access::Caller;
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
-use crate::http::paths::{DatabasePath, invalid_property, malformed};
+use crate::http::paths::DatabasePath;
 use crate::metrics::Route;
+use crate::sql_request::Probed;
 
 use crate::transfer::jobs::{Busy, JobId, JobStatus};
 use crate::transfer::links::Download;
@@ -97,7 +99,7 @@ impl Action {
         if body.len() > BODY_BYTES_MAX {
             let text =
                 format!("the request for an export exceeds the limit of {BODY_BYTES_MAX} bytes");
-            return Err(Failure::new(FailureKind::TooLarge, text));
+            return Err(Failure::too_large(text));
         }
         let body: Body = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
         match body.output_format.as_deref() {
@@ -181,8 +183,8 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
             return moved::poll(&call, EXPORTS, at, show).await;
         }
         let (database, at) = match route_export(&call, action.effect()).await? {
-            Routed::Forwarded(response) => return Ok(response),
-            Routed::Here(database, at) => (database, at),
+            Probed::Forwarded(response) => return Ok(response),
+            Probed::Here(database, at) => (database, at),
         };
         let job = match action {
             Action::Begin(options, output) => {
@@ -284,7 +286,7 @@ async fn run(
             info!(%database, bytes = file.bytes(), %bookmark, "export ended");
             let name = format!("{database}.{bookmark}.{}", format.ending());
             let secret = Secret(gateway.environment.random.bytes16());
-            let age_max = transfers.spool().map(|spool| spool.config().age_max);
+            let age_max = transfers.spool().map(|spool| spool.config.age_max);
             let expires = now + age_max.unwrap_or_default();
             let download = Download {
                 file,

@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tidemark_host::Deadline;
 use tidemark_protocol::convert::{Converted, SourceFile};
+use tidemark_protocol::d1::{invalid_property, malformed};
 use tidemark_protocol::node::Answer;
-use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Operation, RequestId};
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, Operation, RequestId};
 use tidemark_router::forwarder::Effect;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -29,14 +30,15 @@ use tracing::{info, warn};
 use super::conversion::{implied_source, to_sql};
 use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
-use super::routing::{Routed, route_to_leader};
+use super::routing::route_to_leader;
 use super::{RUN_MAX, cut_off, encoding, file_name, moved, spawn_job};
 use crate::access::Caller;
 use crate::database_call::DatabaseCall;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
-use crate::http::paths::{DatabasePath, invalid_property, malformed};
+use crate::http::paths::DatabasePath;
 use crate::metrics::Route;
+use crate::sql_request::Probed;
 use crate::transfer::jobs::{JobId, Stage};
 use crate::transfer::links::{Upload, UploadLink};
 use crate::transfer::spool::SpoolFile;
@@ -137,8 +139,8 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
             .await;
         }
         let (database, at) = match route_to_leader(&call, action.effect()).await? {
-            Routed::Forwarded(response) => return Ok(response),
-            Routed::Here(database, at) => (database, at),
+            Probed::Forwarded(response) => return Ok(response),
+            Probed::Here(database, at) => (database, at),
         };
         let job = match action {
             Action::Poll { at } => {
@@ -201,7 +203,7 @@ fn offer_upload(
     let slot = UploadLink {
         database,
         etag,
-        expires: now + transfers.spool()?.config().age_max,
+        expires: now + transfers.spool()?.config.age_max,
     };
     transfers.state.lock().links.announce(secret, slot, now);
     let offer = UploadOffer {
@@ -270,14 +272,9 @@ async fn run(
     source: Option<SourceFile>,
     job: JobId,
 ) {
-    let Upload {
-        file,
-        request,
-        begun,
-        ..
-    } = upload;
+    let (file, request) = (upload.file, upload.request);
     // However long a retry waits for the writer, the node must still remember the first try when it runs.
-    let until = begun.map_or(RUN_MAX, |begun| {
+    let until = upload.begun.map_or(RUN_MAX, |begun| {
         (begun + REMEMBERED_MIN).saturating_duration_since(Instant::now())
     });
     let deadline = RUN_MAX.min(until);
@@ -420,7 +417,7 @@ fn imported(answer: &Answer) -> Result<Imported, Failure> {
     let [Element { num_queries, meta }] = read.map_err(|error| {
         // The import has taken effect all the same.
         let text = format!("the import took effect, but its answer cannot be read: {error}");
-        Failure::new(FailureKind::Internal, text)
+        Failure::internal(text)
     })?;
     Ok(Imported {
         num_queries,

@@ -7,8 +7,8 @@
 use axum::http::header::HOST;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName};
+use tidemark_protocol::Failure;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{Failure, FailureKind};
 
 use crate::http::header::{self, FORWARDED_HOST, FORWARDED_PROTO};
 use crate::transfer::Secret;
@@ -53,7 +53,7 @@ impl LinkBase {
             }),
             None => {
                 let text = format!("Invalid header: {name} => '{given}' is not a host");
-                Err(Failure::new(FailureKind::BadRequest, text))
+                Err(Failure::bad_request(text))
             }
         }
     }
@@ -63,11 +63,7 @@ impl LinkBase {
             Purpose::Upload => "uploads",
             Purpose::Download => "downloads",
         };
-        let Self {
-            scheme,
-            host,
-            prefix,
-        } = self;
+        let (scheme, host, prefix) = (self.scheme, &self.host, &self.prefix);
         let url = format!("{scheme}://{host}{prefix}/tidemark/v1/{folder}/{secret}");
         // A link names no database, so it names the cell whose leader knows it.
         match cell {
@@ -85,7 +81,7 @@ fn prefix(headers: &HeaderMap) -> Result<String, Failure> {
     let is_of_path = |c: char| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+;=:@".contains(c);
     if !prefix.chars().all(is_of_path) {
         let text = format!("Invalid header: {FORWARDED_PREFIX} => '{prefix}' is not a path");
-        return Err(Failure::new(FailureKind::BadRequest, text));
+        return Err(Failure::bad_request(text));
     }
     Ok(prefix)
 }

@@ -14,10 +14,11 @@ use tidemark_protocol::Failure;
 use tidemark_router::forwarder::Effect;
 use tokio::time::Instant;
 
-use super::routing::{Routed, route_export};
+use super::routing::route_export;
 use crate::database_call::DatabaseCall;
 use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
+use crate::sql_request::Probed;
 use crate::transfer::JobsOf;
 use crate::transfer::jobs::JobStatus;
 
@@ -52,8 +53,8 @@ pub(super) async fn poll<K: PartialEq, R: Clone + Send>(
             .await;
     }
     Ok(match route_export(call, Effect::Reads).await? {
-        Routed::Forwarded(response) => response,
-        Routed::Here(database, _) => match poll(database).await? {
+        Probed::Forwarded(response) => response,
+        Probed::Here(database, _) => match poll(database).await? {
             None => ask_others(call).await.unwrap_or_else(|| show(None)),
             status => show(status),
         },

@@ -3,26 +3,18 @@
 //! That is the node with the database's newest state. A trivial read at the leader finds it, and returns that state's
 //! bookmark. Only an export can ask for an older state: see [`route_export`].
 
-use axum::response::Response;
-use tidemark_protocol::{Bookmark, DatabaseId, Failure, Freshness, OnMiss, ReadContract};
+use tidemark_protocol::{Failure, Freshness, OnMiss, ReadContract};
 use tidemark_router::forwarder::Effect;
 
 use crate::database_call::DatabaseCall;
 use crate::http::options::RequestOptions;
 use crate::sql_request::{Probed, probe};
 
-/// This says whether this node or another one answers a request.
-pub(super) enum Routed {
-    /// This node answers, from this state.
-    Here(DatabaseId, Bookmark),
-    Forwarded(Response),
-}
-
 /// Forwards the request unless this node leads.
 pub(super) async fn route_to_leader(
     call: &DatabaseCall<'_>,
     effect: Effect,
-) -> Result<Routed, Failure> {
+) -> Result<Probed, Failure> {
     route_by(ReadContract::Primary, call, effect).await
 }
 
@@ -31,7 +23,7 @@ pub(super) async fn route_to_leader(
 pub(super) async fn route_export(
     call: &DatabaseCall<'_>,
     effect: Effect,
-) -> Result<Routed, Failure> {
+) -> Result<Probed, Failure> {
     let options = &call.options;
     let takes_any = options.read == ReadContract::FirstUnconstrained
         && options.freshness == Freshness::Any
@@ -46,24 +38,12 @@ async fn route_by(
     read: ReadContract,
     call: &DatabaseCall<'_>,
     effect: Effect,
-) -> Result<Routed, Failure> {
+) -> Result<Probed, Failure> {
     let options = RequestOptions {
         read,
         ..call.options
     };
     let (gateway, head, body) = (call.gateway, call.head, call.body());
-    match probe(
-        gateway,
-        call.caller,
-        head,
-        body,
-        &call.database,
-        effect,
-        &options,
-    )
-    .await?
-    {
-        Probed::Forwarded(response) => Ok(Routed::Forwarded(response)),
-        Probed::Here(database, bookmark) => Ok(Routed::Here(database, bookmark)),
-    }
+    let (caller, database) = (call.caller, &call.database);
+    probe(gateway, caller, head, body, database, effect, &options).await
 }

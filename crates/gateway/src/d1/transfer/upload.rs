@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use md5::{Digest, Md5};
 use tidemark_host::budget::Reservation;
-use tidemark_protocol::d1::ErrorItem;
+use tidemark_protocol::d1::{ErrorItem, malformed};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind, Health};
 use tidemark_router::DatabaseRoute;
@@ -105,7 +105,7 @@ fn leads(node: &dyn Health) -> Result<(), Failure> {
     node.ready()?;
     if node.upstream().is_some() {
         let text = "this node does not lead; the leader may know the link";
-        return Err(Failure::new(FailureKind::Unavailable, text));
+        return Err(Failure::unavailable(text));
     }
     Ok(())
 }
@@ -131,7 +131,7 @@ pub(super) fn parsed<'g>(
 /// Returns the answer for a link that no node knows.
 pub(super) fn unknown_link() -> Response {
     let text = "The link is not valid: it is unknown or expired, or the leader has changed";
-    let failure = Failure::new(FailureKind::BadRequest, text);
+    let failure = Failure::bad_request(text);
     let error = ErrorItem::from(&failure);
     envelope::refusal(StatusCode::NOT_FOUND, &error, &failure)
 }
@@ -167,7 +167,7 @@ async fn received(
     body: Body,
 ) -> Result<Arc<SpoolFile>, Failure> {
     let etag = slot.etag;
-    let max = spool.config().import_bytes_max;
+    let max = spool.config.import_bytes_max;
     let announced = header::parsed::<u64>(&head.headers, CONTENT_LENGTH);
     let mut body = body.into_data_stream();
     let read = async {
@@ -209,10 +209,7 @@ async fn next(body: &mut axum::body::BodyDataStream) -> Result<Option<Bytes>, Fa
     match timeout(SILENCE_MAX, body.next()).await {
         Ok(None) => Ok(None),
         Ok(Some(Ok(piece))) => Ok(Some(piece)),
-        Ok(Some(Err(error))) => {
-            let text = format!("The request is malformed: its body broke off: {error}");
-            Err(Failure::new(FailureKind::BadRequest, text))
-        }
+        Ok(Some(Err(error))) => Err(malformed(&format!("its body broke off: {error}"))),
         Err(_) => {
             let text = format!("nothing of the file came for {SILENCE_MAX:?}");
             Err(Failure::new(FailureKind::Deadline, text))
@@ -222,7 +219,7 @@ async fn next(body: &mut axum::body::BodyDataStream) -> Result<Option<Bytes>, Fa
 
 fn too_large(got: u64, max: u64) -> Failure {
     let text = format!("the file has {got} bytes or more, the limit is {max} bytes");
-    Failure::new(FailureKind::TooLarge, text)
+    Failure::too_large(text)
 }
 
 /// Runs blocking work off the runtime's threads.
@@ -259,7 +256,7 @@ impl Receiving {
         let got = Etag(self.hash.finalize().into());
         if got != announced {
             let text = format!("the uploaded file has the md5 {got}, expected {announced}");
-            return Err(Failure::new(FailureKind::BadRequest, text));
+            return Err(Failure::bad_request(text));
         }
         Ok(self.writer.finish())
     }

@@ -64,8 +64,11 @@ pub(super) struct Connection {
     working: FuturesUnordered<BoxFuture<'static, Done>>,
     /// Requests that are not answered.
     waiting: usize,
-    answers: VecDeque<String>,
+    answers: VecDeque<Outgoing>,
 }
+
+/// A message for the client. A large one counts among the node's answers.
+pub(super) type Outgoing = (Bytes, BodyPermit);
 
 /// Identifies a stream, and is never reused. A client may reuse a stream's number while its last requests still wait.
 type Key = u64;
@@ -146,7 +149,7 @@ impl Connection {
     }
 
     /// Works until there is something to send. Returns `None` if no job is running. It is safe to cancel.
-    pub(super) async fn next_answer(&mut self) -> Option<String> {
+    pub(super) async fn next_answer(&mut self) -> Option<Outgoing> {
         if self.answers.is_empty() {
             let done = self.working.next().await?;
             self.finish(done);
@@ -192,7 +195,7 @@ impl Connection {
             Err(error) => json!({ "type": "hello_error", "error": error }),
         };
         self.greeted = Some(greeted.map(drop));
-        self.answers.push_back(answer.to_string());
+        self.answers.push_back((answer.to_string().into(), None));
         Ok(())
     }
 
@@ -306,7 +309,7 @@ impl Connection {
     }
 
     fn hold(&self, bytes: usize) -> Result<BodyPermit, Refusal> {
-        let held = self.client.gateway.admission.hold(bytes);
+        let held = self.client.gateway.admission.hold(&self.client.head, bytes);
         held.map_err(|failure| of_statement(&failure))
     }
 
@@ -391,8 +394,8 @@ impl Connection {
             }
         }
         out.push(b'}');
-        self.answers
-            .push_back(String::from_utf8(out).expect("nodes write JSON"));
+        let counted = self.client.gateway.admission.count_answer(out.len());
+        self.answers.push_back((out.into(), counted));
     }
 }
 

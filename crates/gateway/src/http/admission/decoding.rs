@@ -5,18 +5,18 @@
 
 use std::io::{self, Read};
 
-use axum::http::HeaderMap;
 use axum::http::header::CONTENT_ENCODING;
+use axum::http::request::Parts;
 use bytes::{Buf, Bytes};
 use encoding_rs::{Encoding, UTF_8};
 use tidemark_host::budget::Holder;
 use tidemark_host::on_thread;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
+use tidemark_protocol::d1::malformed;
 
 use super::{Admission, BodyPermit, HeldBody};
 use crate::http::coding::Coding;
 use crate::http::header;
-use crate::http::paths::malformed;
 
 /// The limits are checked after each step of this size.
 const STEP_BYTES: u64 = 256 << 10;
@@ -25,13 +25,14 @@ const COMPRESSIONS: [&str; 6] = ["gzip", "x-gzip", "zstd", "br", "deflate", "com
 impl Admission {
     pub(super) async fn decode(
         &self,
-        head: &HeaderMap,
+        head: &Parts,
         mut body: HeldBody,
     ) -> Result<HeldBody, Failure> {
         let is_compression = |name: &&str| COMPRESSIONS.contains(&name.to_lowercase().as_str());
         if let Some(coding) = Coding::of(&body.bytes) {
-            body = self.decompress(coding, body.bytes.clone()).await?;
-        } else if let Some(name) = header::list(head, CONTENT_ENCODING).find(is_compression)
+            body = self.decompress(head, coding, body.bytes.clone()).await?;
+        } else if let Some(name) =
+            header::list(&head.headers, CONTENT_ENCODING).find(is_compression)
             && !matches!(body.bytes.trim_ascii_start(), [] | [b'{' | b'[', ..])
         {
             return Err(malformed(&format!(
@@ -53,12 +54,17 @@ impl Admission {
         let text = text
             .await?
             .ok_or_else(|| malformed(&"its body begins as UTF-16, but is not valid UTF-16"))?;
-        self.count_decoded(&mut body.counted, text.len())?;
+        self.count_decoded(head, &mut body.counted, text.len())?;
         body.bytes = text.into();
         Ok(body)
     }
 
-    async fn decompress(&self, coding: Coding, data: Bytes) -> Result<HeldBody, Failure> {
+    async fn decompress(
+        &self,
+        head: &Parts,
+        coding: Coding,
+        data: Bytes,
+    ) -> Result<HeldBody, Failure> {
         let damaged = |error: io::Error| {
             malformed(&format!("its body is not valid {}: {error}", coding.name()))
         };
@@ -71,21 +77,25 @@ impl Admission {
             });
             let read;
             (decoder, plain, read) = step.await?;
-            self.count_decoded(&mut counted, plain.len())?;
+            self.count_decoded(head, &mut counted, plain.len())?;
             if (read.map_err(damaged)? as u64) < STEP_BYTES {
-                let bytes = plain.into();
-                return Ok(HeldBody { bytes, counted });
+                return Ok(HeldBody::new(plain.into(), counted));
             }
         }
     }
 
-    fn count_decoded(&self, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
+    fn count_decoded(
+        &self,
+        head: &Parts,
+        counted: &mut BodyPermit,
+        bytes: usize,
+    ) -> Result<(), Failure> {
         let max = self.limits.body_bytes_max;
         if bytes > max {
             let text = format!("the body exceeds the limit of {max} bytes once it is decoded");
-            return Err(Failure::new(FailureKind::TooLarge, text));
+            return Err(Failure::too_large(text));
         }
-        self.grow(counted, bytes)
+        self.grow(head, counted, bytes)
     }
 
     async fn blocking<T: Send + 'static>(
@@ -94,6 +104,6 @@ impl Admission {
     ) -> Result<T, Failure> {
         let _turn = self.budget.body_decoders.reserve(Holder::REQUEST, 1).await;
         let done = on_thread(&*self.threads, job).await;
-        done.ok_or_else(|| Failure::new(FailureKind::Internal, "the body could not be decoded"))
+        done.ok_or_else(|| Failure::internal("the body could not be decoded"))
     }
 }

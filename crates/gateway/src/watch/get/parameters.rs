@@ -8,14 +8,13 @@ use std::str::FromStr;
 
 use axum::http::Uri;
 use axum::http::request::Parts;
-use tidemark_protocol::d1::parse_params;
+use tidemark_protocol::d1::{invalid_property, parse_params};
 use tidemark_protocol::live::ETag;
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, Statement, headers};
 
 use crate::http::crc;
 use crate::http::options::RequestOptions;
-use crate::http::paths::invalid_property;
 use crate::limits::Limits;
 
 /// Proxies and CDNs pass a path and a query string of this length.
@@ -88,7 +87,7 @@ impl<'u> Parameters<'u> {
             let text = format!(
                 "the URL has {bytes} bytes, and the limit is {URL_BYTES_MAX}: use POST, or a view"
             );
-            return Err(Failure::new(FailureKind::TooLarge, text));
+            return Err(Failure::too_large(text));
         }
         self.mistake.take().map_or(Ok(()), Err)?;
         let options = self.options(head, limits)?;

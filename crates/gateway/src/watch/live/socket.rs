@@ -16,18 +16,20 @@ use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use tidemark_protocol::Failure;
+use tidemark_protocol::d1::malformed;
 use tidemark_protocol::live::{ClientMessage, MESSAGE_BYTES_MAX, WatchMessage};
-use tidemark_protocol::{Failure, FailureKind};
 use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data};
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message as Frame};
 
 use super::value_form;
 use super::watches::{WATCHES_MAX, Watches};
-use super::wire::{Socket, Upgrade, close, send};
+use super::wire::{Socket, accept, send};
 use crate::access::Credential;
 use crate::hrana::socket::HELLO_WAIT;
-use crate::http::paths::{malformed, parse_fields};
+use crate::http::paths::parse_fields;
+use crate::http::web_socket::{Upgrade, close};
 use crate::watch::changes::Consumer;
 use crate::watch::message::{Message, Messages};
 use crate::watch::relay::{KEEPALIVE_INTERVAL, REQUEST_BYTES_MAX, seal, unseal};
@@ -59,7 +61,7 @@ pub(super) fn upgrade(upgrade: Upgrade, watches: Box<Watches>, credential: Crede
         credential,
         has_begun: false,
     });
-    let (response, socket) = upgrade.accept(bytes_max);
+    let (response, socket) = accept(upgrade, bytes_max);
     tokio::spawn(async move {
         if let Some(mut socket) = socket.await
             && let Err(failure) = connection.serve(&mut socket).await
@@ -276,7 +278,7 @@ impl Connection {
     fn changes(&mut self, id: u64, parameters: Map<String, Value>) -> Result<(), Failure> {
         if self.streams.len() >= STREAMS_MAX {
             let text = format!("a socket may have {STREAMS_MAX} streams of changes: open another");
-            return Err(Failure::new(FailureKind::TooLarge, text));
+            return Err(Failure::too_large(text));
         }
         let request = parse_fields(parameters)?;
         let search = &self.watches.search;
@@ -315,7 +317,7 @@ fn poll_streams(streams: &mut VecDeque<(u64, Messages)>, cx: &mut Context<'_>) -
 fn unreadable(error: &SocketError) -> Failure {
     if let SocketError::Capacity(_) = error {
         let text = format!("the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes");
-        return Failure::new(FailureKind::TooLarge, text);
+        return Failure::too_large(text);
     }
     malformed(error)
 }

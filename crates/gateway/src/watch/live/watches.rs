@@ -155,7 +155,7 @@ impl Watches {
             let text = format!(
                 "a socket may have {WATCHES_MAX} watches, with {WATCHES_BYTES_MAX} bytes of SQL, parameters and tokens: open another"
             );
-            return Err(Failure::new(FailureKind::TooLarge, text));
+            return Err(Failure::too_large(text));
         }
         let id = message.id;
         if let Some(Found::There(relay)) = &mut self.source {

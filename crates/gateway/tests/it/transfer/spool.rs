@@ -46,7 +46,7 @@ async fn last_of_the_disk_is_left_to_the_log() {
     let bounds = |config: &mut SpoolConfig| config.free_bytes_min = u64::MAX / 2;
     let world = World::with(node, bounds, |_| {}).await;
     let put = world.upload(SQL.as_bytes()).await;
-    let message = put.failure(500, 7500, "internal");
+    let message = put.failure(429, 7500, "overloaded");
     assert!(message.contains("are kept for its log"), "{message}");
     world.has_files(0).await;
 }

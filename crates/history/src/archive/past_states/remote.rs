@@ -11,7 +11,7 @@ use tidemark_archive::State;
 use tidemark_engine::{Database, Options, page_hash};
 use tidemark_host::budget::Holder;
 use tidemark_host::{DiskFile, DiskPath};
-use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position};
+use tidemark_protocol::{Failure, LocalId, PAGE_SIZE, PageNo, Position};
 
 use super::pages::snapshot_of;
 use super::{PastPages, PastState, Wanted};
@@ -162,7 +162,7 @@ impl Draft {
 
 fn arrived_damaged(what: &str) -> HistoryError {
     let text = format!("{what} of the past state arrived damaged from another voter: try again");
-    HistoryError::Remote(Failure::new(FailureKind::Unavailable, text))
+    HistoryError::Remote(Failure::unavailable(text))
 }
 
 #[cfg(test)]

@@ -97,12 +97,7 @@ impl Consumer {
 
     /// Starts a snapshot that needs no history. A cursor that is in one already keeps its state, which may have passed.
     async fn snapshot_of_present(&mut self) -> Result<(), Failure> {
-        let Self {
-            context,
-            selection,
-            cursor,
-            ..
-        } = self;
+        let (context, selection, cursor) = (&self.context, &self.selection, &mut self.cursor);
         let turn = context.snapshots.take(context.config.wait_max).await?;
         let copy = context.open(selection.database).await?;
         let present = context.run(|_| Present::of(copy)).await?;
@@ -172,7 +167,7 @@ fn check_order(cursor: Cursor, until: Option<Bookmark>) -> Result<(), Failure> {
         let text = format!(
             "the stream begins at {cursor}, which is after until={until}: give an earlier since"
         );
-        return Err(Failure::new(FailureKind::BadRequest, text));
+        return Err(Failure::bad_request(text));
     }
     if from.reached(&to) && from != to {
         return Err(lost(cursor));

@@ -47,7 +47,7 @@ impl Interval {
         run_max: Option<Duration>,
     ) -> Result<Self, Failure> {
         let shared = &database.shared;
-        shared.metrics.check_room(1, query.bytes())?;
+        shared.metrics.check_room(database.id, 1, query.bytes())?;
         let _counted = shared.metrics.live.add(database.id, 1, query.bytes());
         Ok(Self {
             query,
@@ -151,7 +151,7 @@ async fn sample(
     };
     shared
         .metrics
-        .check_room(0, bytes)
+        .check_room(database.id, 0, bytes)
         .map_err(RunError::Failed)?;
     let _counted = shared.metrics.live.add(database.id, 0, bytes);
     Ok(Sample {

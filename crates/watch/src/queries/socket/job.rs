@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::Failure;
 use tokio::sync::Notify;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
@@ -38,10 +38,9 @@ impl<T: Send + 'static> Job<T> {
                 Ok(Some(output))
             }
             Some(Err(TryRecvError::Empty)) | None => Ok(None),
-            Some(Err(TryRecvError::Closed)) => Err(Failure::new(
-                FailureKind::Internal,
-                "a task of this socket has ended early",
-            )),
+            Some(Err(TryRecvError::Closed)) => {
+                Err(Failure::internal("a task of this socket has ended early"))
+            }
         }
     }
 }

@@ -55,7 +55,7 @@ impl Table {
         if is_first {
             let latest = known.and_then(|entry| entry.latest.as_ref());
             let bytes = query.bytes() + latest.map_or(0, |answer| answer.bytes());
-            self.metrics.check_room(1, bytes)?;
+            self.metrics.check_room(self.database, 1, bytes)?;
         }
         let id = self.find_or_add(query, Instant::now());
         self.last_id += 1;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant as RealTime};
 
 use tidemark_engine::{Control, Opened, Options, Owner, Stamp};
 use tidemark_host::TempDir;
+use tidemark_protocol::FailureKind;
 use tidemark_protocol::render::{
     AnswerBounds, AnswerShape, Renderer, RowShape, ServedBy, ValueForm,
 };
@@ -153,4 +154,19 @@ async fn only_a_transaction_on_an_old_snapshot_ends_for_a_checkpoint() {
         }
     }
     panic!("it goes on for ever");
+}
+
+/// This is the time that a forgotten transaction costs those who wait for it.
+#[tokio::test(start_paused = true)]
+async fn idle_time_is_five_seconds_and_halves_with_each_forgotten_transaction() {
+    for (forgotten, idle_ms) in [(0, 5000), (1, 2500), (2, 1250), (20, 300)] {
+        let used = Instant::now();
+        let is_over =
+            |keeps_waiting| super::overdue(used, used, keeps_waiting, forgotten).is_some();
+        advance(Duration::from_millis(idle_ms - 1)).await;
+        assert!(!is_over(true), "after {forgotten} others");
+        advance(Duration::from_millis(1)).await;
+        assert!(is_over(true), "after {forgotten} others");
+        assert!(!is_over(false), "nobody waits");
+    }
 }

@@ -1,0 +1,112 @@
+//! Lets long reads and writes take turns, so that they leave the processor to short requests and to consensus.
+//!
+//! The kernel shares the cores between all threads that want them. Beside a hundred long statements, each step of a short write would
+//! wait behind fifty. So only as many long statements run as there are cores, each for a [`SLICE`] at a time, and the others sleep.
+//!
+//! A read queues first among those of its own database. Many reads of one database thus do not get more turns than a few of
+//! another. Statements take no turns while the node uses less than half of its cores: they then wait for the disk, which serves many
+//! at once.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
+use tidemark_host::block_until;
+use tidemark_host::budget::{Holder, WaitingPool};
+use tokio::sync::Semaphore;
+
+use super::read_queue::{Slots, acquire};
+
+/// How long a turn lasts. A request's first two slices need none.
+const SLICE: Duration = Duration::from_millis(10);
+/// After this wait a statement runs for a slice without a turn, because one step of SQLite can keep a turn for long.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The queues in which the reads of one database, or its writes, wait for a turn.
+#[derive(Clone, Debug)]
+pub(crate) struct Turns {
+    of_database: Arc<Semaphore>,
+    of_node: WaitingPool,
+    holder: Holder,
+}
+
+/// Takes the turns of one request.
+#[derive(Debug)]
+pub(crate) struct TurnTaker {
+    turns: Turns,
+    deadline: Instant,
+    slice_began: Instant,
+    /// The processor time of the process when the slice began, unless it is the first.
+    worked: Option<Duration>,
+    turn: Option<Slots>,
+}
+
+impl Turns {
+    pub(crate) fn new(of_node: WaitingPool, holder: Holder) -> Self {
+        Self {
+            of_database: Arc::new(Semaphore::new(of_node.size())),
+            of_node,
+            holder,
+        }
+    }
+
+    /// Begins a request that ends by `deadline`.
+    pub(crate) fn begin(&self, deadline: Instant) -> TurnTaker {
+        TurnTaker {
+            turns: self.clone(),
+            deadline,
+            slice_began: Instant::now(),
+            worked: None,
+            turn: None,
+        }
+    }
+}
+
+impl TurnTaker {
+    /// To be called between the steps of a statement. At the end of a slice it may block.
+    pub(crate) fn pause_if_due(&mut self) {
+        let slice = self.slice_began.elapsed();
+        if slice < SLICE {
+            return;
+        }
+        let cores = u32::try_from(self.turns.of_node.size()).unwrap_or(u32::MAX);
+        let worked = self.worked.zip(process_time());
+        let worked = worked.map(|(before, now)| now.saturating_sub(before));
+        self.next_slice(worked.is_some_and(|it| it > slice.saturating_mul(cores) / 2));
+    }
+
+    fn next_slice(&mut self, is_node_busy: bool) {
+        self.turn = None;
+        if is_node_busy {
+            let turns = &self.turns;
+            let turn = acquire(&turns.of_database, &turns.of_node, turns.holder);
+            self.turn = block_until(self.deadline.min(Instant::now() + WAIT_MAX), turn);
+        }
+        (self.slice_began, self.worked) = (Instant::now(), process_time());
+    }
+}
+
+fn process_time() -> Option<Duration> {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_node_has_one_turn_for_each_core_and_no_read_waits_beyond_its_deadline() {
+        let cores = WaitingPool::new(2);
+        let database = || Turns::new(cores.clone(), Holder::REQUEST);
+        let (first, second) = (database(), database());
+        let mut reads = [&first, &first, &second].map(|turns| turns.begin(Instant::now()));
+        let holders = |reads: &[TurnTaker; 3]| reads.each_ref().map(|it| it.turn.is_some());
+        reads.iter_mut().for_each(|read| read.next_slice(true));
+        assert_eq!(holders(&reads), [true, true, false]);
+        reads[0].next_slice(false);
+        reads[2].next_slice(true);
+        assert_eq!(holders(&reads), [false, true, true]);
+        drop(reads);
+        assert_eq!(cores.used(), 0);
+    }
+}

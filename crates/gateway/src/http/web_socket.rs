@@ -1,0 +1,66 @@
+//! Turns a client's request into a WebSocket.
+//!
+//! axum's own socket is not used, because it cannot send fragments and hides its connection. The library's buffers keep the size
+//! of the largest frame, at both ends.
+
+use axum::extract::FromRequestParts;
+use axum::extract::ws::WebSocketUpgrade;
+use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::http::StatusCode;
+use axum::http::header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, UPGRADE};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper_util::rt::TokioIo;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::CloseFrame;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+
+/// Longest reason that a frame can close a socket with.
+const REASON_BYTES_MAX: usize = 123;
+
+pub(crate) type Io = TokioIo<Upgraded>;
+
+/// A valid request for a WebSocket.
+pub(crate) struct Upgrade {
+    connection: Option<OnUpgrade>,
+    accept_key: String,
+}
+
+impl Upgrade {
+    pub(crate) async fn of(head: &mut Parts) -> Result<Self, WebSocketUpgradeRejection> {
+        let connection = head.extensions.get::<OnUpgrade>().cloned();
+        // axum checks the method, the headers and the connection.
+        let _ = WebSocketUpgrade::from_request_parts(head, &()).await?;
+        let key = head.headers.get(SEC_WEBSOCKET_KEY);
+        Ok(Self {
+            connection,
+            accept_key: derive_accept_key(key.map_or(&[], |key| key.as_bytes())),
+        })
+    }
+
+    /// Returns the response, and the connection that follows it.
+    pub(crate) fn accept(self) -> (Response, impl Future<Output = Option<Io>>) {
+        let headers = [
+            (CONNECTION, "upgrade"),
+            (UPGRADE, "websocket"),
+            (SEC_WEBSOCKET_ACCEPT, &self.accept_key),
+        ];
+        let response = (StatusCode::SWITCHING_PROTOCOLS, headers).into_response();
+        let io = async move { self.connection?.await.ok().map(TokioIo::new) };
+        (response, io)
+    }
+}
+
+/// Makes one frame of a message. All but the first are of the kind [`Data::Continue`].
+pub(crate) fn fragment(bytes: Bytes, kind: Data, is_last: bool) -> Message {
+    Message::Frame(Frame::message(bytes, OpCode::Data(kind), is_last))
+}
+
+pub(crate) fn close(code: CloseCode, reason: &str) -> Message {
+    let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].into();
+    Message::Close(Some(CloseFrame { code, reason }))
+}

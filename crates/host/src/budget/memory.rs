@@ -1,0 +1,149 @@
+//! Keeps the sum of all pools within the node's memory.
+//!
+//! Each pool is large enough for the largest request, so together they are larger than the memory. And much is in no pool: what
+//! the allocator keeps, stacks, the buffers of libraries. So a reservation that reaches a further mebibyte is also compared with
+//! what the process really has. Smaller ones never are. Large ones may fill four fifths of the memory, and medium ones nine tenths.
+//!
+//! The kernel counts memory only once it is touched. A burst may reserve much before that. So the process counts as having at
+//! least what it had before the burst, plus what the burst has reserved.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+
+use super::file_handles::Shortage;
+use super::pool::WeakPool;
+
+/// Requests that have reserved less than this together are no burst.
+const QUIET_BYTES_MAX: usize = 8 << 20;
+/// A larger reservation is a large one. A statement that fills its page cache stays below this.
+const MEDIUM_BYTES_MAX: usize = 6 << 20;
+
+/// The allocator belongs to the process, and not to a node.
+static RELEASE: OnceLock<Mutex<fn()>> = OnceLock::new();
+
+/// Names the function that makes the allocator return freed memory to the system. It runs before a reservation is refused, on one
+/// thread at a time.
+pub fn release_memory_with(release: fn()) {
+    RELEASE.get_or_init(|| Mutex::new(release));
+}
+
+#[derive(Debug)]
+pub(super) struct Memory {
+    limit: usize,
+    resident: fn() -> Option<u64>,
+    /// The pools of what requests are about to allocate.
+    of_requests: Vec<WeakPool>,
+    before_burst: AtomicUsize,
+    shortage: Arc<Shortage>,
+}
+
+impl Memory {
+    pub(super) fn new(
+        limit: usize,
+        resident: fn() -> Option<u64>,
+        of_requests: Vec<WeakPool>,
+        shortage: Arc<Shortage>,
+    ) -> Self {
+        Self {
+            limit,
+            resident,
+            of_requests,
+            before_burst: AtomicUsize::new(0),
+            shortage,
+        }
+    }
+
+    /// Whether a reservation that holds `held` bytes may grow by `more`. Others may yet allocate `copies` without reserving them.
+    /// If not, idle databases begin to close.
+    #[cold]
+    pub(super) fn has_room_for(&self, held: usize, more: usize, copies: usize) -> bool {
+        let (kept, wanted) = match held.saturating_add(more) > MEDIUM_BYTES_MAX {
+            true => (self.limit / 5, more.saturating_add(copies)),
+            false => (self.limit / 10, more),
+        };
+        let fits = self.leaves(kept.saturating_add(wanted));
+        if !fits {
+            self.shortage.of_memory();
+        }
+        fits
+    }
+
+    /// Whether no large reservation would fit.
+    pub(super) fn is_short(&self) -> bool {
+        !self.leaves(self.limit / 5)
+    }
+
+    /// Whether so many bytes are free, if need be after the allocator has returned what it keeps.
+    fn leaves(&self, bytes: usize) -> bool {
+        let fits = || self.taken().saturating_add(bytes) <= self.limit;
+        fits() || {
+            RELEASE.get().inspect(|release| (*release.lock())());
+            fits()
+        }
+    }
+
+    fn taken(&self) -> usize {
+        let resident = (self.resident)().and_then(|it| usize::try_from(it).ok());
+        let resident = resident.unwrap_or(0);
+        let reserved: usize = self.of_requests.iter().map(WeakPool::used).sum();
+        let before = match reserved <= QUIET_BYTES_MAX {
+            true => resident,
+            false => resident.min(self.before_burst.load(Relaxed)),
+        };
+        self.before_burst.store(before, Relaxed);
+        resident.max(before + reserved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::budget::{Budget, Holder, Sizes};
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn pools_share_the_memory_that_the_process_has_left_and_small_requests_pass() {
+        let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
+        budget.keep_within(500 * MIB, || Some(100 << 20));
+        let handles = &budget.file_handles;
+        let _open = handles.databases.reserve_anyway(Holder::REQUEST, 1000);
+        let statement = budget
+            .statement_bytes
+            .try_reserve(Holder::REQUEST, 240 * MIB);
+        let answer = |bytes| budget.answer_bytes.try_reserve(Holder::REQUEST, bytes);
+        let first = answer(60 * MIB);
+        assert!(statement.is_some() && first.is_some());
+        assert_eq!(handles.to_keep(), (1000, 1280));
+
+        assert!(answer(7 * MIB).is_none(), "its own pool has room");
+        assert!(answer(6 * MIB).is_some());
+        assert_eq!(handles.to_keep(), (1000, 500), "databases make room");
+        assert_eq!(handles.to_keep(), (1000, 1280));
+        drop(statement);
+        assert!(answer(60 * MIB).is_some());
+    }
+
+    #[test]
+    fn databases_close_when_memory_is_short_though_no_request_is_large() {
+        let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
+        budget.keep_within(500 * MIB, || Some(401 << 20));
+        let handles = &budget.file_handles;
+        let _open = handles.databases.reserve_anyway(Holder::REQUEST, 1000);
+        assert_eq!(handles.to_keep(), (1000, 500));
+    }
+
+    /// A statement copies a value when that grows, and into its answer.
+    #[test]
+    fn statements_leave_room_for_the_copies_of_the_others() {
+        let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
+        budget.keep_within(500 * MIB, || Some(100 << 20));
+        let statement = |_| {
+            budget
+                .statement_bytes
+                .try_reserve(Holder::REQUEST, 60 * MIB)
+        };
+        assert_eq!(Vec::from_iter((0..4).filter_map(statement)).len(), 3);
+    }
+}

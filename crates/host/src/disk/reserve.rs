@@ -1,0 +1,320 @@
+//! A voter's disk, which keeps its last space for the log and the databases.
+//!
+//! A voter cannot go on unless it writes what is committed. Its leader refuses writes long before that ([`Space`]), but another
+//! program can fill the disk at any moment. So the voter holds space in the file `reserve`. A write that finds the disk full
+//! frees a part of it and is repeated. If the reserve is used up, the write waits for room, as if the disk hung. Only writes are
+//! repeated, never a sync: the kernel may have dropped the pages that it could not write.
+//!
+//! Until it is used, the reserve lies beyond the end of its file, so copies of the directory see an empty file. It outlasts the process, so a
+//! voter also starts on a full disk. It is filled again whenever somebody measures the disk and there is room.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::{Disk, Mode, OpenFile, Space, SystemDisk};
+use crate::data_directory::{ARCHIVE, IMAGE_NEW, IMAGE_PART, LOG, RESERVE, SPOOL};
+
+/// The reserve frees only this much more than a write needs, because another program may take it.
+const SPARE_BYTES: u64 = 8 << 10;
+/// The reserve is not filled by less than this.
+const FILL_BYTES_MIN: u64 = 256 << 10;
+/// A file that is not essential looks at the free space each time that it has written this much.
+const LOOK_EVERY_BYTES: u64 = 256 << 10;
+/// The pause between two tries of a write that waits for room.
+const TRY_EVERY: Duration = Duration::from_millis(200);
+/// A disk that has this much room for a write, and refuses it so many times in a row, lacks something else than space.
+const ROOM_BYTES_MIN: u64 = 1 << 20;
+const REFUSALS_MAX: u32 = 3;
+
+/// The machine's disk, with a reserve in one data directory.
+#[derive(Debug)]
+pub struct ReserveDisk(Arc<Reserve>);
+
+#[derive(derive_more::Debug)]
+struct Reserve {
+    /// The data directory, as it was given and without links.
+    roots: [PathBuf; 2],
+    /// The bytes that the file holds. It changes only under this lock.
+    held: Mutex<u64>,
+    #[debug(skip)]
+    may_wait: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+/// A file in the data directory.
+struct Guarded {
+    file: Arc<dyn OpenFile>,
+    reserve: Arc<Reserve>,
+    kind: Kind,
+    /// The bytes that it has written, unless it is essential.
+    written: AtomicU64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// The voter cannot go on without it, so it may use the reserve, and waits for room.
+    Essential,
+    /// It becomes a database's file. Until it has grown large it may be that of a new database, and then it is essential.
+    Image,
+    /// It never uses the reserve: another program would get that space once the file is closed.
+    Temporary,
+}
+
+impl ReserveDisk {
+    /// Takes over the reserve of a data directory that this process has locked, and fills it as far as there is room. A write that finds
+    /// no room waits for as long as `may_wait` says so.
+    pub fn open(
+        directory: &Path,
+        may_wait: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        let held = SystemDisk.metadata(&directory.join(RESERVE));
+        let disk = Self(Arc::new(Reserve {
+            roots: [directory.to_owned(), SystemDisk.canonicalize(directory)?],
+            held: Mutex::new(held.map_or(0, |it| it.allocated)),
+            may_wait: Box::new(may_wait),
+        }));
+        disk.space(directory)?;
+        Ok(disk)
+    }
+
+    fn guard(&self, file: Arc<dyn OpenFile>, kind: Kind) -> Arc<dyn OpenFile> {
+        Arc::new(Guarded {
+            file,
+            reserve: Arc::clone(&self.0),
+            kind,
+            written: AtomicU64::new(0),
+        })
+    }
+
+    /// Changes a directory, with the reserve if it covers `path`.
+    fn change<T>(&self, path: &Path, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        match self.0.covers(path) {
+            true => self.0.repeat(0, change),
+            false => change(),
+        }
+    }
+}
+
+impl Reserve {
+    fn inside<'p>(&self, path: &'p Path) -> Option<&'p Path> {
+        let mut roots = self.roots.iter();
+        roots.find_map(|root| path.strip_prefix(root).ok())
+    }
+
+    /// The files of the history and the spool look for space themselves, and a voter goes on without them.
+    fn covers(&self, path: &Path) -> bool {
+        let is_apart = |inside: &Path| {
+            let rest = [ARCHIVE, SPOOL].map(|folder| inside.strip_prefix(folder).ok());
+            rest.iter().flatten().any(|it| !it.as_os_str().is_empty())
+        };
+        self.inside(path).is_some_and(|inside| !is_apart(inside))
+    }
+
+    fn file(&self) -> io::Result<Arc<dyn OpenFile>> {
+        SystemDisk.open(&self.roots[0].join(RESERVE), Mode::WRITE.or_create())
+    }
+
+    /// Makes the file hold `bytes`, or what it can get of them, and returns what it holds.
+    fn fill(&self, bytes: u64) -> io::Result<u64> {
+        let file = self.file()?;
+        if file.metadata()?.size > 0 {
+            file.set_len(0)?;
+        }
+        // A file system that cannot allocate ahead leaves the voter without a reserve.
+        let _ = file.try_allocate(bytes);
+        Ok(file.metadata()?.allocated)
+    }
+
+    /// Frees all but `kept` bytes, and returns what the file holds.
+    fn free(&self, kept: u64) -> io::Result<u64> {
+        let file = self.file()?;
+        // Space beyond the end of a file is freed only when the file shrinks.
+        file.set_len(kept + 1)?;
+        file.set_len(kept)?;
+        Ok(file.metadata()?.allocated)
+    }
+
+    /// Runs `write` again while the disk is full, until it succeeds or the node stops.
+    fn repeat<T>(&self, bytes: usize, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let (mut refusals, mut has_waited) = (0, false);
+        loop {
+            let error = match self.with_reserve(bytes, &mut write) {
+                Err(error) if is_full(&error) => error,
+                outcome => return outcome,
+            };
+            let free = SystemDisk.space(&self.roots[0])?.free;
+            let has_room = free >= bytes as u64 + ROOM_BYTES_MIN;
+            refusals = if has_room { refusals + 1 } else { 0 };
+            if refusals == REFUSALS_MAX || !(self.may_wait)() {
+                return Err(error);
+            }
+            if !has_room && !std::mem::replace(&mut has_waited, true) {
+                tracing::error!(
+                    "the disk is full and the reserve is used up, so this voter writes nothing until there is room"
+                );
+            }
+            #[allow(clippy::disallowed_methods)] // No event says that a disk has room again.
+            std::thread::sleep(TRY_EVERY);
+        }
+    }
+
+    /// Runs `write` again while the disk is full and the reserve can free space for its bytes.
+    fn with_reserve<T>(
+        &self,
+        bytes: usize,
+        mut write: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut step = bytes as u64 + SPARE_BYTES;
+        loop {
+            let error = match write() {
+                Err(error) if is_full(&error) => error,
+                outcome => return outcome,
+            };
+            let mut held = self.held.lock();
+            let before = *held;
+            *held = self.free(before.saturating_sub(step)).unwrap_or(before);
+            if *held >= before && step >= before {
+                return Err(error);
+            }
+            if held.checked_ilog2() != before.checked_ilog2() {
+                tracing::warn!(
+                    left = *held,
+                    "the disk is full, so the voter uses its reserve"
+                );
+            }
+            // Another program may have been faster, or the file system needs more for itself.
+            step = step.saturating_mul(2);
+        }
+    }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+    )
+}
+
+impl Disk for ReserveDisk {
+    fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
+        if !mode.writes || !self.0.covers(path) {
+            return SystemDisk.open(path, mode);
+        }
+        let file = self.0.repeat(0, || SystemDisk.open(path, mode))?;
+        let is_image = path.ends_with(IMAGE_PART) || path.ends_with(IMAGE_NEW);
+        Ok(self.guard(
+            file,
+            if is_image {
+                Kind::Image
+            } else {
+                Kind::Essential
+            },
+        ))
+    }
+
+    /// A file in the log's directory holds a transaction that the log has accepted, and must not fail.
+    fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        let make = || SystemDisk.temporary_file(directory);
+        Ok(match self.0.inside(directory) {
+            Some(inside) if inside == Path::new(LOG) => {
+                self.guard(self.0.repeat(0, make)?, Kind::Essential)
+            }
+            Some(_) => self.guard(make()?, Kind::Temporary),
+            None => make()?,
+        })
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.change(path, || SystemDisk.create_dir(path))
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.change(path, || SystemDisk.create_dir_all(path))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.change(to, || SystemDisk.rename(from, to))
+    }
+
+    /// Also fills the reserve again, if there is room.
+    fn space(&self, path: &Path) -> io::Result<Space> {
+        if self.0.inside(path).is_none() {
+            return SystemDisk.space(path);
+        }
+        let mut held = self.0.held.lock();
+        let mut space = SystemDisk.space(path)?;
+        let missing = space.reserve_size().saturating_sub(*held);
+        let more = missing.min(space.for_temporary_files());
+        if more >= FILL_BYTES_MIN {
+            *held = self.0.fill(*held + more).unwrap_or(*held);
+            space = SystemDisk.space(path)?;
+        }
+        space.reserved = *held;
+        Ok(space)
+    }
+}
+
+impl Guarded {
+    fn write<T>(&self, bytes: usize, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        match self.kind {
+            Kind::Essential => self.reserve.repeat(bytes, write),
+            Kind::Image if self.written.load(Relaxed) < LOOK_EVERY_BYTES => {
+                self.reserve.repeat(bytes, write)
+            }
+            Kind::Image => self.reserve.with_reserve(bytes, write),
+            Kind::Temporary => write(),
+        }
+    }
+
+    /// Refuses to let other files take the space that the log and the databases need.
+    fn admit(&self, bytes: usize) -> io::Result<()> {
+        if self.kind == Kind::Essential {
+            return Ok(());
+        }
+        let (written, bytes) = (&self.written, bytes as u64);
+        let before = written.load(Relaxed);
+        if before / LOOK_EVERY_BYTES != (before + bytes) / LOOK_EVERY_BYTES {
+            let space = SystemDisk.space(&self.reserve.roots[0])?;
+            if space.for_temporary_files() < bytes + LOOK_EVERY_BYTES {
+                let free = space.free;
+                let text = format!("the disk is full: its last {free} bytes are kept for the log");
+                return Err(io::Error::new(ErrorKind::StorageFull, text));
+            }
+        }
+        written.fetch_add(bytes, Relaxed);
+        Ok(())
+    }
+}
+
+impl OpenFile for Guarded {
+    fn system_file(&self) -> &File {
+        self.file.system_file()
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.admit(bytes.len())?;
+        let write = || FileExt::write_all_at(self.system_file(), bytes, offset);
+        self.write(bytes.len(), write)
+    }
+
+    /// Continues behind the part that a full disk has taken.
+    fn append(&self, mut bytes: &[u8]) -> io::Result<()> {
+        self.admit(bytes.len())?;
+        while !bytes.is_empty() {
+            let write = || self.system_file().write(bytes);
+            match self.write(bytes.len(), write) {
+                Ok(0) => return Err(ErrorKind::WriteZero.into()),
+                Ok(written) => bytes = &bytes[written..],
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! How a voter divides the last space on its disk.
+//!
+//! What matters least stops first, so that the log can always be written:
+//!
+//! | what is left | what stops |
+//! |---|---|
+//! | the reserve and the margin | writes that make a database larger |
+//! | the reserve and half of the margin | temporary files, and images that are being fetched |
+//! | half of the reserve | all other writes of clients, except the deletion of a database |
+//! | a quarter of the reserve | a follower's log |
+//!
+//! The *reserve* is space that the voter has taken for itself ([`super::ReserveDisk`]), so that no other program gets it.
+
+const MIB: u64 = 1 << 20;
+
+/// The bytes of a file system.
+#[derive(Clone, Copy, Debug)]
+pub struct Space {
+    /// What this process may still use, besides the reserve.
+    pub free: u64,
+    /// What the node's reserve holds now.
+    pub reserved: u64,
+    pub all: u64,
+}
+
+impl Space {
+    /// A file system that does not tell its size.
+    pub const UNKNOWN: Self = Self {
+        free: u64::MAX / 4,
+        reserved: 0,
+        all: u64::MAX / 4,
+    };
+
+    /// Returns the free space below which no database grows.
+    pub fn margin(self) -> u64 {
+        (self.all / 20).clamp(8 * MIB, 1024 * MIB)
+    }
+
+    /// Returns what the reserve should hold.
+    pub fn reserve_size(self) -> u64 {
+        (self.margin() / 2).min(128 * MIB)
+    }
+
+    /// Returns the space once so many more bytes are written.
+    #[must_use]
+    pub fn after(self, bytes: u64) -> Self {
+        Self {
+            free: self.free.saturating_sub(bytes),
+            reserved: (self.reserved).saturating_sub(bytes.saturating_sub(self.free)),
+            all: self.all,
+        }
+    }
+
+    pub fn for_growth(self) -> u64 {
+        self.above(self.reserve_size() + self.margin())
+    }
+
+    pub fn for_temporary_files(self) -> u64 {
+        self.free.saturating_sub(self.kept_from_temporary_files())
+    }
+
+    pub fn kept_from_temporary_files(self) -> u64 {
+        self.margin() / 2
+    }
+
+    pub fn for_changes(self) -> u64 {
+        self.above(self.reserve_size() / 2)
+    }
+
+    pub fn for_log(self) -> u64 {
+        self.above(self.reserve_size() / 4)
+    }
+
+    fn above(self, kept: u64) -> u64 {
+        (self.free + self.reserved).saturating_sub(kept)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_stops_in_the_order_of_the_table_on_any_disk() {
+        for all in [64 * MIB, 4096 * MIB, 1 << 42] {
+            let mut space = Space {
+                free: all / 2,
+                reserved: 0,
+                all,
+            };
+            space.reserved = space.reserve_size();
+            let uses = [
+                Space::for_growth,
+                Space::for_temporary_files,
+                Space::for_changes,
+                Space::for_log,
+            ];
+            for (index, room) in uses.iter().enumerate() {
+                assert!(room(space) > 0, "use {index} of {space:?}");
+                space = space.after(room(space));
+                assert_eq!(room(space), 0, "use {index} of {space:?}");
+            }
+            assert_eq!(space.reserved, space.reserve_size() / 4);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Keeps the leader informed of the voters' disks, and moves the leadership away from one that is full.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Membership;
+use crate::leader_tracker::timeouts_factor;
+use crate::pipeline::DiskRoom;
+
+/// The time between two looks at this node's disk.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long another voter must be the better leader. A leader's own work fills its disk for moments, and would do the same to its
+/// successor. Writes wait during a handover, so this is also the pause after one that has failed.
+const HANDOVER_WAIT: Duration = Duration::from_secs(10);
+/// The same, if another program has filled the disk.
+const URGENT_WAIT: Duration = Duration::from_millis(500);
+/// The shortest time between two probes that writes have asked for.
+const PROBE_PAUSE: Duration = Duration::from_millis(20);
+
+impl Membership {
+    pub(super) async fn watch_disks(self: Arc<Self>) {
+        let context = &self.databases.context;
+        let room = &context.disk_room;
+        let (mut wanted, mut looked) = (room.probes_wanted.subscribe(), Instant::now());
+        let (factor, mut fit_at) = (timeouts_factor(), looked);
+        loop {
+            if timeout(LOOK_EVERY, wanted.changed()).await.is_ok() {
+                let wish = *wanted.borrow_and_update();
+                self.probe_members().await;
+                room.probes_done.send_replace(wish);
+                sleep(PROBE_PAUSE).await;
+            }
+            if looked.elapsed() < LOOK_EVERY {
+                continue;
+            }
+            let own = self.consensus.disk_space();
+            let gauge = &context.metrics.disk_room;
+            gauge.set(i64::try_from(own.for_growth()).unwrap_or(i64::MAX));
+            let better = self
+                .tracker
+                .serves()
+                .then(|| room.better_leader(&self.consensus, own));
+            let is_urgent = DiskRoom::is_filled_by_another(own);
+            let wait = if is_urgent {
+                URGENT_WAIT
+            } else {
+                HANDOVER_WAIT
+            };
+            match better.flatten() {
+                Some(_) if fit_at.elapsed() < wait * factor => {}
+                Some(to) => {
+                    tracing::warn!(%to, "this voter's disk is nearly full, so another should lead");
+                    if let Err(error) = self.hand_over_to(to).await {
+                        tracing::warn!(%error, %to, "leadership was not handed over");
+                    }
+                    fit_at = Instant::now() + HANDOVER_WAIT;
+                }
+                None => fit_at = Instant::now(),
+            }
+            looked = Instant::now();
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! Refuses a write before it is proposed, unless the leader and a majority have room for it on their disks.
+//!
+//! The log has one order. An entry that no majority can store would hold up all later ones, even the deletion that makes room.
+//! So the leader keeps a margin ([`Space`]): it refuses writes that make a database larger first, and other writes much later.
+//! It never refuses those of the catalogue.
+//!
+//! Each follower reports its room when it is probed. The leader subtracts all that it has admitted and had not applied before
+//! that probe. It treats its own disk alike.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use tidemark_consensus::Consensus;
+use tidemark_engine::{Admission, Growth};
+use tidemark_host::Space;
+use tidemark_protocol::cell::VoterRoom;
+use tidemark_protocol::{Failure, FailureKind, LocalId, NodeId, PAGE_SIZE};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::context::PipelineContext;
+
+/// A transaction is on a disk this often for a while: in the log, in the WAL, and in the database or a temporary file.
+const COPIES: u64 = 3;
+/// The leader looks at its disk again after transactions of this size.
+const LOOK_EVERY_BYTES: u64 = 256 << 10;
+/// A follower that has been silent for longer does not count toward a majority.
+const SILENT_MAX: Duration = Duration::from_secs(2);
+/// The time for a probe that is under way, and for the next one.
+const PROBES_WAIT: Duration = Duration::from_secs(3);
+/// The pause that a client should make until the leader has new reports.
+const SOON: Duration = Duration::from_millis(100);
+
+/// What the leader knows of the disks of its cell.
+#[derive(Debug)]
+pub(crate) struct DiskRoom {
+    node: NodeId,
+    /// The bytes of all transactions that were admitted, and of those among them that are applied or discarded.
+    admitted: AtomicU64,
+    settled: AtomicU64,
+    /// `admitted` may grow to this without a look at the disks.
+    checked: AtomicU64,
+    reports: Mutex<BTreeMap<NodeId, Report>>,
+    /// How often a probe was asked for, and for which of these wishes the last one began.
+    pub(crate) probes_wanted: watch::Sender<u64>,
+    pub(crate) probes_done: watch::Sender<u64>,
+    refusals: Counter,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Report {
+    node: NodeId,
+    room: VoterRoom,
+    /// [`DiskRoom::settled`] before the disk was measured.
+    settled: u64,
+}
+
+impl Report {
+    fn room(self, grows: bool) -> u64 {
+        match grows {
+            true => self.room.for_growth,
+            false => self.room.for_changes,
+        }
+    }
+
+    /// Returns the room that is left once `admitted` is written, or `None` if that does not fit.
+    fn left(self, grows: bool, admitted: u64) -> Option<u64> {
+        let spent = COPIES * admitted.saturating_sub(self.settled);
+        self.room(grows).checked_sub(spent)
+    }
+}
+
+pub(crate) fn room_of(space: Space) -> VoterRoom {
+    VoterRoom {
+        for_growth: space.for_growth(),
+        for_changes: space.for_changes(),
+    }
+}
+
+impl DiskRoom {
+    pub(super) fn new(node: NodeId, refusals: Counter) -> Self {
+        Self {
+            node,
+            admitted: AtomicU64::new(0),
+            settled: AtomicU64::new(0),
+            checked: AtomicU64::new(0),
+            reports: Mutex::default(),
+            probes_wanted: watch::Sender::new(0),
+            probes_done: watch::Sender::new(0),
+            refusals,
+        }
+    }
+
+    /// Call this before a member is probed. The result takes its answer, which has no room before version 0.3.0.
+    pub(crate) fn begin_probe(&self, node: NodeId) -> impl FnOnce(Option<VoterRoom>) {
+        let settled = self.settled.load(Relaxed);
+        move |room| {
+            let room = room.unwrap_or(room_of(Space::UNKNOWN));
+            let report = Report {
+                node,
+                room,
+                settled,
+            };
+            self.reports.lock().insert(node, report);
+            self.checked.store(0, Relaxed);
+        }
+    }
+
+    /// Waits until the followers have reported anew, or failed to.
+    pub(crate) async fn refresh(&self) {
+        let (mut done, wanted) = (self.probes_done.subscribe(), self.ask_for_probe());
+        // The older reports then count.
+        let _ = timeout(PROBES_WAIT, done.wait_for(|done| *done >= wanted)).await;
+    }
+
+    fn ask_for_probe(&self) -> u64 {
+        self.probes_wanted.send_modify(|wanted| *wanted += 1);
+        *self.probes_wanted.borrow()
+    }
+
+    /// Returns the reports of the other voters that answer, the one with most room first, and the size of a majority.
+    fn followers(&self, consensus: &Consensus, grows: bool) -> (Vec<Report>, usize) {
+        let mut voters = consensus.members().members;
+        voters.retain(|member| member.voter);
+        let majority = voters.len() / 2 + 1;
+        voters.retain(|it| it.node != self.node && it.silent.is_some_and(|it| it < SILENT_MAX));
+        let reports = self.reports.lock();
+        let report = |node| {
+            reports.get(&node).copied().unwrap_or(Report {
+                node,
+                room: room_of(Space::UNKNOWN),
+                settled: 0,
+            })
+        };
+        let mut followers = Vec::from_iter(voters.iter().map(|it| report(it.node)));
+        followers.sort_by_key(|it| std::cmp::Reverse(it.room(grows)));
+        (followers, majority)
+    }
+
+    /// Whether another program must have filled the disk. This node's own temporary files stop well before.
+    pub(crate) fn is_filled_by_another(own: Space) -> bool {
+        own.free < own.kept_from_temporary_files() / 4
+    }
+
+    /// Returns a follower that should lead, because this node's disk is nearly full and a majority of others has plenty.
+    pub(crate) fn better_leader(&self, consensus: &Consensus, own: Space) -> Option<NodeId> {
+        let (mut followers, majority) = self.followers(consensus, true);
+        followers.retain(|it| it.room != room_of(Space::UNKNOWN));
+        let theirs = followers.get(majority - 1)?.room.for_growth;
+        let is_better = own.for_growth() < own.margin() && theirs > 2 * own.margin();
+        is_better.then_some(followers[0].node)
+    }
+
+    /// Fails unless a file of this size fits, which does not go through the log.
+    pub(crate) fn check_copy(&self, consensus: &Consensus, bytes: u64) -> Result<(), Failure> {
+        self.check(consensus, bytes.div_ceil(COPIES), true)
+    }
+
+    /// Fails unless all that is admitted fits, of which the last `bytes` are in question.
+    pub(crate) fn check(
+        &self,
+        consensus: &Consensus,
+        bytes: u64,
+        grows: bool,
+    ) -> Result<(), Failure> {
+        let (settled, space) = (self.settled.load(Relaxed), consensus.disk_space());
+        let own = Report {
+            node: self.node,
+            room: room_of(space),
+            settled,
+        };
+        // Without a majority the log refuses the write.
+        let (mut needed, majority) = self.followers(consensus, grows);
+        needed.truncate(majority - 1);
+        needed.push(own);
+        let admitted = self.admitted.load(Relaxed);
+        if let Some(full) = needed.iter().find(|it| it.room(grows) < COPIES * bytes) {
+            if Self::is_filled_by_another(space) && self.better_leader(consensus, space).is_some() {
+                let text =
+                    "the leader's disk is full, and another voter is about to lead; try again";
+                return Err(Failure::unavailable(text).retry_after(SOON));
+            }
+            self.refusals.inc();
+            return Err(full_disk(full.node, full.room(grows), COPIES * bytes));
+        }
+        let is_half_spent = |it: &Report| it.left(grows, admitted) < Some(it.room(grows) / 2);
+        if needed.iter().any(is_half_spent) {
+            self.ask_for_probe();
+        }
+        if needed.iter().any(|it| it.left(grows, admitted).is_none()) {
+            let text = "the voters' disks are nearly full, and earlier writes have yet to reach them; try again";
+            return Err(Failure::overloaded(text).retry_after(SOON));
+        }
+        let left = needed.iter().map(|it| it.left(true, admitted)).min();
+        let unchecked = (left.flatten().unwrap_or(0) / COPIES).min(LOOK_EVERY_BYTES);
+        self.checked.store(admitted + unchecked, Relaxed);
+        Ok(())
+    }
+}
+
+/// Admits the transactions of one database, and counts them until they are applied.
+#[derive(Debug)]
+pub(crate) struct DatabaseAdmission {
+    context: Arc<PipelineContext>,
+    database: LocalId,
+    unsettled: AtomicU64,
+}
+
+impl DatabaseAdmission {
+    pub(crate) fn new(context: Arc<PipelineContext>, database: LocalId) -> Self {
+        let unsettled = AtomicU64::new(0);
+        Self {
+            context,
+            database,
+            unsettled,
+        }
+    }
+
+    /// Fails if the database may not grow to so many pages.
+    fn check_size(&self, pages: u32) -> Result<(), Failure> {
+        let size = u64::from(pages) * PAGE_SIZE as u64;
+        let catalogue = self.context.catalogue.read();
+        let own = catalogue
+            .as_ref()
+            .and_then(|it| it.get(self.database)?.size_limit);
+        let (limit, setting) = match (own, self.context.database_bytes_max) {
+            (Some(own), _) => (own, "its size limit"),
+            (None, Some(default)) => (default, "--database-size"),
+            (None, None) => return Ok(()),
+        };
+        if size <= limit {
+            return Ok(());
+        }
+        Err(full(&format!(
+            "the database would have {size} bytes, and may have {limit} ({setting}). Delete rows to make room, or raise \
+             the limit with `tidemark db edit --size-limit`"
+        )))
+    }
+
+    /// Admits a transaction, which counts until it is settled or this is dropped.
+    pub(crate) fn take_room(&self, bytes: usize, grows: bool) -> Result<(), Failure> {
+        let (room, bytes) = (&self.context.disk_room, bytes as u64);
+        if room.admitted.fetch_add(bytes, Relaxed) + bytes > room.checked.load(Relaxed)
+            && let Some(consensus) = self.context.consensus.get()
+            && let Err(refusal) = room.check(consensus, bytes, grows)
+        {
+            room.admitted.fetch_sub(bytes, Relaxed);
+            return Err(refusal);
+        }
+        self.unsettled.fetch_add(bytes, Relaxed);
+        Ok(())
+    }
+
+    /// Notes that transactions of at most so many bytes still await their commit.
+    pub(super) fn settle(&self, pending_bytes: usize) {
+        let pending = pending_bytes as u64;
+        let before = self.unsettled.fetch_min(pending, Relaxed);
+        if before > pending {
+            let settled = &self.context.disk_room.settled;
+            settled.fetch_add(before - pending, Relaxed);
+        }
+    }
+}
+
+impl Drop for DatabaseAdmission {
+    fn drop(&mut self) {
+        self.settle(0);
+    }
+}
+
+impl Admission for DatabaseAdmission {
+    fn admit(&self, growth: Growth) -> Result<(), Failure> {
+        let grows = growth.pages_after > growth.pages_before;
+        // A past state comes back whatever the limit is now.
+        if grows && !growth.is_restore {
+            self.check_size(growth.pages_after)?;
+        }
+        self.take_room(growth.bytes, grows)
+    }
+}
+
+fn full_disk(node: NodeId, room: u64, needed: u64) -> Failure {
+    full(&format!(
+        "the disk of voter {node} has room for {room} bytes, and this write needs {needed}. Enlarge the disk, or delete or \
+         move databases. Their history frees its space after an hour"
+    ))
+}
+
+/// Clients know SQLite's error for both a full disk and a size limit.
+fn full(why: &str) -> Failure {
+    let text = format!("database or disk is full: {why}: SQLITE_FULL");
+    Failure::new(FailureKind::Sql, text)
+}

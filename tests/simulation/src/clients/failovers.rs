@@ -1,0 +1,39 @@
+//! A client of a replica that writes while one leader after another is killed or hangs, and how long it waits.
+
+use std::time::Duration;
+
+use tidemark_protocol::RequestId;
+use tokio::time::{Instant, sleep};
+
+use super::api::{Api, ApiRequest};
+use super::{DATABASE, LOOK_EVERY, Phase, Table};
+
+/// The longest time between two acknowledged writes. An election takes about a second, and may need a second round.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// The deadline of a write. It outlasts the fault, so only the replica can end the wait for a leader that hangs.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+impl Table {
+    /// Fails if a write fails, or waits too long for the next leader.
+    pub(super) async fn time_the_failovers(&self, api: &Api) -> Result<(), String> {
+        let (_, host) = self.layout.replicas().next().ok_or("there is no replica")?;
+        // The replica may not have heard of the database yet.
+        sleep(SILENCE_MAX).await;
+        self.enter(Phase::Working);
+        for value in (1_u64..).take_while(|_| self.phase() == Phase::Working) {
+            let insert = ApiRequest::query(DATABASE, "INSERT INTO entries (value) VALUES (?)");
+            let id = RequestId::new(uuid::Builder::from_u128(value.into()).into_uuid());
+            let sent = Instant::now();
+            let answer = api.ask(&host, insert.value(value).named(id).within(PATIENCE));
+            answer
+                .await
+                .map_err(|refusal| format!("write {value}: {refusal:?}"))?;
+            let waited = sent.elapsed();
+            if waited > SILENCE_MAX {
+                return Err(format!("write {value} waited for {waited:?}"));
+            }
+            sleep(LOOK_EVERY).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! Every kind of legal load at once and at random, on three voters and a replica with 512 MiB, 1,024 file handles and a small disk.
+//!
+//! No node may exit, no leader may be lost, and no acknowledged write. A refusal is a 429 or says that the disk is full. A quiet
+//! tenant is refused only for the disk, and its reads never are.
+//!
+//! `TIDEMARK_ROUNDS` sets the minutes. The voters then have their real lease, and `TIDEMARK_PROGRAM` may name a release build.
+
+mod loads;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidemark_tests::{
+    Bound, Cell, Confined, Layout, LongTimeouts, ROUNDS, Seed, SmallDisks, rounds,
+};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use self::loads::{NOISY, Noise, QUIET, TABLES};
+use crate::PROGRAM;
+
+/// The clients that each put one load after the other on the cluster.
+const CLIENTS: u64 = 6;
+/// The real program makes its allocator return freed memory. That of the tests has glibc's, which must be told to.
+const RETURN_FREED_MEMORY: &str = "export MALLOC_MMAP_THRESHOLD_=131072 MALLOC_ARENA_MAX=4";
+const DISK_MIB: u32 = 400;
+const PATIENCE: Duration = Duration::from_secs(180);
+
+fn by_hand() -> String {
+    std::env::var("TIDEMARK_PROGRAM").unwrap_or_else(|_| PROGRAM.to_owned())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_legal_load_ends_a_node_or_fails_a_quiet_tenant() {
+    let seed = Seed::of("no_legal_load_ends_a_node_or_fails_a_quiet_tenant");
+    // Whether the real lease holds is a matter of speed, so only a run by hand demands it.
+    let long = LongTimeouts::new(PROGRAM, 30);
+    let program = std::env::var_os(ROUNDS).map_or_else(|| long.program(), |_| by_hand());
+    let confined = match Confined::new(&program, Bound::Memory(512 << 20)) {
+        Ok(confined) => confined.after("ulimit -n 1024").after(RETURN_FREED_MEMORY),
+        Err(error) => {
+            return tidemark_skip::skipped(&format!(
+                "the memory of a process cannot be bounded here: {error}"
+            ));
+        }
+    };
+    let Some(disks) = SmallDisks::on_disk(&confined.program(), DISK_MIB) else {
+        return;
+    };
+    let layout = Layout {
+        voters: 3,
+        replicas: 1,
+        relays: false,
+    };
+    let mut cell = Cell::of(&disks.program(), layout).await;
+    let _disks = disks;
+    let api = cell.voters[cell.leader().await].api();
+    let term = api.status().await.expect("the status").term;
+    for name in NOISY.into_iter().chain([QUIET]) {
+        api.create(name).await;
+        api.query(name, TABLES).ok().await;
+    }
+
+    let noise = Arc::new(Noise::new(cell.nodes()));
+    let end = Instant::now() + Duration::from_secs(60 * rounds(1) as u64);
+    let mut clients = JoinSet::new();
+    for number in 0..CLIENTS {
+        let (noise, mut random) = (Arc::clone(&noise), seed.stream(number));
+        clients.spawn(async move {
+            while Instant::now() < end {
+                noise.any_load(&mut random).await;
+            }
+        });
+    }
+    let quiet = async {
+        while !clients.is_empty() {
+            noise.be_quiet().await;
+            sleep(Duration::from_millis(100)).await;
+            if let Some(ended) = clients.try_join_next() {
+                ended.expect("no client panics");
+            }
+        }
+    };
+    quiet.await;
+
+    eprintln!("{}", noise.summary());
+    for node in cell.nodes_mut() {
+        assert_eq!(node.ended(), None, "{} has ended", node.name());
+    }
+    let wrong = noise.wrong_answers();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert_eq!(api.status().await.expect("the status").term, term);
+    for name in NOISY.into_iter().chain([QUIET]) {
+        let marks = api.query(name, "SELECT n FROM marks").ok().await;
+        let marks = marks
+            .rows()
+            .iter()
+            .map(|row| row["n"].as_u64().expect("a number"));
+        let acknowledged = noise.acknowledged(name);
+        assert_eq!(BTreeSet::from_iter(marks), acknowledged, "{name}");
+        assert!(name != QUIET || !acknowledged.is_empty());
+    }
+    cell.verified(PATIENCE).await;
+    cell.stop().await;
+}
