@@ -3,5 +3,6 @@
 import "./core.js";
 import "./table/page.js";
 import "./history.js";
+import "./load.js";
 import "./slow.js";
 import "./stale.js";

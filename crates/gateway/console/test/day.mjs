@@ -80,6 +80,14 @@ async function day(page) {
   await touch(".suggestion .primary");
   await shows(page, ".suggestion", "Created the index");
 
+  // A database that is in use shows on the page of the load.
+  await openPage(page, "load");
+  while (!(await page.textContent("#load-databases")).includes(shop)) {
+    await elsewhere(url, shop, "SELECT count(*) FROM customers");
+    await page.waitForTimeout(200);
+  }
+  await look("load");
+
   // Drop the table by mistake.
   await openTable(page, "customers");
   await touch("#tab-schema");
