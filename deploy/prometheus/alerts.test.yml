@@ -76,3 +76,26 @@ tests:
           - {labels: '{alertname="TidemarkReplicaRefusesSource", instance="a"}', value: 1}
           - {labels: '{alertname="TidemarkCopiesSetAside", instance="b"}', value: 1}
           - {labels: '{alertname="TidemarkDatabaseDamaged", instance="c"}', value: 1}
+
+  - name: a node that runs out of everything, and one that has room
+    interval: 1m
+    input_series:
+      - {series: 'tidemark_disk_free_bytes{instance="a"}', values: 9x6}
+      - {series: 'tidemark_disk_size_bytes{instance="a"}', values: 100x6}
+      - {series: 'tidemark_disk_free_bytes{instance="b"}', values: 11x6}
+      - {series: 'tidemark_disk_size_bytes{instance="b"}', values: 100x6}
+      - {series: 'tidemark_primary_disk_room_bytes{instance="a"}', values: 0x6}
+      - {series: 'tidemark_primary_disk_room_bytes{instance="b"}', values: 5x6}
+      - {series: 'tidemark_primary_disk_refusals_total{instance="b"}', values: 3x6}
+      - {series: 'tidemark_memory_used_bytes{instance="a"}', values: 90x6}
+      - {series: 'tidemark_memory_limit_bytes{instance="a"}', values: 100x6}
+      - {series: 'tidemark_file_handles_used{instance="a"}', values: 90x6}
+      - {series: 'tidemark_file_handles_limit{instance="a"}', values: 100x6}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="TidemarkDiskNearlyFull", instance="a"}', value: 1}
+          - {labels: '{alertname="TidemarkDiskFull", instance="a"}', value: 1}
+          - {labels: '{alertname="TidemarkMemoryNearlyFull", instance="a"}', value: 1}
+          - {labels: '{alertname="TidemarkFileHandlesNearlyUsed", instance="a"}', value: 1}

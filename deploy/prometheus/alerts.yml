@@ -144,6 +144,33 @@ groups:
         annotations:
           summary: "one write in a hundred takes {{ $value }} s to commit"
 
+      - alert: TidemarkDiskNearlyFull
+        expr: tidemark_disk_free_bytes / tidemark_disk_size_bytes < 0.1
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free"
+
+      - alert: TidemarkDiskFull
+        expr: tidemark_primary_disk_room_bytes == 0 or increase(tidemark_primary_disk_refusals_total[5m]) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has no room for writes, or refuses them for a voter that has none"
+
+      - alert: TidemarkMemoryNearlyFull
+        expr: tidemark_memory_used_bytes / tidemark_memory_limit_bytes > 0.85
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
+
+      - alert: TidemarkFileHandlesNearlyUsed
+        expr: tidemark_file_handles_used / tidemark_file_handles_limit > 0.85
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file handles"
+
       - alert: TidemarkDiskSlow
         expr: |
           histogram_quantile(0.99, sum by (instance, le) (rate(tidemark_log_flush_duration_seconds_bucket[5m]))) > 0.1
