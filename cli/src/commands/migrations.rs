@@ -9,6 +9,7 @@ mod ledger;
 mod other_tools;
 mod plan;
 mod script;
+mod second_folder;
 mod sections;
 mod trial;
 mod wrangler;
@@ -73,9 +74,13 @@ struct Checks {
     /// Apply migrations even if another tool's table lists them as applied
     #[arg(long)]
     ignore_other_tools: bool,
-    /// Apply a migration even if it has the number or description of a recorded one whose file is missing
+    /// Apply a migration even if it has the number or description of a recorded one whose file is missing, or if a seed
+    /// has the name of a migration
     #[arg(long)]
     ignore_missing: bool,
+    /// Leave out this baseline of Flyway, even if files up to its version seem to be missing
+    #[arg(long, value_name = "MIGRATION")]
+    skip_baseline: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
@@ -209,8 +214,22 @@ async fn baseline(
     plan: &Plan,
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
-    let mut migrations = Vec::from_iter(&plan.layout.migrations[..=plan.find(last)?]);
-    migrations.retain(|it| plan.is_pending(it));
+    let end = plan.find(last)?;
+    let listed = plan.listed_by_others(ledger).await?;
+    // Naming a migration that the other tool lacks overrules that tool.
+    let listed = listed.filter(|it| it.is_applied[end] && !it.is_guessed);
+    let mut migrations = Vec::new();
+    let all = plan.layout.migrations[..=end].iter().enumerate();
+    for (index, migration) in all.filter(|(_, it)| plan.is_pending(it)) {
+        match listed.as_ref().filter(|it| !it.is_applied[index]) {
+            Some(listed) => note!(
+                "{path} stays pending, because the table {} does not list it as applied. If it is, record it with --to {path}",
+                listed.table,
+                path = migration.file.path
+            ),
+            None => migrations.push(migration),
+        }
+    }
     if !migrations.is_empty() {
         let create = plan.entries.is_none().then(|| ledger.create_statement());
         let records = migrations.iter().map(|it| ledger.record_statements(it));

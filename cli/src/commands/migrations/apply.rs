@@ -4,12 +4,13 @@
 //! record violates the table's unique key, and that client's whole transaction is rolled back.
 
 use std::io::Write as _;
+use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail};
 use serde_json::json;
-use tidemark_protocol::sql::{skip_to_statement, tokens};
+use tidemark_protocol::sql::skip_to_statement;
 
-use super::file_name::Kind;
+use super::file_name::{FileName, Kind};
 use super::layout::Member;
 use super::ledger::Ledger;
 use super::plan::Plan;
@@ -99,8 +100,21 @@ pub(super) async fn pending(
     if !checks.ignore_other_tools {
         plan.refuse_applied_by_others(ledger).await?;
     }
-    if !checks.ignore_missing && plan.missing().next().is_some() {
-        plan.refuse_renamed(&ledger.table, ledger.is_the_only_one().await?)?;
+    if !checks.ignore_missing {
+        plan.refuse_renamed(&ledger.table)?;
+        plan.refuse_clashes()?;
+    }
+    let mut skipped = Vec::new();
+    for name in &checks.skip_baseline {
+        // A script may also give the flag for databases that do not need it, where the file is left out in any case.
+        let left_out = plan.layout.left_out.values().flatten();
+        let members = plan.layout.migrations.iter().map(|it| &it.file.path);
+        let mut files = members.chain(left_out).filter_map(|it| FileName::of(it));
+        let is_named = |it: &FileName| Path::new(name).ends_with(&it.path);
+        match files.find(|it| it.kind == Kind::Flyway('B') && is_named(it)) {
+            Some(baseline) => skipped.push(baseline.path),
+            None => bail!("--skip-baseline: the folder has no baseline {name}"),
+        }
     }
     let mut unchecked = Vec::new();
     for name in &checks.skip_row_check {
@@ -117,12 +131,10 @@ pub(super) async fn pending(
         let path = &migration.file.path;
         let text = plan.folder.read(path)?;
         let up = sections::up(&text)?;
-        let length = |sql| tokens(sql).filter(|token| !token.is(";")).count();
-        // Unlike a tool's own mark, `-- Down` may be an ordinary comment.
-        if length(&up) < length(&text) && !sections::are_marked(&text) {
+        if up.leaves_out_unmarked {
             note!("left out (it undoes a migration): the SQL below `-- Down` in {path}");
         }
-        let body = script::prepare(&up)?;
+        let body = script::prepare(&up.sql)?;
         if skip_to_statement(&body).is_empty() {
             note!("warning: {path} is empty: it has no statement to run");
         }
@@ -137,6 +149,10 @@ pub(super) async fn pending(
     let mut migrations = Vec::new();
     for migration in plan.pending() {
         let name = migration.file.path.clone();
+        if migration.is_out_of_reach && skipped.contains(&name) {
+            note!("left out (only a new database begins with a baseline): {name}");
+            continue;
+        }
         let sql = (migration.file.kind != Kind::Program).then(|| prepare(migration));
         migrations.push(Migration {
             sql: sql.transpose().with_context(|| name.clone())?,

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use glob::{MatchOptions, Pattern};
@@ -14,8 +14,6 @@ use crate::terminal::note;
 
 /// Subfolders are searched to this depth, which also ends a loop of links.
 const DEPTH_MAX: usize = 8;
-/// A second folder of migrations is looked for among so many, the nearest first.
-const NEARBY_MAX: usize = 2000;
 const MATCHING: MatchOptions = MatchOptions {
     case_sensitive: true,
     require_literal_separator: true,
@@ -84,37 +82,6 @@ impl Folder {
         Ok(files)
     }
 
-    /// Returns the folders that are named for seeds, or, if this one is, those that are not. It looks below this one's parent,
-    /// and below the current directory if this one is there too.
-    pub(super) fn counterparts(&self) -> Vec<Self> {
-        let own = self.path.canonicalize().unwrap_or_default();
-        let current = Path::new(".").canonicalize().ok();
-        let roots = own.parent().map(Path::to_owned).into_iter();
-        let mut found = Vec::from_iter(roots.chain(current.filter(|it| own.starts_with(it))));
-        for next in 0..NEARBY_MAX {
-            let Some(folder) = found.get(next) else {
-                break;
-            };
-            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-                let is_folder = entry.file_type().is_ok_and(|it| it.is_dir());
-                let is_wanted = is_folder && is_searched(&entry.file_name().to_string_lossy());
-                if is_wanted && found.len() < NEARBY_MAX && !found.contains(&entry.path()) {
-                    found.push(entry.path());
-                }
-            }
-        }
-        let has_seeds = |path: &Path| {
-            let names = path.iter().rev().take(2);
-            let mut names = names.map(|name| name.to_string_lossy().to_lowercase());
-            names.any(|name| name.contains("seed") || name.contains("fixture"))
-        };
-        found.retain(|other| has_seeds(other) != has_seeds(&own));
-        found
-            .into_iter()
-            .filter_map(|path| Self::new(path, None).ok())
-            .collect()
-    }
-
     pub(super) fn read(&self, name: &str) -> anyhow::Result<String> {
         let path = self.path.join(name);
         let bytes = fs::read(&path).with_context(|| format!("read '{}'", path.display()))?;
@@ -165,6 +132,6 @@ impl Folder {
     }
 }
 
-fn is_searched(folder: &str) -> bool {
+pub(super) fn is_searched(folder: &str) -> bool {
     !folder.starts_with('.') && folder != "node_modules"
 }

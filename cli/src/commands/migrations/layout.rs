@@ -15,6 +15,8 @@ use super::sections;
 const JOURNAL: &str = "meta/_journal.json";
 /// In the record of a repeatable migration, this stands between the file's name and its checksum.
 pub(super) const CHECKSUM_SIGN: &str = " #";
+/// A version from this number on is a year, a date or a time.
+const DATE_MIN: u128 = 2000;
 
 #[derive(Debug)]
 pub(super) struct Layout {
@@ -29,8 +31,12 @@ pub(super) struct Member {
     pub(super) file: FileName,
     /// The name under which it is recorded.
     pub(super) name: String,
+    /// The records that its own replaces, because it is repeatable.
+    pub(super) earlier_runs: Vec<String>,
     /// Why it cannot be applied, and what to do.
     pub(super) objection: Option<String>,
+    /// It is a baseline that never runs here. It is pending because the files up to it may be missing.
+    pub(super) is_out_of_reach: bool,
 }
 
 /// The folder's files, and what they show together.
@@ -73,7 +79,9 @@ impl Layout {
         for (index, file) in files.iter().copied().enumerate() {
             migrations.push(Member {
                 name: survey.recorded_name(file)?,
+                earlier_runs: survey.earlier_runs(file),
                 objection: survey.objection(file, &files[..index], &files, &journal),
+                is_out_of_reach: survey.is_out_of_reach(file),
                 file: file.clone(),
             });
         }
@@ -128,10 +136,13 @@ impl<'a> Survey<'a> {
             Kind::Flyway(_) if !file.is_at_top() && !self.is_of_other_tool => {
                 Some("it is in a subfolder")
             }
+            Kind::Flyway('B') if self.is_out_of_reach(file) => None,
             Kind::Flyway('B') if baseline.is_none_or(|it| it.path != file.path) => {
                 Some("only a new database begins with a baseline, the newest")
             }
-            Kind::Flyway('V') if is_replaced => Some("a baseline replaces it"),
+            Kind::Flyway('V') if is_replaced && self.missing_baseline(file).is_none() => {
+                Some("a baseline replaces it")
+            }
             Kind::Plain if file.version.is_empty() && self.is_of_other_tool => {
                 Some("it has no number")
             }
@@ -169,23 +180,56 @@ impl<'a> Survey<'a> {
         self.files.iter().filter(move |it| copy.is_copy_of(it))
     }
 
-    /// Finds a baseline before this file that is left out, though nothing else leads to its version.
-    fn skipped_baseline(&self, file: &FileName) -> Option<&str> {
-        let recorded = self.recorded.iter().copied().filter_map(FileName::of);
-        let reached = recorded.chain(self.baseline.clone());
-        let reached = reached.filter(|it| matches!(it.kind, Kind::Flyway('V' | 'B')));
-        let reached = reached.map(|it| it.version).max().unwrap_or_default();
-        let of_kind = |letter| {
-            self.files
-                .iter()
-                .filter(move |it| it.kind == Kind::Flyway(letter))
+    fn of_flyway(&self, letter: char) -> impl Iterator<Item = &FileName> {
+        (self.files.iter()).filter(move |it| it.kind == Kind::Flyway(letter))
+    }
+
+    /// Whether this is a baseline with versions that the database may lack, and that no other file brings.
+    fn is_out_of_reach(&self, baseline: &FileName) -> bool {
+        let wanted = &baseline.version;
+        let has_begun_later = self
+            .baseline
+            .as_ref()
+            .is_some_and(|it| it.version >= *wanted);
+        if baseline.kind != Kind::Flyway('B') || has_begun_later {
+            return false;
+        }
+        let mut done = Vec::from_iter(self.recorded.iter().copied().filter_map(FileName::of));
+        done.retain(|it| matches!(it.kind, Kind::Flyway('V' | 'B')));
+        // A later version may be another folder's.
+        done.retain(|it| it.version <= *wanted || self.has_file(&it.path));
+        done.sort_by_cached_key(FileName::order);
+        let reached = done.last().map_or(&[0][..], |it| &it.version);
+        if reached >= &wanted[..] {
+            return false;
+        }
+        let way = self.of_flyway('V').map(|it| &it.version[..]);
+        let way = way.filter(|it| reached < *it && *it <= &wanted[..]);
+        let way = Vec::from_iter([reached].into_iter().chain(way));
+        // A project begins each series with .1 if one of its earlier versions shows that, and none shows otherwise.
+        let begins_with_one = |place: usize| {
+            let earlier = self.of_flyway('V').filter(|it| it.version[..] <= *reached);
+            let parts = earlier.chain(&done).map(|it| it.version.get(place));
+            parts.min() == Some(Some(&1))
         };
-        let first = &of_kind('V')
-            .next()
-            .filter(|it| it.path == file.path)?
-            .version;
-        let skipped = of_kind('B').find(|it| reached < it.version && it.version < *first);
-        skipped.map(|it| it.path.as_str())
+        let follows = |before: &[u128], after: &[u128]| follows(before, after, begins_with_one);
+        // A gap says nothing in dates, or in numbers that have had gaps. Then the last applied file shows that none was pruned.
+        let has_had_gaps =
+            reached[0] >= DATE_MIN || !done.is_sorted_by(|a, b| follows(&a.version, &b.version));
+        let is_whole = has_had_gaps && self.files.iter().any(|it| it.version == reached);
+        way.last() != Some(&&wanted[..]) || !(is_whole || way.is_sorted_by(|a, b| follows(a, b)))
+    }
+
+    fn has_file(&self, path: &str) -> bool {
+        self.files.iter().any(|it| it.path == path)
+    }
+
+    /// Returns the recorded baseline, if it has this file's version and may be another folder's.
+    fn missing_baseline(&self, file: &FileName) -> Option<&str> {
+        let is_in_doubt = file.kind == Kind::Flyway('V') && self.of_flyway('B').next().is_none();
+        let baseline = self.baseline.as_ref();
+        let baseline = baseline.filter(|it| is_in_doubt && file.version <= it.version);
+        baseline.map(|it| &*it.path)
     }
 
     /// Flyway reads the settings for `V1__name.sql` from `V1__name.sql.conf`.
@@ -239,7 +283,7 @@ impl<'a> Survey<'a> {
         let paths = Vec::from_iter(entries.into_iter().map(|it| it.tag + ".sql"));
         for path in &paths {
             ensure!(
-                self.recorded.contains(&&**path) || self.files.iter().any(|it| it.path == *path),
+                self.recorded.contains(&&**path) || self.has_file(path),
                 "{JOURNAL} lists {path}, but there is no such file: restore it, or remove the entry"
             );
         }
@@ -248,13 +292,41 @@ impl<'a> Survey<'a> {
 
     fn recorded_name(&self, file: &FileName) -> anyhow::Result<String> {
         let path = &file.path;
+        // Flyway knows a migration by its version, so people move old ones into a subfolder.
+        let name = path.rsplit('/').next();
+        let is_moved = |old: &&&str| old.rsplit('/').next() == name && !self.has_file(old);
+        if file.kind == Kind::Flyway('V')
+            && !self.recorded.contains(&&**path)
+            && let Some(old) = self.recorded.iter().find(is_moved)
+        {
+            return Ok((*old).to_owned());
+        }
         // wrangler records a repeatable migration by its name alone, and runs it once.
         if file.kind != Kind::Flyway('R') || self.recorded.contains(&&**path) {
             return Ok(path.clone());
         }
         let checksum = Md5::digest(self.folder.read(path)?.replace("\r\n", "\n"));
         let checksum = u128::from_be_bytes(checksum.into());
-        Ok(format!("{path}{CHECKSUM_SIGN}{checksum:032x}"))
+        let name = format!("{path}{CHECKSUM_SIGN}{checksum:032x}");
+        let is_same = |old: &String| old.rsplit('/').next() == name.rsplit('/').next();
+        let last = self.earlier_runs(file).pop();
+        Ok(last.filter(is_same).unwrap_or(name))
+    }
+
+    /// Returns the records of a repeatable migration, also those from before it moved to another subfolder.
+    fn earlier_runs(&self, file: &FileName) -> Vec<String> {
+        let is_its = |recorded: &&&str| {
+            recorded.rsplit_once(CHECKSUM_SIGN).is_some_and(|(old, _)| {
+                old == file.path
+                    || (old.rsplit('/').next() == file.path.rsplit('/').next()
+                        && !self.has_file(old))
+            })
+        };
+        self.recorded
+            .iter()
+            .filter(is_its)
+            .map(|it| (*it).to_owned())
+            .collect()
     }
 
     fn objection(
@@ -273,10 +345,17 @@ impl<'a> Survey<'a> {
         if let Err(error) = self.check_flyway_settings(file) {
             return Some(format!("{error:#}"));
         }
-        if let Some(baseline) = self.skipped_baseline(file) {
+        if self.is_out_of_reach(file) {
             return Some(format!(
-                "it builds on {baseline}, which only a new database runs, and this one has not reached that version: put the \
-                 migrations up to it back, or remove {baseline} if the database has all that is in it"
+                "only a new database runs a baseline, and the folder may lack files between this database's version and that of \
+                 the baseline: put them back, or, if none is missing, give --skip-baseline {}",
+                file.path
+            ));
+        }
+        if let Some(baseline) = self.missing_baseline(file) {
+            return Some(format!(
+                "the database began with {baseline}, which is not in this folder and may include this file: put it back, or give \
+                 this folder its own --table if it has nothing to do with it"
             ));
         }
         let others = || all.iter().filter(|it| it.path != file.path);
@@ -306,6 +385,10 @@ impl<'a> Survey<'a> {
                 Some("it has a placeholder of Flyway, ${…}: write its value into the file".to_owned())
             }
             Kind::Up | Kind::Flyway(_) => {
+                let name = file.path.rsplit('/').next();
+                if let Some(twin) = others().find(|it| file.kind == Kind::Flyway('R') && it.path.rsplit('/').next() == name) {
+                    return Some(format!("{} has the same name: remove one of them, or rename it", twin.path));
+                }
                 let twin = &peers.find(|it| it.kind == file.kind)?.path;
                 Some(format!("{twin} has the same version: remove one of them, or give it another"))
             }
@@ -328,6 +411,19 @@ impl<'a> Survey<'a> {
             Kind::Down | Kind::Program | Kind::Elsewhere => None,
         }
     }
+}
+
+/// Whether no version lies between these two, as with 1.5 and 1.6, or 1.5 and 2.0. `begins_with_one` says whether the
+/// part in that place starts over at 1.
+fn follows(before: &[u128], after: &[u128], begins_with_one: impl Fn(usize) -> bool) -> bool {
+    let part = |at| before.get(at).copied().unwrap_or(0);
+    let mut rest = after
+        .iter()
+        .enumerate()
+        .skip_while(|(at, it)| **it == part(*at));
+    rest.next()
+        .is_none_or(|(at, it)| it.checked_sub(1) == Some(part(at)))
+        && rest.all(|(at, it)| *it <= u128::from(begins_with_one(at)))
 }
 
 #[cfg(test)]
@@ -561,9 +657,59 @@ mod tests {
         let files = ["V1__a.sql", "V2__b.sql", "B3__all.sql", "V3__c.sql"];
         check_after(&["B2__gone.sql"], &files, "V3__c.sql");
         check_after(&["V2__b.sql"], &["B2__all.sql", "V3__c.sql"], "V3__c.sql");
-        for recorded in ["V1__a.sql", "9_seed.sql"] {
-            check_after(&[recorded], &["B2__all.sql", "V3__c.sql"], "!V3__c.sql");
+        for recorded in ["V1__a.sql", "9_seed.sql", "V100__seed.sql"] {
+            check_after(
+                &[recorded],
+                &["B2__all.sql", "V3__c.sql"],
+                "!B2__all.sql V3__c.sql",
+            );
         }
+        check_after(
+            &["V1__a.sql"],
+            &["V1__a.sql", "B4__all.sql", "V5__e.sql"],
+            "V1__a.sql !B4__all.sql V5__e.sql",
+        );
+        check_after(
+            &["V1__a.sql", "V5__e.sql"],
+            &["B4__all.sql", "V5__e.sql"],
+            "V5__e.sql",
+        );
+        check_after(
+            &["B1__all.sql", "V2__b.sql"],
+            &["B1__all.sql", "B4__all.sql"],
+            "B1__all.sql !B4__all.sql",
+        );
+        let gap = ["V1__a.sql", "V4__d.sql", "B4__all.sql"];
+        check_after(&["V1__a.sql"], &gap, "V1__a.sql !B4__all.sql V4__d.sql");
+        let minor = ["V1.0__a.sql", "V1.1__b.sql", "V2.1__d.sql", "B2.1__all.sql"];
+        check_after(&minor[..2], &minor[2..], "!B2.1__all.sql V2.1__d.sql");
+        check_after(&minor[1..2], &minor[2..], "V2.1__d.sql");
+        let early = ["V0.1__z.sql", "V1.0__a.sql", "V1.1__b.sql"];
+        check_after(&early, &minor[2..], "!B2.1__all.sql V2.1__d.sql");
+        let patches = ["V1.0.1__a.sql", "V1.1.1__b.sql", "B1.1.1__all.sql"];
+        check_after(&patches[..1], &patches[1..], "V1.1.1__b.sql");
+        let dated = [
+            "B20240101__all.sql",
+            "V20240301__b.sql",
+            "B20240301__all.sql",
+        ];
+        check_after(&dated[..1], &dated, "B20240101__all.sql V20240301__b.sql");
+        check_after(
+            &dated[..1],
+            &dated[1..],
+            "!B20240301__all.sql V20240301__b.sql",
+        );
+        let tens = ["V10__a.sql", "V20__b.sql", "V30__c.sql", "B30__all.sql"];
+        check_after(&tens[..2], &tens, "V10__a.sql V20__b.sql V30__c.sql");
+        let pruned = ["B3__all.sql", "V3__c.sql", "V4__d.sql"];
+        check_after(&["V1__a.sql"], &pruned, "!B3__all.sql V3__c.sql V4__d.sql");
+        check_after(&["V2__b.sql"], &pruned, "V3__c.sql V4__d.sql");
+        check_after(&["9_seed.sql"], &files, "V1__a.sql V2__b.sql V3__c.sql");
+        check_after(
+            &["B2__all.sql"],
+            &["V1__s.sql", "V5__t.sql"],
+            "!V1__s.sql V5__t.sql",
+        );
     }
 
     #[test]

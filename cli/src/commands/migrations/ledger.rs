@@ -5,7 +5,7 @@ use serde::Deserialize;
 use tidemark_client::{Client, DatabaseInfo};
 use tidemark_protocol::dump::quoted;
 
-use super::layout::{CHECKSUM_SIGN, Member};
+use super::layout::Member;
 use crate::progress::Progress;
 
 #[derive(Clone, Debug)]
@@ -63,14 +63,14 @@ impl Ledger {
     pub(super) fn record_statements(&self, migration: &Member) -> String {
         // The migration may have made a temporary table of the same name.
         let table = format!("main.{}", quoted(&self.table));
-        let [name, path] = [&migration.name, &migration.file.path].map(|it| it.replace('\'', "''"));
-        let insert = format!("INSERT INTO {table} (name) VALUES ('{name}');");
-        if name == path {
-            return insert;
-        }
+        let text = |name: &str| format!("'{}'", name.replace('\'', "''"));
+        let name = text(&migration.name);
         // Only the newest checksum of a repeatable migration stays, so that a return to an older text runs too.
+        let earlier = migration.earlier_runs.iter();
+        let forget = earlier.map(|it| format!(" DELETE FROM {table} WHERE name = {};", text(it)));
         format!(
-            "{insert} DELETE FROM {table} WHERE instr(name, '{path}{CHECKSUM_SIGN}') = 1 AND name <> '{name}';"
+            "INSERT INTO {table} (name) VALUES ({name});{}",
+            String::from_iter(forget)
         )
     }
 

@@ -1,15 +1,13 @@
 //! Compares the folder with the database's record, to find what is pending and what the user must know of.
 
-use std::cell::LazyCell;
-
 use anyhow::{bail, ensure};
-use tidemark_protocol::sql::tokens;
 
 use super::file_name::{FileName, Kind};
 use super::folder::Folder;
 use super::layout::{CHECKSUM_SIGN, Layout, Member};
 use super::ledger::{Entry, Ledger};
-use super::other_tools;
+use super::other_tools::{self, Listed};
+use super::second_folder::{self, Shared};
 use crate::terminal::note;
 
 #[derive(Debug)]
@@ -18,6 +16,8 @@ pub(super) struct Plan {
     pub(super) layout: Layout,
     /// It is `None` if the table does not exist yet.
     pub(super) entries: Option<Vec<Entry>>,
+    /// What another folder that uses the same table has to do with the records.
+    shared: Shared,
 }
 
 impl Plan {
@@ -29,17 +29,34 @@ impl Plan {
             folder.path.display()
         );
         let entries = ledger.read().await?;
-        let recorded: Vec<&str> = entries.iter().flatten().map(|it| &*it.name).collect();
-        let plan = Self {
-            layout: Layout::of(&folder, &recorded)?,
-            folder,
-            entries,
-        };
+        let mut shared = second_folder::records(&folder, &names(entries.as_deref()))?;
+        if !shared.is_empty() && !ledger.is_the_only_one().await? {
+            shared = Shared::default();
+        }
+        let plan = Self::new(folder, entries, shared)?;
+        for (name, other) in plan.shared.clashes.iter().chain(&plan.shared.namesakes) {
+            note!(
+                "warning: '{}' has another {name}. The table knows only names, so if that one was applied, this one was not",
+                other.display()
+            );
+        }
+        for (name, other) in &plan.shared.theirs {
+            note!(
+                "{name} is recorded as applied, and its file is in '{}'",
+                other.display()
+            );
+        }
         for (reason, files) in &plan.layout.left_out {
             note!("left out ({reason}): {}", files.join(", "));
         }
         for name in plan.missing() {
-            note!("{name} is recorded as applied, but its file is missing");
+            match plan.shared.in_doubt.get(name) {
+                Some(other) => note!(
+                    "{name} is recorded as applied: that is the file in '{}', or one of this folder that was renamed",
+                    other.display()
+                ),
+                None => note!("{name} is recorded as applied, but its file is missing"),
+            }
         }
         for Member { file, name, .. } in &plan.layout.migrations {
             if file.kind == Kind::Flyway('R') && *name == file.path {
@@ -49,6 +66,17 @@ impl Plan {
             }
         }
         Ok(plan)
+    }
+
+    fn new(folder: Folder, entries: Option<Vec<Entry>>, shared: Shared) -> anyhow::Result<Self> {
+        let mut recorded = names(entries.as_deref());
+        recorded.retain(|name| !shared.theirs.contains_key(*name));
+        Ok(Self {
+            layout: Layout::of(&folder, &recorded)?,
+            folder,
+            entries,
+            shared,
+        })
     }
 
     pub(super) fn is_pending(&self, migration: &Member) -> bool {
@@ -66,9 +94,13 @@ impl Plan {
     pub(super) fn has_file(&self, recorded: &str) -> bool {
         let repeatable = recorded.rsplit_once(CHECKSUM_SIGN).map(|(path, _)| path);
         let is_it = |path: &String| path == recorded || Some(&**path) == repeatable;
-        let migrations = self.layout.migrations.iter().map(|it| &it.file.path);
+        let migrations = self.layout.migrations.iter().flat_map(|it| {
+            [&it.file.path, &it.name]
+                .into_iter()
+                .chain(&it.earlier_runs)
+        });
         let left_out = self.layout.left_out.values().flatten();
-        migrations.chain(left_out).any(is_it)
+        migrations.chain(left_out).any(is_it) || self.shared.theirs.contains_key(recorded)
     }
 
     pub(super) fn missing(&self) -> impl Iterator<Item = &str> {
@@ -90,40 +122,45 @@ impl Plan {
         }
     }
 
+    /// Fails if a file of this folder or of the other can never run, because the other one has its name.
+    pub(super) fn refuse_clashes(&self) -> anyhow::Result<()> {
+        if let Some((name, other)) = self.shared.clashes.first_key_value() {
+            let entry = self.entries.iter().flatten().find(|it| it.name == *name);
+            let applied_at = entry.map_or("", |it| &it.applied_at);
+            bail!(
+                "'{}' and '{}' both have a file {name}. One was applied at {applied_at} UTC, and the other cannot run under \
+                 that name. Rename the one whose changes the database lacks: the other would run twice if it were renamed. \
+                 To go on without that file, give --ignore-missing",
+                self.folder.path.display(),
+                other.display()
+            );
+        }
+        Ok(())
+    }
+
     /// Fails if a pending migration seems to be one that is recorded under an earlier name.
-    pub(super) fn refuse_renamed(&self, table: &str, may_be_shared: bool) -> anyhow::Result<()> {
+    pub(super) fn refuse_renamed(&self, table: &str) -> anyhow::Result<()> {
         let missing = self.missing().filter_map(FileName::of);
         let missing = Vec::from_iter(missing.filter(|old| old.kind != Kind::Down));
-        // A folder of seeds may share the table with that of the schema, and count for itself.
-        let others = LazyCell::new(|| self.folder.counterparts());
-        let words = |text: &str| String::from_iter(tokens(text).map(|token| token.text));
-        let is_of_other_folder = |old: &FileName, new: &FileName| {
-            let own = words(&self.folder.read(&new.path).unwrap_or_default());
-            let mut found = others
-                .iter()
-                .filter_map(|it| it.read(&old.path).ok())
-                .peekable();
-            // If the new file has its SQL, what was found is a copy.
-            found.peek().is_some() && found.all(|text| !own.contains(&words(&text)))
-        };
         let mut suspects = Vec::new();
-        for (index, Member { file, name, .. }) in self.pending().enumerate() {
-            let mut alike = missing.iter().filter(|old| old.may_have_become(file));
-            let Some(FileName { path: old, .. }) =
-                alike.find(|old| !may_be_shared || !is_of_other_folder(old, file))
-            else {
+        // A baseline is known by its version, and all may have one description.
+        let pending = self.pending().enumerate();
+        for (index, Member { file, name, .. }) in pending.filter(|(_, it)| !it.is_out_of_reach) {
+            let Some(old) = missing.iter().find(|old| old.may_have_become(file)) else {
                 continue;
             };
-            // `baseline` would also record the pending migrations before this one.
-            let remedy = match index {
-                0 => format!(
+            let alike = self.pending().filter(|it| old.may_have_become(&it.file));
+            let old = &old.path;
+            // `baseline` would also record the pending migrations before this one. Of two suspects, one is new.
+            let remedy = match (index, alike.count()) {
+                (0, 1) => format!(
                     "record it with `tidemark migrations baseline --to {}`",
                     file.path
                 ),
                 _ => format!("change the name in the table {table}"),
             };
             suspects.push(format!(
-                "{name} seems to be {old}, which is applied already. If it is, {remedy}. "
+                "{name} seems to be {old}, which is applied already. If you renamed that file, {remedy}. "
             ));
         }
         ensure!(
@@ -134,14 +171,32 @@ impl Plan {
         Ok(())
     }
 
+    pub(super) async fn listed_by_others(&self, ledger: &Ledger) -> anyhow::Result<Option<Listed>> {
+        other_tools::listed(ledger, &self.folder, &self.layout.migrations, |it| {
+            self.is_pending(it)
+        })
+        .await
+    }
+
     /// Fails if another tool has applied a pending migration.
     pub(super) async fn refuse_applied_by_others(&self, ledger: &Ledger) -> anyhow::Result<()> {
         if self.pending().next().is_none() {
             return Ok(());
         }
-        let is_pending = |it: &Member| self.is_pending(it);
-        let found = other_tools::last_applied(ledger, &self.layout.migrations, is_pending).await?;
-        if let Some((last, table)) = found {
+        if let Some(Listed {
+            table,
+            is_applied,
+            is_guessed,
+        }) = self.listed_by_others(ledger).await?
+            && let Some((last, _)) = (self.layout.migrations.iter().zip(is_applied))
+                .rfind(|(it, is_applied)| *is_applied && self.is_pending(it))
+        {
+            ensure!(
+                !is_guessed,
+                "the table {table} of another tool has a row that is marked dirty or matches no file, so pending files may be \
+                 applied already. Find out which are, record those with \
+                 `tidemark migrations baseline --to FILE`, and then apply the rest with --ignore-other-tools"
+            );
             let last = &last.file.path;
             bail!(
                 "the table {table} says that another tool has applied migrations up to {last}. To record them without \
@@ -153,6 +208,10 @@ impl Plan {
     }
 }
 
+fn names(entries: Option<&[Entry]>) -> Vec<&str> {
+    Vec::from_iter(entries.into_iter().flatten().map(|it| &*it.name))
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -160,7 +219,7 @@ mod tests {
     use super::*;
 
     /// `files` may begin with the name of the folder and a colon.
-    fn refusal(recorded: &str, files: &str) -> Option<String> {
+    fn plan(recorded: &str, files: &str) -> Plan {
         let directory = tempfile::tempdir().unwrap();
         let (own, files) = files.split_once(": ").unwrap_or(("migrations", files));
         let root = directory.path().join(own);
@@ -175,14 +234,14 @@ mod tests {
             name: (*name).to_owned(),
             applied_at: String::new(),
         });
-        let plan = Plan {
-            layout: Layout::of(&folder, &recorded).unwrap(),
-            folder,
-            entries: Some(entries.collect()),
-        };
-        plan.refuse_renamed("t", true)
-            .err()
-            .map(|it| it.to_string())
+        let shared = second_folder::records(&folder, &recorded).unwrap();
+        Plan::new(folder, Some(entries.collect()), shared).unwrap()
+    }
+
+    fn refusal(recorded: &str, files: &str) -> Option<String> {
+        let plan = plan(recorded, files);
+        let checked = plan.refuse_renamed("t").and(plan.refuse_clashes());
+        checked.err().map(|it| it.to_string())
     }
 
     #[test]
@@ -251,6 +310,46 @@ mod tests {
                 "seeds: 1_b.sql=A;B; ../old/1_a.sql=A;",
                 "1_a.sql",
             ),
+            (
+                "1_a.sql 2_b.sql",
+                "1_a.sql 2_c.sql ../fixtures/1_a.sql ../fixtures/2_b.sql",
+                "2_c.sql seems to be 2_b.sql",
+            ),
+            (
+                "1_a.sql 2_b.sql",
+                "1_a.sql 2_c.sql ../seeds/1_roles.sql ../seeds/2_b.sql",
+                "2_c.sql seems to be 2_b.sql",
+            ),
+            (
+                "1_a.sql",
+                "1_b.sql ../seeds/1_a.sql",
+                "1_b.sql seems to be 1_a.sql",
+            ),
+            (
+                "1_a.sql",
+                "seeds: 1_b.sql ../archive/1_a.sql",
+                "1_b.sql seems to be 1_a.sql",
+            ),
+            (
+                "0_init.sql 1_a.sql",
+                "seeds: 1_b.sql ../db/0_init.sql=CREATE ../archive/1_a.sql=CREATE",
+                "1_b.sql seems to be 1_a.sql",
+            ),
+            (
+                "1_a.sql 2_b.sql",
+                "1_a.sql 2_c.sql=INSERT ../seeds/2_b.sql",
+                "2_c.sql seems to be 2_b.sql",
+            ),
+            (
+                "1_a.sql 2_b.sql 1_s.sql",
+                "1_a.sql 2_c.sql=INSERT ../seeds/1_s.sql ../seeds/2_b.sql",
+                "2_c.sql seems to be 2_b.sql",
+            ),
+            (
+                "0_a.sql 1_s.sql",
+                "seeds: 1_t.sql ../archive/0_a.sql=CREATE ../archive/1_s.sql",
+                "1_t.sql seems to be 1_s.sql",
+            ),
             ("m1_a.sql", "m2_a.sql", "m2_a.sql seems to be m1_a.sql"),
             ("v1_a.sql", "v1_b.sql", "v1_b.sql seems to be v1_a.sql"),
             (
@@ -268,10 +367,94 @@ mod tests {
     }
 
     #[test]
+    fn a_seed_with_the_name_of_a_migration_is_refused() {
+        for (recorded, files) in [
+            ("1_a.sql", "seeds: 1_a.sql=INSERT ../db/1_a.sql=CREATE"),
+            (
+                "1_a.sql 1_s.sql 2_b.sql",
+                "1_a.sql 2_b.sql=ALTER ../seeds/1_s.sql ../seeds/2_b.sql=INSERT",
+            ),
+        ] {
+            let refusal = refusal(recorded, files).unwrap();
+            assert!(refusal.contains("both have a file"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn a_namesake_that_may_have_run_instead_is_found_in_any_folder_of_seeds() {
+        for (recorded, files) in [
+            (
+                "1_a.sql 2_b.sql",
+                "1_a.sql 2_b.sql=ALTER ../db/seeds/2_b.sql=CREATE",
+            ),
+            (
+                "1_a.sql",
+                "db/seeds: 1_a.sql=INSERT ../schema/sql/1_a.sql=CREATE",
+            ),
+        ] {
+            assert_eq!(plan(recorded, files).shared.namesakes.len(), 1, "{files}");
+        }
+    }
+
+    #[test]
+    fn no_command_is_advised_if_two_files_may_be_the_renamed_one() {
+        let refusal = refusal("2_mine.sql", "2_theirs.sql 3_mine.sql").unwrap();
+        assert!(!refusal.contains("baseline"), "{refusal}");
+    }
+
+    #[test]
+    fn a_namesake_is_found_whatever_the_project_and_the_second_folder_are_called() {
+        for files in [
+            "seedbank/db: 1_a.sql 2_b.sql=ALTER ../seeds/2_b.sql=INSERT",
+            "old-shop/db: 1_a.sql 2_b.sql=ALTER ../seeds/2_b.sql=INSERT",
+            "1_a.sql 2_b.sql=ALTER ../data/2_b.sql=INSERT",
+            "data: 2_b.sql=INSERT ../migrations/1_a.sql ../migrations/2_b.sql=ALTER",
+        ] {
+            let namesakes = plan("1_a.sql 2_b.sql", files).shared.namesakes;
+            assert!(namesakes.keys().eq(["2_b.sql"]), "{files}");
+        }
+        let dialects = plan("1_a.sql", "sqlite: 1_a.sql=A ../postgres/1_a.sql=B");
+        assert!(dialects.shared.is_empty());
+    }
+
+    #[test]
+    fn a_namesake_in_a_folder_that_does_not_use_the_table_is_not_refused() {
+        for (recorded, files) in [
+            (
+                "1_a.sql 2_b.sql",
+                "fixtures: 1_a.sql=A 2_b.sql=B ../db/1_a.sql=A ../db/2_b.sql=C",
+            ),
+            ("1_a.sql", "fixtures: 1_a.sql=CREATE ../db/1_a.sql=ALTER"),
+            (
+                "1_a.sql 2_b.sql",
+                "1_a.sql 2_b.sql=CREATE ../seeds/2_b.sql=INSERT",
+            ),
+            (
+                "1_a.sql 1_s.sql",
+                "seeds: 1_s.sql ../db/1_a.sql=CREATE ../other/db/1_s.sql",
+            ),
+            (
+                "V1__a.sql V9__s.sql",
+                "db/seeds: V9__s.sql ../V1__a.sql=CREATE",
+            ),
+        ] {
+            assert_eq!(refusal(recorded, files), None, "{files}");
+        }
+    }
+
+    #[test]
     fn a_new_migration_is_not_taken_for_a_renamed_one() {
         for (recorded, files) in [
             ("3_users.sql", "3_users.sql 3_posts.sql"),
             ("1_a.sql", "2_b.sql"),
+            (
+                "1_a.sql 1_s.sql 2_t.sql",
+                "1_a.sql 2_b.sql=INSERT ../seeds/1_s.sql ../seeds/2_t.sql",
+            ),
+            ("0_a.sql 1_s.sql", "0_a.sql 1_b.sql=UPDATE ../seeds/1_s.sql"),
+            ("B1__all.sql", "B3__all.sql V3__c.sql"),
+            ("1_gone.sql 2_b.sql", "seeds: 2_s.sql ../db/2_b.sql=ALTER"),
+            ("V1__a.sql", "archive/V1__a.sql V2__b.sql"),
             ("a.sql", "b.sql"),
             ("1_prices_2025.sql", "2_prices_2026.sql"),
             ("v1.sql", "v2.sql"),
@@ -281,15 +464,15 @@ mod tests {
             ),
             (
                 "1_users.up.sql",
-                "seeds: 1_seed_users.up.sql ../db/1_users.up.sql",
+                "seeds: 1_seed_users.up.sql ../db/1_users.up.sql=CREATE",
             ),
             (
                 "1_init.sql",
-                "Seed: 1_init_data.sql ../db/schema/1_init.sql",
+                "Seed: 1_init_data.sql ../db/schema/1_init.sql=CREATE",
             ),
             (
                 "2_users/up.sql",
-                "fixtures: 1_users.sql ../schema/2_users/up.sql",
+                "fixtures: 1_users.sql ../schema/2_users/up.sql=CREATE",
             ),
             ("2026_01_15_a.sql", "2026_02_01_b.sql"),
         ] {

@@ -2,7 +2,7 @@
 
 use anyhow::{bail, ensure};
 use tidemark_convert::with_line_feeds;
-use tidemark_protocol::sql::{TokenKind, comment_closer, first_token, is_complete, tokens};
+use tidemark_protocol::sql::{Token, TokenKind, comment_closer, first_token, is_complete, tokens};
 
 /// A heading of only these words announces SQL that undoes the migration. It may have those of `FILLERS` too.
 const UNDO: [&str; 6] = ["down", "downgrade", "reverse", "revert", "rollback", "undo"];
@@ -73,13 +73,22 @@ struct Piece<'t> {
     mark: Option<Mark>,
 }
 
-/// Returns the SQL that migrates up. Every statement stays on its line.
-pub(super) fn up(text: &str) -> anyhow::Result<String> {
+/// The part of a file that migrates up.
+#[derive(Debug)]
+pub(super) struct Up {
+    /// Every statement stays on its line.
+    pub(super) sql: String,
+    /// Whether SQL was left out below a `-- Down`. Unlike a tool's own mark, that may be an ordinary comment.
+    pub(super) leaves_out_unmarked: bool,
+}
+
+pub(super) fn up(text: &str) -> anyhow::Result<Up> {
     let text = with_line_feeds(text);
     let pieces = pieces(&text);
     let has_marks = pieces.iter().any(Piece::is_tools_mark);
     let mut sql = String::with_capacity(text.len());
     let (mut is_up, mut has_begun, mut has_sql) = (true, false, false);
+    let mut leaves_out_unmarked = false;
     // The line, and where in `sql` the statements begin that no mark has ended yet.
     let (mut line, mut start) = (1, 0);
     for (index, piece) in pieces.iter().enumerate() {
@@ -122,6 +131,8 @@ pub(super) fn up(text: &str) -> anyhow::Result<String> {
             Some(Mark::PlainDown | Mark::DescribedDown) if has_begun && has_sql => is_up = false,
             Some(Mark::DescribedDown | Mark::Rollback)
                 if !may_have_changed(&sql) || !is_complete(&format!("{sql};")) => {}
+            Some(Mark::DescribedDown | Mark::Rollback)
+                if is_note(piece, rest) && only_adds(&text) => {}
             Some(mark @ (Mark::PlainDown | Mark::DescribedDown | Mark::Rollback)) => ensure!(
                 !is_up || !heads_sql(mark, rest),
                 "the SQL below line {line} seems to undo the migration: mark the parts with `-- migrate:up` and \
@@ -142,10 +153,14 @@ pub(super) fn up(text: &str) -> anyhow::Result<String> {
             has_sql |= piece.has_sql;
             sql.push_str(piece.text);
         } else {
+            leaves_out_unmarked |= piece.has_sql && !has_marks;
             sql.extend(std::iter::repeat_n('\n', line_ends));
         }
     }
-    Ok(sql)
+    Ok(Up {
+        sql,
+        leaves_out_unmarked,
+    })
 }
 
 /// Whether a file has the marks of a tool such as goose or dbmate.
@@ -169,11 +184,38 @@ pub(super) fn has_placeholder(text: &str) -> bool {
 
 /// Whether the SQL has a statement other than BEGIN and PRAGMA.
 fn may_have_changed(sql: &str) -> bool {
+    first_tokens(sql).any(|token| !token.is_any(&["begin", "pragma"]))
+}
+
+/// Returns the first token of each statement.
+pub(super) fn first_tokens(sql: &str) -> impl Iterator<Item = Token<'_>> {
     let mut is_first = true;
-    tokens(sql).any(|token| {
-        std::mem::replace(&mut is_first, token.ends_statement)
-            && !token.is_any(&["begin", "pragma"])
+    tokens(sql).filter(move |token| std::mem::replace(&mut is_first, token.ends_statement))
+}
+
+/// Whether a heading says more after a colon, on its own line or the next. It may then tell how to undo a step by hand.
+fn is_note(heading: &Piece<'_>, rest: &[Piece<'_>]) -> bool {
+    let comments = rest.iter().take_while(|it| !it.has_sql).map(|it| it.text);
+    let description = heading.text.split_once(':').map(|(_, own)| own);
+    description.is_some_and(|own| {
+        comments
+            .chain([own])
+            .any(|it| it.contains(char::is_alphabetic))
     })
+}
+
+/// Whether each statement only adds something, so that none can undo another.
+fn only_adds(sql: &str) -> bool {
+    let tokens = Vec::from_iter(tokens(sql));
+    tokens
+        .split_inclusive(|token| token.ends_statement)
+        .all(|statement| {
+            let has = |words| statement.iter().any(|token| token.is_any(words));
+            let first = &statement[0];
+            first.is_any(&["create", "begin", "commit", "pragma", ";"])
+                || (first.is("alter") && has(&["add"]))
+                || (first.is("insert") && !has(&["replace", "update"]))
+        })
 }
 
 /// Whether statements follow a heading. SQL that is commented out ends the part below any heading but `-- Down`, which some
@@ -347,7 +389,7 @@ mod tests {
     use super::*;
 
     fn statements(text: &str) -> String {
-        let sql = up(text).unwrap();
+        let sql = up(text).unwrap().sql;
         tokens(&sql).map(|token| token.text).collect()
     }
 
@@ -372,7 +414,19 @@ mod tests {
         let twice =
             "-- migrate:down\nA;\n-- migrate:up\nB;\n-- migrate:down\nC;\n-- migrate:up\nD;";
         assert_eq!(statements(twice), "B;D;");
-        assert_eq!(up(twice).unwrap().lines().nth(7), Some("D;"));
+        assert_eq!(up(twice).unwrap().sql.lines().nth(7), Some("D;"));
+    }
+
+    #[test]
+    fn a_note_on_undoing_may_stand_between_statements_that_only_add() {
+        for note in [
+            "-- Rollback: DROP INDEX i",
+            "-- Rollback:\n-- drop the column",
+        ] {
+            let file = |last| format!("ALTER TABLE t ADD b;\n{note}\n{last};");
+            assert!(statements(&file("CREATE INDEX i ON t(b)")).ends_with("(b);"));
+            up(&file("ALTER TABLE t DROP b")).unwrap_err();
+        }
     }
 
     #[test]
@@ -414,7 +468,7 @@ mod tests {
         }
         assert_eq!(statements("BEGIN;\n-- Rollback: see a\nA;"), "BEGIN;A;");
         let trigger = "A; CREATE TRIGGER t BEGIN\n-- Rollback\nB; END;";
-        assert_eq!(up(trigger).unwrap(), trigger);
+        assert_eq!(up(trigger).unwrap().sql, trigger);
         assert_eq!(statements("A, -- down\nB;"), "A,B;");
         assert_eq!(statements("(\n-- up\nA,\n-- down\nB);"), "(A,B);");
         assert_eq!(statements("VALUES\n-- up\nA,\n-- down\nB;"), "VALUESA,B;");
@@ -473,7 +527,7 @@ mod tests {
             let mut some = || String::from_iter((0..5).map(|_| random.choice(pieces).unwrap()));
             let text = format!("{}\n-- +goose Down\n{}\nDROP", some(), some());
             match up(&text) {
-                Ok(sql) => assert!(!sql.contains("DROP"), "{text:?}"),
+                Ok(Up { sql, .. }) => assert!(!sql.contains("DROP"), "{text:?}"),
                 Err(error) => assert!(error.to_string().contains("carriage return"), "{text:?}"),
             }
         }

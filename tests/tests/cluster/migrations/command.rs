@@ -284,6 +284,78 @@ async fn other_tools_versions_and_baselines_count(project: &Project<'_>) {
     }
     let text = project.ok(apply).await;
     assert!(text.contains("V4__c.sql is empty"), "{text}");
+
+    // Each tool has applied the last file and one of the others.
+    let undone = "(installed_rank, version, script, type) \
+        VALUES (1, '1', 'V1__a.sql', 'SQL'), (2, '2', 'V2__b.sql', 'SQL'), (3, NULL, 'old/R__c.sql', 'SQL'), (4, '2', 'U2__b.sql', 'UNDO_SQL')";
+    let changed = "(installed_rank, version, script, checksum) VALUES (1, '1', 'V1__a.sql', 0), (2, NULL, 'R__b.sql', 7), (3, NULL, 'R__c.sql', 895278129)";
+    let goose = "(id, version_id, is_applied) VALUES (1, 1, 1), (2, 2, 1), (3, 3, 1), (4, 2, 0)";
+    let drizzle = "(hash, created_at) VALUES ('873631f18842c97b9f07af557736e9a7823fd737e3410fb4bc072221eaa2b02f', 1), \
+        ('ae8d24a1ede42dfe2be0398a8371b89da9dad48751107bc34b0b1388705e7174', 3)";
+    let numbered = ["1_a.sql", "2_b.sql", "3_c.sql"];
+    let cases = [
+        (
+            "flyway_schema_history",
+            undone,
+            ["V1__a.sql", "V2__b.sql", "R__c.sql"],
+        ),
+        (
+            "flyway_schema_history",
+            changed,
+            ["V1__a.sql", "R__b.sql", "R__c.sql"],
+        ),
+        ("goose_db_version", goose, numbered),
+        (
+            "atlas_schema_revisions",
+            "(version, type, applied, total) VALUES ('1', 6, 0, 1), ('2', 2, 0, 1), ('3', 2, 1, 1)",
+            numbered,
+        ),
+        ("__drizzle_migrations", drizzle, numbered),
+        (
+            "schema_migrations",
+            "(version) VALUES ('2'), ('3')",
+            ["2_b.sql", "1_a.sql", "3_c.sql"],
+        ),
+    ];
+    for (number, (table, rows, files)) in cases.into_iter().enumerate() {
+        let columns = rows.split(" VALUES").next().expect("columns");
+        let create = format!(
+            "CREATE TABLE {table} {columns}; INSERT INTO {table} {rows}; CREATE TABLE ran (a)"
+        );
+        api.query("shop", &create).ok().await;
+        for file in files {
+            project.write(
+                &format!("tool{number}/{file}"),
+                &format!("INSERT INTO ran VALUES ('{file}');"),
+            );
+        }
+        let flags = format!("--dir tool{number} --table of_tool{number}");
+        let advice = format!("migrations baseline --to {}", files[2]);
+        let text = project.fails(&format!("migrations apply {flags}")).await;
+        assert!(text.contains(&advice), "{text}");
+        let text = project.ok(&format!("{advice} {flags}")).await;
+        assert!(
+            text.contains(&format!("{} stays pending", files[1])),
+            "{text}"
+        );
+        project.ok(&format!("migrations apply {flags}")).await;
+        let ran = api
+            .query("shop", "SELECT group_concat(a) AS a FROM ran")
+            .ok()
+            .await;
+        assert_eq!(ran.rows()[0]["a"], files[1]);
+        if files[2] == "R__c.sql" {
+            // It changes, and returns to the text that Flyway ran.
+            for text in ["SELECT 1;", "INSERT INTO ran VALUES ('R__c.sql');"] {
+                project.write(&format!("tool{number}/R__c.sql"), text);
+                project.ok(&format!("migrations apply {flags}")).await;
+            }
+            assert_eq!(project.count("ran").await, 2);
+        }
+        api.query("shop", &format!("DROP TABLE {table}; DROP TABLE ran"))
+            .ok()
+            .await;
+    }
 }
 
 async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
@@ -295,6 +367,28 @@ async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
         );
         project
             .ok("migrations apply --dir flyway --table of_flyway")
+            .await;
+        assert_eq!(project.count("runs").await, runs);
+    }
+    project.write("moved/V1__runs.sql", "CREATE TABLE runs (a);");
+    project.write("moved/views/R__run.sql", "INSERT INTO runs VALUES (1);");
+    project
+        .ok("migrations apply --dir moved --table of_flyway")
+        .await;
+    assert_eq!(project.count("runs").await, 3);
+    project.write("twins/R__a.sql", "SELECT 1;");
+    project.write("twins/more/R__a.sql", "SELECT 2;");
+    let text = project
+        .fails("migrations apply --dir twins --table of_twins")
+        .await;
+    assert!(text.contains("has the same name"), "{text}");
+    // It changes there, and comes back with the text that it had here.
+    project.write("moved/views/R__run.sql", "INSERT INTO runs VALUES (2);");
+    for (folder, runs) in [("moved", 4), ("flyway", 5), ("flyway", 5)] {
+        project
+            .ok(&format!(
+                "migrations apply --dir {folder} --table of_flyway"
+            ))
             .await;
         assert_eq!(project.count("runs").await, runs);
     }
