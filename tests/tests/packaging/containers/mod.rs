@@ -38,6 +38,12 @@ async fn ten_containers_serve_survive_and_stop() {
     let session = oc.database("shop").session(SessionStart::Primary);
     let create = session.prepare("CREATE TABLE customers (name TEXT)");
     create.run().await.expect("create a table");
+    // Until the replica has the table, it forwards a write for being behind, and its metrics say so.
+    wait::until("Oceania has the table", wait::SOON, async || {
+        let read = session.prepare("SELECT * FROM customers").run().await;
+        read.ok().filter(|read| !read.meta.served_by_primary)
+    })
+    .await;
     let sent = Instant::now();
     insert(&session, "Ada").await;
     let took = sent.elapsed();
