@@ -23,6 +23,7 @@ use serde_json::json;
 
 use self::folder::Folder;
 use self::ledger::Ledger;
+use self::other_tools::Listed;
 use self::plan::Plan;
 use self::wrangler::Binding;
 use super::db::find_database;
@@ -216,12 +217,23 @@ async fn baseline(
 ) -> anyhow::Result<()> {
     let end = plan.find(last)?;
     let listed = plan.listed_by_others(ledger).await?;
-    // Naming a migration that the other tool lacks overrules that tool.
-    let listed = listed.filter(|it| it.is_applied[end] && !it.is_guessed);
+    let listed = listed.filter(|it| !it.is_guessed);
+    // The other tool has passed over a file if it lacks that one, and a later one is applied. Only naming that file records it.
+    let is_passed_over = |listed: &Listed, index: usize| {
+        let mut later = plan
+            .layout
+            .migrations
+            .iter()
+            .zip(&listed.is_applied)
+            .skip(index + 1);
+        index != end
+            && !listed.is_applied[index]
+            && later.any(|(it, is_applied)| *is_applied || !plan.is_pending(it))
+    };
     let mut migrations = Vec::new();
     let all = plan.layout.migrations[..=end].iter().enumerate();
     for (index, migration) in all.filter(|(_, it)| plan.is_pending(it)) {
-        match listed.as_ref().filter(|it| !it.is_applied[index]) {
+        match listed.as_ref().filter(|it| is_passed_over(it, index)) {
             Some(listed) => note!(
                 "{path} stays pending, because the table {} does not list it as applied. If it is, record it with --to {path}",
                 listed.table,

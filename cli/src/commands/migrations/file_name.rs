@@ -50,6 +50,11 @@ pub(super) struct FileName {
     pub(super) down_words: usize,
 }
 
+/// Returns a path or a recorded name without its folders.
+pub(super) fn base_name(path: &str) -> &str {
+    path.rsplit_once('/').map_or(path, |(_, name)| name)
+}
+
 impl FileName {
     /// Returns `None` for a file that cannot be a migration.
     pub(super) fn of(path: &str) -> Option<Self> {

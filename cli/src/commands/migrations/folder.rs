@@ -9,7 +9,7 @@ use glob::{MatchOptions, Pattern};
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 
-use super::file_name::{FileName, Kind};
+use super::file_name::{FileName, Kind, base_name};
 use crate::terminal::note;
 
 /// Subfolders are searched to this depth, which also ends a loop of links.
@@ -112,7 +112,7 @@ impl Folder {
         let stem = format!("{next:04}_{description}");
         let like_last = files.last().and_then(|last| match last.kind {
             Kind::Up => Some(format!("{stem}.up.sql")),
-            Kind::Nested => Some(format!("{stem}/{}", last.path.rsplit('/').next()?)),
+            Kind::Nested => Some(format!("{stem}/{}", base_name(&last.path))),
             Kind::Flyway(_) => Some(format!("V{next}__{description}.sql")),
             Kind::Plain | Kind::Down | Kind::Program | Kind::Elsewhere => None,
         });

@@ -7,7 +7,7 @@ use md5::{Digest as _, Md5};
 use serde::Deserialize;
 use tidemark_protocol::sql::skip_to_statement;
 
-use super::file_name::{FileName, Kind};
+use super::file_name::{FileName, Kind, base_name};
 use super::folder::Folder;
 use super::sections;
 
@@ -293,8 +293,8 @@ impl<'a> Survey<'a> {
     fn recorded_name(&self, file: &FileName) -> anyhow::Result<String> {
         let path = &file.path;
         // Flyway knows a migration by its version, so people move old ones into a subfolder.
-        let name = path.rsplit('/').next();
-        let is_moved = |old: &&&str| old.rsplit('/').next() == name && !self.has_file(old);
+        let name = base_name(path);
+        let is_moved = |old: &&&str| base_name(old) == name && !self.has_file(old);
         if file.kind == Kind::Flyway('V')
             && !self.recorded.contains(&&**path)
             && let Some(old) = self.recorded.iter().find(is_moved)
@@ -308,7 +308,7 @@ impl<'a> Survey<'a> {
         let checksum = Md5::digest(self.folder.read(path)?.replace("\r\n", "\n"));
         let checksum = u128::from_be_bytes(checksum.into());
         let name = format!("{path}{CHECKSUM_SIGN}{checksum:032x}");
-        let is_same = |old: &String| old.rsplit('/').next() == name.rsplit('/').next();
+        let is_same = |old: &String| base_name(old) == base_name(&name);
         let last = self.earlier_runs(file).pop();
         Ok(last.filter(is_same).unwrap_or(name))
     }
@@ -317,9 +317,7 @@ impl<'a> Survey<'a> {
     fn earlier_runs(&self, file: &FileName) -> Vec<String> {
         let is_its = |recorded: &&&str| {
             recorded.rsplit_once(CHECKSUM_SIGN).is_some_and(|(old, _)| {
-                old == file.path
-                    || (old.rsplit('/').next() == file.path.rsplit('/').next()
-                        && !self.has_file(old))
+                old == file.path || (base_name(old) == base_name(&file.path) && !self.has_file(old))
             })
         };
         self.recorded
@@ -385,8 +383,8 @@ impl<'a> Survey<'a> {
                 Some("it has a placeholder of Flyway, ${…}: write its value into the file".to_owned())
             }
             Kind::Up | Kind::Flyway(_) => {
-                let name = file.path.rsplit('/').next();
-                if let Some(twin) = others().find(|it| file.kind == Kind::Flyway('R') && it.path.rsplit('/').next() == name) {
+                let name = base_name(&file.path);
+                if let Some(twin) = others().find(|it| file.kind == Kind::Flyway('R') && base_name(&it.path) == name) {
                     return Some(format!("{} has the same name: remove one of them, or rename it", twin.path));
                 }
                 let twin = &peers.find(|it| it.kind == file.kind)?.path;

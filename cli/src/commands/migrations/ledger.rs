@@ -5,7 +5,8 @@ use serde::Deserialize;
 use tidemark_client::{Client, DatabaseInfo};
 use tidemark_protocol::dump::quoted;
 
-use super::layout::Member;
+use super::file_name::Kind;
+use super::layout::{CHECKSUM_SIGN, Member};
 use crate::progress::Progress;
 
 #[derive(Clone, Debug)]
@@ -65,12 +66,16 @@ impl Ledger {
         let table = format!("main.{}", quoted(&self.table));
         let text = |name: &str| format!("'{}'", name.replace('\'', "''"));
         let name = text(&migration.name);
-        // Only the newest checksum of a repeatable migration stays, so that a return to an older text runs too.
-        let earlier = migration.earlier_runs.iter();
-        let forget = earlier.map(|it| format!(" DELETE FROM {table} WHERE name = {};", text(it)));
+        let insert = format!("INSERT INTO {table} (name) VALUES ({name});");
+        if migration.file.kind != Kind::Flyway('R') {
+            return insert;
+        }
+        // Only the newest checksum of a repeatable migration stays, so that a return to an older text runs too. Another client
+        // may have added one since the table was read.
+        let prefix = text(&format!("{}{CHECKSUM_SIGN}", migration.file.path));
+        let earlier = Vec::from_iter(migration.earlier_runs.iter().map(|it| text(it))).join(", ");
         format!(
-            "INSERT INTO {table} (name) VALUES ({name});{}",
-            String::from_iter(forget)
+            "{insert} DELETE FROM {table} WHERE name <> {name} AND (instr(name, {prefix}) = 1 OR name IN ({earlier}));"
         )
     }
 

@@ -5,7 +5,7 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use tidemark_protocol::dump::quoted;
 
-use super::file_name::{FileName, Kind, split_version};
+use super::file_name::{FileName, Kind, base_name, split_version};
 use super::folder::Folder;
 use super::layout::Member;
 use super::ledger::Ledger;
@@ -14,6 +14,8 @@ use super::ledger::Ledger;
 const DRIZZLE: &str = "__drizzle_migrations";
 const ATLAS: &str = "atlas_schema_revisions";
 const FLYWAY: &str = "flyway_schema_history";
+/// dbmate has a table of this name too, without the column `dirty`.
+const GOLANG_MIGRATE: &str = "schema_migrations";
 const GOOSE: &str = "goose_db_version";
 const PRISMA: &str = "_prisma_migrations";
 /// Each table, its column with the version or name of a migration, and a column that only that tool's table has.
@@ -29,7 +31,7 @@ const TABLES: [(&str, &str, &str); 12] = [
     ("gorp_migrations", "id", "applied_at"),
     ("migrations", "id", "down"),
     ("refinery_schema_history", "version", "applied_on"),
-    ("schema_migrations", "version", "version"),
+    (GOLANG_MIGRATE, "version", "version"),
 ];
 
 /// A table, a column that it may have, and SQL that needs that column.
@@ -45,13 +47,13 @@ const NOT_APPLIED: [ForColumn; 8] = [
     (FLYWAY, "success", "NOT success"),
     (FLYWAY, "type", "type LIKE 'UNDO%'"),
     (GOOSE, "is_applied", "NOT is_applied"),
-    ("schema_migrations", "dirty", "dirty"),
+    (GOLANG_MIGRATE, "dirty", "dirty"),
 ];
 /// The rows that also stand for all earlier versions: baselines, and the one row of golang-migrate.
 const COVERING: [ForColumn; 3] = [
     (ATLAS, "type", "type & 1"),
     (FLYWAY, "type", "type LIKE '%BASELINE'"),
-    ("schema_migrations", "dirty", "1"),
+    (GOLANG_MIGRATE, "dirty", "1"),
 ];
 
 #[derive(Deserialize)]
@@ -78,7 +80,7 @@ pub(super) struct Listed {
     pub(super) is_guessed: bool,
 }
 
-/// Returns the first table of another tool that lists a pending migration.
+/// Returns the first table of another tool that lists a pending migration, or else the first that lists any.
 pub(super) async fn listed(
     ledger: &Ledger,
     folder: &Folder,
@@ -93,6 +95,7 @@ pub(super) async fn listed(
     );
     let columns = database.prepare(columns).all::<Column>();
     let columns = columns.await.context("look for other tools' tables")?.rows;
+    let mut of_recorded = None;
     for (table, key, other) in TABLES {
         let has = |column: &str| {
             columns
@@ -113,11 +116,13 @@ pub(super) async fn listed(
                 is_applied: migrations
                     .iter()
                     // Our own record of a repeatable migration is newer.
-                    .map(|it| it.earlier_runs.is_empty() && is_applied(&rows, folder, &it.file))
+                    .map(|it| {
+                        (it.earlier_runs.is_empty() || !is_pending(it))
+                            && is_applied(&rows, folder, &it.file)
+                    })
                     .collect(),
                 // golang-migrate's row is dirty after a failure in either direction.
-                is_guessed: table != FLYWAY
-                    && table != ATLAS
+                is_guessed: table == GOLANG_MIGRATE
                     && rows
                         .iter()
                         .any(|row| row.is_covering != 0 && row.is_not_applied != 0),
@@ -127,8 +132,11 @@ pub(super) async fn listed(
         if all.any(|(it, is_applied)| *is_applied && is_pending(it)) {
             return Ok(Some(listed));
         }
+        if listed.is_applied.contains(&true) {
+            of_recorded.get_or_insert(listed);
+        }
     }
-    Ok(None)
+    Ok(of_recorded)
 }
 
 /// Returns the query for the rows of a table, oldest first.
@@ -166,7 +174,7 @@ fn select(table: &str, key: &str, has: impl Fn(&str) -> bool) -> String {
 /// The newest row of a file decides.
 fn is_applied(rows: &[Row], folder: &Folder, file: &FileName) -> bool {
     // Flyway's files may have moved to another subfolder.
-    let is_script = |row: &Row| row.script.rsplit('/').next() == file.path.rsplit('/').next();
+    let is_script = |row: &Row| base_name(&row.script) == base_name(&file.path);
     let covers = |row: &Row| {
         row.is_covering != 0
             && !file.version.is_empty()

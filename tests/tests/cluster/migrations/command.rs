@@ -169,6 +169,7 @@ async fn no_migration_loses_repeats_or_skips_anything_in_silence() {
     a_drop_that_costs_rows_needs_consent(&project).await;
     what_another_tool_has_applied_does_not_run_again(&project).await;
     other_tools_versions_and_baselines_count(&project).await;
+    naming_one_skipped_file_records_no_other(&project).await;
     a_repeatable_migration_runs_after_each_change(&project).await;
     a_temporary_table_does_not_take_the_record(&project).await;
     the_environment_comes_from_env_files(&project).await;
@@ -358,6 +359,36 @@ async fn other_tools_versions_and_baselines_count(project: &Project<'_>) {
     }
 }
 
+async fn naming_one_skipped_file_records_no_other(project: &Project<'_>) {
+    let api = project.node.api();
+    let create = "CREATE TABLE schema_migrations (version); INSERT INTO schema_migrations VALUES ('1'), ('4'); \
+        CREATE TABLE ran (a)";
+    api.query("shop", create).ok().await;
+    for (number, name) in (1..).zip(["a", "b", "c", "d", "e", "f"]) {
+        let insert = format!("INSERT INTO ran VALUES ({number});");
+        project.write(&format!("gaps/{number}_{name}.sql"), &insert);
+    }
+    // The last two were run by hand, after the other tool was given up.
+    for (table, order) in [
+        ("of_gaps", ["4_d", "3_c", "6_f"]),
+        ("of_gaps_2", ["3_c", "6_f", "4_d"]),
+    ] {
+        let flags = format!("--dir gaps --table {table}");
+        for last in order {
+            let text = project
+                .ok(&format!("migrations baseline --to {last} {flags}"))
+                .await;
+            assert!(text.contains("2_b.sql stays pending"), "{text}");
+        }
+        project.ok(&format!("migrations apply {flags}")).await;
+    }
+    let ran = api.query("shop", "SELECT group_concat(a) AS a FROM ran");
+    assert_eq!(ran.ok().await.rows()[0]["a"], "2,2");
+    api.query("shop", "DROP TABLE schema_migrations; DROP TABLE ran")
+        .ok()
+        .await;
+}
+
 async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
     project.write("flyway/V1__runs.sql", "CREATE TABLE runs (a);");
     for (value, runs) in [(1, 1), (1, 1), (2, 2), (1, 3)] {
@@ -370,6 +401,13 @@ async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
             .await;
         assert_eq!(project.count("runs").await, runs);
     }
+    // This record appears after the table was read, as that of another client may.
+    let racing = "INSERT INTO of_race (name) VALUES ('R__race.sql #0');";
+    project.write("race/R__race.sql", racing);
+    project
+        .ok("migrations apply --dir race --table of_race")
+        .await;
+    assert_eq!(project.count("of_race").await, 1);
     project.write("moved/V1__runs.sql", "CREATE TABLE runs (a);");
     project.write("moved/views/R__run.sql", "INSERT INTO runs VALUES (1);");
     project
