@@ -88,6 +88,11 @@ impl LocalId {
     /// The home's registry of all names.
     pub const REGISTRY: Self = Self(DatabaseId::REGISTRY);
 
+    /// Whether it is the catalogue or the registry, and so no user's database.
+    pub fn is_internal(self) -> bool {
+        self == Self::CATALOGUE || self == Self::REGISTRY
+    }
+
     /// Returns the local id that a database has until its first move.
     pub const fn first(uuid: DatabaseId) -> Self {
         Self(uuid)

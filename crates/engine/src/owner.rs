@@ -59,7 +59,7 @@ use tidemark_protocol::transaction::{
     RECORD_BYTES_MAX, TRANSACTION_BYTES_MAX, TransactionError, TransactionHeader,
 };
 use tidemark_protocol::{
-    LocalId, PAGE_SIZE, PageNo, Position, Right, Rights, Rules, Seq, Statement, Transaction,
+    PAGE_SIZE, PageNo, Position, Right, Rights, Rules, Seq, Statement, Transaction,
     TransactionBuilder, with_causes,
 };
 
@@ -126,7 +126,7 @@ impl Owner {
     pub(crate) fn open(shared: Arc<Shared>) -> Result<Self, OpenError> {
         let options = &shared.options;
         let main = files::main_path(&shared.path);
-        let is_internal = [LocalId::CATALOGUE, LocalId::REGISTRY].contains(&shared.id);
+        let is_internal = shared.id.is_internal();
         let turns = Turns::new(
             options.budget.sql_turns.clone(),
             Holder::REQUEST.of(shared.id),
