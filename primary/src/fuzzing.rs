@@ -8,7 +8,12 @@ pub use crate::databases::fuzzing::{image, images};
 
 /// Decodes a request table, which is both a file and a message between voters.
 pub fn requests(bytes: &[u8]) {
-    let again = |bytes: &[u8]| RequestTable::decode(bytes).map(|table| table.encode());
+    let again = |bytes: &[u8]| {
+        RequestTable::decode(bytes)?
+            .snapshot()
+            .encode_after(None)
+            .ok()
+    };
     if let Some(written) = again(bytes) {
         assert_eq!(again(&written).as_ref(), Some(&written));
     }

@@ -96,7 +96,7 @@ pub use proposal::outcome::{Proposed, Refusal};
 pub use repair::Pause;
 pub use request_table::{
     CommittedRequest, RequestTable, RestoredRequests, Saved, TABLE_BYTES_MAX, TableSnapshot,
-    adopt_fetched, inspect_requests, keep_fetched,
+    adopt_fetched, inspect_requests,
 };
 pub use rpc::http_transport::{HttpTransport, RAFT_PATH};
 pub use rpc::server::RpcServer;

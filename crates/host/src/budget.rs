@@ -105,6 +105,8 @@ pools! {
 
     /// The answers that open databases keep for retries. A database that finds no room forgets its oldest ones.
     kept_answer_bytes: Pool, fair = memory / 8,
+    /// The request ids that open databases remember. A database that finds no room moves its oldest ones to a file.
+    request_id_bytes: Pool = memory / 16,
     /// Proposals that have no outcome yet. On a large node, the largest transaction of a request leaves room for others.
     proposal_bytes: Pool = (memory / 4).min(TRANSACTION_BYTES_MAX + 96 * MIB),
     /// The number of those proposals.

@@ -13,6 +13,7 @@ use tidemark_replication::stream::SourceMessage;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::copies::Held;
+use crate::copies::unreadable_requests;
 use crate::frame::{self, Kind};
 use crate::incoming::PAGES_MAX;
 use crate::link::Output;
@@ -191,7 +192,8 @@ impl Leader {
             .copies
             .requests(row.source)
             .await?
-            .bytes_between(base, held.position);
+            .bytes_between(base, held.position)
+            .map_err(unreadable_requests)?;
         if (held.hashes.len() - same) * PAGE_SIZE + requests > LAST_BYTES_MAX {
             return Ok(None);
         }
@@ -311,8 +313,15 @@ impl Leader {
         } else {
             base
         };
-        let encode = move || frame::encode(Kind::Requests, &table.encode_between(from, next));
-        output.send(self.blocking(encode).await?).await
+        let encode = move || {
+            Ok(frame::encode(
+                Kind::Requests,
+                &table.encode_between(from, next)?,
+            ))
+        };
+        output
+            .send(self.blocking(encode).await?.map_err(unreadable_requests)?)
+            .await
     }
 
     /// Step 7.

@@ -15,6 +15,7 @@ use tidemark_protocol::{
 };
 use tokio::time::sleep;
 
+use crate::copies::unreadable_requests;
 use crate::frame::{Frames, Kind};
 use crate::incoming::Incoming;
 use crate::message::{Answer, Ask, Belongings, Question, Wish, from_frame};
@@ -250,7 +251,9 @@ impl<'a> Arrival<'a> {
             target: attempt,
             position: at,
             at_ms: leader.now_ms(),
-            requests: (leader.copies.requests(attempt).await?).ids_between(self.recorded, at),
+            requests: (leader.copies.requests(attempt).await?)
+                .ids_between(self.recorded, at)
+                .map_err(unreadable_requests)?,
         };
         if let Some(belongings) = given {
             return leader.open(row, at, &belongings, requests.record()).await;

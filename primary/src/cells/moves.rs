@@ -49,10 +49,7 @@ impl MovableCopies for VoterCopies {
 
     async fn requests(&self, database: LocalId) -> Result<TableSnapshot, Failure> {
         let handle = self.handle(database).await?;
-        handle
-            .with_requests(|table| table.snapshot())
-            .await
-            .ok_or_else(shut_down)
+        handle.requests().await.ok_or_else(shut_down)
     }
 
     async fn hold(&self, term: Term, database: LocalId) -> Result<Held, Failure> {

@@ -21,7 +21,7 @@ use tidemark_consensus::Manifest;
 use tidemark_engine::{genesis_position, is_open};
 use tidemark_host::{DiskPath, if_there, poll_until};
 use tidemark_protocol::catalogue::{Catalogue, Hidden};
-use tidemark_protocol::{LocalId, RequestId};
+use tidemark_protocol::{Failure, LocalId, RequestId};
 use tokio::task::JoinHandle;
 
 use super::error::{DatabasesError, io_error};
@@ -49,20 +49,29 @@ pub(super) fn finish_removals(root: &DiskPath) -> Result<HashSet<LocalId>, Datab
 
 impl Databases {
     /// Returns the ids of the last writes to a database that is about to be deleted. No further write may begin.
-    pub(crate) async fn last_writes(self: &Arc<Self>, database: LocalId) -> Vec<RequestId> {
+    pub(crate) async fn last_writes(
+        self: &Arc<Self>,
+        database: LocalId,
+    ) -> Result<Vec<RequestId>, Failure> {
         let Some(handle) = self.wake(database).await else {
-            return Vec::new();
+            return Ok(Vec::new());
         };
-        let (undecided, table) = handle.last_requests();
+        let (mut writes, table) = handle.last_requests();
         let now_ms = self.context.environment.clock.unix_ms();
         let since_ms = now_ms.saturating_sub(KEPT_MS);
-        let committed = table.newest_first().enumerate();
-        let committed = committed.filter_map(|(younger, (request, at_ms))| {
-            (at_ms >= since_ms || younger < WRITES_MIN).then_some(request)
-        });
-        let newest_first = undecided.into_iter().chain(committed);
-        // A write that has just been committed is in both.
-        Vec::from_iter(BTreeSet::from_iter(newest_first.take(WRITES_MAX)))
+        for (younger, committed) in table.newest_first().enumerate() {
+            if writes.len() >= WRITES_MAX {
+                break;
+            }
+            let (request, at_ms) = committed.map_err(|error| {
+                Failure::internal(format!("cannot read the table of requests: {error}"))
+            })?;
+            writes.extend((at_ms >= since_ms || younger < WRITES_MIN).then_some(request));
+        }
+        // A write that has just been committed is listed twice.
+        Ok(Vec::from_iter(BTreeSet::from_iter(
+            writes.into_iter().take(WRITES_MAX),
+        )))
     }
 
     /// Removes a deleted database. The task of the first call ends when the files are gone.

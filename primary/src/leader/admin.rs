@@ -39,7 +39,7 @@ impl Leader<'_> {
             None => None,
         };
         let _no_writes = self.context.departures.stop_for_deletion(database);
-        let writes = self.databases.last_writes(database).await;
+        let writes = self.databases.last_writes(database).await?;
         let delete = statement("DELETE FROM databases WHERE uuid = ?", [text(database)]);
         // An undeletion by name takes the latest deletion. So they keep their order, even if the clocks disagree.
         let now_ms = self.now_ms();

@@ -7,13 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Database, EngineError, Opened, SqlFile};
 use tidemark_history::PastPages;
-use tidemark_host::budget::{Holder, Permit, Reservation};
+use tidemark_host::budget::{Holder, Permit};
 use tidemark_host::{Deadline, DiskPath, PostError, Strand, eager, poll_until};
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
@@ -132,9 +131,8 @@ impl DatabaseHandle {
         context: Arc<PipelineContext>,
     ) -> std::io::Result<Arc<Self>> {
         let Opened { database, owner } = opened;
-        let pool = context.environment.budget.kept_answer_bytes.clone();
-        let memory = Reservation::empty(pool, Holder::COMMIT.of(database.id()));
-        let requests = Arc::new(Mutex::new(RequestTable::load(&directory)?.within(memory)));
+        let requests = RequestTable::open(&directory, &context.environment.budget, database.id())?;
+        let requests = Arc::new(Mutex::new(requests));
         let durable = owner.durable();
         let (id, position) = (database.id(), database.position());
         context.feed.begin(id, position.unwrap_or(durable));
@@ -489,10 +487,10 @@ impl DatabaseHandle {
         self.is_deleted() || self.is_replaced()
     }
 
-    /// The encoded request table. It has at least the requests of every state that readers have seen. Returns `None` if
+    /// Returns the request table. It has at least the requests of every state that readers have seen. Returns `None` if
     /// the writer has stopped.
-    pub(crate) async fn requests(&self) -> Option<Bytes> {
-        self.with_requests(|table| table.encode().into()).await
+    pub(crate) async fn requests(&self) -> Option<TableSnapshot> {
+        self.with_requests(|table| table.snapshot()).await
     }
 
     /// Runs `job` on the request table. Returns `None` if the writer has stopped.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tidemark_consensus::testing::{close_fence, depose, wait_until};
 use tidemark_consensus::{Command, Proposed};
 use tidemark_host::budget::{Holder, Sizes};
@@ -229,6 +229,45 @@ async fn log_waits_while_the_memory_budget_is_used_up() {
     assert_eq!(handle.database().position(), Some(positions[3]));
     drop(handle);
     primary.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_counts_once_though_the_node_has_no_memory_for_request_ids() {
+    let directory = TempDir::new().unwrap();
+    let sizes = Sizes {
+        request_id_bytes: 0,
+        ..Sizes::default()
+    };
+    let (mut first_tries, mut id) = (Vec::new(), None);
+    for is_retry in [false, true] {
+        let primary = start_within(directory.path(), sizes).await;
+        let term = serving_after(&primary, Term(0)).await;
+        let handle = match id {
+            None => database(&primary).await,
+            Some(id) => primary.databases.handle(id).await.unwrap(),
+        };
+        id = Some(handle.id());
+        write(&handle, "CREATE TABLE IF NOT EXISTS t(n)", term)
+            .await
+            .unwrap();
+        let insert = async |number: u128| {
+            let mut insert = request(handle.id(), INSERT);
+            insert.call.request = Some(RequestId::from_bytes((number + 1).to_le_bytes()));
+            let written = handle.write(insert, Seq::ZERO, term, Deadline::after(DEADLINE));
+            let written = written.await.unwrap();
+            assert_eq!(written.repeated, is_retry);
+            written.position
+        };
+        let inserts = stream::iter(0..2000).map(insert).buffered(50);
+        let positions: Vec<_> = inserts.collect().await;
+        if !is_retry {
+            first_tries.clone_from(&positions);
+        }
+        assert_eq!(positions, first_tries);
+        assert_eq!(handle.context.environment.budget.request_id_bytes.used(), 0);
+        drop(handle);
+        primary.stop().await;
+    }
 }
 
 /// A follower may apply a committed transaction before its leader does, and hand out the bookmark.

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tidemark_consensus::RequestTable;
+use tidemark_consensus::{CommittedRequest, RequestTable};
 use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, Owner, Stamp};
 use tidemark_host::{Deadline, DiskPath, eager};
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
@@ -141,7 +141,7 @@ impl Writer {
         let while_running = Arc::clone(&batch);
         owner.set_pulse(move || lock(&while_running).propose_if_overdue());
         let admission = Arc::new(DatabaseAdmission::new(Arc::clone(&context), database.id()));
-        if ![LocalId::CATALOGUE, LocalId::REGISTRY].contains(&database.id()) {
+        if !database.id().is_internal() {
             owner.set_admission(admission.clone());
         }
         Self {
@@ -249,6 +249,20 @@ impl Writer {
         }
     }
 
+    /// Looks a request up in the table. If the disk fails, the node ends, because it could not recognise retries any more.
+    pub(super) fn committed(
+        &self,
+        request: RequestId,
+    ) -> std::io::Result<Option<CommittedRequest>> {
+        let found = self.requests.lock().get(&request);
+        found.inspect_err(|error| {
+            let directory = &self.directory;
+            self.context.fail(format!(
+                "read a temporary file of request ids in {directory}: {error}"
+            ));
+        })
+    }
+
     /// Answers from an earlier try of the same request, or joins it. Returns the waiter if there is none.
     pub(super) fn earlier_try(
         &mut self,
@@ -258,7 +272,10 @@ impl Writer {
         let Some(request) = request.filter(|_| !sabotage::forgets_requests()) else {
             return Some(waiter);
         };
-        let committed = self.requests.lock().get(&request).cloned();
+        let Ok(committed) = self.committed(request) else {
+            waiter.send(Err(unknown(Some(request), "this node's disk failed")));
+            return None;
+        };
         if let Some(outcome) = committed {
             let written = WriteResult {
                 rendered: Rendered {

@@ -3,30 +3,36 @@
 //! They travel in the record that brings their pages, as a table in place of an answer. So a voter has both or neither,
 //! whichever entries a new leader keeps and wherever a manifest cuts the log.
 
+use std::borrow::Cow;
+use std::io;
+
 use bytes::Bytes;
 use tidemark_protocol::{Position, RequestId, Transaction};
 
-use super::{CommittedRequest, RECORD_BYTES, RequestTable, TableSnapshot, decode, encode};
+use super::encoding::{RECORD_BYTES, encode};
+use super::{Request, RequestTable, TableSnapshot};
 use crate::entry::command::is_moved;
 
 impl TableSnapshot {
     /// Encodes the requests that led from `base` to `next`, as a table.
-    pub fn encode_between(&self, base: Position, next: Position) -> Vec<u8> {
-        let between = Vec::from_iter(self.between(base, next));
-        encode(|| between.iter().rev().copied())
+    pub fn encode_between(&self, base: Position, next: Position) -> io::Result<Vec<u8>> {
+        let between: Vec<_> = self.between(base, next).collect::<io::Result<_>>()?;
+        let oldest_first = || between.iter().rev().map(|it| Ok(Cow::Borrowed(&**it)));
+        let mut bytes = Vec::new();
+        encode(&mut bytes, oldest_first)?;
+        Ok(bytes)
     }
 
     /// Returns the size of the requests that led from `base` to `next`.
-    pub fn bytes_between(&self, base: Position, next: Position) -> usize {
-        let bytes = |it: &CommittedRequest| RECORD_BYTES + it.answer.as_ref().map_or(0, Bytes::len);
-        self.between(base, next).map(|(_, it)| bytes(it)).sum()
+    pub fn bytes_between(&self, base: Position, next: Position) -> io::Result<usize> {
+        let bytes =
+            |it: Cow<'_, Request>| RECORD_BYTES + it.1.answer.as_ref().map_or(0, Bytes::len);
+        self.between(base, next).map(|it| it.map(bytes)).sum()
     }
 
     /// Returns their ids, newest first.
-    pub fn ids_between(&self, base: Position, next: Position) -> Vec<RequestId> {
-        self.between(base, next)
-            .map(|(request, _)| *request)
-            .collect()
+    pub fn ids_between(&self, base: Position, next: Position) -> io::Result<Vec<RequestId>> {
+        self.between(base, next).map(|it| Ok(it?.0)).collect()
     }
 
     /// Newest first. It does not read older requests, because writers wait for the last round.
@@ -34,17 +40,20 @@ impl TableSnapshot {
         &self,
         base: Position,
         next: Position,
-    ) -> impl Iterator<Item = &(RequestId, CommittedRequest)> {
-        self.order
-            .iter()
+    ) -> impl Iterator<Item = io::Result<Cow<'_, Request>>> {
+        let is_within = |state: Position, request: &io::Result<Cow<'_, Request>>| {
+            request
+                .as_ref()
+                .is_ok_and(|it| state.reached(&it.1.position))
+        };
+        self.iter()
             .rev()
-            .take_while(move |(_, it)| !(self.is_sorted && base.reached(&it.position)))
-            .filter(move |(_, it)| !base.reached(&it.position) && next.reached(&it.position))
+            .take_while(move |it| !(self.is_sorted && is_within(base, it)))
+            .filter(move |it| it.is_err() || !is_within(base, it) && is_within(next, it))
     }
 }
 
 /// Returns the table that a record carries. The leader has checked it before it proposed the record.
 pub(super) fn table_of(transaction: &Transaction) -> Option<RequestTable> {
-    // A copy: its answers would keep the whole record, pages and all.
-    is_moved(transaction).then(|| decode(&transaction.answer().to_vec().into()))?
+    is_moved(transaction).then(|| RequestTable::decode(&transaction.answer()))?
 }

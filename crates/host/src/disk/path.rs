@@ -208,6 +208,14 @@ impl DiskPath {
     ///
     /// It is written as `<name>.new`, synced, and renamed. Then its directory is synced.
     pub fn replace(&self, content: &[u8]) -> io::Result<()> {
+        self.replace_with(|file| file.write_all(content))
+    }
+
+    /// Does what [`Self::replace`] does, with the content that `write` writes.
+    pub fn replace_with(
+        &self,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
         let Some(name) = self.file_name() else {
             let text = format!("'{}' names no file", self.display());
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
@@ -215,14 +223,12 @@ impl DiskPath {
         let mut name = name.to_owned();
         name.push(".new");
         let temporary = self.with_file_name(name);
-        let mut file = temporary.create()?;
-        for (index, step) in content.chunks(STEP_BYTES).enumerate() {
-            if index > 0 {
-                file.sync_data()?;
-            }
-            file.write_all(step)?;
-        }
-        temporary.sync_and_rename(&file, self)
+        let mut steps = Steps {
+            file: temporary.create()?,
+            unsynced: 0,
+        };
+        write(&mut steps)?;
+        temporary.sync_and_rename(&steps.file, self)
     }
 
     /// Syncs a file or directory that is complete, and gives it its final name durably.
@@ -234,6 +240,30 @@ impl DiskPath {
         file.sync_all()?;
         self.rename(to)?;
         to.parent().map_or(Ok(()), |directory| directory.sync())
+    }
+}
+
+/// Syncs a file after each [`STEP_BYTES`].
+struct Steps {
+    file: DiskFile,
+    unsynced: usize,
+}
+
+impl Write for Steps {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced == STEP_BYTES {
+            self.file.sync_data()?;
+            self.unsynced = 0;
+        }
+        let written = self
+            .file
+            .write(&bytes[..bytes.len().min(STEP_BYTES - self.unsynced)])?;
+        self.unsynced += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

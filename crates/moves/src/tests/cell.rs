@@ -221,7 +221,7 @@ impl Cell {
         request: Option<RequestId>,
     ) -> Written {
         self.with(id, |Opened { owner, .. }, requests| {
-            let repeated = request.is_some_and(|request| requests.get(&request).is_some());
+            let repeated = request.is_some_and(|request| requests.get(&request).unwrap().is_some());
             let stamp = Stamp {
                 request,
                 proposed_at_ms: 0,

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidemark_consensus::{RequestTable, keep_fetched};
+use tidemark_consensus::RequestTable;
 use tidemark_engine::{AssemblyError, Image, ImageReceiver, OldPages, Prepared};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Transaction, with_causes};
 use tidemark_replication::stream::SourceMessage;
@@ -237,7 +237,7 @@ impl<'a> Fetch<'a> {
         let (database, databases) = (self.database, &self.installer.databases);
         // This drops the handle, for which the replacement would wait.
         let table = match self.sound {
-            Some(copy) => copy.with_requests(|table| table.snapshot()).await,
+            Some(copy) => copy.requests().await,
             None => Some(self.requests.snapshot()),
         };
         let (table, directory) = (
@@ -245,12 +245,11 @@ impl<'a> Fetch<'a> {
             databases.directory(database),
         );
         let kept = databases.on_thread(move || {
-            let kept = keep_fetched(&directory, &table.encode_after(None).into());
+            let kept = table.keep_fetched(&directory);
             (kept, (file, reservation))
         });
         let (kept, new) = kept.await?;
-        let is_table = kept.map_err(|source| InstallError::Files { database, source })?;
-        assert!(is_table, "it was encoded here");
+        kept.map_err(|source| InstallError::Files { database, source })?;
         let (file, reservation) = new;
         Ok(databases.replace(reservation, file).await?)
     }

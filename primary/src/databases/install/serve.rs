@@ -165,6 +165,8 @@ enum SendError {
     Receiver,
     #[error(transparent)]
     Read(#[from] ImageError),
+    #[error("cannot read the table of requests")]
+    Requests(#[from] std::io::Error),
     #[error("the copy here is damaged, deleted or replaced")]
     Closed,
     #[error(transparent)]
@@ -200,7 +202,7 @@ async fn send(
     let threads = &*databases.context.environment.threads;
     sender.send(threads, copy, sink).await?;
     // The table is read after the image, so it has every request of the image.
-    let table = handle.with_requests(|table| table.snapshot()).await;
+    let table = handle.requests().await;
     let table = table.ok_or(SendError::Closed)?;
     drop(handle);
     let known = headers.get(REQUESTS_AFTER);
@@ -208,7 +210,7 @@ async fn send(
     let table = Bytes::from(
         databases
             .on_thread(move || table.encode_after(known))
-            .await?,
+            .await??,
     );
     pass_on(to, table_length(&table)).await?;
     let mut rest = table;

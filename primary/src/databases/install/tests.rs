@@ -11,7 +11,7 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use prometheus_client::registry::Registry;
-use tidemark_consensus::{LogIndex, Manifest, keep_fetched};
+use tidemark_consensus::{LogIndex, Manifest};
 use tidemark_engine::{ImageReceiver, Options, Prepared, Rebuild};
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Seq};
@@ -66,7 +66,7 @@ impl Receiver {
             snapshot.page(page, &mut bytes).unwrap();
             rebuild.write(page, &bytes).unwrap();
         }
-        assert!(keep_fetched(&directory, &table).unwrap());
+        table.keep_fetched(&directory).unwrap();
         rebuild.prepare().unwrap()
     }
 

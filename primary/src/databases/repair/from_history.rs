@@ -9,7 +9,6 @@
 
 use std::io;
 
-use tidemark_consensus::keep_fetched;
 use tidemark_engine::Prepared;
 use tidemark_history::HistoryError;
 use tidemark_protocol::{LocalId, Position};
@@ -63,9 +62,7 @@ impl Repairer {
         let prepared = archive.on_thread(move || {
             let copy = Prepared::verified(&directory, database, position);
             let copy = copy.map_err(|error| failed(error.into()))?;
-            if !keep_fetched(&directory, &requests)? {
-                return Err(io::Error::from(io::ErrorKind::InvalidData).into());
-            }
+            requests.keep_fetched(&directory)?;
             Ok::<_, FromHistoryError>(copy)
         });
         let copy = prepared.await.map_err(failed)??;

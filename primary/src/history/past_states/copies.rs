@@ -18,7 +18,7 @@ use axum::routing::post;
 use futures_util::stream;
 use http_body_util::BodyExt as _;
 use tidemark_archive::Link;
-use tidemark_consensus::{MemberStatus, RequestTable, keep_fetched};
+use tidemark_consensus::{MemberStatus, RequestTable};
 use tidemark_host::Deadline;
 use tidemark_net::{PeerClient, PeerRequest};
 use tidemark_protocol::catalogue::Origin;
@@ -134,7 +134,7 @@ impl PastStates {
         let (copy, reservation) = prepared
             .await
             .map_err(|error| failed(with_causes(&error)))?;
-        let requests = move || keep_fetched(&directory, &RequestTable::default().encode().into());
+        let requests = move || RequestTable::default().snapshot().keep_fetched(&directory);
         let requests = self.databases.context.on_sql_thread(requests).await?;
         requests.map_err(|error| failed(error.to_string()))?;
         drop(empty);

@@ -52,7 +52,7 @@ impl PastStates {
                 }
             }
         }
-        let writes = self.databases.last_writes(database).await;
+        let writes = self.databases.last_writes(database).await?;
         let environment = &self.databases.context.environment;
         let now_ms = environment.clock.unix_ms();
         let Some(mut statements) = self.record_deletion(database, now_ms) else {

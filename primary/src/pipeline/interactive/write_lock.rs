@@ -436,7 +436,7 @@ impl WriteLock<'_> {
 
     /// A COMMIT that is only proposed counts as committed here. [`Self::join_commit`] gives its outcome.
     fn how_it_ended(&self, name: RequestId) -> EndReason {
-        let is_committed = self.writer.requests.lock().get(&name).is_some();
+        let is_committed = !matches!(self.writer.committed(name), Ok(None));
         let in_flight = || {
             let mut requests = self.writer.in_flight.iter().map(|entry| entry.request);
             requests.any(|request| request == Some(name))

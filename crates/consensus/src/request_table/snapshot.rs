@@ -1,0 +1,75 @@
+//! A request table as it was at one moment, for another thread to read. Its methods block if the table has spilled.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::io::{self, BufWriter};
+use std::sync::Arc;
+
+use tidemark_host::DiskPath;
+use tidemark_protocol::{Position, RequestId};
+
+use super::encoding::encode;
+use super::shared_queue::SharedQueue;
+use super::spill::Part;
+use super::{FETCHED, FILE, Request, Saved};
+
+/// The file is written in pieces of this size.
+const WRITE_BYTES: usize = 64 << 10;
+
+/// A snapshot of a [`RequestTable`](super::RequestTable).
+#[derive(Debug)]
+pub struct TableSnapshot {
+    pub(super) spilled: VecDeque<Arc<Part>>,
+    pub(super) order: SharedQueue<Request>,
+    /// Whether the positions never go back.
+    pub(super) is_sorted: bool,
+}
+
+impl TableSnapshot {
+    /// Returns the requests, oldest first. It reads a spilled part only when it gets there.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = io::Result<Cow<'_, Request>>> {
+        let spilled = self.spilled.iter().flat_map(|part| match part.read() {
+            Ok(requests) => Vec::from_iter(requests.into_iter().map(Cow::Owned).map(Ok)),
+            Err(error) => vec![Err(error)],
+        });
+        spilled.chain(self.order.iter().map(Cow::Borrowed).map(Ok))
+    }
+
+    /// Returns the requests with the timestamps of their records, newest first.
+    pub fn newest_first(&self) -> impl Iterator<Item = io::Result<(RequestId, u64)>> {
+        self.iter().rev().map(|it| it.map(|it| (it.0, it.1.at_ms)))
+    }
+
+    /// Makes it durable.
+    pub fn save(self, directory: &DiskPath) -> io::Result<Saved> {
+        self.write(&directory.join(FILE))?;
+        Ok(Saved(self.order.numbers().end))
+    }
+
+    /// Stores it durably beside the table in a database's directory, until [`adopt_fetched`](super::adopt_fetched).
+    pub fn keep_fetched(&self, directory: &DiskPath) -> io::Result<()> {
+        self.write(&directory.join(FETCHED))
+    }
+
+    fn write(&self, path: &DiskPath) -> io::Result<()> {
+        path.replace_with(|file| {
+            encode(BufWriter::with_capacity(WRITE_BYTES, file), || self.iter())
+        })
+    }
+
+    /// Encodes the requests that a table lacks whose [newest](super::RequestTable::newest) one led to `known`. If none of these
+    /// led there, it encodes all.
+    pub fn encode_after(&self, known: Option<Position>) -> io::Result<Vec<u8>> {
+        let led_to = |at: &Position| {
+            self.iter()
+                .rev()
+                .any(|it| it.is_ok_and(|it| it.1.position == *at))
+        };
+        let known = known.filter(led_to);
+        let is_wanted =
+            |it: &io::Result<Cow<'_, Request>>| it.as_ref().map_or(true, |it| it.1.is_after(known));
+        let mut bytes = Vec::new();
+        encode(&mut bytes, || self.iter().filter(is_wanted))?;
+        Ok(bytes)
+    }
+}

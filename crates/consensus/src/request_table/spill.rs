@@ -1,0 +1,171 @@
+//! The older requests of a table that has no room in memory. They wait in a temporary file, without their answers.
+//!
+//! Nearly every lookup is for a new request. A Bloom filter of three bytes a request answers those without reading the file.
+//! Nothing here is durable: after a restart, the file `requests` and the log fill the table again.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use tidemark_host::budget::{Holder, Pool, Reservation};
+use tidemark_host::{DiskFile, DiskPath};
+use tidemark_protocol::{Position, RequestId};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::encoding::{RECORD_BYTES, decode, encode};
+use super::{CommittedRequest, Request};
+
+/// With these, a filter is wrong about one new request in 70,000.
+const FILTER_BYTES: usize = 3;
+const FILTER_PROBES: u32 = 12;
+
+/// Writes the parts of one table.
+#[derive(Debug)]
+pub(super) struct Spill {
+    directory: DiskPath,
+    handles: Pool,
+    holder: Holder,
+    /// The newest file, and its length. A file is gone with its last part.
+    file: Weak<File>,
+    bytes: u64,
+}
+
+#[derive(Debug)]
+struct File {
+    content: DiskFile,
+    _handle: Reservation,
+}
+
+/// Requests that were spilled together, encoded as a table of their own.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) numbers: Range<usize>,
+    /// None of them is younger than the table's `elapsed_ms` minus this.
+    pub(super) before_ms: u64,
+    newest: (RequestId, Position),
+    filter: Box<[u8]>,
+    file: Arc<File>,
+    offset: u64,
+    bytes: usize,
+}
+
+impl Spill {
+    pub(super) fn new(directory: DiskPath, handles: Pool, holder: Holder) -> Self {
+        Self {
+            directory,
+            handles,
+            holder,
+            file: Weak::new(),
+            bytes: 0,
+        }
+    }
+
+    /// Writes some of a table's `total` requests, from the number `first` on.
+    pub(super) fn write<'a>(
+        &mut self,
+        requests: impl Iterator<Item = &'a Request>,
+        first: usize,
+        total: usize,
+    ) -> io::Result<Part> {
+        let requests = Vec::from_iter(requests.map(|(request, outcome)| {
+            (
+                *request,
+                CommittedRequest {
+                    answer: None,
+                    ..*outcome
+                },
+            )
+        }));
+        let mut bytes = Vec::new();
+        encode(&mut bytes, || requests.iter().map(Cow::Borrowed).map(Ok))?;
+        let file = self.file_for(total)?;
+        let offset = self.bytes;
+        file.content.write_all_at(&bytes, offset)?;
+        self.bytes += bytes.len() as u64;
+
+        let mut filter = vec![0; requests.len() * FILTER_BYTES].into_boxed_slice();
+        for (request, _) in &requests {
+            for (index, bit) in probes(hash(request), filter.len()) {
+                filter[index] |= bit;
+            }
+        }
+        let (newest, outcome) = requests.last().expect("a part is not empty");
+        Ok(Part {
+            numbers: first..first + requests.len(),
+            before_ms: 0,
+            newest: (*newest, outcome.position),
+            filter,
+            file,
+            offset,
+            bytes: bytes.len(),
+        })
+    }
+
+    /// Begins another file once the newest is twice as large as the table, so that forgotten parts leave the disk.
+    fn file_for(&mut self, total: usize) -> io::Result<Arc<File>> {
+        let has_room = self.bytes < (2 * total * RECORD_BYTES) as u64;
+        if let Some(file) = self.file.upgrade().filter(|_| has_room) {
+            return Ok(file);
+        }
+        let file = Arc::new(File {
+            content: self.directory.temporary_file()?,
+            _handle: self.handles.reserve_anyway(self.holder, 1),
+        });
+        (self.file, self.bytes) = (Arc::downgrade(&file), 0);
+        Ok(file)
+    }
+}
+
+impl Part {
+    pub(super) fn read(&self) -> io::Result<Vec<Request>> {
+        let (mut bytes, mut requests) = (vec![0; self.bytes], Vec::new());
+        self.file.content.read_exact_at(&mut bytes, self.offset)?;
+        decode(&bytes[..], |request, outcome| {
+            requests.push((request, outcome))
+        })?;
+        Ok(requests)
+    }
+
+    fn may_have(&self, hash: u64) -> bool {
+        probes(hash, self.filter.len()).all(|(index, bit)| self.filter[index] & bit != 0)
+    }
+}
+
+pub(super) fn find(
+    parts: &VecDeque<Arc<Part>>,
+    request: &RequestId,
+) -> io::Result<Option<CommittedRequest>> {
+    let hash = hash(request);
+    for part in parts.iter().filter(|part| part.may_have(hash)) {
+        if let Some((_, outcome)) = part.read()?.into_iter().find(|(it, _)| it == request) {
+            return Ok(Some(outcome));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether the log repeats a request that is spilled. A table has seen all requests before its newest, so if a filter is
+/// wrong here, the request was forgotten already.
+pub(super) fn is_replayed(parts: &VecDeque<Arc<Part>>, request: &RequestId, at: Position) -> bool {
+    parts.back().is_some_and(|last| {
+        let (newest, newest_at) = &last.newest;
+        let is_older = !at.reached(newest_at);
+        request == newest || is_older && parts.iter().any(|part| part.may_have(hash(request)))
+    })
+}
+
+fn hash(request: &RequestId) -> u64 {
+    xxh3_64(&request.to_bytes())
+}
+
+/// Returns the bits of a hash in a filter of so many bytes, each as the index of its byte and its mask.
+fn probes(hash: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
+    let (start, step) = (hash as u32, (hash >> 32) as u32);
+    (0..FILTER_PROBES).map(move |probe| {
+        let fraction = u64::from(start.wrapping_add(probe.wrapping_mul(step)));
+        let bit = ((fraction * 8 * bytes as u64) >> 32) as usize;
+        (bit / 8, 1 << (bit % 8))
+    })
+}
