@@ -14,6 +14,12 @@ pub(crate) fn timed_out(limit: Duration) -> Failure {
     )
 }
 
+/// Clients know SQLite's error for both a full disk and a size limit.
+pub(crate) fn full(why: &str) -> Failure {
+    let text = format!("database or disk is full: {why}: SQLITE_FULL");
+    Failure::new(FailureKind::Sql, text)
+}
+
 pub(crate) fn not_leading() -> Failure {
     Failure::unavailable("this node does not lead its cell, or not yet")
         .retry_after(Duration::from_millis(200))

@@ -27,7 +27,9 @@ use crate::config::PrimaryConfig;
 use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;
 
-pub(crate) use self::past_states::{BODY_BYTES_MAX, PastStates, VoterPast, present_position};
+pub(crate) use self::past_states::{
+    BODY_BYTES_MAX, PastStates, VoterPast, present_not_kept, present_position,
+};
 
 /// The time between two checks whether the voter has caught up with the leader.
 const CATCH_UP_CHECK: Duration = Duration::from_millis(50);

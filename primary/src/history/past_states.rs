@@ -25,7 +25,7 @@ use tidemark_protocol::{
 use crate::catalogue::CatalogueView;
 use crate::config::PrimaryConfig;
 use crate::databases::Databases;
-use crate::failures::shut_down;
+use crate::failures::{full, shut_down};
 use crate::pipeline::DatabaseHandle;
 use crate::standstill::while_moving;
 
@@ -88,6 +88,9 @@ impl FailureContext {
             HistoryError::Archive(ArchiveError::Unknown { .. }) => {
                 self.not_kept(what, &Gap::default())
             }
+            HistoryError::Archive(error) | HistoryError::Large(error) if error.is_full() => full(
+                &format!("the leader has no room for {what}: {}", with_causes(&error)),
+            ),
             HistoryError::Stopped => shut_down(),
             HistoryError::Remote(failure) => failure,
             error @ (HistoryError::Archive(_)
@@ -110,6 +113,19 @@ pub(crate) fn still_fetching(what: &str) -> Failure {
         "{what} is not in the leader's history yet: the leader is fetching it from the other voters. Try again"
     );
     Failure::unavailable(text).retry_after(BUSY_WAIT)
+}
+
+/// Reports that the history lacks the newest state of a database. It skips transactions for which it has no disk or no memory.
+pub(crate) fn present_not_kept(archive: &Archive) -> Failure {
+    match archive.since_ms() {
+        u64::MAX => full(
+            "the leader's history is paused until its disk has room, and a branch is made from the history",
+        ),
+        _ => Failure::overloaded(
+            "the history has not kept up with the writes to this database; try again",
+        )
+        .retry_after(BUSY_WAIT),
+    }
 }
 
 /// A voter's access to the past states of its databases.
@@ -222,7 +238,7 @@ impl PastStates {
         let kept = archive.ensure_recorded(self, database, present);
         match kept.await {
             Err(error @ HistoryError::Busy) => {
-                Err(Failure::unavailable(error.to_string()).retry_after(BUSY_WAIT))
+                Err(Failure::overloaded(error.to_string()).retry_after(BUSY_WAIT))
             }
             kept => {
                 let failures = self.failures(catalogue, catalogue.uuid_of(database));

@@ -45,6 +45,25 @@ async fn restored(
         .map_err(|failure| (failure.kind, failure.message))
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn branch_of_the_present_blames_the_disk_while_the_history_is_paused() {
+    let (_home, primary, handle, term) = start_with_database().await;
+    write(&handle, TABLE, term).await.unwrap();
+    archive(&primary).pause();
+    write(&handle, INSERT, term).await.unwrap();
+    let branch = async || {
+        primary
+            .branch(handle.id().uuid_if_first(), None, "copy", None)
+            .await
+    };
+    let refusal = branch().await.unwrap_err().message;
+    assert!(refusal.ends_with("SQLITE_FULL"), "{refusal}");
+    archive(&primary).resume().await;
+    branch().await.unwrap();
+    drop(handle);
+    primary.stop().await;
+}
+
 /// While the disk is full nothing is kept: what is lost by that is refused by its ends, and no more than that.
 #[tokio::test(flavor = "multi_thread")]
 async fn pause_is_a_gap_in_the_history_and_ends_with_it() {

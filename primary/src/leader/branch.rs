@@ -67,6 +67,7 @@ impl Leader<'_> {
             create: with_settings_of(entry, name),
             request,
             origin: (position.seq != Seq::ZERO).then_some(Origin { database, position }),
+            is_present: at.is_none(),
             content,
             former: None,
             settings: Vec::new(),

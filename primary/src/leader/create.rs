@@ -32,6 +32,7 @@ use tidemark_protocol::{
 use super::{Leader, LeaderResources};
 use crate::catalogue::{describe, set_setting, set_size_limit, statement, text};
 use crate::failures::{not_leading, within};
+use crate::history::present_not_kept;
 use crate::standstill::{for_commit, while_moving};
 
 /// What a new database takes of a disk, with its history and its row in the catalogue.
@@ -49,6 +50,8 @@ pub(crate) struct NewDatabase {
     pub(super) request: Option<RequestId>,
     /// This is `None` for an empty database.
     pub(super) origin: Option<Origin>,
+    /// Whether the client asked for whichever state is the newest.
+    pub(super) is_present: bool,
     /// The pages of the origin, if they came from another cell.
     pub(super) content: Option<PastPages>,
     /// What an undeleted database was before.
@@ -308,7 +311,12 @@ impl<'a> Leader<'a> {
             Some(content) => content.hashes().len().try_into().unwrap_or(u32::MAX),
             None => {
                 let kept = self.history.keep_origin(&catalogue, origin);
-                while_moving(deadline, || archive.progress(), kept).await??
+                match while_moving(deadline, || archive.progress(), kept).await? {
+                    Err(lacking) if new.is_present && lacking.kind == FailureKind::BadRequest => {
+                        return Err(present_not_kept(archive));
+                    }
+                    pages => pages?,
+                }
             }
         };
         let bytes = pages as usize * (PAGE_SIZE + 4);

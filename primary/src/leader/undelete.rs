@@ -68,6 +68,7 @@ impl Leader<'_> {
         let origin = deleted.origin;
         settings.extend(origin.map(|origin| set_setting(ORIGIN, database, origin)));
         Ok(Plan::Create(NewDatabase {
+            is_present: false,
             create,
             request,
             origin: content,

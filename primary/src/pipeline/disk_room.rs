@@ -18,11 +18,12 @@ use tidemark_consensus::Consensus;
 use tidemark_engine::{Admission, Growth};
 use tidemark_host::Space;
 use tidemark_protocol::cell::VoterRoom;
-use tidemark_protocol::{Failure, FailureKind, LocalId, NodeId, PAGE_SIZE};
+use tidemark_protocol::{Failure, LocalId, NodeId, PAGE_SIZE};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::context::PipelineContext;
+use crate::failures::full;
 
 /// A transaction is on a disk this often for a while: in the log, in the WAL, and in the database or a temporary file.
 const COPIES: u64 = 3;
@@ -179,7 +180,10 @@ impl DiskRoom {
         needed.push(own);
         let admitted = self.admitted.load(Relaxed);
         if let Some(full) = needed.iter().find(|it| it.room(grows) < COPIES * bytes) {
-            if Self::is_filled_by_another(space) && self.better_leader(consensus, space).is_some() {
+            if full.node == self.node
+                && Self::is_filled_by_another(space)
+                && self.better_leader(consensus, space).is_some()
+            {
                 let text =
                     "the leader's disk is full, and another voter is about to lead; try again";
                 return Err(Failure::unavailable(text).retry_after(SOON));
@@ -288,10 +292,4 @@ fn full_disk(node: NodeId, room: u64, needed: u64) -> Failure {
         "the disk of voter {node} has room for {room} bytes, and this write needs {needed}. Enlarge the disk, or delete or \
          move databases. Their history frees its space after an hour"
     ))
-}
-
-/// Clients know SQLite's error for both a full disk and a size limit.
-fn full(why: &str) -> Failure {
-    let text = format!("database or disk is full: {why}: SQLITE_FULL");
-    Failure::new(FailureKind::Sql, text)
 }
