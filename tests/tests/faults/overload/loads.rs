@@ -358,8 +358,26 @@ impl Load<'_> {
     }
 
     async fn dump(&self) {
-        let path = format!("/db/{}/dump", self.database);
-        self.send(Method::GET, &path, String::new()).await;
+        let url = format!("http://{}/db/{}/dump", self.address, self.database);
+        let request = reqwest::Client::new()
+            .get(url)
+            .header(DEADLINE.0, DEADLINE.1);
+        let mut answer = match request.send().await {
+            Ok(answer) => answer,
+            Err(error) => return drop(self.note(Err(error))),
+        };
+        let mut end = Vec::new();
+        while let Ok(Some(piece)) = answer.chunk().await {
+            end.extend(piece);
+            end.drain(..end.len().saturating_sub(1000));
+        }
+        let end = String::from_utf8_lossy(&end);
+        // A dump that fails after its first bytes gives the reason in its last line.
+        match (answer.status().as_u16(), end.split_once("\nROLLBACK; -- ")) {
+            (200, Some((_, reason))) => self.note_text(400, reason),
+            (200, None) if !end.ends_with("COMMIT;\n") => self.note_text(0, &end),
+            (status, _) => self.note_text(status, &end),
+        };
     }
 
     /// Begins an import, and does not wait for its end.
