@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use crate::plot::{self, Series};
 
 /// What is run, as words of this program's command line.
-const RUNS: [&[&str]; 22] = [
+const RUNS: [&[&str]; 23] = [
     &["http"],
     &["steady"],
     &["secured"],
@@ -34,6 +34,7 @@ const RUNS: [&[&str]; 22] = [
     &["new-replica"],
     &["on-demand"],
     &["changes"],
+    &["neighbours"],
 ];
 
 /// Connections of the rows that are drawn.

@@ -12,6 +12,7 @@ use clap::ValueEnum;
 use tidemark_tests::{Cluster, Node, QueryTokens};
 
 use self::live::Index;
+pub(crate) use self::live::Subscribers;
 use crate::cell::fill;
 use crate::http::figures_of;
 use crate::load::{self, Request};

@@ -16,6 +16,7 @@ mod branch;
 mod catch_up;
 mod cell;
 mod changes;
+mod churn;
 mod density;
 mod empty;
 mod faces;
@@ -26,6 +27,7 @@ mod lag;
 mod large;
 mod load;
 mod median;
+mod neighbours;
 mod new_replica;
 mod on_demand;
 mod paced;
@@ -42,6 +44,7 @@ mod server;
 mod sizes;
 mod steady;
 mod table;
+mod tenants;
 mod updates;
 mod workloads;
 mod world;
@@ -190,6 +193,12 @@ enum What {
     Placement(placement::Args),
     /// Streams of changes, live queries and reads by GET, each beside its aim.
     Changes(changes::Args),
+    /// A quiet tenant's reads and writes beside each kind of noisy one.
+    Neighbours(neighbours::Args),
+    /// Many tenants are written and read within little memory.
+    Tenants(tenants::Args),
+    /// Databases, branches and streams come and go for hours: memory, file handles, threads and disk.
+    Churn(churn::Args),
     /// Start time and memory.
     Footprint,
     /// Many databases on one node, few of them in use: memory, start, first queries.
@@ -376,6 +385,9 @@ async fn main() -> anyhow::Result<()> {
         What::Updates(args) => updates::run(args).await,
         What::Placement(args) => placement::run(args).await,
         What::Changes(args) => changes::run(args).await,
+        What::Neighbours(args) => neighbours::run(args).await,
+        What::Tenants(args) => tenants::run(args).await,
+        What::Churn(args) => churn::run(args).await,
         What::Footprint => lag::footprint().await,
         What::Density {
             databases,

@@ -121,11 +121,14 @@ pub(crate) fn device_bytes() -> anyhow::Result<f64> {
 
 /// Resident memory of a process, in MiB.
 pub(crate) fn resident_mib(pid: u32) -> anyhow::Result<f64> {
+    Ok(status_figure(pid, "VmRSS")? / 1024.0)
+}
+
+/// Returns a figure of the kernel's status of a process. Sizes are in KiB.
+pub(crate) fn status_figure(pid: u32, name: &str) -> anyhow::Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"));
-    let kib: f64 = line
-        .and_then(|l| l.split_whitespace().nth(1))
-        .unwrap_or("0")
-        .parse()?;
-    Ok(kib / 1024.0)
+    let line = status.lines().find_map(|line| line.strip_prefix(name));
+    let figure = line.and_then(|line| line.split_whitespace().nth(1));
+    let figure = figure.ok_or_else(|| anyhow::anyhow!("process {pid} has ended"))?;
+    Ok(figure.parse()?)
 }

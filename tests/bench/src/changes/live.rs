@@ -26,11 +26,16 @@ use crate::server::{cpu_seconds, node_program};
 const QUERIES_PER_SOCKET: usize = 10;
 
 /// Sockets with live queries. Their messages queue here with the time of their arrival, and are parsed later.
-pub(super) struct Subscribers(mpsc::UnboundedReceiver<(Instant, Utf8Bytes)>);
+pub(crate) struct Subscribers(mpsc::UnboundedReceiver<(Instant, Utf8Bytes)>);
 
 impl Subscribers {
     /// Watches `sql` once for each key, which is its parameter and the id of the watch. Waits for the first answers.
-    async fn open(node: &Node, sql: &str, keys: &[u64], per_socket: usize) -> anyhow::Result<Self> {
+    pub(crate) async fn open(
+        node: &Node,
+        sql: &str,
+        keys: &[u64],
+        per_socket: usize,
+    ) -> anyhow::Result<Self> {
         let url = format!("ws://{}/tidemark/v1/databases/bench/live", node.address());
         let config = WebSocketConfig::default().read_buffer_size(4096);
         let (arrived, messages) = mpsc::unbounded_channel();
@@ -86,7 +91,7 @@ impl Subscribers {
     }
 
     /// Waits for so many answers. Returns when the last came.
-    async fn take(&mut self, mut count: u64) -> anyhow::Result<Instant> {
+    pub(crate) async fn take(&mut self, mut count: u64) -> anyhow::Result<Instant> {
         loop {
             let (at, answers) = self.next().await?;
             count = count.saturating_sub(answers.len() as u64);
