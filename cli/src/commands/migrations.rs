@@ -23,7 +23,7 @@ use serde_json::json;
 
 use self::folder::Folder;
 use self::ledger::Ledger;
-use self::other_tools::Listed;
+use self::other_tools::State;
 use self::plan::Plan;
 use self::wrangler::Binding;
 use super::db::find_database;
@@ -72,9 +72,6 @@ struct Checks {
     /// Commit this migration even if dropping a table costs or doubles rows of another
     #[arg(long, value_name = "MIGRATION")]
     skip_row_check: Vec<String>,
-    /// Apply migrations even if another tool's table lists them as applied
-    #[arg(long)]
-    ignore_other_tools: bool,
     /// Apply a migration even if it has the number or description of a recorded one whose file is missing, or if a seed
     /// has the name of a migration
     #[arg(long)]
@@ -106,6 +103,9 @@ struct DatabaseArgs {
     /// Table of applied migrations [default: wrangler's migrations_table, or d1_migrations]
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
+    /// Do not heed what another tool's table lists as applied or failed
+    #[arg(long)]
+    ignore_other_tools: bool,
     #[command(flatten)]
     project: ProjectArgs,
     #[command(flatten)]
@@ -145,8 +145,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             let apply = async |plan: &Plan, ledger: &Ledger| {
                 let migrations = apply::pending(plan, ledger, &checks).await?;
                 match is_trial {
-                    true => trial::run(&args, &migrations, ledger).await,
-                    false => apply::run(&args, &migrations, plan, ledger).await,
+                    true => trial::run(&args, &migrations, plan.recorded(), ledger).await,
+                    false => apply::run(&args, &checks, migrations, plan, ledger).await,
                 }
             };
             args.run(apply).await
@@ -159,12 +159,15 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 impl ProjectArgs {
-    fn find(&self, database: Option<&str>) -> anyhow::Result<(Folder, Binding)> {
-        // An empty `--env` means the top level, but an empty variable leaves the choice to the files.
+    /// An empty `--env` means the top level, but an empty variable leaves the choice to the files.
+    fn environment(&self) -> Option<&str> {
         let is_variable_empty = std::env::var_os(dotenv::VARIABLE).is_some_and(|it| it.is_empty());
         let environment = self.env.as_deref();
-        let environment = environment.filter(|name| !(name.is_empty() && is_variable_empty));
-        let config = self.config.as_deref();
+        environment.filter(|name| !(name.is_empty() && is_variable_empty))
+    }
+
+    fn find(&self, database: Option<&str>) -> anyhow::Result<(Folder, Binding)> {
+        let (config, environment) = (self.config.as_deref(), self.environment());
         let binding = wrangler::binding(config, environment, &self.env_file, database)?;
         let mut folder = match &self.dir {
             Some(path) => Folder::new(path.clone(), None)?,
@@ -176,6 +179,28 @@ impl ProjectArgs {
 }
 
 impl DatabaseArgs {
+    /// Returns the arguments that choose the same database, table and folder in another command.
+    fn to_arguments(&self, database: Option<&str>) -> Vec<String> {
+        let project = &self.project;
+        let files = [("--dir", &project.dir), ("--config", &project.config)].into_iter();
+        let files = files.filter_map(|(flag, file)| Some((flag, file.as_ref()?)));
+        let files = files.chain(project.env_file.iter().map(|file| ("--env-file", file)));
+        let names = [
+            ("--table", self.table.as_deref()),
+            ("--env", project.environment()),
+        ];
+        let mut words = Vec::from_iter(database.map(str::to_owned));
+        words.extend(files.flat_map(|(flag, file)| [flag.to_owned(), file.display().to_string()]));
+        for (flag, name) in names {
+            words.extend(
+                name.into_iter()
+                    .flat_map(|name| [flag, name])
+                    .map(str::to_owned),
+            );
+        }
+        words
+    }
+
     /// Finds the database and runs a command on it. It names the database first, and in any error.
     async fn run(
         &self,
@@ -203,6 +228,9 @@ impl DatabaseArgs {
             client,
             database,
             table: table.unwrap_or_else(|| TABLE_DEFAULT.to_owned()),
+            ignores_other_tools: self.ignore_other_tools,
+            nodes: self.target.nodes().clone(),
+            arguments: self.to_arguments(named),
         };
         let outcome = async { command(&Plan::read(folder, &ledger).await?, &ledger).await };
         outcome.await.context(described)
@@ -216,26 +244,18 @@ async fn baseline(
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
     let end = plan.find(last)?;
-    let listed = plan.listed_by_others(ledger).await?;
-    let listed = listed.filter(|it| !it.is_guessed);
-    // The other tool has passed over a file if it lacks that one, and a later one is applied. Only naming that file records it.
-    let is_passed_over = |listed: &Listed, index: usize| {
-        let mut later = plan
-            .layout
-            .migrations
-            .iter()
-            .zip(&listed.is_applied)
-            .skip(index + 1);
-        index != end
-            && !listed.is_applied[index]
-            && later.any(|(it, is_applied)| *is_applied || !plan.is_pending(it))
-    };
+    let listed = plan.listed_by_others()?.filter(|it| !it.is_guessed);
     let mut migrations = Vec::new();
     let all = plan.layout.migrations[..=end].iter().enumerate();
     for (index, migration) in all.filter(|(_, it)| plan.is_pending(it)) {
-        match listed.as_ref().filter(|it| is_passed_over(it, index)) {
+        // Only naming a file overrules the other tool.
+        match listed
+            .as_ref()
+            .filter(|it| index != end && it.states[index] != State::Applied)
+        {
             Some(listed) => note!(
-                "{path} stays pending, because the table {} does not list it as applied. If it is, record it with --to {path}",
+                "{path} stays pending, because by the table {} it has not run to its end, or not with this text. If it has, \
+                 record it with --to {path}",
                 listed.table,
                 path = migration.file.path
             ),

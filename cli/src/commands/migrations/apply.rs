@@ -1,7 +1,7 @@
 //! Applies the pending migrations.
 //!
-//! A migration and its record are one import, and so one transaction. If two clients apply the same migration, the second
-//! record violates the table's unique key, and that client's whole transaction is rolled back.
+//! A migration and its record are one import, and so one transaction. It begins with a check that the table is as this client
+//! knows it. So nothing runs by a plan that another client or a restore has outdated. The client then reads the table again.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -11,7 +11,7 @@ use serde_json::json;
 use tidemark_protocol::sql::skip_to_statement;
 
 use super::file_name::{FileName, Kind};
-use super::layout::Member;
+use super::layout::{CHECKSUM_SIGN, Member};
 use super::ledger::Ledger;
 use super::plan::Plan;
 use super::{Checks, DatabaseArgs, script, sections};
@@ -23,24 +23,34 @@ const CHECK_DROPS: &str = "PRAGMA check_drops;";
 /// The node's error for that check has these words.
 const CHECK_FAILED: &str = "check_drops failed: ";
 
+/// `apply` gives up if other clients outdate so many of its plans.
+const PLANS_MAX: usize = 20;
+
 /// A migration that is ready to run.
 pub(super) struct Migration {
     /// The path of its file.
     pub(super) name: String,
     recorded_as: String,
-    /// It includes the record. A migration in a programming language has none.
-    sql: Option<String>,
+    /// The records that its own replaces.
+    replaces: Vec<String>,
+    /// The SQL before and after the check of the table. It includes the record. A migration in a programming language has none.
+    sql: Option<(String, String)>,
+    /// The file may change the table itself.
+    names_table: bool,
 }
 
 pub(super) enum Applied {
     /// This client applied the migration, which led to this bookmark.
     Now(Option<String>),
     ByAnother,
+    /// It did not run, because the table has changed in a way that this plan does not foresee.
+    Outdated,
 }
 
 pub(super) async fn run(
     args: &DatabaseArgs,
-    migrations: &[Migration],
+    checks: &Checks,
+    mut migrations: Vec<Migration>,
     plan: &Plan,
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
@@ -48,24 +58,45 @@ pub(super) async fn run(
     let mut out = terminal::stdout();
     let (mut applied, mut previous, mut newest) = (Vec::new(), None, None);
     let outcome = async {
-        for migration in migrations {
-            if applied.is_empty() {
-                let bookmark = ledger.client.current_bookmark(&database.uuid).await?;
-                previous = Some(bookmark.to_string());
-            }
-            let name = &migration.name;
-            match migration.apply(ledger, &args.target).await? {
-                Applied::ByAnother => note!("another client has just applied {name}"),
-                Applied::Now(bookmark) => {
-                    applied.push(name);
-                    newest = bookmark;
-                    if !args.json {
-                        writeln!(out, "applied {name}")?;
+        let mut recorded = plan.recorded();
+        for _ in 0..PLANS_MAX {
+            let mut rest = &migrations[..];
+            while let [migration, later @ ..] = rest {
+                if applied.is_empty() {
+                    let bookmark = ledger.client.current_bookmark(&database.uuid).await?;
+                    previous = Some(bookmark.to_string());
+                }
+                let name = &migration.name;
+                match migration
+                    .apply(ledger, &args.target, &mut recorded, later)
+                    .await?
+                {
+                    Applied::Outdated => break,
+                    Applied::ByAnother => note!("another client has just applied {name}"),
+                    Applied::Now(bookmark) => {
+                        applied.push(name.clone());
+                        newest = bookmark;
+                        if !args.json {
+                            writeln!(out, "applied {name}")?;
+                        }
                     }
                 }
+                rest = later;
             }
+            if rest.is_empty() {
+                return Ok(());
+            }
+            note!(
+                "another client has changed the table {}, so the folder is compared with it again",
+                ledger.table
+            );
+            let plan = Plan::read(plan.folder.clone(), ledger).await?;
+            (migrations, recorded) = (pending(&plan, ledger, checks).await?, plan.recorded());
         }
-        anyhow::Ok(())
+        bail!(
+            "other clients keep changing the table {}: apply again when they are done",
+            ledger.table
+        )
     };
     // The migrations before a failed one stay applied, so the way to undo them is printed in either case.
     let outcome = outcome.await;
@@ -97,11 +128,9 @@ pub(super) async fn pending(
     ledger: &Ledger,
     checks: &Checks,
 ) -> anyhow::Result<Vec<Migration>> {
-    if !checks.ignore_other_tools {
-        plan.refuse_applied_by_others(ledger).await?;
-    }
+    plan.refuse_applied_by_others(ledger)?;
     if !checks.ignore_missing {
-        plan.refuse_renamed(&ledger.table)?;
+        plan.refuse_renamed(&ledger.table, |file| ledger.baseline_command(file))?;
         plan.refuse_clashes()?;
     }
     let mut skipped = Vec::new();
@@ -144,7 +173,12 @@ pub(super) async fn pending(
         // A node treats identical files as one import. The comment keeps those of two clients apart.
         let unique = ledger.client.new_request_id();
         let record = ledger.record_statements(migration);
-        Ok(format!("{create}{check}{body}\n-- {unique}\n{record}\n"))
+        let names_table = body.to_lowercase().contains(&ledger.table.to_lowercase());
+        let sql = (
+            format!("{create}{check}"),
+            format!("{body}\n-- {unique}\n{record}\n"),
+        );
+        Ok((sql, names_table))
     };
     let mut migrations = Vec::new();
     for migration in plan.pending() {
@@ -154,8 +188,11 @@ pub(super) async fn pending(
             continue;
         }
         let sql = (migration.file.kind != Kind::Program).then(|| prepare(migration));
+        let (sql, names_table) = sql.transpose().with_context(|| name.clone())?.unzip();
         migrations.push(Migration {
-            sql: sql.transpose().with_context(|| name.clone())?,
+            sql,
+            names_table: names_table == Some(true),
+            replaces: migration.earlier_runs.clone(),
             recorded_as: migration.name.clone(),
             name,
         });
@@ -169,29 +206,66 @@ pub(super) async fn pending(
 }
 
 impl Migration {
-    pub(super) async fn apply(&self, ledger: &Ledger, target: &Target) -> anyhow::Result<Applied> {
+    /// Runs it if the table has the names in `recorded`, and keeps those up to date. `later` are the migrations after it.
+    pub(super) async fn apply(
+        &self,
+        ledger: &Ledger,
+        target: &Target,
+        recorded: &mut Vec<String>,
+        later: &[Self],
+    ) -> anyhow::Result<Applied> {
         let name = &self.name;
-        let Some(sql) = &self.sql else {
+        let Some((head, tail)) = &self.sql else {
             bail!(
                 "{name} is a program, which only its own tool can run: replace it with SQL, or do its work yourself and \
-                 record it with `tidemark migrations baseline --to {name}`"
+                 record it with `{}`",
+                ledger.baseline_command(name)
             );
         };
         let endpoint = target.endpoint(&ledger.client, &ledger.database.uuid)?;
-        let running = endpoint.run_sql(name, sql);
-        let error = match progress::during(format!("applying {name}"), running).await {
-            Ok(bookmark) => return Ok(Applied::Now(bookmark)),
-            Err(error) => error,
-        };
-        if !error.is::<Refused>() {
-            return Err(error.context(format!("apply {name} (it is safe to try again)")));
+        // Each further round needs another of our migrations to be recorded.
+        while !recorded.contains(&self.recorded_as) {
+            let sql = format!("{head}{}{tail}", ledger.check_statement(recorded));
+            let running = endpoint.run_sql(name, &sql);
+            let error = match progress::during(format!("applying {name}"), running).await {
+                Ok(bookmark) => {
+                    recorded.retain(|it| !self.replaces.contains(it));
+                    recorded.push(self.recorded_as.clone());
+                    if self.names_table && !later.is_empty() {
+                        *recorded = ledger.names().await?;
+                    }
+                    return Ok(Applied::Now(bookmark));
+                }
+                Err(error) => error,
+            };
+            if !error.is::<Refused>() {
+                return Err(error.context(format!("apply {name} (it is safe to try again)")));
+            }
+            let Some(now) = ledger.names().await.ok().filter(|now| now != recorded) else {
+                return Err(self.locate(&sql, &error.to_string()));
+            };
+            let gone = Vec::from_iter(recorded.iter().filter(|it| !now.contains(it)));
+            if let Some(gone) = gone.iter().find(|it| !it.contains(CHECKSUM_SIGN)) {
+                bail!(
+                    "{gone} is no longer recorded as applied, so the database may have been restored meanwhile. {name} did not \
+                     run: check the database, and apply again"
+                );
+            }
+            let ours = || std::iter::once(self).chain(later);
+            let new = Vec::from_iter(now.iter().filter(|it| !recorded.contains(it)));
+            let is_foreseen = !new.is_empty()
+                && new
+                    .iter()
+                    .all(|new| ours().any(|it| it.recorded_as == **new))
+                && gone
+                    .iter()
+                    .all(|gone| ours().any(|it| it.replaces.contains(gone)));
+            if !is_foreseen {
+                return Ok(Applied::Outdated);
+            }
+            *recorded = now;
         }
-        if let Ok(Some(entries)) = ledger.read().await
-            && entries.iter().any(|entry| entry.name == self.recorded_as)
-        {
-            return Ok(Applied::ByAnother);
-        }
-        Err(self.locate(sql, &error.to_string()))
+        Ok(Applied::ByAnother)
     }
 
     /// Names the place of an error by its line. The node's statement number also counts the statements that were added.

@@ -102,7 +102,8 @@ impl FileName {
         })
     }
 
-    /// Sorts by the version, and then by the name with its numbers. Names without a version come last.
+    /// Sorts by the version, and then by the name with its numbers. Names without a version come last. Flyway orders its repeatable
+    /// files by their descriptions, whichever folder they are in.
     pub(super) fn order(&self) -> impl Ord + use<> {
         let is_digit = |byte: &u8| byte.is_ascii_digit();
         let runs = self
@@ -114,7 +115,11 @@ impl FileName {
             None => (run[0], 0),
         });
         (
-            self.kind == Kind::Flyway('R'),
+            (self.kind == Kind::Flyway('R')).then(|| {
+                base_name(&self.path)
+                    .rsplit_once('.')
+                    .map(|it| it.0.replace('_', " "))
+            }),
             self.version.is_empty(),
             self.version.clone(),
             runs.collect::<Vec<_>>(),

@@ -43,6 +43,8 @@ pub(super) struct Member {
 struct Survey<'a> {
     folder: &'a Folder,
     recorded: &'a [&'a str],
+    /// What Tidemark or Flyway has applied.
+    applied: Vec<FileName>,
     files: Vec<FileName>,
     /// The files are those of a tool that, unlike wrangler, runs only numbered ones.
     is_of_other_tool: bool,
@@ -52,7 +54,16 @@ struct Survey<'a> {
 
 impl Layout {
     pub(super) fn of(folder: &Folder, recorded: &[&str]) -> anyhow::Result<Self> {
-        let survey = Survey::new(folder, recorded)?;
+        Self::after_flyway(folder, recorded, &[])
+    }
+
+    /// `by_flyway` are the files that Flyway itself has applied. A database that has any is not new, and runs no baseline.
+    pub(super) fn after_flyway(
+        folder: &Folder,
+        recorded: &[&str],
+        by_flyway: &[FileName],
+    ) -> anyhow::Result<Self> {
+        let survey = Survey::new(folder, recorded, by_flyway)?;
         let (mut files, mut left_out) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for file in &survey.files {
             match survey.reason_to_leave_out(file) {
@@ -61,7 +72,9 @@ impl Layout {
             }
         }
         ensure!(
-            !files.is_empty() || left_out.is_empty(),
+            !files.is_empty()
+                || left_out.is_empty()
+                || survey.of_flyway('B').any(FileName::is_at_top),
             "no file in '{}' is a migration: name the folder that has them with --dir. It has {}",
             folder.path.display(),
             left_out
@@ -93,7 +106,11 @@ impl Layout {
 }
 
 impl<'a> Survey<'a> {
-    fn new(folder: &'a Folder, recorded: &'a [&'a str]) -> anyhow::Result<Self> {
+    fn new(
+        folder: &'a Folder,
+        recorded: &'a [&'a str],
+        by_flyway: &[FileName],
+    ) -> anyhow::Result<Self> {
         let files = folder.files()?;
         let is_numbered_plain = |it: &FileName| it.kind == Kind::Plain && !it.version.is_empty();
         let has_plain = files.iter().any(is_numbered_plain);
@@ -103,11 +120,22 @@ impl<'a> Survey<'a> {
             Kind::Up | Kind::Nested | Kind::Flyway(_) => !has_plain,
             Kind::Down | Kind::Program | Kind::Elsewhere => false,
         });
-        let new = files.iter().filter(|_| recorded.is_empty()).cloned();
-        let ours = new.chain(recorded.iter().copied().filter_map(FileName::of));
-        let baselines = ours.filter(|file| file.kind == Kind::Flyway('B'));
+        let mut applied = Vec::from_iter(recorded.iter().copied().filter_map(FileName::of));
+        // Flyway's record counts under the name that the file has here.
+        let as_here = |old: &FileName| {
+            files
+                .iter()
+                .find(|it| base_name(&it.path) == base_name(&old.path))
+                .unwrap_or(old)
+                .clone()
+        };
+        applied.extend(by_flyway.iter().map(as_here));
+        let is_new = recorded.is_empty() && by_flyway.is_empty();
+        let baselines = (if is_new { &files } else { &applied }).iter();
+        let baselines = baselines.filter(|file| file.kind == Kind::Flyway('B'));
         Ok(Self {
-            baseline: baselines.max_by_key(FileName::order),
+            baseline: baselines.max_by_key(|it| it.order()).cloned(),
+            applied,
             folder,
             recorded,
             files,
@@ -194,7 +222,7 @@ impl<'a> Survey<'a> {
         if baseline.kind != Kind::Flyway('B') || has_begun_later {
             return false;
         }
-        let mut done = Vec::from_iter(self.recorded.iter().copied().filter_map(FileName::of));
+        let mut done = self.applied.clone();
         done.retain(|it| matches!(it.kind, Kind::Flyway('V' | 'B')));
         // A later version may be another folder's.
         done.retain(|it| it.version <= *wanted || self.has_file(&it.path));

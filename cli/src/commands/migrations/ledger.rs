@@ -7,6 +7,7 @@ use tidemark_protocol::dump::quoted;
 
 use super::file_name::Kind;
 use super::layout::{CHECKSUM_SIGN, Member};
+use crate::access::NodeArgs;
 use crate::progress::Progress;
 
 #[derive(Clone, Debug)]
@@ -14,6 +15,10 @@ pub(super) struct Ledger {
     pub(super) client: Client,
     pub(super) database: DatabaseInfo,
     pub(super) table: String,
+    pub(super) ignores_other_tools: bool,
+    /// The nodes, and the other arguments that led to this database, table and folder.
+    pub(super) nodes: NodeArgs,
+    pub(super) arguments: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -60,11 +65,39 @@ impl Ledger {
         )
     }
 
+    /// Returns the command that records the migrations up to `last` in this very table, for the user to copy.
+    pub(super) fn baseline_command(&self, last: &str) -> String {
+        let mut words = vec!["migrations", "baseline", "--to", last];
+        words.extend(self.arguments.iter().map(String::as_str));
+        self.nodes.command_line(&words)
+    }
+
+    /// Returns a statement, on one line, that fails unless the table still has as many records as these, and the same last one.
+    pub(super) fn check_statement(&self, recorded: &[String]) -> String {
+        let (table, count) = (quoted(&self.table), recorded.len());
+        let last = recorded.last().map_or("NULL".to_owned(), |it| text(it));
+        let has_changed = format!(
+            "count(*) <> {count} OR (SELECT name FROM {table} ORDER BY id DESC) IS NOT {last}"
+        );
+        // Only a trigger can raise an error of its own, but abs() fails for the least integer.
+        format!("SELECT abs({} - ({has_changed})) FROM {table};", -i64::MAX)
+    }
+
+    /// Returns the names in the table, oldest first.
+    pub(super) async fn names(&self) -> anyhow::Result<Vec<String>> {
+        Ok(self
+            .read()
+            .await?
+            .into_iter()
+            .flatten()
+            .map(|it| it.name)
+            .collect())
+    }
+
     /// Returns the statements that record a migration, on one line. They fail if it is recorded already.
     pub(super) fn record_statements(&self, migration: &Member) -> String {
         // The migration may have made a temporary table of the same name.
         let table = format!("main.{}", quoted(&self.table));
-        let text = |name: &str| format!("'{}'", name.replace('\'', "''"));
         let name = text(&migration.name);
         let insert = format!("INSERT INTO {table} (name) VALUES ({name});");
         if migration.file.kind != Kind::Flyway('R') {
@@ -85,4 +118,8 @@ impl Ledger {
         let answer = database.prepare("PRAGMA check_drops").first::<i64>().await;
         matches!(answer, Ok(None))
     }
+}
+
+fn text(name: &str) -> String {
+    format!("'{}'", name.replace('\'', "''"))
 }

@@ -49,6 +49,22 @@ const NOT_APPLIED: [ForColumn; 8] = [
     (GOOSE, "is_applied", "NOT is_applied"),
     (GOLANG_MIGRATE, "dirty", "dirty"),
 ];
+/// Those among them of which a part may have run.
+const FAILED: [ForColumn; 5] = [
+    (
+        PRISMA,
+        "rolled_back_at",
+        "finished_at IS NULL AND rolled_back_at IS NULL",
+    ),
+    ("_sqlx_migrations", "success", "NOT success"),
+    (
+        ATLAS,
+        "total",
+        "0 < applied AND applied < total AND type & 4 = 0",
+    ),
+    (FLYWAY, "success", "NOT success"),
+    (GOLANG_MIGRATE, "dirty", "dirty"),
+];
 /// The rows that also stand for all earlier versions: baselines, and the one row of golang-migrate.
 const COVERING: [ForColumn; 3] = [
     (ATLAS, "type", "type & 1"),
@@ -58,89 +74,192 @@ const COVERING: [ForColumn; 3] = [
 
 #[derive(Deserialize)]
 struct Column {
+    of: String,
     name: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Debug, Deserialize)]
 struct Row {
     key: String,
     is_not_applied: i64,
+    has_failed: i64,
     is_covering: i64,
     /// Only Flyway has these two.
     script: String,
     checksum: String,
 }
 
+/// The table of another tool.
+#[derive(Debug)]
+pub(super) struct Table {
+    name: String,
+    /// Its entry in [`TABLES`].
+    usual_name: &'static str,
+    rows: Vec<Row>,
+}
+
+/// What another tool's table says of a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum State {
+    Applied,
+    /// A part of it may have run.
+    Failed,
+    /// It never ran, was undone, or is repeatable and has changed.
+    NotApplied,
+}
+
+impl State {
+    fn of(is_applied: bool) -> Self {
+        if is_applied {
+            Self::Applied
+        } else {
+            Self::NotApplied
+        }
+    }
+}
+
 /// What another tool's table says of a folder.
-pub(super) struct Listed {
-    pub(super) table: &'static str,
-    /// Whether each migration is applied, in their order.
-    pub(super) is_applied: Vec<bool>,
-    /// The rows do not tell for certain, so `is_applied` is only likely.
+pub(super) struct Listed<'a> {
+    pub(super) table: &'a str,
+    /// The state of each migration, in their order.
+    pub(super) states: Vec<State>,
+    /// The rows do not tell for certain, so the states are only likely.
     pub(super) is_guessed: bool,
 }
 
-/// Returns the first table of another tool that lists a pending migration, or else the first that lists any.
-pub(super) async fn listed(
-    ledger: &Ledger,
-    folder: &Folder,
-    migrations: &[Member],
-    is_pending: impl Fn(&Member) -> bool,
-) -> anyhow::Result<Option<Listed>> {
+/// Reads the tables of other tools. Flyway's is known by its columns, because it has had other names.
+pub(super) async fn read(ledger: &Ledger) -> anyhow::Result<Vec<Table>> {
     let database = ledger.client.database(&ledger.database.uuid);
-    let tables = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
+    let names = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
     let columns = format!(
-        "SELECT lower(t.name || '.' || c.name) AS name FROM sqlite_schema t, pragma_table_info(t.name) c \
-         WHERE t.type = 'table' AND lower(t.name) IN ({tables})"
+        "SELECT lower(t.name) AS \"of\", lower(c.name) AS name FROM sqlite_schema t, pragma_table_info(t.name) c \
+         WHERE t.type = 'table' AND (lower(t.name) IN ({names}) OR t.sql LIKE 'CREATE TABLE%installed_rank%script%')"
     );
     let columns = database.prepare(columns).all::<Column>();
     let columns = columns.await.context("look for other tools' tables")?.rows;
-    let mut of_recorded = None;
-    for (table, key, other) in TABLES {
-        let has = |column: &str| {
-            columns
-                .iter()
-                .any(|it| it.name == format!("{table}.{column}"))
-        };
-        if !has(key) || !has(other) || ledger.table.eq_ignore_ascii_case(table) {
-            continue;
+    let mut tables = Vec::new();
+    for (usual_name, key, other) in TABLES {
+        let found = columns
+            .iter()
+            .filter(|it| it.name == other && (it.of == usual_name || usual_name == FLYWAY));
+        for name in found.map(|it| it.of.clone()) {
+            let has = |column: &str| columns.iter().any(|it| it.of == name && it.name == column);
+            if !has(key) || ledger.table.eq_ignore_ascii_case(&name) {
+                continue;
+            }
+            let rows = database
+                .prepare(select(&name, usual_name, key, has))
+                .all::<Row>()
+                .await;
+            let rows = rows.with_context(|| format!("read the table {name}"))?.rows;
+            tables.push(Table {
+                name,
+                usual_name,
+                rows,
+            });
         }
-        let rows = database.prepare(select(table, key, has)).all::<Row>().await;
-        let rows = rows
-            .with_context(|| format!("read the table {table}"))?
-            .rows;
-        let listed = match table {
-            DRIZZLE => by_hash(&rows, folder, migrations),
-            _ => Listed {
-                table,
-                is_applied: migrations
-                    .iter()
-                    // Our own record of a repeatable migration is newer.
-                    .map(|it| {
-                        (it.earlier_runs.is_empty() || !is_pending(it))
-                            && is_applied(&rows, folder, &it.file)
-                    })
-                    .collect(),
-                // golang-migrate's row is dirty after a failure in either direction.
-                is_guessed: table == GOLANG_MIGRATE
-                    && rows
-                        .iter()
-                        .any(|row| row.is_covering != 0 && row.is_not_applied != 0),
-            },
+    }
+    Ok(tables)
+}
+
+/// Returns the versions that Flyway has applied, as files. A version at which it was told to begin counts as one.
+pub(super) fn applied_by_flyway(tables: &[Table]) -> Vec<FileName> {
+    let rows = tables
+        .iter()
+        .filter(|it| it.usual_name == FLYWAY)
+        .flat_map(|it| &it.rows);
+    let mut applied: Vec<FileName> = Vec::new();
+    for row in rows {
+        let names = [&row.script, &format!("V{}__.sql", row.key)];
+        let mut files = names.into_iter().filter_map(|name| FileName::of(name));
+        let Some(file) = files.find(|it| matches!(it.kind, Kind::Flyway(_))) else {
+            continue;
         };
-        let mut all = migrations.iter().zip(&listed.is_applied);
-        if all.any(|(it, is_applied)| *is_applied && is_pending(it)) {
+        applied.retain(|it| it.version != file.version);
+        applied.extend((row.is_not_applied == 0).then_some(file));
+    }
+    applied
+}
+
+/// Returns the first table that lists a pending migration, or else the first that lists any.
+pub(super) fn listed<'a>(
+    tables: &'a [Table],
+    folder: &Folder,
+    migrations: &[Member],
+    is_pending: impl Fn(&Member) -> bool,
+) -> anyhow::Result<Option<Listed<'a>>> {
+    let mut of_recorded = None;
+    for table in tables {
+        let listed = match table.usual_name {
+            DRIZZLE => by_hash(&table.rows, folder, migrations),
+            _ => table.by_name(folder, migrations, &is_pending)?,
+        };
+        let all = migrations.iter().zip(&listed.states);
+        let known = Vec::from_iter(all.filter(|(_, state)| **state != State::NotApplied));
+        if known.iter().any(|(it, _)| is_pending(it)) {
             return Ok(Some(listed));
         }
-        if listed.is_applied.contains(&true) {
+        if !known.is_empty() {
             of_recorded.get_or_insert(listed);
         }
     }
     Ok(of_recorded)
 }
 
-/// Returns the query for the rows of a table, oldest first.
-fn select(table: &str, key: &str, has: impl Fn(&str) -> bool) -> String {
+impl Table {
+    fn by_name(
+        &self,
+        folder: &Folder,
+        migrations: &[Member],
+        is_pending: impl Fn(&Member) -> bool,
+    ) -> anyhow::Result<Listed<'_>> {
+        let (rows, files) = (&self.rows, folder.files()?);
+        let applied = rows.iter().filter(|row| row.is_not_applied == 0);
+        let without_file = applied.filter(|row| !files.iter().any(|file| row.is_of(file)));
+        let without_file = Vec::from_iter(without_file.filter_map(Row::file));
+        // golang-migrate's row is dirty after a failure in either direction.
+        let mut is_guessed =
+            self.usual_name == GOLANG_MIGRATE && rows.iter().any(|row| row.has_failed != 0);
+        let state = |it: &Member| {
+            // Our own record of a repeatable migration is newer.
+            if is_pending(it) && !it.earlier_runs.is_empty() {
+                return State::NotApplied;
+            }
+            let state = state(rows, folder, &it.file);
+            let may_be_renamed =
+                is_pending(it) && without_file.iter().any(|old| old.may_have_become(&it.file));
+            if state == State::NotApplied && may_be_renamed {
+                is_guessed = true;
+                return State::Applied;
+            }
+            state
+        };
+        Ok(Listed {
+            table: &self.name,
+            states: migrations.iter().map(state).collect(),
+            is_guessed,
+        })
+    }
+}
+
+impl Row {
+    /// Flyway's files may have moved to another subfolder.
+    fn is_of(&self, file: &FileName) -> bool {
+        names(&self.key, file) || base_name(&self.script) == base_name(&file.path)
+    }
+
+    /// Returns the file that it names. Some tools record only a number.
+    fn file(&self) -> Option<FileName> {
+        let names = [&self.script, &self.key, &format!("{}.sql", self.key)];
+        names
+            .into_iter()
+            .find_map(|name| FileName::of(name))
+            .filter(|it| !it.words.is_empty())
+    }
+}
+
+/// Returns the query for the rows of the table `name`, oldest first. `table` is what its tool usually calls it.
+fn select(name: &str, table: &str, key: &str, has: impl Fn(&str) -> bool) -> String {
     let any = |conditions: &[ForColumn]| {
         let own = conditions
             .iter()
@@ -160,30 +279,27 @@ fn select(table: &str, key: &str, has: impl Fn(&str) -> bool) -> String {
         .into_iter()
         .find(|it| has(it));
     format!(
-        "SELECT {} AS key, {} AS is_not_applied, {} AS is_covering, {} AS script, {} AS checksum FROM {} ORDER BY {}",
+        "SELECT {} AS key, {} AS is_not_applied, {} AS has_failed, {} AS is_covering, {} AS script, {} AS checksum FROM {} ORDER BY {}",
         text(key),
         any(&NOT_APPLIED),
+        any(&FAILED),
         any(&COVERING),
         of_flyway("script"),
         of_flyway("checksum"),
-        quoted(table),
+        quoted(name),
         order.unwrap_or("1")
     )
 }
 
 /// The newest row of a file decides.
-fn is_applied(rows: &[Row], folder: &Folder, file: &FileName) -> bool {
-    // Flyway's files may have moved to another subfolder.
-    let is_script = |row: &Row| base_name(&row.script) == base_name(&file.path);
+fn state(rows: &[Row], folder: &Folder, file: &FileName) -> State {
     let covers = |row: &Row| {
         row.is_covering != 0
             && !file.version.is_empty()
             && file.version < split_version(&row.key, false).0
     };
-    match rows
-        .iter()
-        .rfind(|row| names(&row.key, file) || is_script(row))
-    {
+    let is_applied = match rows.iter().rfind(|row| row.is_of(file)) {
+        Some(row) if row.has_failed != 0 => return State::Failed,
         Some(row) if row.is_not_applied != 0 => false,
         Some(row) if file.kind == Kind::Flyway('R') && !row.checksum.is_empty() => {
             // Flyway's ChecksumCalculator takes the CRC-32 of the lines without their ends, as a signed number.
@@ -199,10 +315,11 @@ fn is_applied(rows: &[Row], folder: &Folder, file: &FileName) -> bool {
         }
         Some(_) => true,
         None => rows.iter().any(covers),
-    }
+    };
+    State::of(is_applied)
 }
 
-fn by_hash(rows: &[Row], folder: &Folder, migrations: &[Member]) -> Listed {
+fn by_hash(rows: &[Row], folder: &Folder, migrations: &[Member]) -> Listed<'static> {
     let mut unmatched = Vec::from_iter(rows.iter().map(|row| &row.key));
     let hash = |text: &str| {
         let bytes = digest(&SHA256, text.as_bytes());
@@ -223,7 +340,7 @@ fn by_hash(rows: &[Row], folder: &Folder, migrations: &[Member]) -> Listed {
     let table = DRIZZLE;
     Listed {
         table,
-        is_applied,
+        states: is_applied.into_iter().map(State::of).collect(),
         is_guessed,
     }
 }

@@ -6,7 +6,7 @@ use super::file_name::{FileName, Kind};
 use super::folder::Folder;
 use super::layout::{CHECKSUM_SIGN, Layout, Member};
 use super::ledger::{Entry, Ledger};
-use super::other_tools::{self, Listed};
+use super::other_tools::{self, Listed, State, Table};
 use super::second_folder::{self, Shared};
 use crate::terminal::note;
 
@@ -18,6 +18,7 @@ pub(super) struct Plan {
     pub(super) entries: Option<Vec<Entry>>,
     /// What another folder that uses the same table has to do with the records.
     shared: Shared,
+    other_tools: Vec<Table>,
 }
 
 impl Plan {
@@ -33,7 +34,11 @@ impl Plan {
         if !shared.is_empty() && !ledger.is_the_only_one().await? {
             shared = Shared::default();
         }
-        let plan = Self::new(folder, entries, shared)?;
+        let other_tools = match ledger.ignores_other_tools {
+            true => Vec::new(),
+            false => other_tools::read(ledger).await?,
+        };
+        let plan = Self::new(folder, entries, shared, other_tools)?;
         for (name, other) in plan.shared.clashes.iter().chain(&plan.shared.namesakes) {
             note!(
                 "warning: '{}' has another {name}. The table knows only names, so if that one was applied, this one was not",
@@ -59,6 +64,11 @@ impl Plan {
             }
         }
         for Member { file, name, .. } in &plan.layout.migrations {
+            if name.starts_with("post-apply") {
+                note!(
+                    "warning: {name} runs only once, whereas yoyo runs it after all new migrations"
+                );
+            }
             if file.kind == Kind::Flyway('R') && *name == file.path {
                 note!(
                     "{name} is recorded without a checksum, so it does not run again when it changes"
@@ -68,15 +78,34 @@ impl Plan {
         Ok(plan)
     }
 
-    fn new(folder: Folder, entries: Option<Vec<Entry>>, shared: Shared) -> anyhow::Result<Self> {
+    fn new(
+        folder: Folder,
+        entries: Option<Vec<Entry>>,
+        shared: Shared,
+        other_tools: Vec<Table>,
+    ) -> anyhow::Result<Self> {
         let mut recorded = names(entries.as_deref());
         recorded.retain(|name| !shared.theirs.contains_key(*name));
         Ok(Self {
-            layout: Layout::of(&folder, &recorded)?,
+            layout: Layout::after_flyway(
+                &folder,
+                &recorded,
+                &other_tools::applied_by_flyway(&other_tools),
+            )?,
             folder,
             entries,
             shared,
+            other_tools,
         })
+    }
+
+    /// Returns the names in the table, oldest first.
+    pub(super) fn recorded(&self) -> Vec<String> {
+        Vec::from_iter(
+            names(self.entries.as_deref())
+                .into_iter()
+                .map(str::to_owned),
+        )
     }
 
     pub(super) fn is_pending(&self, migration: &Member) -> bool {
@@ -139,7 +168,11 @@ impl Plan {
     }
 
     /// Fails if a pending migration seems to be one that is recorded under an earlier name.
-    pub(super) fn refuse_renamed(&self, table: &str) -> anyhow::Result<()> {
+    pub(super) fn refuse_renamed(
+        &self,
+        table: &str,
+        baseline: impl Fn(&str) -> String,
+    ) -> anyhow::Result<()> {
         let missing = self.missing().filter_map(FileName::of);
         let missing = Vec::from_iter(missing.filter(|old| old.kind != Kind::Down));
         let mut suspects = Vec::new();
@@ -153,10 +186,7 @@ impl Plan {
             let old = &old.path;
             // `baseline` would also record the pending migrations before this one. Of two suspects, one is new.
             let remedy = match (index, alike.count()) {
-                (0, 1) => format!(
-                    "record it with `tidemark migrations baseline --to {}`",
-                    file.path
-                ),
+                (0, 1) => format!("record it with `{}`", baseline(&file.path)),
                 _ => format!("change the name in the table {table}"),
             };
             suspects.push(format!(
@@ -171,37 +201,49 @@ impl Plan {
         Ok(())
     }
 
-    pub(super) async fn listed_by_others(&self, ledger: &Ledger) -> anyhow::Result<Option<Listed>> {
-        other_tools::listed(ledger, &self.folder, &self.layout.migrations, |it| {
-            self.is_pending(it)
-        })
-        .await
+    pub(super) fn listed_by_others(&self) -> anyhow::Result<Option<Listed<'_>>> {
+        let is_pending = |it: &Member| self.is_pending(it);
+        other_tools::listed(
+            &self.other_tools,
+            &self.folder,
+            &self.layout.migrations,
+            is_pending,
+        )
     }
 
-    /// Fails if another tool has applied a pending migration.
-    pub(super) async fn refuse_applied_by_others(&self, ledger: &Ledger) -> anyhow::Result<()> {
-        if self.pending().next().is_none() {
-            return Ok(());
-        }
-        if let Some(Listed {
+    /// Fails if another tool has applied a pending migration, or a part of one.
+    pub(super) fn refuse_applied_by_others(&self, ledger: &Ledger) -> anyhow::Result<()> {
+        let Some(Listed {
             table,
-            is_applied,
+            states,
             is_guessed,
-        }) = self.listed_by_others(ledger).await?
-            && let Some((last, _)) = (self.layout.migrations.iter().zip(is_applied))
-                .rfind(|(it, is_applied)| *is_applied && self.is_pending(it))
-        {
+        }) = self.listed_by_others()?
+        else {
+            return Ok(());
+        };
+        let last_pending = |wanted: State| {
+            let mut all = self.layout.migrations.iter().zip(&states);
+            all.rfind(|(it, state)| **state == wanted && self.is_pending(it))
+                .map(|(it, _)| &it.file.path)
+        };
+        if let Some(last) = last_pending(State::Applied) {
             ensure!(
                 !is_guessed,
                 "the table {table} of another tool has a row that is marked dirty or matches no file, so pending files may be \
-                 applied already. Find out which are, record those with \
-                 `tidemark migrations baseline --to FILE`, and then apply the rest with --ignore-other-tools"
+                 applied already. Find out which are, record those with `{}`, and then apply the rest with --ignore-other-tools",
+                ledger.baseline_command("FILE")
             );
-            let last = &last.file.path;
             bail!(
                 "the table {table} says that another tool has applied migrations up to {last}. To record them without \
-                 running them, use `tidemark migrations baseline --to {last}`; if that table is about other files, \
-                 give --ignore-other-tools"
+                 running them, use `{}`; if that table is about other files, give --ignore-other-tools",
+                ledger.baseline_command(last)
+            );
+        }
+        if let Some(failed) = last_pending(State::Failed) {
+            bail!(
+                "the table {table} says that {failed} has failed in another tool, so a part of it may have run. Undo that part, and \
+                 apply with --ignore-other-tools; or finish the file by hand, and record it with `{}`",
+                ledger.baseline_command(failed)
             );
         }
         Ok(())
@@ -235,12 +277,14 @@ mod tests {
             applied_at: String::new(),
         });
         let shared = second_folder::records(&folder, &recorded).unwrap();
-        Plan::new(folder, Some(entries.collect()), shared).unwrap()
+        Plan::new(folder, Some(entries.collect()), shared, Vec::new()).unwrap()
     }
 
     fn refusal(recorded: &str, files: &str) -> Option<String> {
         let plan = plan(recorded, files);
-        let checked = plan.refuse_renamed("t").and(plan.refuse_clashes());
+        let checked = plan
+            .refuse_renamed("t", |file| format!("baseline --to {file}"))
+            .and(plan.refuse_clashes());
         checked.err().map(|it| it.to_string())
     }
 

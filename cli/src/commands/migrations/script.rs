@@ -77,7 +77,10 @@ pub(super) fn prepare(text: &str) -> anyhow::Result<String> {
     if has_begun && frame.next() == Some(&Step::Commit) {
         return Ok(sql + "COMMIT;");
     }
-    ensure!(!has_begun, "the file has a BEGIN without a COMMIT");
+    ensure!(
+        !has_begun,
+        "the file has a BEGIN without a COMMIT: a migration must commit, and cannot end with ROLLBACK"
+    );
     Ok(sql)
 }
 

@@ -2,14 +2,14 @@
 
 use std::io::Write as _;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use serde::Serialize;
 use serde_json::json;
 use tidemark_client::{FailureKind, Past};
 use tidemark_protocol::node::{Difference, SchemaChange};
 
 use super::DatabaseArgs;
-use super::apply::Migration;
+use super::apply::{Applied, Migration};
 use super::ledger::Ledger;
 use crate::commands::transfer::Target;
 use crate::terminal::note;
@@ -33,12 +33,13 @@ struct Change {
 pub(super) async fn run(
     args: &DatabaseArgs,
     migrations: &[Migration],
+    recorded: Vec<String>,
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
     let database = &ledger.database.name;
     let mut changes = Vec::new();
     if !migrations.is_empty() {
-        let tried = on_branch(migrations, ledger, &args.target).await;
+        let tried = on_branch(migrations, recorded, ledger, &args.target).await;
         changes =
             tried.with_context(|| format!("the trial failed, and {database} is unchanged"))?;
     }
@@ -62,6 +63,7 @@ pub(super) async fn run(
 /// Makes the branch, tries the migrations, and deletes the branch, also after an error or Ctrl-C.
 async fn on_branch(
     migrations: &[Migration],
+    recorded: Vec<String>,
     ledger: &Ledger,
     target: &Target,
 ) -> anyhow::Result<Vec<Change>> {
@@ -78,7 +80,7 @@ async fn on_branch(
                 database,
                 ..ledger.clone()
             };
-            let tried = stop.run_until_cancelled(compare(migrations, &branch, target));
+            let tried = stop.run_until_cancelled(compare(migrations, recorded, &branch, target));
             tried.await.unwrap_or_else(|| Err(anyhow!("interrupted")))
         }
         Err(error) if error.may_have_happened() => Err(error).with_context(context),
@@ -96,6 +98,7 @@ async fn on_branch(
 
 async fn compare(
     migrations: &[Migration],
+    mut recorded: Vec<String>,
     branch: &Ledger,
     target: &Target,
 ) -> anyhow::Result<Vec<Change>> {
@@ -103,8 +106,12 @@ async fn compare(
     // This request waits until the branch is copied.
     let patient = target.client(tidemark_protocol::contract::DEADLINE_MAX)?;
     let before = progress::during("copying the database", patient.current_bookmark(uuid)).await?;
-    for migration in migrations {
-        migration.apply(branch, target).await?;
+    for (index, migration) in migrations.iter().enumerate() {
+        let applied = migration.apply(branch, target, &mut recorded, &migrations[index + 1..]);
+        ensure!(
+            !matches!(applied.await?, Applied::Outdated),
+            "another client has just applied other migrations: try again"
+        );
     }
     let preview = patient.preview_restore(uuid, Past::Bookmark(before));
     let differences = progress::during("comparing", preview).await;

@@ -57,6 +57,28 @@ impl Project<'_> {
         std::fs::write(path, text).expect("write");
     }
 
+    /// Writes files that each add their name to the table `ran`.
+    fn write_logging(&self, folder: &str, names: &str) {
+        for name in names.split(' ') {
+            self.write(
+                &format!("{folder}/{name}.sql"),
+                &format!("INSERT INTO ran VALUES ('{name}');"),
+            );
+        }
+    }
+
+    async fn sql(&self, sql: &str) -> Vec<Value> {
+        self.node.api().query("shop", sql).ok().await.rows().clone()
+    }
+
+    /// Returns the names in the table `ran`, and drops it.
+    async fn ran(&self) -> Value {
+        let ran = self
+            .sql("SELECT group_concat(a, ' ') AS a FROM ran; DROP TABLE ran")
+            .await;
+        ran[0]["a"].clone()
+    }
+
     async fn count(&self, table: &str) -> Value {
         let sql = format!("SELECT count(*) AS n FROM {table}");
         self.node.api().query("shop", &sql).ok().await.rows()[0]["n"].clone()
@@ -170,6 +192,9 @@ async fn no_migration_loses_repeats_or_skips_anything_in_silence() {
     what_another_tool_has_applied_does_not_run_again(&project).await;
     other_tools_versions_and_baselines_count(&project).await;
     naming_one_skipped_file_records_no_other(&project).await;
+    flyway_is_followed_by_the_advice_as_it_is_printed(&project).await;
+    a_failed_or_renamed_file_of_another_tool_is_refused(&project).await;
+    nothing_runs_by_an_outdated_plan(&project).await;
     a_repeatable_migration_runs_after_each_change(&project).await;
     a_temporary_table_does_not_take_the_record(&project).await;
     the_environment_comes_from_env_files(&project).await;
@@ -368,7 +393,6 @@ async fn naming_one_skipped_file_records_no_other(project: &Project<'_>) {
         let insert = format!("INSERT INTO ran VALUES ({number});");
         project.write(&format!("gaps/{number}_{name}.sql"), &insert);
     }
-    // The last two were run by hand, after the other tool was given up.
     for (table, order) in [
         ("of_gaps", ["4_d", "3_c", "6_f"]),
         ("of_gaps_2", ["3_c", "6_f", "4_d"]),
@@ -383,10 +407,133 @@ async fn naming_one_skipped_file_records_no_other(project: &Project<'_>) {
         project.ok(&format!("migrations apply {flags}")).await;
     }
     let ran = api.query("shop", "SELECT group_concat(a) AS a FROM ran");
-    assert_eq!(ran.ok().await.rows()[0]["a"], "2,2");
+    assert_eq!(ran.ok().await.rows()[0]["a"], "2,5,2,5");
     api.query("shop", "DROP TABLE schema_migrations; DROP TABLE ran")
         .ok()
         .await;
+}
+
+async fn flyway_is_followed_by_the_advice_as_it_is_printed(project: &Project<'_>) {
+    project.write_logging(
+        "theirs_b",
+        "V1__a V2__b V3__c V4__d B2__base B3__base z/R__10 R__2 a/R__3",
+    );
+    for (number, (rows, expected)) in [
+        (
+            "(1, '1', 'V1__a.sql'), (2, '2', 'V2__b.sql')",
+            "V3__c V4__d",
+        ),
+        (
+            "(1, '1', 'V1__a.sql'), (2, '3', 'V3__c.sql')",
+            "V2__b V4__d",
+        ),
+        ("(1, '2', 'B2__base.sql')", "V3__c V4__d"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        project.sql(&format!(
+            "CREATE TABLE schema_version (installed_rank, version, script); INSERT INTO schema_version VALUES {rows}; \
+             CREATE TABLE ran (a)"
+        )).await;
+        let apply = format!("migrations apply shop --dir theirs_b --table of_b{number}");
+        let refusal = project.fails(&apply).await;
+        let advice = refusal
+            .split('`')
+            .nth(1)
+            .and_then(|it| it.strip_prefix("tidemark "));
+        assert!(advice.is_some_and(|it| it.contains(" shop ")), "{refusal}");
+        project.ok(advice.expect("a command")).await;
+        project.ok(&apply).await;
+        assert_eq!(
+            project.ran().await,
+            format!("{expected} z/R__10 R__2 a/R__3")
+        );
+        project.sql("DROP TABLE schema_version").await;
+    }
+    project.write_logging("squashed", "B4__base");
+    let text = project
+        .ok("migrations apply --dir squashed --table of_b0")
+        .await;
+    assert!(text.contains("no pending migrations"), "{text}");
+}
+
+async fn a_failed_or_renamed_file_of_another_tool_is_refused(project: &Project<'_>) {
+    project.write_logging("partly", "1_a 2_b");
+    for (table, row, said) in [
+        (
+            "atlas_schema_revisions",
+            "'1' AS version, 2 AS type, 1 AS applied, 2 AS total",
+            "1_a.sql has failed",
+        ),
+        (
+            "_prisma_migrations",
+            "'1_a' AS migration_name, '' AS checksum, NULL AS finished_at, NULL AS rolled_back_at",
+            "1_a.sql has failed",
+        ),
+        (
+            "schema_migrations",
+            "1 AS version, 1 AS dirty",
+            "1_a.sql has failed",
+        ),
+        (
+            "_yoyo_migration",
+            "'7_b' AS migration_id, '' AS migration_hash",
+            "matches no file",
+        ),
+    ] {
+        project
+            .sql(&format!("CREATE TABLE {table} AS SELECT {row}"))
+            .await;
+        let text = project
+            .fails("migrations apply --dir partly --table of_partly")
+            .await;
+        assert!(text.contains(table) && text.contains(said), "{text}");
+        project.sql(&format!("DROP TABLE {table}")).await;
+    }
+}
+
+/// A trigger changes the table between two files, as another client or a restore may.
+async fn nothing_runs_by_an_outdated_plan(project: &Project<'_>) {
+    project.write_logging("outdated", "1_a 2_b 3_c 4_d");
+    let recorded = |name| format!("INSERT INTO of_outdated (name) VALUES ('{name}')");
+    for (change, has_succeeded, said, expected) in [
+        (
+            recorded("3_c.sql"),
+            true,
+            "has just applied 3_c.sql",
+            "1_a 2_b 4_d",
+        ),
+        (
+            recorded("9_other.sql"),
+            true,
+            "9_other.sql is recorded",
+            "1_a 2_b 3_c 4_d",
+        ),
+        (
+            recorded("5_c.sql"),
+            false,
+            "3_c.sql seems to be 5_c.sql",
+            "1_a 2_b",
+        ),
+        (
+            "DELETE FROM of_outdated".to_owned(),
+            false,
+            "may have been restored",
+            "1_a 2_b",
+        ),
+    ] {
+        project.sql(&format!(
+            "CREATE TABLE ran (a); CREATE TABLE of_outdated (id INTEGER PRIMARY KEY, name UNIQUE, applied_at DEFAULT 0); \
+             CREATE TRIGGER changes AFTER INSERT ON of_outdated WHEN new.name = '2_b.sql' BEGIN {change}; END"
+        )).await;
+        let (is_ok, text) = project
+            .run("migrations apply --dir outdated --table of_outdated")
+            .await;
+        assert!(is_ok == has_succeeded && text.contains(said), "{text}");
+        assert_eq!(project.ran().await, expected);
+        project.sql("DROP TABLE of_outdated").await;
+    }
 }
 
 async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
