@@ -74,7 +74,7 @@ pub(crate) enum SpoolError {
     #[error("{max} files are in transit on this node, which is the limit")]
     Files { max: usize },
     #[error(
-        "the disk of this node has {free} bytes free, and {min} are kept for its log: no room for a file"
+        "this node's disk is full: it has {free} bytes free, and {min} are kept for its log. Make room there, or ask another node"
     )]
     LowDisk { free: u64, min: u64 },
     #[error("this node cannot {doing} a file in transit: {source}")]
