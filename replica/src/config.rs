@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use fail::fail_point;
 use tidemark_host::DiskPath;
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::{NodeId, Region, Regions};
@@ -86,7 +87,7 @@ impl ReplicaConfig {
             cluster_secret: ClusterSecret::default(),
             databases: DatabaseConfig::default(),
             backoff_max: BACKOFF_MAX,
-            silence_slack: SILENCE_SLACK,
+            silence_slack: SILENCE_SLACK * timeouts_factor(),
             behind_max: BEHIND_MAX,
             compress: true,
             holds_all: true,
@@ -95,4 +96,12 @@ impl ReplicaConfig {
             pins: Vec::new(),
         }
     }
+}
+
+/// Returns by how much [`SILENCE_SLACK`] is stretched: 1, unless a test stretches the voters' lease on a slow machine.
+fn timeouts_factor() -> u32 {
+    fail_point!("replica::long_timeouts", |factor: Option<String>| {
+        factor.and_then(|it| it.parse().ok()).unwrap_or(1)
+    });
+    1
 }

@@ -57,10 +57,19 @@ pub struct LongTimeouts(TempDir);
 impl LongTimeouts {
     /// Wraps `program`. The lease is 0.6 s times `factor`.
     pub fn new(program: &str, factor: u32) -> Self {
+        Self::of_roles(program, factor, &["primary"])
+    }
+
+    /// Like [`Self::new`], but replicas also wait that much longer for a leader that is silent.
+    pub fn also_of_replicas(program: &str, factor: u32) -> Self {
+        Self::of_roles(program, factor, &["primary", "replica"])
+    }
+
+    fn of_roles(program: &str, factor: u32, roles: &[&str]) -> Self {
+        let line = |role| format!("set {role}::long_timeouts return({factor})\n");
+        let lines = String::from_iter(roles.iter().map(line));
         let wrapper = Self(tempfile::tempdir().expect("make a temporary directory"));
-        let script = format!(
-            "#!/bin/sh\n{AT_START}='set primary::long_timeouts return({factor})' exec '{program}' \"$@\"\n"
-        );
+        let script = format!("#!/bin/sh\n{AT_START}='{lines}' exec '{program}' \"$@\"\n");
         write_script(wrapper.program().as_ref(), &script);
         wrapper
     }
@@ -86,8 +95,8 @@ pub fn listen() {
     if std::env::var(VARIABLE).as_deref() != Ok(STDIN) {
         return;
     }
-    if let Ok(line) = std::env::var(AT_START) {
-        obey(&line);
+    if let Ok(lines) = std::env::var(AT_START) {
+        lines.lines().for_each(obey);
     }
     std::thread::spawn(|| {
         for line in std::io::stdin().lock().lines() {

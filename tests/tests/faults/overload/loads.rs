@@ -364,7 +364,10 @@ impl Load<'_> {
             .header(DEADLINE.0, DEADLINE.1);
         let mut answer = match request.send().await {
             Ok(answer) => answer,
-            Err(error) => return drop(self.note(Err(error))),
+            Err(error) => {
+                self.note(Err(error));
+                return;
+            }
         };
         let mut end = Vec::new();
         while let Ok(Some(piece)) = answer.chunk().await {

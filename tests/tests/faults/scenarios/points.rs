@@ -83,7 +83,7 @@ const BEGIN: &[&str] = &["primary::before_begin", "primary::after_begin"];
 /// Of a leader that gives a branch its content. Its tests are in `history::branch`.
 const BRANCH: &[&str] = &[crate::history::branch::BEFORE_FILL];
 /// Of a voter that starts. `large` has its tests.
-const TIMEOUTS: &[&str] = &["primary::long_timeouts"];
+const TIMEOUTS: &[&str] = &["primary::long_timeouts", "replica::long_timeouts"];
 
 const LOAD: Load = Load {
     writers: 16,
