@@ -61,6 +61,6 @@ pub(crate) fn unreadable(error: impl Display) -> Failure {
 }
 
 /// The failure if a [`TableSnapshot`] cannot read its temporary file.
-pub(crate) fn unreadable_requests(error: std::io::Error) -> Failure {
+pub(crate) fn unreadable_requests(error: impl std::fmt::Display) -> Failure {
     Failure::internal(format!("cannot read the table of requests: {error}"))
 }

@@ -314,10 +314,9 @@ impl Leader {
             base
         };
         let encode = move || {
-            Ok(frame::encode(
-                Kind::Requests,
-                &table.encode_between(from, next)?,
-            ))
+            table
+                .encode_between(from, next)
+                .map(|it| frame::encode(Kind::Requests, &it))
         };
         output
             .send(self.blocking(encode).await?.map_err(unreadable_requests)?)

@@ -19,7 +19,7 @@ use super::{CommittedRequest, Request};
 
 /// With these, a filter is wrong about one new request in 70,000.
 const FILTER_BYTES: usize = 3;
-const FILTER_PROBES: u32 = 12;
+const FILTER_PROBES: u64 = 12;
 
 /// Writes the parts of one table.
 #[derive(Debug)]
@@ -162,9 +162,9 @@ fn hash(request: &RequestId) -> u64 {
 
 /// Returns the bits of a hash in a filter of so many bytes, each as the index of its byte and its mask.
 fn probes(hash: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
-    let (start, step) = (hash as u32, (hash >> 32) as u32);
+    let step = hash.rotate_left(32);
     (0..FILTER_PROBES).map(move |probe| {
-        let fraction = u64::from(start.wrapping_add(probe.wrapping_mul(step)));
+        let fraction = hash.wrapping_add(probe.wrapping_mul(step)) >> 32;
         let bit = ((fraction * 8 * bytes as u64) >> 32) as usize;
         (bit / 8, 1 << (bit % 8))
     })

@@ -302,7 +302,10 @@ fn table_that_spills_knows_all_that_one_in_memory_knows() {
             spilling = open(&directory, &budget);
             let count = spilling.order.numbers().end;
             for number in random.u64(first..end)..end {
-                spilling.add(id(number), outcome(number, stamps[number as usize]));
+                spilling.add(
+                    id(number),
+                    outcome(number, stamps[usize::try_from(number).unwrap()]),
+                );
             }
             assert_eq!(spilling.order.numbers().end, count, "seed {seed}");
         }
