@@ -6,7 +6,8 @@
 //! 3. The answer follows that file while it grows.
 //!
 //! Only a whole dump ends with `COMMIT`. A failure within the first [`HELD_BYTES_MAX`] has a status of its own. After a later
-//! one the text ends with `ROLLBACK` and the connection breaks, for clients that look at neither the status nor the text.
+//! one the text ends with `ROLLBACK` and the connection breaks, for clients that look at neither the status nor the text. With
+//! HTTP/1.0 a broken connection looks like the end, so there the answer waits for the whole export.
 
 use std::io;
 use std::sync::Arc;
@@ -14,9 +15,9 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::HeaderValue;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::request::Parts;
+use axum::http::{HeaderValue, Version};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -83,7 +84,10 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
                     DumpSource::Stale(database, seen) => (database, seen, true),
                 };
             let mut reader = begin(&gateway, caller, database, dump_options.clone()).await?;
-            match options.within_deadline(reader.wait_for_beginning()).await {
+            match options
+                .within_deadline(reader.wait_for_beginning(head.version))
+                .await
+            {
                 Ok(()) => break (reader, seen, may_be_stale),
                 // The database has left this node since step 1.
                 Err(_) if gateway.names.resolve(&name).is_none() => {}
@@ -297,9 +301,14 @@ impl Reader {
     }
 
     /// Fails if the export does before the answer begins.
-    async fn wait_for_beginning(&mut self) -> Result<(), Failure> {
-        match self.wait_for_more_than(HELD_BYTES_MAX).await? {
-            (..=HELD_BYTES_MAX, Some(end)) => end,
+    async fn wait_for_beginning(&mut self, version: Version) -> Result<(), Failure> {
+        let held = if version < Version::HTTP_11 {
+            u64::MAX
+        } else {
+            HELD_BYTES_MAX
+        };
+        match self.wait_for_more_than(held).await? {
+            (bytes, Some(end)) if bytes <= held => end,
             _ => Ok(()),
         }
     }

@@ -351,8 +351,18 @@ impl<'r> Stream<'r> {
             return Ok(Ok(Bytes::from_static(COMMAND.as_bytes())));
         }
         let statement = without_params(sql);
-        let described = self.run(vec![statement], RowShape::Descriptions).await?;
-        Ok(match described {
+        // Python's client describes each statement first. That must not begin the snapshot of a deferred transaction, whose first
+        // write would then fail beside any other writer.
+        let unused = self.state.unused.as_ref();
+        let is_deferred = unused.is_some_and(|it| it.mode == Mode::Deferred);
+        let open = self.state.open.take_if(|_| is_deferred);
+        let set_aside = open.map(|open| (open, self.state.connection()));
+        let described = self.run(vec![statement], RowShape::Descriptions).await;
+        if let Some((open, connection)) = set_aside {
+            self.state.open = Some(open);
+            self.state.keep(&connection);
+        }
+        Ok(match described? {
             Ok(mut described) => Ok(described.remove(0)),
             Err(failed) => Err(failed.refusal),
         })

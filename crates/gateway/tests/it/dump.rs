@@ -111,3 +111,16 @@ async fn a_late_failure_breaks_the_connection_and_commits_nothing() {
         assert!(!String::from_utf8(text).unwrap().contains("COMMIT"));
     }
 }
+
+#[tokio::test]
+async fn over_http_1_0_a_late_failure_has_a_status_too() {
+    let (server, _spool) = start(Double::leading(), 1100 << 10).await;
+    let text = Bytes::from("BEGIN;\n".repeat(200_000));
+    server
+        .node
+        .script_exports([Reply::Answer(text), Reply::Answer(TABLE)]);
+    let request = "GET /db/shop/dump HTTP/1.0\r\nhost: localhost\r\n\r\n";
+    let refused = server.exchange(request).await;
+    assert!(refused.starts_with("HTTP/1.0 429"), "{refused:.200}");
+    assert!(server.exchange(request).await.ends_with(WHOLE));
+}

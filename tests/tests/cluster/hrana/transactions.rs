@@ -79,6 +79,27 @@ async fn a_transaction_goes_on_at_any_node() {
     assert_eq!(numbers(&cell.voters[leader]).await, all.join(","));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn describing_a_statement_begins_no_snapshot() {
+    let (cell, leader) = with_shop().await;
+    let insert = "INSERT INTO t VALUES (1, 0)";
+    let describe = json!([{ "type": "describe", "sql": insert }]);
+    for node in cell.nodes() {
+        let mut stream = Stream(Value::Null);
+        stream.ask(node, &["BEGIN"]).await;
+        let described = pipeline(node, &stream.0, &describe).await;
+        assert_eq!(described["results"][0]["type"], "ok", "{described}");
+        stream.0 = described["baton"].clone();
+        let others = ["DELETE FROM t", "INSERT INTO t VALUES (2, 0)"];
+        Stream(Value::Null).ask(&cell.voters[leader], &others).await;
+        let written = stream.ask(node, &[insert]).await;
+        assert_eq!(written["results"][0]["type"], "ok", "{written}");
+        assert_eq!(numbers(&cell.voters[leader]).await, "2");
+        let committed = stream.ask(node, &["COMMIT"]).await;
+        assert_eq!(committed["results"][0]["type"], "ok", "{committed}");
+    }
+}
+
 /// Clients that forget to commit cost others the time that is stated, all of them together, and learn of it.
 #[tokio::test(flavor = "multi_thread")]
 async fn forgotten_transactions_cost_a_write_a_few_seconds_once() {
