@@ -38,6 +38,8 @@ const OUTAGE_WAIT: Duration = Duration::from_secs(3);
 /// request id for fifteen: later than that it could count twice.
 const AGAIN_MAX: Duration = Duration::from_secs(4 * 60);
 const TOO_LATE: &str = "it is too late to try the import again";
+/// How often a file is sent whose upload breaks off.
+const UPLOADS_MAX: u32 = 4;
 /// Pause before another try.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -62,6 +64,11 @@ pub(super) enum Wanted {
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("no leader can be reached")]
 struct NoLeader;
+
+/// The node that took a file has gone, or no longer leads.
+#[derive(Debug, thiserror::Error)]
+#[error("the upload broke off: {0}")]
+struct BrokenOff(String);
 
 /// Why an import did not take effect.
 #[derive(Debug, thiserror::Error)]
@@ -175,12 +182,22 @@ impl Remote {
         first: Option<AttemptTime>,
     ) -> anyhow::Result<(JobReport, AttemptTime)> {
         let etag = &script.md5;
-        let asked = AttemptTime::after(first)?;
-        let (report, node) = self.ask_import(ImportRequest::Init { etag }, tries).await?;
-        let Some(link) = &report.upload_url else {
-            return Ok((report, asked));
+        let mut uploads = 0;
+        let report = loop {
+            let asked = AttemptTime::after(first)?;
+            let (report, node) = self.ask_import(ImportRequest::Init { etag }, tries).await?;
+            let Some(link) = &report.upload_url else {
+                return Ok((report, asked));
+            };
+            uploads += 1;
+            match upload(node, link, script).await {
+                Ok(()) => break report,
+                Err(error) if error.is::<BrokenOff>() && uploads < UPLOADS_MAX => {
+                    sleep(PAUSE).await
+                }
+                Err(error) => return Err(error),
+            }
         };
-        upload(node, link, script).await?;
         let filename = report.filename.as_deref();
         let asked = AttemptTime::after(first)?;
         let (report, _) = self
@@ -357,7 +374,14 @@ async fn upload(node: &NodeClient, link: &str, script: &ScriptFile) -> anyhow::R
                     answer.status_line()
                 )
             }
+            Err(NodeError::Rejected(answer)) if matches!(answer.status(), 424 | 503) => {
+                Err(BrokenOff(answer.to_string()).into())
+            }
             Err(NodeError::Rejected(answer)) => bail!("it was refused: {answer}"),
+            // The outer causes quote the link, which is a secret.
+            Err(error @ NodeError::Unanswered(_)) => {
+                Err(BrokenOff(anyhow::Error::new(error).root_cause().to_string()).into())
+            }
             sent => Ok(sent?),
         }
     };

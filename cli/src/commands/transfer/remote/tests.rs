@@ -164,3 +164,43 @@ async fn a_file_that_stands_still_is_given_up() {
     let error = while_moving(&bar, transfer).await.unwrap_err();
     assert_eq!(error.to_string(), "the file stood still for 60s at byte 7");
 }
+
+#[tokio::test]
+async fn an_upload_that_breaks_off_is_repeated_a_few_times() {
+    for (breaks, succeeds) in [(1, true), (UPLOADS_MAX, false)] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        // Port 0 takes no connection.
+        let links = [
+            "http://127.0.0.1:0/secret".to_owned(),
+            format!("{url}/file"),
+        ];
+        let requests = Arc::new(AtomicU32::new(0));
+        let answer = move |_: String| async move {
+            let result = match requests.fetch_add(1, Ordering::Relaxed) {
+                number if number <= breaks => {
+                    json!({ "upload_url": links[usize::from(number == breaks)] })
+                }
+                _ => json!({ "status": "complete" }),
+            };
+            json!({ "result": result }).to_string()
+        };
+        let routes = Router::new()
+            .route("/file", put(take_file))
+            .fallback(post(answer));
+        tokio::spawn(axum::serve(listener, routes).into_future());
+        let script = ScriptFile {
+            file: NamedTempFile::new().unwrap(),
+            md5: String::new(),
+            bytes: 0,
+            converted: Default::default(),
+        };
+        let access = TokenArgs::default().access().unwrap();
+        let remote = Remote::new(&[url], &access, "shop").unwrap();
+        let ended = remote
+            .import("file", &script, RequestId::from_bytes([1; 16]))
+            .await;
+        assert_eq!(ended.is_ok(), succeeds);
+        assert!(!format!("{ended:?}").contains("secret"));
+    }
+}
