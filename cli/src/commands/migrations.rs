@@ -192,11 +192,11 @@ impl DatabaseArgs {
         let mut words = Vec::from_iter(database.map(str::to_owned));
         words.extend(files.flat_map(|(flag, file)| [flag.to_owned(), file.display().to_string()]));
         for (flag, name) in names {
-            words.extend(
-                name.into_iter()
-                    .flat_map(|name| [flag, name])
-                    .map(str::to_owned),
-            );
+            match name {
+                Some(name) if name.starts_with('-') => words.push(format!("{flag}={name}")),
+                Some(name) => words.extend([flag, name].map(str::to_owned)),
+                None => {}
+            }
         }
         words
     }
@@ -244,7 +244,7 @@ async fn baseline(
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
     let end = plan.find(last)?;
-    let listed = plan.listed_by_others()?.filter(|it| !it.is_guessed);
+    let listed = plan.listed_by_others()?;
     let mut migrations = Vec::new();
     let all = plan.layout.migrations[..=end].iter().enumerate();
     for (index, migration) in all.filter(|(_, it)| plan.is_pending(it)) {
@@ -254,7 +254,7 @@ async fn baseline(
             .filter(|it| index != end && it.states[index] != State::Applied)
         {
             Some(listed) => note!(
-                "{path} stays pending, because by the table {} it has not run to its end, or not with this text. If it has, \
+                "{path} stays pending, because the table {} does not show that it has run to its end, with this text. If it has, \
                  record it with --to {path}",
                 listed.table,
                 path = migration.file.path

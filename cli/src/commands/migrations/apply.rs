@@ -3,10 +3,11 @@
 //! A migration and its record are one import, and so one transaction. It begins with a check that the table is as this client
 //! knows it. So nothing runs by a plan that another client or a restore has outdated. The client then reads the table again.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::json;
 use tidemark_protocol::sql::skip_to_statement;
 
@@ -211,7 +212,7 @@ impl Migration {
         &self,
         ledger: &Ledger,
         target: &Target,
-        recorded: &mut Vec<String>,
+        recorded: &mut BTreeSet<String>,
         later: &[Self],
     ) -> anyhow::Result<Applied> {
         let name = &self.name;
@@ -230,9 +231,10 @@ impl Migration {
             let error = match progress::during(format!("applying {name}"), running).await {
                 Ok(bookmark) => {
                     recorded.retain(|it| !self.replaces.contains(it));
-                    recorded.push(self.recorded_as.clone());
+                    recorded.insert(self.recorded_as.clone());
                     if self.names_table && !later.is_empty() {
                         *recorded = ledger.names().await?;
+                        ensure!(recorded.contains(&self.recorded_as), vanished(name));
                     }
                     return Ok(Applied::Now(bookmark));
                 }
@@ -242,21 +244,22 @@ impl Migration {
                 return Err(error.context(format!("apply {name} (it is safe to try again)")));
             }
             let Some(now) = ledger.names().await.ok().filter(|now| now != recorded) else {
-                return Err(self.locate(&sql, &error.to_string()));
+                return Err(self.locate(&sql, &without_offset(&error.to_string())));
             };
-            let gone = Vec::from_iter(recorded.iter().filter(|it| !now.contains(it)));
-            if let Some(gone) = gone.iter().find(|it| !it.contains(CHECKSUM_SIGN)) {
-                bail!(
-                    "{gone} is no longer recorded as applied, so the database may have been restored meanwhile. {name} did not \
-                     run: check the database, and apply again"
-                );
-            }
             let ours = || std::iter::once(self).chain(later);
-            let new = Vec::from_iter(now.iter().filter(|it| !recorded.contains(it)));
+            let (gone, new) = (&*recorded - &now, &now - &*recorded);
+            // A migration may delete records, and a repeatable one replaces its own.
+            let may_have_deleted = ours().any(|it| it.names_table && new.contains(&it.recorded_as));
+            if let Some(gone) = gone
+                .iter()
+                .find(|it| !may_have_deleted && !it.contains(CHECKSUM_SIGN))
+            {
+                bail!(vanished(gone));
+            }
             let is_foreseen = !new.is_empty()
                 && new
                     .iter()
-                    .all(|new| ours().any(|it| it.recorded_as == **new))
+                    .all(|new| ours().any(|it| it.recorded_as == *new))
                 && gone
                     .iter()
                     .all(|gone| ours().any(|it| it.replaces.contains(gone)));
@@ -288,5 +291,24 @@ impl Migration {
             }
             Some(_) | None => anyhow!("{name}: {message}"),
         }
+    }
+}
+
+fn vanished(name: &str) -> String {
+    format!(
+        "{name} is no longer recorded as applied, so the database may have been restored meanwhile. No further migration has \
+         run: check the database, and apply again"
+    )
+}
+
+/// Removes the offset from the node's error, because it also counts the statements that were added.
+fn without_offset(refusal: &str) -> String {
+    match refusal.split_once(" at offset ") {
+        Some((before, after)) => [
+            before,
+            after.trim_start_matches(|it: char| it.is_ascii_digit()),
+        ]
+        .concat(),
+        None => refusal.to_owned(),
     }
 }

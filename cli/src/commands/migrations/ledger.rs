@@ -1,5 +1,7 @@
 //! The table in which a database records its applied migrations.
 
+use std::collections::BTreeSet;
+
 use anyhow::Context as _;
 use serde::Deserialize;
 use tidemark_client::{Client, DatabaseInfo};
@@ -72,19 +74,18 @@ impl Ledger {
         self.nodes.command_line(&words)
     }
 
-    /// Returns a statement, on one line, that fails unless the table still has as many records as these, and the same last one.
-    pub(super) fn check_statement(&self, recorded: &[String]) -> String {
+    /// Returns a statement, on one line, that fails unless the table has exactly these names.
+    pub(super) fn check_statement(&self, recorded: &BTreeSet<String>) -> String {
         let (table, count) = (quoted(&self.table), recorded.len());
-        let last = recorded.last().map_or("NULL".to_owned(), |it| text(it));
-        let has_changed = format!(
-            "count(*) <> {count} OR (SELECT name FROM {table} ORDER BY id DESC) IS NOT {last}"
-        );
+        let names = Vec::from_iter(recorded.iter().map(|it| text(it))).join(",");
+        let has_changed =
+            format!("count(DISTINCT name) <> {count} OR total(name NOT IN ({names})) > 0");
         // Only a trigger can raise an error of its own, but abs() fails for the least integer.
         format!("SELECT abs({} - ({has_changed})) FROM {table};", -i64::MAX)
     }
 
-    /// Returns the names in the table, oldest first.
-    pub(super) async fn names(&self) -> anyhow::Result<Vec<String>> {
+    /// Returns the names in the table.
+    pub(super) async fn names(&self) -> anyhow::Result<BTreeSet<String>> {
         Ok(self
             .read()
             .await?

@@ -7,7 +7,7 @@ use tidemark_protocol::dump::quoted;
 
 use super::file_name::{FileName, Kind, base_name, split_version};
 use super::folder::Folder;
-use super::layout::Member;
+use super::layout::{CHECKSUM_SIGN, Member};
 use super::ledger::Ledger;
 
 /// In older versions it has no names, but the SHA-256 of each file.
@@ -16,6 +16,7 @@ const ATLAS: &str = "atlas_schema_revisions";
 const FLYWAY: &str = "flyway_schema_history";
 /// dbmate has a table of this name too, without the column `dirty`.
 const GOLANG_MIGRATE: &str = "schema_migrations";
+const FLYWAY_BEFORE_5: &str = "schema_version";
 const GOOSE: &str = "goose_db_version";
 const PRISMA: &str = "_prisma_migrations";
 /// Each table, its column with the version or name of a migration, and a column that only that tool's table has.
@@ -65,6 +66,19 @@ const FAILED: [ForColumn; 5] = [
     (FLYWAY, "success", "NOT success"),
     (GOLANG_MIGRATE, "dirty", "dirty"),
 ];
+/// The name that a row's file had, as far as the row tells.
+const DESCRIPTIONS: [ForColumn; 2] = [
+    (
+        "_sqlx_migrations",
+        "description",
+        "version || '_' || description || '.sql'",
+    ),
+    (
+        "refinery_schema_history",
+        "name",
+        "version || '_' || name || '.sql'",
+    ),
+];
 /// The rows that also stand for all earlier versions: baselines, and the one row of golang-migrate.
 const COVERING: [ForColumn; 3] = [
     (ATLAS, "type", "type & 1"),
@@ -84,8 +98,9 @@ struct Row {
     is_not_applied: i64,
     has_failed: i64,
     is_covering: i64,
-    /// Only Flyway has these two.
+    /// Flyway's name of the file, or one that is made of the version and the description.
     script: String,
+    /// Only Flyway's is read.
     checksum: String,
 }
 
@@ -96,14 +111,16 @@ pub(super) struct Table {
     /// Its entry in [`TABLES`].
     usual_name: &'static str,
     rows: Vec<Row>,
+    /// It names a file of the folder, so it is certainly not about other files.
+    pub(super) names_a_file: bool,
 }
 
 /// What another tool's table says of a file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum State {
     Applied,
-    /// A part of it may have run.
-    Failed,
+    /// It may have run, or a part of it. This says what the table shows.
+    InDoubt(String),
     /// It never ran, was undone, or is repeatable and has changed.
     NotApplied,
 }
@@ -123,12 +140,10 @@ pub(super) struct Listed<'a> {
     pub(super) table: &'a str,
     /// The state of each migration, in their order.
     pub(super) states: Vec<State>,
-    /// The rows do not tell for certain, so the states are only likely.
-    pub(super) is_guessed: bool,
 }
 
-/// Reads the tables of other tools. Flyway's is known by its columns, because it has had other names.
-pub(super) async fn read(ledger: &Ledger) -> anyhow::Result<Vec<Table>> {
+/// Reads the tables of other tools. One of Flyway's with another name counts if it names one of these files.
+pub(super) async fn read(ledger: &Ledger, files: &[FileName]) -> anyhow::Result<Vec<Table>> {
     let database = ledger.client.database(&ledger.database.uuid);
     let names = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
     let columns = format!(
@@ -152,11 +167,20 @@ pub(super) async fn read(ledger: &Ledger) -> anyhow::Result<Vec<Table>> {
                 .all::<Row>()
                 .await;
             let rows = rows.with_context(|| format!("read the table {name}"))?.rows;
-            tables.push(Table {
-                name,
-                usual_name,
-                rows,
-            });
+            let is_named = |row: &Row| {
+                files
+                    .iter()
+                    .any(|it| base_name(&it.path) == base_name(&row.script))
+            };
+            let names_a_file = rows.iter().any(is_named);
+            if names_a_file || name == usual_name || name == FLYWAY_BEFORE_5 {
+                tables.push(Table {
+                    name,
+                    usual_name,
+                    rows,
+                    names_a_file,
+                });
+            }
         }
     }
     Ok(tables)
@@ -186,13 +210,14 @@ pub(super) fn listed<'a>(
     tables: &'a [Table],
     folder: &Folder,
     migrations: &[Member],
-    is_pending: impl Fn(&Member) -> bool,
+    recorded: &[&str],
 ) -> anyhow::Result<Option<Listed<'a>>> {
+    let is_pending = |it: &Member| !recorded.contains(&&*it.name);
     let mut of_recorded = None;
     for table in tables {
         let listed = match table.usual_name {
             DRIZZLE => by_hash(&table.rows, folder, migrations),
-            _ => table.by_name(folder, migrations, &is_pending)?,
+            _ => table.by_name(folder, migrations, recorded)?,
         };
         let all = migrations.iter().zip(&listed.states);
         let known = Vec::from_iter(all.filter(|(_, state)| **state != State::NotApplied));
@@ -211,41 +236,72 @@ impl Table {
         &self,
         folder: &Folder,
         migrations: &[Member],
-        is_pending: impl Fn(&Member) -> bool,
+        recorded: &[&str],
     ) -> anyhow::Result<Listed<'_>> {
-        let (rows, files) = (&self.rows, folder.files()?);
-        let applied = rows.iter().filter(|row| row.is_not_applied == 0);
-        let without_file = applied.filter(|row| !files.iter().any(|file| row.is_of(file)));
+        // What became of a file that we have recorded is our own table's matter.
+        let (rows, mut known) = (&self.rows, folder.files()?);
+        known.extend(
+            recorded
+                .iter()
+                .filter_map(|it| FileName::of(it.split(CHECKSUM_SIGN).next()?)),
+        );
+        let has_run = rows
+            .iter()
+            .filter(|row| row.is_not_applied == 0 || row.has_failed != 0);
+        let without_file = has_run.filter(|row| !known.iter().any(|file| row.is_of(file)));
         let without_file = Vec::from_iter(without_file.filter_map(Row::file));
-        // golang-migrate's row is dirty after a failure in either direction.
-        let mut is_guessed =
-            self.usual_name == GOLANG_MIGRATE && rows.iter().any(|row| row.has_failed != 0);
-        let state = |it: &Member| {
+        // If undoing a migration fails, golang-migrate marks the version before it as dirty.
+        let dirty = rows
+            .iter()
+            .find(|row| self.usual_name == GOLANG_MIGRATE && row.has_failed != 0);
+        let after_dirty =
+            dirty.and_then(|row| migrations.windows(2).find(|it| row.is_of(&it[0].file)));
+        let state = |Member {
+                         file,
+                         name,
+                         earlier_runs,
+                         ..
+                     }: &Member| {
             // Our own record of a repeatable migration is newer.
-            if is_pending(it) && !it.earlier_runs.is_empty() {
+            if !earlier_runs.is_empty() && !earlier_runs.contains(name) {
                 return State::NotApplied;
             }
-            let state = state(rows, folder, &it.file);
-            let may_be_renamed =
-                is_pending(it) && without_file.iter().any(|old| old.may_have_become(&it.file));
-            if state == State::NotApplied && may_be_renamed {
-                is_guessed = true;
-                return State::Applied;
+            let is_repeatable = |it: &FileName| it.kind == Kind::Flyway('R');
+            let mut alike = without_file
+                .iter()
+                .filter(|old| is_repeatable(old) == is_repeatable(file));
+            match (
+                state(rows, folder, file),
+                alike.find(|old| old.may_have_become(file)),
+            ) {
+                (State::NotApplied, Some(old)) => State::InDoubt(format!(
+                    "{} has run, which it may have been called",
+                    old.path
+                )),
+                (State::NotApplied, None) if after_dirty.is_some_and(|it| it[1].name == *name) => {
+                    State::InDoubt(
+                        "the version before it is dirty, as after a failure to undo this one"
+                            .to_owned(),
+                    )
+                }
+                (state, _) => state,
             }
-            state
         };
         Ok(Listed {
             table: &self.name,
             states: migrations.iter().map(state).collect(),
-            is_guessed,
         })
     }
 }
 
 impl Row {
-    /// Flyway's files may have moved to another subfolder.
+    /// Flyway's files may have moved to another subfolder. After a merge, a file of another description may have its version.
     fn is_of(&self, file: &FileName) -> bool {
-        names(&self.key, file) || base_name(&self.script) == base_name(&file.path)
+        let described = FileName::of(&self.script)
+            .filter(|it| matches!(it.kind, Kind::Flyway('V') | Kind::Plain));
+        let is_described_alike = described.is_none_or(|it| it.words == file.words);
+        (names(&self.key, file) && is_described_alike)
+            || base_name(&self.script) == base_name(&file.path)
     }
 
     /// Returns the file that it names. Some tools record only a number.
@@ -284,7 +340,10 @@ fn select(name: &str, table: &str, key: &str, has: impl Fn(&str) -> bool) -> Str
         any(&NOT_APPLIED),
         any(&FAILED),
         any(&COVERING),
-        of_flyway("script"),
+        match DESCRIPTIONS.iter().find(|it| it.0 == table && has(it.1)) {
+            Some((.., script)) => text(script),
+            None => of_flyway("script"),
+        },
         of_flyway("checksum"),
         quoted(name),
         order.unwrap_or("1")
@@ -299,7 +358,7 @@ fn state(rows: &[Row], folder: &Folder, file: &FileName) -> State {
             && file.version < split_version(&row.key, false).0
     };
     let is_applied = match rows.iter().rfind(|row| row.is_of(file)) {
-        Some(row) if row.has_failed != 0 => return State::Failed,
+        Some(row) if row.has_failed != 0 => return State::InDoubt("it has failed".to_owned()),
         Some(row) if row.is_not_applied != 0 => false,
         Some(row) if file.kind == Kind::Flyway('R') && !row.checksum.is_empty() => {
             // Flyway's ChecksumCalculator takes the CRC-32 of the lines without their ends, as a signed number.
@@ -325,23 +384,23 @@ fn by_hash(rows: &[Row], folder: &Folder, migrations: &[Member]) -> Listed<'stat
         let bytes = digest(&SHA256, text.as_bytes());
         String::from_iter(bytes.as_ref().iter().map(|byte| format!("{byte:02x}")))
     };
-    let mut is_applied = Vec::from_iter(migrations.iter().map(|it| {
+    let mut states = Vec::from_iter(migrations.iter().map(|it| {
         // Git may have changed the line ends since.
         let text = folder.read(&it.file.path).unwrap_or_default();
         let unix = text.replace("\r\n", "\n");
         let hashes = [hash(&text), hash(&unix), hash(&unix.replace('\n', "\r\n"))];
         let found = unmatched.iter().position(|key| hashes.contains(key));
-        found.map(|at| unmatched.swap_remove(at)).is_some()
+        State::of(found.map(|at| unmatched.swap_remove(at)).is_some())
     }));
-    let is_guessed = !unmatched.is_empty();
-    // Each of the other rows may be that of a file which was edited afterwards.
-    let others = is_applied.iter_mut().filter(|it| !**it);
-    others.take(unmatched.len()).for_each(|it| *it = true);
-    let table = DRIZZLE;
+    let others = states.iter_mut().filter(|it| **it == State::NotApplied);
+    for (state, key) in others.zip(unmatched) {
+        *state = State::InDoubt(format!(
+            "the hash {key} matches no file, and may be of an earlier text of this one"
+        ));
+    }
     Listed {
-        table,
-        states: is_applied.into_iter().map(State::of).collect(),
-        is_guessed,
+        table: DRIZZLE,
+        states,
     }
 }
 

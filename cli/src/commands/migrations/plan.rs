@@ -1,5 +1,7 @@
 //! Compares the folder with the database's record, to find what is pending and what the user must know of.
 
+use std::collections::BTreeSet;
+
 use anyhow::{bail, ensure};
 
 use super::file_name::{FileName, Kind};
@@ -34,11 +36,11 @@ impl Plan {
         if !shared.is_empty() && !ledger.is_the_only_one().await? {
             shared = Shared::default();
         }
-        let other_tools = match ledger.ignores_other_tools {
-            true => Vec::new(),
-            false => other_tools::read(ledger).await?,
-        };
-        let plan = Self::new(folder, entries, shared, other_tools)?;
+        let mut other_tools = other_tools::read(ledger, &folder.files()?).await?;
+        // Even then, a database in which Flyway has run these files is not new.
+        other_tools.retain(|it| !ledger.ignores_other_tools || it.names_a_file);
+        let mut plan = Self::new(folder, entries, shared, other_tools)?;
+        plan.other_tools.retain(|_| !ledger.ignores_other_tools);
         for (name, other) in plan.shared.clashes.iter().chain(&plan.shared.namesakes) {
             note!(
                 "warning: '{}' has another {name}. The table knows only names, so if that one was applied, this one was not",
@@ -99,9 +101,9 @@ impl Plan {
         })
     }
 
-    /// Returns the names in the table, oldest first.
-    pub(super) fn recorded(&self) -> Vec<String> {
-        Vec::from_iter(
+    /// Returns the names in the table.
+    pub(super) fn recorded(&self) -> BTreeSet<String> {
+        BTreeSet::from_iter(
             names(self.entries.as_deref())
                 .into_iter()
                 .map(str::to_owned),
@@ -202,50 +204,44 @@ impl Plan {
     }
 
     pub(super) fn listed_by_others(&self) -> anyhow::Result<Option<Listed<'_>>> {
-        let is_pending = |it: &Member| self.is_pending(it);
+        let recorded = names(self.entries.as_deref());
         other_tools::listed(
             &self.other_tools,
             &self.folder,
             &self.layout.migrations,
-            is_pending,
+            &recorded,
         )
     }
 
-    /// Fails if another tool has applied a pending migration, or a part of one.
+    /// Fails if another tool has applied a pending migration, or may have.
     pub(super) fn refuse_applied_by_others(&self, ledger: &Ledger) -> anyhow::Result<()> {
-        let Some(Listed {
-            table,
-            states,
-            is_guessed,
-        }) = self.listed_by_others()?
-        else {
+        let Some(Listed { table, states }) = self.listed_by_others()? else {
             return Ok(());
         };
-        let last_pending = |wanted: State| {
-            let mut all = self.layout.migrations.iter().zip(&states);
-            all.rfind(|(it, state)| **state == wanted && self.is_pending(it))
-                .map(|(it, _)| &it.file.path)
-        };
-        if let Some(last) = last_pending(State::Applied) {
-            ensure!(
-                !is_guessed,
-                "the table {table} of another tool has a row that is marked dirty or matches no file, so pending files may be \
-                 applied already. Find out which are, record those with `{}`, and then apply the rest with --ignore-other-tools",
-                ledger.baseline_command("FILE")
-            );
+        let all = self.layout.migrations.iter().zip(&states);
+        let pending = all
+            .filter(|(it, _)| self.is_pending(it))
+            .map(|(it, state)| (&it.file.path, state));
+        if let Some((last, _)) = pending
+            .clone()
+            .rfind(|(_, state)| **state == State::Applied)
+        {
             bail!(
                 "the table {table} says that another tool has applied migrations up to {last}. To record them without \
                  running them, use `{}`; if that table is about other files, give --ignore-other-tools",
                 ledger.baseline_command(last)
             );
         }
-        if let Some(failed) = last_pending(State::Failed) {
-            bail!(
-                "the table {table} says that {failed} has failed in another tool, so a part of it may have run. Undo that part, and \
-                 apply with --ignore-other-tools; or finish the file by hand, and record it with `{}`",
-                ledger.baseline_command(failed)
-            );
-        }
+        let doubts = String::from_iter(pending.filter_map(|(path, state)| match state {
+            State::InDoubt(why) => Some(format!("\n  {path}: {why}")),
+            State::Applied | State::NotApplied => None,
+        }));
+        ensure!(
+            doubts.is_empty(),
+            "by the table {table}, another tool may have run these files, or a part of them:{doubts}\nFind out what has run. \
+             Record each file that has run to its end with `{}`, undo the parts of others, and then apply with --ignore-other-tools",
+            ledger.baseline_command("FILE")
+        );
         Ok(())
     }
 }

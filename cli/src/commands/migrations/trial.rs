@@ -1,5 +1,6 @@
 //! `migrations apply --try`: applies the migrations to a temporary branch, and shows what they changed there.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -33,7 +34,7 @@ struct Change {
 pub(super) async fn run(
     args: &DatabaseArgs,
     migrations: &[Migration],
-    recorded: Vec<String>,
+    recorded: BTreeSet<String>,
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
     let database = &ledger.database.name;
@@ -63,7 +64,7 @@ pub(super) async fn run(
 /// Makes the branch, tries the migrations, and deletes the branch, also after an error or Ctrl-C.
 async fn on_branch(
     migrations: &[Migration],
-    recorded: Vec<String>,
+    recorded: BTreeSet<String>,
     ledger: &Ledger,
     target: &Target,
 ) -> anyhow::Result<Vec<Change>> {
@@ -98,7 +99,7 @@ async fn on_branch(
 
 async fn compare(
     migrations: &[Migration],
-    mut recorded: Vec<String>,
+    mut recorded: BTreeSet<String>,
     branch: &Ledger,
     target: &Target,
 ) -> anyhow::Result<Vec<Change>> {

@@ -194,6 +194,7 @@ async fn no_migration_loses_repeats_or_skips_anything_in_silence() {
     naming_one_skipped_file_records_no_other(&project).await;
     flyway_is_followed_by_the_advice_as_it_is_printed(&project).await;
     a_failed_or_renamed_file_of_another_tool_is_refused(&project).await;
+    only_what_is_certain_of_flyway_counts(&project).await;
     nothing_runs_by_an_outdated_plan(&project).await;
     a_repeatable_migration_runs_after_each_change(&project).await;
     a_temporary_table_does_not_take_the_record(&project).await;
@@ -464,22 +465,27 @@ async fn a_failed_or_renamed_file_of_another_tool_is_refused(project: &Project<'
         (
             "atlas_schema_revisions",
             "'1' AS version, 2 AS type, 1 AS applied, 2 AS total",
-            "1_a.sql has failed",
+            "1_a.sql: it has failed",
         ),
         (
             "_prisma_migrations",
             "'1_a' AS migration_name, '' AS checksum, NULL AS finished_at, NULL AS rolled_back_at",
-            "1_a.sql has failed",
+            "1_a.sql: it has failed",
         ),
         (
             "schema_migrations",
             "1 AS version, 1 AS dirty",
-            "1_a.sql has failed",
+            "1_a.sql: it has failed",
+        ),
+        (
+            "_sqlx_migrations",
+            "1 AS version, 'b' AS description, '' AS checksum",
+            "2_b.sql: 1_b.sql has run",
         ),
         (
             "_yoyo_migration",
             "'7_b' AS migration_id, '' AS migration_hash",
-            "matches no file",
+            "2_b.sql: 7_b.sql has run",
         ),
     ] {
         project
@@ -491,6 +497,58 @@ async fn a_failed_or_renamed_file_of_another_tool_is_refused(project: &Project<'
         assert!(text.contains(table) && text.contains(said), "{text}");
         project.sql(&format!("DROP TABLE {table}")).await;
     }
+}
+
+async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
+    let flyway = async |table: &str, rows: &str| {
+        project.sql(&format!(
+            "CREATE TABLE {table} (installed_rank, version, script, success); INSERT INTO {table} VALUES {rows}; \
+             CREATE TABLE ran (a)"
+        )).await
+    };
+    // Another module's table says nothing of this folder.
+    flyway(
+        "billing_history",
+        "(1, '1', 'V1__bill.sql', 1), (2, '2', 'V2__tax.sql', 1)",
+    )
+    .await;
+    project.write_logging("module", "B2__app V3__c");
+    project
+        .ok("migrations apply --dir module --table of_module")
+        .await;
+    assert_eq!(project.ran().await, "B2__app V3__c");
+
+    // A merge has given version 2 to a new file.
+    flyway(
+        "merged_history",
+        "(1, '1', 'V1__a.sql', 1), (2, '2', 'V2__b.sql', 1)",
+    )
+    .await;
+    project.write_logging("merged", "V1__a V2__new V3__b");
+    let flags = "--dir merged --table of_merged";
+    let text = project
+        .ok(&format!("migrations baseline --to V3__b {flags}"))
+        .await;
+    assert!(text.contains("V2__new.sql stays pending"), "{text}");
+    let text = project.fails(&format!("migrations apply {flags}")).await;
+    assert!(text.contains("V2__new.sql: V2__b.sql has run"), "{text}");
+    project
+        .ok(&format!("migrations apply {flags} --ignore-other-tools"))
+        .await;
+    assert_eq!(project.ran().await, "V2__new");
+
+    flyway(
+        "failed_history",
+        "(1, '1', 'V1__x.sql', 1), (2, '2', 'V2__y.sql', 1), (3, '3', 'V3__c.sql', 0)",
+    )
+    .await;
+    project
+        .ok("migrations apply --dir module --table of_failed --ignore-other-tools")
+        .await;
+    assert_eq!(project.ran().await, "V3__c");
+    project
+        .sql("DROP TABLE billing_history; DROP TABLE merged_history; DROP TABLE failed_history")
+        .await;
 }
 
 /// A trigger changes the table between two files, as another client or a restore may.
@@ -517,6 +575,12 @@ async fn nothing_runs_by_an_outdated_plan(project: &Project<'_>) {
             "1_a 2_b",
         ),
         (
+            "UPDATE of_outdated SET name = '1_other.sql' WHERE name = '1_a.sql'".to_owned(),
+            false,
+            "1_a.sql is no longer recorded",
+            "1_a 2_b",
+        ),
+        (
             "DELETE FROM of_outdated".to_owned(),
             false,
             "may have been restored",
@@ -534,6 +598,17 @@ async fn nothing_runs_by_an_outdated_plan(project: &Project<'_>) {
         assert_eq!(project.ran().await, expected);
         project.sql("DROP TABLE of_outdated").await;
     }
+    // After a file that names the table, that is read again. Its ids are NULL here.
+    project.write("outdated/3_c.sql", "SELECT * FROM of_outdated;");
+    project.sql(
+        "CREATE TABLE ran (a); CREATE TABLE of_outdated (id INT, name UNIQUE, applied_at DEFAULT 0); \
+         CREATE TRIGGER restores AFTER INSERT ON of_outdated WHEN new.name = '3_c.sql' BEGIN DELETE FROM of_outdated; END",
+    ).await;
+    let text = project
+        .fails("migrations apply --dir outdated --table of_outdated")
+        .await;
+    assert!(text.contains("3_c.sql is no longer recorded"), "{text}");
+    assert_eq!(project.ran().await, "1_a 2_b");
 }
 
 async fn a_repeatable_migration_runs_after_each_change(project: &Project<'_>) {
