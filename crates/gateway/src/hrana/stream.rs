@@ -33,6 +33,7 @@ use crate::access::Caller;
 use crate::bookmark_cache::newer;
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
+use crate::read_only_check::only_reads;
 use crate::sql_request::{has_shape, other_request};
 
 /// The counters that follow the rows of a statement that costs nothing. Some clients need all of them.
@@ -350,16 +351,18 @@ impl<'r> Stream<'r> {
         if !matches!(known, Kind::Plain | Kind::Vacuum) {
             return Ok(Ok(Bytes::from_static(COMMAND.as_bytes())));
         }
-        let statement = without_params(sql);
-        // Python's client describes each statement first. That must not begin the snapshot of a deferred transaction, whose first
-        // write would then fail beside any other writer.
+        // Python's client describes each statement first. If the description of a write began the snapshot of a deferred
+        // transaction, that write would fail beside any other writer. So the leader describes it outside the transaction.
         let unused = self.state.unused.as_ref();
-        let is_deferred = unused.is_some_and(|it| it.mode == Mode::Deferred);
-        let open = self.state.open.take_if(|_| is_deferred);
-        let set_aside = open.map(|open| (open, self.state.connection()));
+        let is_first_write = unused.is_some_and(|it| it.mode == Mode::Deferred) && !only_reads(sql);
+        let statement = without_params(sql);
+        let set_aside = self.state.open.take_if(|_| is_first_write).map(|open| {
+            let read = std::mem::replace(&mut self.options.read, ReadContract::Primary);
+            (open, read, self.state.connection())
+        });
         let described = self.run(vec![statement], RowShape::Descriptions).await;
-        if let Some((open, connection)) = set_aside {
-            self.state.open = Some(open);
+        if let Some((open, read, connection)) = set_aside {
+            (self.state.open, self.options.read) = (Some(open), read);
             self.state.keep(&connection);
         }
         Ok(match described? {

@@ -80,17 +80,24 @@ async fn a_transaction_goes_on_at_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn describing_a_statement_begins_no_snapshot() {
+async fn describing_a_write_begins_no_snapshot() {
     let (cell, leader) = with_shop().await;
-    let insert = "INSERT INTO t VALUES (1, 0)";
-    let describe = json!([{ "type": "describe", "sql": insert }]);
+    let insert = "INSERT INTO t (a) VALUES (1)";
     for node in cell.nodes() {
         let mut stream = Stream(Value::Null);
         stream.ask(node, &["BEGIN"]).await;
+        // The node that is asked may not have this column yet.
+        let added = format!("c{}", node.address().port());
+        let alter = format!("ALTER TABLE t ADD COLUMN {added}");
+        Stream(Value::Null)
+            .ask(&cell.voters[leader], &[&alter])
+            .await;
+        let describe =
+            json!([{ "type": "describe", "sql": format!("{insert} RETURNING {added}") }]);
         let described = pipeline(node, &stream.0, &describe).await;
         assert_eq!(described["results"][0]["type"], "ok", "{described}");
         stream.0 = described["baton"].clone();
-        let others = ["DELETE FROM t", "INSERT INTO t VALUES (2, 0)"];
+        let others = ["DELETE FROM t", "INSERT INTO t (a) VALUES (2)"];
         Stream(Value::Null).ask(&cell.voters[leader], &others).await;
         let written = stream.ask(node, &[insert]).await;
         assert_eq!(written["results"][0]["type"], "ok", "{written}");
