@@ -72,6 +72,9 @@ struct Checks {
     /// Commit this migration even if dropping a table costs or doubles rows of another
     #[arg(long, value_name = "MIGRATION")]
     skip_row_check: Vec<String>,
+    /// Apply a migration even if another tool's table lists it as failed, or may list it under an earlier name
+    #[arg(long)]
+    run_doubtful: bool,
     /// Apply a migration even if it has the number or description of a recorded one whose file is missing, or if a seed
     /// has the name of a migration
     #[arg(long)]
@@ -103,7 +106,7 @@ struct DatabaseArgs {
     /// Table of applied migrations [default: wrangler's migrations_table, or d1_migrations]
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
-    /// Do not heed what another tool's table lists as applied or failed
+    /// Do not heed another tool's table, because it is about other files
     #[arg(long)]
     ignore_other_tools: bool,
     #[command(flatten)]

@@ -67,16 +67,22 @@ const FAILED: [ForColumn; 5] = [
     (GOLANG_MIGRATE, "dirty", "dirty"),
 ];
 /// The name that a row's file had, as far as the row tells.
-const DESCRIPTIONS: [ForColumn; 2] = [
+const DESCRIPTIONS: [ForColumn; 4] = [
     (
         "_sqlx_migrations",
         "description",
         "version || '_' || description || '.sql'",
     ),
     (
+        ATLAS,
+        "description",
+        "version || '_' || description || '.sql'",
+    ),
+    ("migrations", "name", "id || '-' || name || '.sql'"),
+    (
         "refinery_schema_history",
         "name",
-        "version || '_' || name || '.sql'",
+        "'V' || version || '__' || name || '.sql'",
     ),
 ];
 /// The rows that also stand for all earlier versions: baselines, and the one row of golang-migrate.
@@ -111,7 +117,7 @@ pub(super) struct Table {
     /// Its entry in [`TABLES`].
     usual_name: &'static str,
     rows: Vec<Row>,
-    /// It names a file of the folder, so it is certainly not about other files.
+    /// It names a numbered file of the folder, so it is certainly not about other files.
     pub(super) names_a_file: bool,
 }
 
@@ -168,9 +174,9 @@ pub(super) async fn read(ledger: &Ledger, files: &[FileName]) -> anyhow::Result<
                 .await;
             let rows = rows.with_context(|| format!("read the table {name}"))?.rows;
             let is_named = |row: &Row| {
-                files
-                    .iter()
-                    .any(|it| base_name(&it.path) == base_name(&row.script))
+                files.iter().any(|it| {
+                    !it.version.is_empty() && base_name(&it.path) == base_name(&row.script)
+                })
             };
             let names_a_file = rows.iter().any(is_named);
             if names_a_file || name == usual_name || name == FLYWAY_BEFORE_5 {
@@ -186,7 +192,7 @@ pub(super) async fn read(ledger: &Ledger, files: &[FileName]) -> anyhow::Result<
     Ok(tables)
 }
 
-/// Returns the versions that Flyway has applied, as files. A version at which it was told to begin counts as one.
+/// Returns the versions that Flyway has applied, also in part, as files. A version at which it was told to begin counts as one.
 pub(super) fn applied_by_flyway(tables: &[Table]) -> Vec<FileName> {
     let rows = tables
         .iter()
@@ -200,7 +206,7 @@ pub(super) fn applied_by_flyway(tables: &[Table]) -> Vec<FileName> {
             continue;
         };
         applied.retain(|it| it.version != file.version);
-        applied.extend((row.is_not_applied == 0).then_some(file));
+        applied.extend((row.is_not_applied == 0 || row.has_failed != 0).then_some(file));
     }
     applied
 }
@@ -254,8 +260,11 @@ impl Table {
         let dirty = rows
             .iter()
             .find(|row| self.usual_name == GOLANG_MIGRATE && row.has_failed != 0);
-        let after_dirty =
-            dirty.and_then(|row| migrations.windows(2).find(|it| row.is_of(&it[0].file)));
+        let after_dirty = dirty.and_then(|row| {
+            migrations
+                .windows(2)
+                .find(|it| row.is_of(&it[0].file) && !recorded.contains(&&*it[0].name))
+        });
         let state = |Member {
                          file,
                          name,
@@ -275,7 +284,7 @@ impl Table {
                 alike.find(|old| old.may_have_become(file)),
             ) {
                 (State::NotApplied, Some(old)) => State::InDoubt(format!(
-                    "{} has run, which it may have been called",
+                    "the table lists {}, which may be its earlier name",
                     old.path
                 )),
                 (State::NotApplied, None) if after_dirty.is_some_and(|it| it[1].name == *name) => {

@@ -214,7 +214,11 @@ impl Plan {
     }
 
     /// Fails if another tool has applied a pending migration, or may have.
-    pub(super) fn refuse_applied_by_others(&self, ledger: &Ledger) -> anyhow::Result<()> {
+    pub(super) fn refuse_applied_by_others(
+        &self,
+        ledger: &Ledger,
+        runs_doubtful: bool,
+    ) -> anyhow::Result<()> {
         let Some(Listed { table, states }) = self.listed_by_others()? else {
             return Ok(());
         };
@@ -237,9 +241,9 @@ impl Plan {
             State::Applied | State::NotApplied => None,
         }));
         ensure!(
-            doubts.is_empty(),
+            runs_doubtful || doubts.is_empty(),
             "by the table {table}, another tool may have run these files, or a part of them:{doubts}\nFind out what has run. \
-             Record each file that has run to its end with `{}`, undo the parts of others, and then apply with --ignore-other-tools",
+             Record each file that has run to its end with `{}`, undo the parts of others, and then apply with --run-doubtful",
             ledger.baseline_command("FILE")
         );
         Ok(())

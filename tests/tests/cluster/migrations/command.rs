@@ -480,12 +480,22 @@ async fn a_failed_or_renamed_file_of_another_tool_is_refused(project: &Project<'
         (
             "_sqlx_migrations",
             "1 AS version, 'b' AS description, '' AS checksum",
-            "2_b.sql: 1_b.sql has run",
+            "2_b.sql: the table lists 1_b.sql",
+        ),
+        (
+            "atlas_schema_revisions",
+            "'1' AS version, 'b' AS description",
+            "2_b.sql: the table lists 1_b.sql",
+        ),
+        (
+            "migrations",
+            "1 AS id, 'b' AS name, '' AS down",
+            "2_b.sql: the table lists 1-b.sql",
         ),
         (
             "_yoyo_migration",
             "'7_b' AS migration_id, '' AS migration_hash",
-            "2_b.sql: 7_b.sql has run",
+            "2_b.sql: the table lists 7_b.sql",
         ),
     ] {
         project
@@ -509,14 +519,27 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     // Another module's table says nothing of this folder.
     flyway(
         "billing_history",
-        "(1, '1', 'V1__bill.sql', 1), (2, '2', 'V2__tax.sql', 1)",
+        "(1, '1', 'V1__bill.sql', 1), (2, '2', 'V2__tax.sql', 1), (3, NULL, 'R__views.sql', 1)",
     )
     .await;
     project.write_logging("module", "B2__app V3__c");
+    project.write("module/R__views.sql", "SELECT 1;");
     project
         .ok("migrations apply --dir module --table of_module")
         .await;
     assert_eq!(project.ran().await, "B2__app V3__c");
+
+    // The first two files were squashed, and the new one has the description of one of them.
+    flyway(
+        "flyway_schema_history",
+        "(1, '1', 'V1__x.sql', 1), (2, '2', 'V2__c.sql', 1)",
+    )
+    .await;
+    let apply = "migrations apply --dir module --table of_squashed";
+    assert!(project.fails(apply).await.contains("--run-doubtful"));
+    project.ok(&format!("{apply} --run-doubtful")).await;
+    assert_eq!(project.ran().await, "V3__c");
+    project.sql("DROP TABLE flyway_schema_history").await;
 
     // A merge has given version 2 to a new file.
     flyway(
@@ -531,9 +554,12 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
         .await;
     assert!(text.contains("V2__new.sql stays pending"), "{text}");
     let text = project.fails(&format!("migrations apply {flags}")).await;
-    assert!(text.contains("V2__new.sql: V2__b.sql has run"), "{text}");
+    assert!(
+        text.contains("V2__new.sql: the table lists V2__b.sql"),
+        "{text}"
+    );
     project
-        .ok(&format!("migrations apply {flags} --ignore-other-tools"))
+        .ok(&format!("migrations apply {flags} --run-doubtful"))
         .await;
     assert_eq!(project.ran().await, "V2__new");
 
