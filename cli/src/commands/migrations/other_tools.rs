@@ -192,7 +192,7 @@ pub(super) async fn read(ledger: &Ledger, files: &[FileName]) -> anyhow::Result<
     Ok(tables)
 }
 
-/// Returns the versions that Flyway has applied, also in part, as files. A version at which it was told to begin counts as one.
+/// Returns the versions that Flyway has applied, as files. A version at which it was told to begin counts as one.
 pub(super) fn applied_by_flyway(tables: &[Table]) -> Vec<FileName> {
     let rows = tables
         .iter()
@@ -206,7 +206,7 @@ pub(super) fn applied_by_flyway(tables: &[Table]) -> Vec<FileName> {
             continue;
         };
         applied.retain(|it| it.version != file.version);
-        applied.extend((row.is_not_applied == 0 || row.has_failed != 0).then_some(file));
+        applied.extend((row.is_not_applied == 0).then_some(file));
     }
     applied
 }
@@ -256,6 +256,7 @@ impl Table {
             .filter(|row| row.is_not_applied == 0 || row.has_failed != 0);
         let without_file = has_run.filter(|row| !known.iter().any(|file| row.is_of(file)));
         let without_file = Vec::from_iter(without_file.filter_map(Row::file));
+        let has_failure = rows.iter().any(|row| row.has_failed != 0);
         // If undoing a migration fails, golang-migrate marks the version before it as dirty.
         let dirty = rows
             .iter()
@@ -290,6 +291,12 @@ impl Table {
                 (State::NotApplied, None) if after_dirty.is_some_and(|it| it[1].name == *name) => {
                     State::InDoubt(
                         "the version before it is dirty, as after a failure to undo this one"
+                            .to_owned(),
+                    )
+                }
+                (State::NotApplied, None) if file.kind == Kind::Flyway('B') && has_failure => {
+                    State::InDoubt(
+                        "it needs a new database, and a migration has failed in this one"
                             .to_owned(),
                     )
                 }

@@ -541,6 +541,14 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     assert_eq!(project.ran().await, "V3__c");
     project.sql("DROP TABLE flyway_schema_history").await;
 
+    // Flyway's only migration has failed, and its file is gone.
+    flyway("flyway_schema_history", "(1, '1', 'B1__old.sql', 0)").await;
+    let apply = "migrations apply --dir module --table of_begun";
+    assert!(project.fails(apply).await.contains("B2__app.sql: it needs"));
+    project.ok(&format!("{apply} --run-doubtful")).await;
+    assert_eq!(project.ran().await, "B2__app V3__c");
+    project.sql("DROP TABLE flyway_schema_history").await;
+
     // A merge has given version 2 to a new file.
     flyway(
         "merged_history",
