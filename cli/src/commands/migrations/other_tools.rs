@@ -256,7 +256,6 @@ impl Table {
             .filter(|row| row.is_not_applied == 0 || row.has_failed != 0);
         let without_file = has_run.filter(|row| !known.iter().any(|file| row.is_of(file)));
         let without_file = Vec::from_iter(without_file.filter_map(Row::file));
-        let has_failure = rows.iter().any(|row| row.has_failed != 0);
         // If undoing a migration fails, golang-migrate marks the version before it as dirty.
         let dirty = rows
             .iter()
@@ -281,7 +280,7 @@ impl Table {
                 .iter()
                 .filter(|old| is_repeatable(old) == is_repeatable(file));
             match (
-                state(rows, folder, file),
+                self.state(folder, file),
                 alike.find(|old| old.may_have_become(file)),
             ) {
                 (State::NotApplied, Some(old)) => State::InDoubt(format!(
@@ -294,19 +293,70 @@ impl Table {
                             .to_owned(),
                     )
                 }
-                (State::NotApplied, None) if file.kind == Kind::Flyway('B') && has_failure => {
-                    State::InDoubt(
-                        "it needs a new database, and a migration has failed in this one"
-                            .to_owned(),
-                    )
-                }
                 (state, _) => state,
             }
         };
+        let mut states = Vec::from_iter(migrations.iter().map(state));
+        // A failure that no migration answers for puts the next one in doubt, until we have applied one ourselves.
+        let next = migrations
+            .iter()
+            .zip(&mut states)
+            .find(|(_, state)| **state != State::Applied);
+        if let Some((_, state)) = next.filter(|(it, _)| !recorded.contains(&&*it.name))
+            && let Some(failed) = self
+                .failures()
+                .find(|row| !migrations.iter().any(|it| row.is_of(&it.file)))
+        {
+            let failed = failed.file().map_or(failed.key.clone(), |it| it.path);
+            *state = State::InDoubt(format!(
+                "{failed} has failed, and is none of the files that run here. This one may repeat a part of it, or lack the rest"
+            ));
+        }
         Ok(Listed {
             table: &self.name,
-            states: migrations.iter().map(state).collect(),
+            states,
         })
+    }
+
+    /// Returns the rows of failures after which the same migration has no further row.
+    fn failures(&self) -> impl Iterator<Item = &Row> {
+        let rows = self.rows.iter().enumerate();
+        let is_last = |at: usize, row: &Row| {
+            self.rows[at + 1..]
+                .iter()
+                .all(|it| (&it.key, &it.script) != (&row.key, &row.script))
+        };
+        rows.filter(move |(at, row)| row.has_failed != 0 && is_last(*at, row))
+            .map(|(_, row)| row)
+    }
+
+    /// The newest row of a file decides.
+    fn state(&self, folder: &Folder, file: &FileName) -> State {
+        let covers = |row: &Row| {
+            row.is_covering != 0
+                && (row.is_not_applied == 0 || self.usual_name == GOLANG_MIGRATE)
+                && !file.version.is_empty()
+                && file.version < split_version(&row.key, false).0
+        };
+        let is_applied = match self.rows.iter().rfind(|row| row.is_of(file)) {
+            Some(row) if row.has_failed != 0 => return State::InDoubt("it has failed".to_owned()),
+            Some(row) if row.is_not_applied != 0 => false,
+            Some(row) if file.kind == Kind::Flyway('R') && !row.checksum.is_empty() => {
+                // Flyway's ChecksumCalculator takes the CRC-32 of the lines without their ends, as a signed number.
+                let mut crc = flate2::Crc::new();
+                crc.update(
+                    folder
+                        .read(&file.path)
+                        .unwrap_or_default()
+                        .replace(['\r', '\n'], "")
+                        .as_bytes(),
+                );
+                row.checksum == crc.sum().cast_signed().to_string()
+            }
+            Some(_) => true,
+            None => self.rows.iter().any(covers),
+        };
+        State::of(is_applied)
     }
 }
 
@@ -364,34 +414,6 @@ fn select(name: &str, table: &str, key: &str, has: impl Fn(&str) -> bool) -> Str
         quoted(name),
         order.unwrap_or("1")
     )
-}
-
-/// The newest row of a file decides.
-fn state(rows: &[Row], folder: &Folder, file: &FileName) -> State {
-    let covers = |row: &Row| {
-        row.is_covering != 0
-            && !file.version.is_empty()
-            && file.version < split_version(&row.key, false).0
-    };
-    let is_applied = match rows.iter().rfind(|row| row.is_of(file)) {
-        Some(row) if row.has_failed != 0 => return State::InDoubt("it has failed".to_owned()),
-        Some(row) if row.is_not_applied != 0 => false,
-        Some(row) if file.kind == Kind::Flyway('R') && !row.checksum.is_empty() => {
-            // Flyway's ChecksumCalculator takes the CRC-32 of the lines without their ends, as a signed number.
-            let mut crc = flate2::Crc::new();
-            crc.update(
-                folder
-                    .read(&file.path)
-                    .unwrap_or_default()
-                    .replace(['\r', '\n'], "")
-                    .as_bytes(),
-            );
-            row.checksum == crc.sum().cast_signed().to_string()
-        }
-        Some(_) => true,
-        None => rows.iter().any(covers),
-    };
-    State::of(is_applied)
 }
 
 fn by_hash(rows: &[Row], folder: &Folder, migrations: &[Member]) -> Listed<'static> {

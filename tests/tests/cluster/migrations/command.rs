@@ -544,9 +544,26 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     // Flyway's only migration has failed, and its file is gone.
     flyway("flyway_schema_history", "(1, '1', 'B1__old.sql', 0)").await;
     let apply = "migrations apply --dir module --table of_begun";
-    assert!(project.fails(apply).await.contains("B2__app.sql: it needs"));
+    assert!(
+        project
+            .fails(apply)
+            .await
+            .contains("B2__app.sql: B1__old.sql has failed")
+    );
     project.ok(&format!("{apply} --run-doubtful")).await;
     assert_eq!(project.ran().await, "B2__app V3__c");
+    project.sql("DROP TABLE flyway_schema_history").await;
+
+    // A baseline that has failed covers nothing.
+    flyway("flyway_schema_history", "(1, '2', 'B2__old.sql', 0)").await;
+    project
+        .sql("ALTER TABLE flyway_schema_history ADD type DEFAULT 'SQL_BASELINE'")
+        .await;
+    project.write_logging("reverted", "V1__a V2__b");
+    project
+        .ok("migrations apply --dir reverted --table of_reverted --run-doubtful")
+        .await;
+    assert_eq!(project.ran().await, "V1__a V2__b");
     project.sql("DROP TABLE flyway_schema_history").await;
 
     // A merge has given version 2 to a new file.
