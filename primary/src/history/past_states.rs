@@ -88,9 +88,6 @@ impl FailureContext {
             HistoryError::Archive(ArchiveError::Unknown { .. }) => {
                 self.not_kept(what, &Gap::default())
             }
-            HistoryError::Archive(error) | HistoryError::Large(error) if error.is_full() => full(
-                &format!("the leader has no room for {what}: {}", with_causes(&error)),
-            ),
             HistoryError::Stopped => shut_down(),
             HistoryError::Remote(failure) => failure,
             error @ (HistoryError::Archive(_)
@@ -239,6 +236,12 @@ impl PastStates {
         match kept.await {
             Err(error @ HistoryError::Busy) => {
                 Err(Failure::overloaded(error.to_string()).retry_after(BUSY_WAIT))
+            }
+            Err(HistoryError::Archive(error) | HistoryError::Large(error)) if error.is_full() => {
+                Err(full(&format!(
+                    "the leader's history has no room for the present state: {}",
+                    with_causes(&error)
+                )))
             }
             kept => {
                 let failures = self.failures(catalogue, catalogue.uuid_of(database));

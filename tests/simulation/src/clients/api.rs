@@ -34,6 +34,9 @@ const DISK_FAULTS: [&str; 5] = [
     "disk is full",
 ];
 
+/// How a leader says that it has refused work for a full disk.
+const NO_ROOM: [&str; 2] = ["full: the disk of voter", "full: the leader's history"];
+
 /// Asks nodes. Clones share connections.
 #[derive(Clone, Debug)]
 pub(super) struct Api(HttpClient<Full<Bytes>>);
@@ -123,8 +126,8 @@ impl Api {
         let text = String::from_utf8_lossy(body);
         match kind {
             Some(FailureKind::Internal) if is_disk_fault(&text) => Err(Refusal::Silence),
-            // The leader has refused the write, which may be tried again when there is room.
-            Some(FailureKind::Sql) if text.contains("the disk of voter") => {
+            // The leader has refused a write or a branch, which may be tried again when there is room.
+            Some(FailureKind::Sql) if NO_ROOM.iter().any(|it| text.contains(it)) => {
                 Err(Refusal::Failed(FailureKind::Unavailable, text.into_owned()))
             }
             Some(kind) => Err(Refusal::Failed(kind, text.into_owned())),
