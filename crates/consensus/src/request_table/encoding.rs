@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read, Write};
 
 use bytes::{Buf, BufMut};
 use tidemark_protocol::RequestId;
-use tidemark_protocol::transaction::{get_position, put_position};
+use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, get_position, put_position};
 
 use super::{ANSWERS_BYTES_MAX, COUNT_MAX, CommittedRequest, MAGIC, Request};
 
@@ -67,8 +67,13 @@ pub(super) fn decode(
         let (position, at_ms) = (get_position(&mut record), record.get_u64_le());
         let length = record.get_u32_le() as usize;
         demand(length <= ANSWERS_BYTES_MAX)?;
-        let mut answer = vec![0; length];
-        get(&mut answer)?;
+        // A damaged length must not take more memory than there are bytes.
+        let mut answer = Vec::new();
+        for start in (0..length).step_by(ANSWER_BYTES_MAX) {
+            answer.reserve_exact(ANSWER_BYTES_MAX.min(length - start));
+            answer.resize(length.min(start + ANSWER_BYTES_MAX), 0);
+            get(&mut answer[start..])?;
+        }
         let outcome = CommittedRequest {
             position,
             answer: (length > 0).then(|| answer.into()),
