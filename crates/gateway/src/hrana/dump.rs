@@ -7,7 +7,7 @@
 //!
 //! Only a whole dump ends with `COMMIT`. A failure within the first [`HELD_BYTES_MAX`] has a status of its own. After a later
 //! one the text ends with `ROLLBACK` and the connection breaks, for clients that look at neither the status nor the text. With
-//! HTTP/1.0 a broken connection looks like the end, so there the answer waits for the whole export.
+//! HTTP/1.0 a broken connection looks like the end, so there the answer waits for the whole dump, and states its length.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Version};
 use axum::response::Response;
@@ -32,7 +32,7 @@ use tidemark_protocol::{
 };
 use tidemark_router::forwarder::{Effect, is_outage};
 use tokio::sync::watch;
-use tokio::task::yield_now;
+use tokio::task::{spawn_blocking, yield_now};
 use tracing::warn;
 
 use super::address::{addressed, database};
@@ -76,16 +76,22 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
         let name = database(variables(path)?.remove("database"), &head)?;
         let dump_options = dump_options(&head)?;
         let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
+        let is_held = head.version < Version::HTTP_11;
         let (reader, seen, may_be_stale) = loop {
             let (database, seen, may_be_stale) =
                 match catch_up(&gateway, caller, &head, &name, options).await? {
+                    DumpSource::Forwarded(response)
+                        if is_held && response.status().is_success() =>
+                    {
+                        return spooled(&gateway, response).await;
+                    }
                     DumpSource::Forwarded(response) => return Ok(response),
                     DumpSource::Fresh(database, seen) => (database, seen, false),
                     DumpSource::Stale(database, seen) => (database, seen, true),
                 };
             let mut reader = begin(&gateway, caller, database, dump_options.clone()).await?;
             match options
-                .within_deadline(reader.wait_for_beginning(head.version))
+                .within_deadline(reader.wait_for_beginning(is_held))
                 .await
             {
                 Ok(()) => break (reader, seen, may_be_stale),
@@ -100,6 +106,10 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
                 seen.claimed()
             )
         });
+        let frame_bytes = TRANSACTION_BEGIN.len()
+            + notice.as_ref().map_or(0, String::len)
+            + TRANSACTION_END.len();
+        let bytes = reader.progress.borrow().bytes + frame_bytes as u64;
         let mut response = Response::new(reader.into_body(notice));
         if may_be_stale {
             envelope::note_bookmark(&mut response, &seen);
@@ -107,10 +117,30 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, SQL);
         headers.insert(CACHE_CONTROL, NEVER);
+        headers.extend(is_held.then(|| (CONTENT_LENGTH, bytes.into())));
         Ok(response)
     };
     let refuse = refusal::of_request;
     gateway.answer_as(refuse, caller, &head, work).await
+}
+
+/// Returns another node's dump once all of it has arrived.
+async fn spooled(gateway: &Gateway, dump: Response) -> Result<Response, Failure> {
+    let (head, body) = dump.into_parts();
+    let mut file = gateway.transfers.spool()?.create_off_thread().await?;
+    let mut pieces = body.into_data_stream();
+    while let Some(piece) = pieces.next().await {
+        let piece = piece.map_err(|error| {
+            Failure::unavailable(format!(
+                "the leader's dump broke off ({error}). If it does so again, the leader's log has the reason"
+            ))
+        })?;
+        let written = spawn_blocking(move || file.write(&piece).map(|()| file)).await;
+        file = written.expect("writing a file does not panic")?;
+    }
+    let mut response = file.finish().sent().await?;
+    response.headers_mut().extend(head.headers);
+    Ok(response)
 }
 
 /// Reads sqld's one parameter.
@@ -301,12 +331,8 @@ impl Reader {
     }
 
     /// Fails if the export does before the answer begins.
-    async fn wait_for_beginning(&mut self, version: Version) -> Result<(), Failure> {
-        let held = if version < Version::HTTP_11 {
-            u64::MAX
-        } else {
-            HELD_BYTES_MAX
-        };
+    async fn wait_for_beginning(&mut self, is_held: bool) -> Result<(), Failure> {
+        let held = if is_held { u64::MAX } else { HELD_BYTES_MAX };
         match self.wait_for_more_than(held).await? {
             (bytes, Some(end)) if bytes <= held => end,
             _ => Ok(()),

@@ -114,13 +114,19 @@ async fn a_late_failure_breaks_the_connection_and_commits_nothing() {
 
 #[tokio::test]
 async fn over_http_1_0_a_late_failure_has_a_status_too() {
-    let (server, _spool) = start(Double::leading(), 1100 << 10).await;
+    let (leader, _spool) = start(Double::leading(), 1100 << 10).await;
+    let behind = Double::following(&leader.base);
+    behind.forward_all();
+    let (behind, _its_spool) = start(behind, 8 << 20).await;
     let text = Bytes::from("BEGIN;\n".repeat(200_000));
-    server
-        .node
-        .script_exports([Reply::Answer(text), Reply::Answer(TABLE)]);
     let request = "GET /db/shop/dump HTTP/1.0\r\nhost: localhost\r\n\r\n";
-    let refused = server.exchange(request).await;
-    assert!(refused.starts_with("HTTP/1.0 429"), "{refused:.200}");
-    assert!(server.exchange(request).await.ends_with(WHOLE));
+    for (server, status) in [(&leader, "HTTP/1.0 429"), (&behind, "HTTP/1.0 503")] {
+        leader.node.script_exports([Reply::Answer(text.clone())]);
+        let refused = server.exchange(request).await;
+        assert!(refused.starts_with(status), "{refused:.200}");
+        leader.node.script_exports([Reply::Answer(TABLE)]);
+        let whole = server.exchange(request).await;
+        let length = format!("content-length: {}\r\n", WHOLE.len());
+        assert!(whole.ends_with(WHOLE) && whole.contains(&length), "{whole}");
+    }
 }
