@@ -56,6 +56,9 @@ pub(super) async fn run(
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
     let database = &ledger.database;
+    if let Some(applied) = plan.describe_applied().filter(|_| !args.json) {
+        note!("{applied}");
+    }
     let mut out = terminal::stdout();
     let (mut applied, mut previous, mut newest) = (Vec::new(), None, None);
     let outcome = async {
@@ -244,7 +247,7 @@ impl Migration {
                 return Err(error.context(format!("apply {name} (it is safe to try again)")));
             }
             let Some(now) = ledger.names().await.ok().filter(|now| now != recorded) else {
-                return Err(self.locate(&sql, &without_offset(&error.to_string())));
+                return Err(self.locate(&sql, &error.to_string()));
             };
             let ours = || std::iter::once(self).chain(later);
             let (gone, new) = (&*recorded - &now, &now - &*recorded);
@@ -283,6 +286,7 @@ impl Migration {
         let (message, place) = refusal
             .split_once(", in statement ")
             .unwrap_or((refusal, ""));
+        let message = without_offset(message);
         let place = place.split_once(" on line ");
         match place.and_then(|(_, rest)| rest.split_once(": ")) {
             // The last line is the record. Foreign keys are checked there.
@@ -302,13 +306,13 @@ fn vanished(name: &str) -> String {
 }
 
 /// Removes the offset from the node's error, because it also counts the statements that were added.
-fn without_offset(refusal: &str) -> String {
-    match refusal.split_once(" at offset ") {
+fn without_offset(message: &str) -> String {
+    match message.rsplit_once(" at offset ") {
         Some((before, after)) => [
             before,
             after.trim_start_matches(|it: char| it.is_ascii_digit()),
         ]
         .concat(),
-        None => refusal.to_owned(),
+        None => message.to_owned(),
     }
 }

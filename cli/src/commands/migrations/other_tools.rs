@@ -9,6 +9,7 @@ use super::file_name::{FileName, Kind, base_name, split_version};
 use super::folder::Folder;
 use super::layout::{CHECKSUM_SIGN, Member};
 use super::ledger::Ledger;
+use super::script::created_tables;
 
 /// In older versions it has no names, but the SHA-256 of each file.
 const DRIZZLE: &str = "__drizzle_migrations";
@@ -148,8 +149,14 @@ pub(super) struct Listed<'a> {
     pub(super) states: Vec<State>,
 }
 
-/// Reads the tables of other tools. One of Flyway's with another name counts if it names one of these files.
-pub(super) async fn read(ledger: &Ledger, files: &[FileName]) -> anyhow::Result<Vec<Table>> {
+/// Reads the tables of other tools. One of Flyway's with another name counts if it names one of the folder's files, or if
+/// these seem to have replaced the files that it names. That is asked only while our own table `is_empty`.
+pub(super) async fn read(
+    ledger: &Ledger,
+    folder: &Folder,
+    is_empty: bool,
+) -> anyhow::Result<Vec<Table>> {
+    let files = folder.files()?;
     let database = ledger.client.database(&ledger.database.uuid);
     let names = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
     let columns = format!(
@@ -179,7 +186,11 @@ pub(super) async fn read(ledger: &Ledger, files: &[FileName]) -> anyhow::Result<
                 })
             };
             let names_a_file = rows.iter().any(is_named);
-            if names_a_file || name == usual_name || name == FLYWAY_BEFORE_5 {
+            if names_a_file
+                || name == usual_name
+                || name == FLYWAY_BEFORE_5
+                || is_empty && seems_squashed(ledger, folder, &files).await?
+            {
                 tables.push(Table {
                     name,
                     usual_name,
@@ -190,6 +201,33 @@ pub(super) async fn read(ledger: &Ledger, files: &[FileName]) -> anyhow::Result<
         }
     }
     Ok(tables)
+}
+
+/// Whether one of Flyway's files creates a table that the database has already, as one does that sums up earlier files.
+async fn seems_squashed(
+    ledger: &Ledger,
+    folder: &Folder,
+    files: &[FileName],
+) -> anyhow::Result<bool> {
+    let mut created = Vec::new();
+    for file in files
+        .iter()
+        .filter(|it| matches!(it.kind, Kind::Flyway('V' | 'B')))
+    {
+        // The last statement may lack its semicolon.
+        created.extend(created_tables(
+            &(folder.read(&file.path).unwrap_or_default() + "\n;"),
+        ));
+    }
+    let sql = "SELECT 1 FROM sqlite_schema WHERE lower(name) IN (SELECT value FROM json_each(?))";
+    let found = ledger.client.database(&ledger.database.uuid).prepare(sql);
+    let found = found
+        .bind(serde_json::to_string(&created)?)
+        .first::<i64>()
+        .await;
+    Ok(found
+        .context("look for the tables that the files create")?
+        .is_some())
 }
 
 /// Returns the versions that Flyway has applied, as files. A version at which it was told to begin counts as one.

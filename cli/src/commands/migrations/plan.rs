@@ -36,7 +36,8 @@ impl Plan {
         if !shared.is_empty() && !ledger.is_the_only_one().await? {
             shared = Shared::default();
         }
-        let mut other_tools = other_tools::read(ledger, &folder.files()?).await?;
+        let mut other_tools =
+            other_tools::read(ledger, &folder, names(entries.as_deref()).is_empty()).await?;
         // Even then, a database in which Flyway has run these files is not new.
         other_tools.retain(|it| !ledger.ignores_other_tools || it.names_a_file);
         let mut plan = Self::new(folder, entries, shared, other_tools)?;
@@ -120,6 +121,30 @@ impl Plan {
             .migrations
             .iter()
             .filter(|it| self.is_pending(it))
+    }
+
+    /// Describes the files that do not run because their names are recorded.
+    pub(super) fn describe_applied(&self) -> Option<String> {
+        let is_here = |entry: &&Entry| {
+            self.layout
+                .migrations
+                .iter()
+                .any(|it| it.name == entry.name)
+        };
+        let applied = Vec::from_iter(self.entries.iter().flatten().filter(is_here));
+        let (Entry { name, applied_at }, earlier) = applied.split_last()?;
+        let earlier = match earlier {
+            [] => String::new(),
+            [only] => format!(", and {} before it", only.name),
+            [first, ..] => format!(
+                ", and {} files before it, from {} on",
+                earlier.len(),
+                first.name
+            ),
+        };
+        Some(format!(
+            "applied already, judging by the name: {name} at {applied_at} UTC{earlier}"
+        ))
     }
 
     pub(super) fn has_file(&self, recorded: &str) -> bool {

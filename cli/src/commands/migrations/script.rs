@@ -44,10 +44,7 @@ pub(super) fn prepare(text: &str) -> anyhow::Result<String> {
         is_complete(&text),
         "the file ends inside a quoted text or a trigger"
     );
-    let mut start = 0;
-    let ends = tokens(&text).filter(|token| token.ends_statement);
-    let statements = ends.map(|end| &text[std::mem::replace(&mut start, end.end())..end.end()]);
-    let statements: Vec<&str> = statements.collect();
+    let statements: Vec<&str> = statements(&text).collect();
     let steps: Vec<Step> = statements.iter().map(|sql| Step::of(sql)).collect();
 
     let mut sql = String::with_capacity(text.len());
@@ -87,6 +84,20 @@ pub(super) fn prepare(text: &str) -> anyhow::Result<String> {
 pub(super) fn drops_table(sql: &str) -> bool {
     let mut pairs = tokens(sql).zip(tokens(sql).skip(1));
     pairs.any(|(first, second)| first.is("drop") && second.is("table"))
+}
+
+/// Returns the tables that a file creates, in lower case.
+pub(super) fn created_tables(text: &str) -> impl Iterator<Item = String> {
+    statements(text).filter_map(|sql| match Step::of(sql) {
+        Step::Create(table) => Some(table),
+        _ => None,
+    })
+}
+
+fn statements(text: &str) -> impl Iterator<Item = &str> {
+    let mut start = 0;
+    let ends = tokens(text).filter(|token| token.ends_statement);
+    ends.map(move |end| &text[std::mem::replace(&mut start, end.end())..end.end()])
 }
 
 /// Whether a step drops a table, and the rows that refer to it are meant to stay.

@@ -529,6 +529,29 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
         .await;
     assert_eq!(project.ran().await, "B2__app V3__c");
 
+    // But it may be about files that were squashed into one, which would add its rows again.
+    project.write(
+        "summed/V1__all.sql",
+        "CREATE TABLE IF NOT EXISTS \"Ran\" (a); INSERT INTO ran VALUES ('all')",
+    );
+    project.write_logging("summed", "V3__new");
+    project.sql("CREATE TABLE ran (a)").await;
+    let flags = "--dir summed --table of_summed";
+    let text = project.fails(&format!("migrations apply {flags}")).await;
+    assert!(
+        text.contains("V1__all.sql: the table lists V1__bill.sql"),
+        "{text}"
+    );
+    project
+        .ok(&format!("migrations baseline --to V1__all {flags}"))
+        .await;
+    let text = project.ok(&format!("migrations apply {flags}")).await;
+    assert!(
+        text.contains("applied already, judging by the name: V1__all.sql at 2"),
+        "{text}"
+    );
+    assert_eq!(project.ran().await, "V3__new");
+
     // The first two files were squashed, and the new one has the description of one of them.
     flyway(
         "flyway_schema_history",
