@@ -1,7 +1,8 @@
 //! The table `answers`: the first answers to operations on whole databases, by request id.
 //!
 //! An operation adds its row in the catalogue's transaction that carries it out. The request id is the table's key, so a
-//! second try cannot commit. The row of a deletion also has the ids of the database's last writes.
+//! second try cannot commit. The row of a deletion also has the ids of the database's last writes. If they
+//! are many, further rows have the older ones.
 //!
 //! The rows belong to a name, and go wherever a retry can go:
 //!
@@ -15,6 +16,7 @@
 //! lost, which makes that deletion a real one.
 
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::env::Random;
 use tidemark_protocol::node::{FirstAnswer, Outcome};
 use tidemark_protocol::{
     CatalogueEntry, DatabaseId, Failure, LocalId, RequestId, Statement, Value,
@@ -26,12 +28,14 @@ use crate::voter::Voter;
 
 /// How long a row stays. A retry needs 15 minutes, and the rest is for clocks that differ.
 pub const KEPT_MS: u64 = 3600 * 1000;
-/// The most writes that a deletion records. They must fit into one value.
+/// The most writes in one row. They must fit into one value.
 pub const WRITES_MAX: usize = 100_000;
 /// The most rows that are read for one name.
 const ROWS_MAX: usize = 1000;
-/// The most bytes that are read at once.
-const BYTES_MAX: usize = 4 << 20;
+/// The most bytes that are read for one message to or from the home.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// The most bytes that are read for one name otherwise. They hold all writes that a database remembers.
+pub const NAME_BYTES_MAX: usize = 20 << 20;
 /// The size of a row, near enough.
 const BYTES: &str = "200 + length(outcome) + coalesce(length(writes), 0)";
 
@@ -77,12 +81,6 @@ impl AnswerRow {
         }
     }
 
-    /// Adds the ids of a deleted database's last writes.
-    #[must_use]
-    pub fn with_writes(self, writes: Vec<RequestId>) -> Self {
-        Self { writes, ..self }
-    }
-
     /// Keeps the row of a given copy out of sight, until its move turns out to be lost.
     #[must_use]
     pub fn hidden(self, local: LocalId) -> Self {
@@ -92,13 +90,27 @@ impl AnswerRow {
 
     /// Returns the statements that add the row. They fail their transaction if the request has one already.
     pub fn record(&self) -> Vec<Statement> {
-        self.record_at(self.at_ms)
+        let mut statements = prepare(self.at_ms);
+        statements.push(self.insert("INSERT"));
+        statements
     }
 
-    /// Like [`AnswerRow::record`], for a row whose time may be ahead of the clock. Other rows expire by `now_ms`.
-    pub fn record_at(&self, now_ms: u64) -> Vec<Statement> {
-        let mut statements = prepare(now_ms);
+    /// Like [`AnswerRow::record`], for a deletion with its database's last `writes`, newest first. The row's time may be ahead
+    /// of the clock, so other rows expire by `now_ms`.
+    pub fn record_deletion(
+        mut self,
+        writes: &[RequestId],
+        now_ms: u64,
+        random: &dyn Random,
+    ) -> Vec<Statement> {
+        let (mut statements, mut lists) = (prepare(now_ms), writes.chunks(WRITES_MAX));
+        self.writes = lists.next().unwrap_or_default().to_vec();
         statements.push(self.insert("INSERT"));
+        for older in lists {
+            self.request = RequestId::from_bytes(random.bytes16());
+            (self.at_ms, self.writes) = (self.at_ms.saturating_sub(1), older.to_vec());
+            statements.push(self.insert("INSERT"));
+        }
         statements
     }
 
@@ -173,16 +185,25 @@ pub fn reword(failure: Failure) -> Failure {
     refused(text)
 }
 
-/// Reads the newest rows of a name from the catalogue or the registry.
+/// Reads the newest rows of a name from the catalogue or the registry, up to about `bytes_max`.
 pub async fn of_name(
     voter: &dyn Voter,
     database: LocalId,
     name: &str,
+    bytes_max: usize,
 ) -> Result<Vec<AnswerRow>, Failure> {
     let condition = format!(
         "rowid IN (SELECT rowid FROM answers WHERE name = ? ORDER BY at_ms DESC LIMIT {ROWS_MAX})"
     );
-    let rows = select(voter, database, &condition, "at_ms DESC", [text(name)]).await?;
+    let rows = select(
+        voter,
+        database,
+        &condition,
+        "at_ms DESC",
+        bytes_max,
+        [text(name)],
+    )
+    .await?;
     Ok(rows.into_iter().map(|(_, row)| row).collect())
 }
 
@@ -192,7 +213,15 @@ pub(crate) async fn of_request(
     database: LocalId,
     request: RequestId,
 ) -> Result<Option<AnswerRow>, Failure> {
-    let mut rows = select(voter, database, "request = ?", "rowid", [text(request)]).await?;
+    let mut rows = select(
+        voter,
+        database,
+        "request = ?",
+        "rowid",
+        MESSAGE_BYTES_MAX,
+        [text(request)],
+    )
+    .await?;
     Ok(rows.pop().map(|(_, row)| row))
 }
 
@@ -200,7 +229,15 @@ pub(crate) async fn of_request(
 pub async fn last_deletion_ms(voter: &dyn Voter, name: &str) -> Result<Option<u64>, Failure> {
     let last = "rowid IN (SELECT rowid FROM answers WHERE name = ? AND outcome = ? ORDER BY at_ms DESC LIMIT 1)";
     let params = [text(name), json(&Outcome::Deleted)];
-    let mut rows = select(voter, LocalId::CATALOGUE, last, "rowid", params).await?;
+    let mut rows = select(
+        voter,
+        LocalId::CATALOGUE,
+        last,
+        "rowid",
+        MESSAGE_BYTES_MAX,
+        params,
+    )
+    .await?;
     Ok(rows.pop().map(|(_, row)| row.at_ms))
 }
 
@@ -212,6 +249,7 @@ pub async fn earlier_writes(voter: &dyn Voter, name: &str) -> Result<Vec<Request
         LocalId::CATALOGUE,
         condition,
         "at_ms DESC",
+        NAME_BYTES_MAX,
         [text(name)],
     )
     .await?;
@@ -229,16 +267,25 @@ pub(crate) async fn of_databases(
     let condition =
         "(name, uuid) IN (SELECT value ->> 0, value ->> 1 FROM json_each(?)) AND +rowid > ?";
     let params = [json(&databases), Value::Integer(after)];
-    select(voter, LocalId::CATALOGUE, condition, "rowid", params).await
+    select(
+        voter,
+        LocalId::CATALOGUE,
+        condition,
+        "rowid",
+        MESSAGE_BYTES_MAX,
+        params,
+    )
+    .await
 }
 
-/// Reads the rows that meet a condition, as far as the first ones in `order` fit into [`BYTES_MAX`]. Returns them with their
+/// Reads the rows that meet a condition, as far as the first ones in `order` fit into `bytes_max`. Returns them with their
 /// numbers, in the order of those.
 async fn select<const N: usize>(
     voter: &dyn Voter,
     database: LocalId,
     condition: &str,
     order: &str,
+    bytes_max: usize,
     params: [Value; N],
 ) -> Result<Vec<(i64, AnswerRow)>, Failure> {
     let exists = statement("SELECT 1 FROM sqlite_schema WHERE name = 'answers'", []);
@@ -250,7 +297,7 @@ async fn select<const N: usize>(
          coalesce(writes, x'') FROM answers WHERE rowid IN (SELECT number FROM \
            (SELECT rowid AS number, sum({BYTES}) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) AS bytes \
             FROM answers WHERE {condition}) \
-         WHERE bytes <= {BYTES_MAX}) ORDER BY rowid"
+         WHERE bytes <= {bytes_max}) ORDER BY rowid"
     );
     let parse = |row: &Vec<Value>| {
         let [
@@ -262,7 +309,8 @@ async fn select<const N: usize>(
             return Err(malformed("a row of the table 'answers'"));
         };
         let row: AnswerRow = serde_json::from_str(row).map_err(malformed)?;
-        Ok((*number, row.with_writes(unpack_requests(writes))))
+        let writes = unpack_requests(writes);
+        Ok((*number, AnswerRow { writes, ..row }))
     };
     let rows = voter.read(database, statement(&sql, params)).await?;
     rows.iter().map(parse).collect()

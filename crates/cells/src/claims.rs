@@ -249,7 +249,9 @@ impl Cluster {
             .is_some_and(|it| it.entry.uuid == claim.entry.uuid)
         {
             for database in [LocalId::CATALOGUE, LocalId::REGISTRY] {
-                answers.extend(answers::of_name(&*self.voter, database, name).await?);
+                let rows =
+                    answers::of_name(&*self.voter, database, name, answers::MESSAGE_BYTES_MAX);
+                answers.extend(rows.await?);
             }
         }
         Ok(Verdict {

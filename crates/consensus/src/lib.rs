@@ -95,8 +95,8 @@ pub use offline::voter_files::{VoterFiles, inspect};
 pub use proposal::outcome::{Proposed, Refusal};
 pub use repair::Pause;
 pub use request_table::{
-    CommittedRequest, RequestTable, RestoredRequests, Saved, TABLE_BYTES_MAX, TableSnapshot,
-    adopt_fetched, inspect_requests,
+    CommittedRequest, EncodedTable, RequestTable, RestoredRequests, Saved, TABLE_BYTES_MAX,
+    TableSnapshot, adopt_fetched, inspect_requests, unreadable_requests,
 };
 pub use rpc::http_transport::{HttpTransport, RAFT_PATH};
 pub use rpc::server::RpcServer;

@@ -59,8 +59,3 @@ pub trait Hold: Debug + Send + Sync {
 pub(crate) fn unreadable(error: impl Display) -> Failure {
     Failure::unavailable(format!("the database cannot be read: {error}"))
 }
-
-/// The failure if a [`TableSnapshot`] cannot read its temporary file.
-pub(crate) fn unreadable_requests(error: impl std::fmt::Display) -> Failure {
-    Failure::internal(format!("cannot read the table of requests: {error}"))
-}

@@ -1,7 +1,7 @@
 //! Collects the pages of one round at the target, and makes the record that leads to the source's position.
 
 use bytes::Bytes;
-use tidemark_consensus::RequestTable;
+use tidemark_consensus::EncodedTable;
 use tidemark_engine::{Database, Spill, page_hash};
 use tidemark_host::DiskPath;
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
@@ -91,7 +91,7 @@ impl Incoming {
     /// It checks what every voter checks after the commit. A record that failed there would damage all their copies.
     pub(crate) fn finish(
         self,
-        requests: &[u8],
+        requests: &Bytes,
         now_ms: u64,
     ) -> Result<Option<Transaction>, Failure> {
         let (next, pages_after) = self.image.ok_or_else(|| malformed("it has no image"))?;
@@ -108,7 +108,8 @@ impl Incoming {
                 self.base
             )));
         }
-        RequestTable::decode(requests).ok_or_else(|| malformed("it has no request table"))?;
+        EncodedTable::check(requests.clone())
+            .ok_or_else(|| malformed("it has no request table"))?;
         let header = TransactionHeader {
             database: self.database,
             base: self.base,

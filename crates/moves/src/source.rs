@@ -6,6 +6,7 @@ use std::time::Duration;
 use fail::fail_point;
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
 use tidemark_cells::{GenerationRange, answers};
+use tidemark_consensus::unreadable_requests;
 use tidemark_protocol::placement::CellState;
 use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, Position, Seq, Statement};
 use tidemark_replication::ImageSender;
@@ -13,7 +14,6 @@ use tidemark_replication::stream::SourceMessage;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::copies::Held;
-use crate::copies::unreadable_requests;
 use crate::frame::{self, Kind};
 use crate::incoming::PAGES_MAX;
 use crate::link::Output;
@@ -91,7 +91,13 @@ impl Leader {
     }
 
     async fn belongings(&self, row: &MoveRow) -> Result<Belongings, Failure> {
-        let answers = answers::of_name(&*self.voter, LocalId::CATALOGUE, &row.name).await?;
+        let answers = answers::of_name(
+            &*self.voter,
+            LocalId::CATALOGUE,
+            &row.name,
+            answers::NAME_BYTES_MAX,
+        )
+        .await?;
         let catalogue = self.voter.catalogue().ok_or_else(not_leading)?;
         let entry = catalogue.get(row.source);
         let entry = entry.ok_or_else(|| {

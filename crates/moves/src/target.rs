@@ -5,6 +5,7 @@ use std::time::Duration;
 use fail::fail_point;
 use tidemark_cells::MovedRequests;
 use tidemark_cells::moves_table::{self, MoveRow, RowState};
+use tidemark_consensus::unreadable_requests;
 use tidemark_engine::genesis_position;
 use tidemark_host::Deadline;
 use tidemark_host::budget::{Holder, Permit};
@@ -15,7 +16,6 @@ use tidemark_protocol::{
 };
 use tokio::time::sleep;
 
-use crate::copies::unreadable_requests;
 use crate::frame::{Frames, Kind};
 use crate::incoming::Incoming;
 use crate::message::{Answer, Ask, Belongings, Question, Wish, from_frame};

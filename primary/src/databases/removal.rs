@@ -13,11 +13,11 @@
 //! no change is read. So the catalogue also checks each database that a manifest or the log brings here.
 
 use std::collections::{BTreeSet, HashSet};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use tidemark_cells::answers::{KEPT_MS, WRITES_MAX};
-use tidemark_consensus::Manifest;
+use tidemark_consensus::{Manifest, unreadable_requests};
 use tidemark_engine::{genesis_position, is_open};
 use tidemark_host::{DiskPath, if_there, poll_until};
 use tidemark_protocol::catalogue::{Catalogue, Hidden};
@@ -48,7 +48,7 @@ pub(super) fn finish_removals(root: &DiskPath) -> Result<HashSet<LocalId>, Datab
 }
 
 impl Databases {
-    /// Returns the ids of the last writes to a database that is about to be deleted. No further write may begin.
+    /// Returns the ids of the last writes to a database that is about to be deleted, newest first. No further write may begin.
     pub(crate) async fn last_writes(
         self: &Arc<Self>,
         database: LocalId,
@@ -56,22 +56,36 @@ impl Databases {
         let Some(handle) = self.wake(database).await else {
             return Ok(Vec::new());
         };
-        let (mut writes, table) = handle.last_requests();
-        let now_ms = self.context.environment.clock.unix_ms();
-        let since_ms = now_ms.saturating_sub(KEPT_MS);
-        for (younger, committed) in table.newest_first().enumerate() {
-            if writes.len() >= WRITES_MAX {
-                break;
+        let (begun, table) = handle.last_requests();
+        let context = &self.context;
+        let since_ms = context.environment.clock.unix_ms().saturating_sub(KEPT_MS);
+        let read = self.on_thread(move || {
+            let begun = BTreeSet::from_iter(begun);
+            let mut writes = Vec::from_iter(begun.iter().copied());
+            for (younger, committed) in table.newest_first().enumerate() {
+                let (request, at_ms) = committed?;
+                // A write that has just been committed is in both.
+                if (at_ms >= since_ms || younger < WRITES_MIN) && !begun.contains(&request) {
+                    writes.push(request);
+                }
             }
-            let (request, at_ms) = committed.map_err(|error| {
-                Failure::internal(format!("cannot read the table of requests: {error}"))
-            })?;
-            writes.extend((at_ms >= since_ms || younger < WRITES_MIN).then_some(request));
+            io::Result::Ok(writes)
+        });
+        let read = read
+            .await
+            .map_err(|error| Failure::unavailable(error.to_string()))?;
+        let mut writes = read.map_err(unreadable_requests)?;
+        // A deletion must fit on a full disk, because it is what makes room.
+        if writes.len() > WRITES_MAX
+            && let Some(consensus) = context.consensus.get()
+            && context
+                .disk_room
+                .check(consensus, size_of_val(&*writes) as u64, true)
+                .is_err()
+        {
+            writes.truncate(WRITES_MAX);
         }
-        // A write that has just been committed is listed twice.
-        Ok(Vec::from_iter(BTreeSet::from_iter(
-            writes.into_iter().take(WRITES_MAX),
-        )))
+        Ok(writes)
     }
 
     /// Removes a deleted database. The task of the first call ends when the files are gone.

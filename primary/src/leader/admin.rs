@@ -53,10 +53,10 @@ impl Leader<'_> {
         let noted = request.filter(|_| self.cluster.uses_registry());
         statements.extend(noted.map(|request| note_deleted_by(database, request)));
         if let Some(entry) = entry {
-            let random = || RequestId::from_bytes(self.context.environment.random.bytes16());
-            let key = request.unwrap_or_else(random);
+            let random = &*self.context.environment.random;
+            let key = request.unwrap_or_else(|| RequestId::from_bytes(random.bytes16()));
             let row = AnswerRow::new(key, &entry, &Outcome::Deleted, deleted_ms);
-            statements.extend(row.with_writes(writes).record_at(now_ms));
+            statements.extend(row.record_deletion(&writes, now_ms, random));
         }
         let deleted = self
             .write_if_owned((database, uuid), statements, request)

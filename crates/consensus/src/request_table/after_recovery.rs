@@ -39,20 +39,16 @@ impl RestoredRequests {
         if let Some(request) = transaction.header().request {
             self.insert(request, CommittedRequest::of(transaction));
         } else if let Some(table) = moved::table_of(transaction) {
-            self.add_all(&table);
+            table.for_each(|request, outcome| self.insert(request, outcome));
         }
     }
 
     /// Adds the request table in a voter's directory of a database.
     pub fn add_table(&mut self, directory: &DiskPath) -> io::Result<()> {
-        self.add_all(&RequestTable::load(directory)?);
-        Ok(())
-    }
-
-    fn add_all(&mut self, table: &RequestTable) {
-        for (request, outcome) in table.order.iter() {
+        for (request, outcome) in RequestTable::load(directory)?.order.iter() {
             self.insert(*request, outcome.clone());
         }
+        Ok(())
     }
 
     fn insert(&mut self, request: RequestId, outcome: CommittedRequest) {

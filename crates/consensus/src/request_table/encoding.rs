@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read, Write};
 
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, Bytes};
 use tidemark_protocol::RequestId;
 use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, get_position, put_position};
 
@@ -11,6 +11,23 @@ use super::{ANSWERS_BYTES_MAX, COUNT_MAX, CommittedRequest, MAGIC, Request};
 
 /// Bytes of a record before its answer.
 pub(super) const RECORD_BYTES: usize = 16 + 20 + 8 + 4;
+
+/// The bytes of a table that another node has sent. Decoded as a whole, they would take three times the memory.
+#[derive(Debug)]
+pub struct EncodedTable(Bytes);
+
+impl EncodedTable {
+    /// Returns `None` if the bytes are not a table.
+    pub fn check(bytes: Bytes) -> Option<Self> {
+        decode(&bytes[..], |_, _| ()).ok()?;
+        Some(Self(bytes))
+    }
+
+    /// Passes its requests to `add`, oldest first.
+    pub(super) fn for_each(&self, add: impl FnMut(RequestId, CommittedRequest)) {
+        decode(&self.0[..], add).expect("the bytes were checked");
+    }
+}
 
 /// Writes the newest [`COUNT_MAX`] of these requests as a table. It goes through them twice.
 pub(super) fn encode<'a, I>(mut to: impl Write, requests: impl Fn() -> I) -> io::Result<()>

@@ -42,9 +42,10 @@ use tidemark_host::{DiskPath, if_there};
 use tidemark_protocol::{LocalId, Position, RequestId, Transaction};
 
 pub use self::after_recovery::RestoredRequests;
+pub use self::encoding::EncodedTable;
 use self::encoding::{RECORD_BYTES, decode, is_damage};
 use self::shared_queue::SharedQueue;
-pub use self::snapshot::TableSnapshot;
+pub use self::snapshot::{TableSnapshot, unreadable_requests};
 use self::spill::{Part, Spill};
 use crate::entry::command::TABLE_MAGIC as MAGIC;
 use crate::offline::voter_files::inspect_file;
@@ -155,8 +156,13 @@ impl RequestTable {
 
     /// Reads the table of a database that opens. It takes only the memory that the budget has room for.
     pub fn open(directory: &DiskPath, budget: &Budget, database: LocalId) -> io::Result<Self> {
+        Self::load_into(|| Self::empty(directory, budget, database), directory)
+    }
+
+    /// Returns an empty table that spills into a database's directory what the budget has no room for.
+    pub fn empty(directory: &DiskPath, budget: &Budget, database: LocalId) -> Self {
         let holder = Holder::COMMIT.of(database);
-        let empty = || Self {
+        Self {
             memory: Some(Memory {
                 answers: Reservation::empty(budget.kept_answer_bytes.clone(), holder),
                 requests: Reservation::empty(budget.request_id_bytes.clone(), holder),
@@ -168,8 +174,7 @@ impl RequestTable {
                 spill_again_at: 0,
             }),
             ..Self::default()
-        };
-        Self::load_into(empty, directory)
+        }
     }
 
     fn load_into(empty: impl Fn() -> Self, directory: &DiskPath) -> io::Result<Self> {
@@ -231,12 +236,14 @@ impl RequestTable {
         self.order.iter().next_back().map(|(_, it)| it.position)
     }
 
-    /// Adds the later requests of a table that was [decoded](Self::decode).
-    pub fn extend(&mut self, peers: &Self) {
+    /// Adds the later requests of a peer's table.
+    pub fn extend(&mut self, peers: &EncodedTable) {
         let newest = self.newest();
-        for (request, outcome) in peers.order.iter().filter(|(_, it)| it.is_after(newest)) {
-            self.add(*request, outcome.clone());
-        }
+        peers.for_each(|request, outcome| {
+            if outcome.is_after(newest) {
+                self.add(request, outcome);
+            }
+        });
     }
 
     pub fn note_saved(&mut self, Saved(end): Saved) {
@@ -256,9 +263,7 @@ impl RequestTable {
         if let Some(request) = transaction.header().request {
             self.add(request, CommittedRequest::of(transaction));
         } else if let Some(table) = moved::table_of(transaction) {
-            for (request, outcome) in table.order.iter() {
-                self.add(*request, outcome.clone());
-            }
+            table.for_each(|request, outcome| self.add(request, outcome));
         }
     }
 

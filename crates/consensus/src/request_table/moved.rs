@@ -10,16 +10,14 @@ use bytes::Bytes;
 use tidemark_protocol::{Position, RequestId, Transaction};
 
 use super::encoding::{RECORD_BYTES, encode};
-use super::{Request, RequestTable, TableSnapshot};
+use super::{EncodedTable, Request, TableSnapshot};
 use crate::entry::command::is_moved;
 
 impl TableSnapshot {
     /// Encodes the requests that led from `base` to `next`, as a table.
     pub fn encode_between(&self, base: Position, next: Position) -> io::Result<Vec<u8>> {
-        let between: Vec<_> = self.between(base, next).collect::<io::Result<_>>()?;
-        let oldest_first = || between.iter().rev().map(|it| Ok(Cow::Borrowed(&**it)));
         let mut bytes = Vec::new();
-        encode(&mut bytes, oldest_first)?;
+        encode(&mut bytes, || self.between(base, next))?;
         Ok(bytes)
     }
 
@@ -30,12 +28,12 @@ impl TableSnapshot {
         self.between(base, next).map(|it| it.map(bytes)).sum()
     }
 
-    /// Returns their ids, newest first.
+    /// Returns their ids.
     pub fn ids_between(&self, base: Position, next: Position) -> io::Result<Vec<RequestId>> {
         self.between(base, next).map(|it| Ok(it?.0)).collect()
     }
 
-    /// Newest first. It does not read older requests, because writers wait for the last round.
+    /// Oldest first. It does not read older requests, because writers wait for the last round.
     fn between(
         &self,
         base: Position,
@@ -46,14 +44,22 @@ impl TableSnapshot {
                 .as_ref()
                 .is_ok_and(|it| state.reached(&it.1.position))
         };
-        self.iter()
+        let is_needed = |position| !(self.is_sorted && base.reached(position));
+        let parts = self
+            .spilled
+            .iter()
+            .take_while(|it| !is_needed(&it.newest.1));
+        let newest = self
+            .order
+            .iter()
             .rev()
-            .take_while(move |it| !(self.is_sorted && is_within(base, it)))
+            .take_while(|it| is_needed(&it.1.position));
+        self.iter_without(parts.count(), self.order.len() - newest.count())
             .filter(move |it| it.is_err() || !is_within(base, it) && is_within(next, it))
     }
 }
 
 /// Returns the table that a record carries. The leader has checked it before it proposed the record.
-pub(super) fn table_of(transaction: &Transaction) -> Option<RequestTable> {
-    is_moved(transaction).then(|| RequestTable::decode(&transaction.answer()))?
+pub(super) fn table_of(transaction: &Transaction) -> Option<EncodedTable> {
+    is_moved(transaction).then(|| EncodedTable::check(transaction.answer()))?
 }

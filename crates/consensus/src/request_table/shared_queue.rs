@@ -33,7 +33,7 @@ impl<T: Clone> SharedQueue<T> {
         self.numbers.len()
     }
 
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &T> {
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &T> + ExactSizeIterator {
         self.numbers().map(|number| &self[number])
     }
 

@@ -6,7 +6,7 @@ use std::io::{self, BufWriter};
 use std::sync::Arc;
 
 use tidemark_host::DiskPath;
-use tidemark_protocol::{Position, RequestId};
+use tidemark_protocol::{Failure, Position, RequestId};
 
 use super::encoding::encode;
 use super::shared_queue::SharedQueue;
@@ -15,6 +15,11 @@ use super::{FETCHED, FILE, Request, Saved};
 
 /// The file is written in pieces of this size.
 const WRITE_BYTES: usize = 64 << 10;
+
+/// Returns the failure of an operation that could not read a [`TableSnapshot`].
+pub fn unreadable_requests(error: impl std::fmt::Display) -> Failure {
+    Failure::internal(format!("cannot read the table of requests: {error}"))
+}
 
 /// A snapshot of a [`RequestTable`](super::RequestTable).
 #[derive(Debug)]
@@ -28,11 +33,23 @@ pub struct TableSnapshot {
 impl TableSnapshot {
     /// Returns the requests, oldest first. It reads a spilled part only when it gets there.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = io::Result<Cow<'_, Request>>> {
-        let spilled = self.spilled.iter().flat_map(|part| match part.read() {
-            Ok(requests) => Vec::from_iter(requests.into_iter().map(Cow::Owned).map(Ok)),
-            Err(error) => vec![Err(error)],
-        });
-        spilled.chain(self.order.iter().map(Cow::Borrowed).map(Ok))
+        self.iter_without(0, 0)
+    }
+
+    /// Like [`Self::iter`], without so many of the oldest spilled parts, and so many of the oldest requests in memory.
+    pub(super) fn iter_without(
+        &self,
+        parts: usize,
+        requests: usize,
+    ) -> impl DoubleEndedIterator<Item = io::Result<Cow<'_, Request>>> {
+        let spilled = self
+            .spilled
+            .range(parts..)
+            .flat_map(|part| match part.read() {
+                Ok(requests) => Vec::from_iter(requests.into_iter().map(Cow::Owned).map(Ok)),
+                Err(error) => vec![Err(error)],
+            });
+        spilled.chain(self.order.iter().skip(requests).map(Cow::Borrowed).map(Ok))
     }
 
     /// Returns the requests with the timestamps of their records, newest first.

@@ -44,7 +44,7 @@ pub(super) struct Part {
     pub(super) numbers: Range<usize>,
     /// None of them is younger than the table's `elapsed_ms` minus this.
     pub(super) before_ms: u64,
-    newest: (RequestId, Position),
+    pub(super) newest: (RequestId, Position),
     filter: Box<[u8]>,
     file: Arc<File>,
     offset: u64,

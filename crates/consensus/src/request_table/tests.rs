@@ -76,10 +76,10 @@ fn table_is_completed_by_the_later_requests_of_a_peer_or_by_all_of_them() {
         ..at(90)
     };
     for (known, count) in [(table(90).newest(), 10), (Some(unknown), 100), (None, 100)] {
-        let sent = RequestTable::decode(&peers.snapshot().encode_after(known).unwrap()).unwrap();
-        assert_eq!(sent.order.len(), count);
+        let sent = peers.snapshot().encode_after(known).unwrap();
+        assert_eq!(RequestTable::decode(&sent).unwrap().order.len(), count);
         let mut own = RequestTable::decode(&encoded(&table(90))).unwrap();
-        own.extend(&sent);
+        own.extend(&EncodedTable::check(sent.into()).unwrap());
         assert_eq!(encoded(&own), encoded(&peers));
         assert!(own.unsaved().is_some());
     }

@@ -84,6 +84,6 @@ async fn pages_that_do_not_give_the_checksum_make_no_record() {
         FailureKind::TooLarge
     );
     incoming.take(&image(2)).unwrap();
-    let refused = incoming.finish(&[], 0).unwrap_err();
+    let refused = incoming.finish(&bytes::Bytes::new(), 0).unwrap_err();
     assert!(refused.message.contains("pages are not those"), "{refused}");
 }

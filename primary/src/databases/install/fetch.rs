@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidemark_consensus::RequestTable;
+use tidemark_consensus::{EncodedTable, RequestTable};
 use tidemark_engine::{AssemblyError, Image, ImageReceiver, OldPages, Prepared};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Transaction, with_causes};
 use tidemark_replication::stream::SourceMessage;
@@ -54,6 +54,8 @@ impl<'a> Fetch<'a> {
         let (reservation, directory) =
             (databases.reserve(database)?, databases.directory(database));
         databases.unfinished.lock().insert(database);
+        let budget = &databases.context.environment.budget;
+        let requests = RequestTable::empty(&directory, budget, database);
         let open = move || ImageReceiver::open(&directory, database).map(|it| (it, reservation));
         let files = databases.on_thread(open).await?;
         let mut fetch = Self {
@@ -61,7 +63,7 @@ impl<'a> Fetch<'a> {
             database,
             source_url,
             sound,
-            requests: RequestTable::default(),
+            requests,
             files: Some(files.map_err(|source| InstallError::Rebuild { database, source })?),
             fetched: 0,
             page_count: 0,
@@ -171,7 +173,7 @@ impl<'a> Fetch<'a> {
         let (database, bytes) = (self.database, table.len() as u64);
         let databases = &self.installer.databases;
         let peers = databases
-            .on_thread(move || RequestTable::decode(&table))
+            .on_thread(move || EncodedTable::check(table))
             .await?;
         let peers = peers.ok_or(InstallError::Requests { database, bytes })?;
         if let Some(copy) = &self.sound {

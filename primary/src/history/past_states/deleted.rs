@@ -63,8 +63,8 @@ impl PastStates {
             && !writes.is_empty()
         {
             let key = RequestId::from_bytes(environment.random.bytes16());
-            let row = AnswerRow::new(key, entry, &Outcome::Deleted, now_ms);
-            statements.extend(row.with_writes(writes).hidden(database).record());
+            let row = AnswerRow::new(key, entry, &Outcome::Deleted, now_ms).hidden(database);
+            statements.extend(row.record_deletion(&writes, now_ms, &*environment.random));
         }
         Ok(statements)
     }

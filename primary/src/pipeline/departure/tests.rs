@@ -5,6 +5,7 @@
 use std::pin::pin;
 
 use tidemark_cells::answers;
+use tidemark_consensus::{RequestTable, RestoredRequests};
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::Hidden;
 use tidemark_protocol::node::{DatabaseInfo, EditDatabase};
@@ -149,6 +150,26 @@ async fn deletion_records_a_write_in_flight_while_the_writer_is_busy() {
         .unwrap();
     let recorded = answers::earlier_writes(&*primary.catalogue, "orders").await;
     assert_eq!(recorded.unwrap(), [id]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_records_more_writes_than_one_row_holds() {
+    let (directory, primary, handle, term) = start_with_database().await;
+    write(&handle, TABLE, term).await.unwrap();
+    let ids =
+        (1..=3 * answers::WRITES_MAX as u128 + 1).map(|it| RequestId::from_bytes(it.to_be_bytes()));
+    let (ids, mut requests) = (Vec::from_iter(ids), RestoredRequests::default());
+    let now_ms = primary.databases.context.environment.clock.unix_ms();
+    requests.add_missing(&ids, handle.durable(), now_ms);
+    requests.save(directory.path()).unwrap();
+    let many = RequestTable::load(directory.path()).unwrap();
+    handle.with_requests(|table| *table = many).await.unwrap();
+    primary
+        .delete(handle.id().uuid_if_first(), None)
+        .await
+        .unwrap();
+    let recorded = answers::earlier_writes(&*primary.catalogue, "orders").await;
+    assert!(recorded.unwrap() == ids);
 }
 
 /// After a move the local id differs from the UUID, which the writer knows only from its handle.
