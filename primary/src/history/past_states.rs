@@ -88,6 +88,14 @@ impl FailureContext {
             HistoryError::Archive(ArchiveError::Unknown { .. }) => {
                 self.not_kept(what, &Gap::default())
             }
+            // Restores and streams of changes try again after this, but not after an error of SQL.
+            HistoryError::Archive(error) | HistoryError::Large(error) if error.is_full() => {
+                let text = format!(
+                    "the leader's disk has no room for {what}: {}",
+                    with_causes(&error)
+                );
+                Failure::overloaded(text).retry_after(BUSY_WAIT)
+            }
             HistoryError::Stopped => shut_down(),
             HistoryError::Remote(failure) => failure,
             error @ (HistoryError::Archive(_)

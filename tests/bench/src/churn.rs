@@ -12,7 +12,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::server::{node_program, status_figure};
 use crate::table::Table;
 
-/// These tenants stay.
+/// The number of databases that are never deleted.
 const TENANTS: u64 = 200;
 const ROWS: u64 = 100;
 /// A round is due this often. It creates a database and a branch, deletes two earlier ones, and opens and closes two streams.
@@ -25,8 +25,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How long. Old history is removed after ten minutes, and then once an hour.
-    #[arg(long, default_value = "135")]
+    /// How long. The history has its full size after about half an hour.
+    #[arg(long, default_value = "120")]
     minutes: u64,
     /// Minutes between two lines.
     #[arg(long, default_value = "15")]

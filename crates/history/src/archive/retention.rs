@@ -23,8 +23,10 @@ use crate::Databases;
 const DELETED: &str = "deleted";
 /// The task checks this often whether the disk gets full.
 const LOOK_EVERY: Duration = Duration::from_secs(600);
-/// A sweep follows every sixth check, so once an hour.
-const LOOKS_PER_SWEEP: u64 = 6;
+/// A sweep follows at least every sixth check, so once an hour.
+const LOOKS_PER_SWEEP_MAX: u64 = 6;
+/// A short period has this many sweeps, as far as there are checks. Otherwise most of the history would be overdue.
+const SWEEPS_PER_PERIOD: u64 = 6;
 /// History is kept at least this long, however full the disk is.
 const KEPT_MIN: Duration = Duration::from_secs(3600);
 
@@ -33,10 +35,13 @@ impl Archive {
     pub(super) async fn maintain(&self, databases: &dyn Databases) {
         let mut tick = interval(LOOK_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let looks_per_period = self.retention.as_secs() / LOOK_EVERY.as_secs();
+        let looks_per_sweep = (looks_per_period / SWEEPS_PER_PERIOD).clamp(1, LOOKS_PER_SWEEP_MAX);
         for look in 0_u64.. {
             tick.tick().await;
             // The first sweep waits for the second check, because a start has enough to do.
-            if look % LOOKS_PER_SWEEP == 1 || self.is_scarce().await {
+            let is_due = look > 0 && (look - 1) % looks_per_sweep == 0;
+            if is_due || self.is_scarce().await {
                 self.sweep(databases).await;
             }
             if look > 0 {
