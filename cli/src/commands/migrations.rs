@@ -11,6 +11,7 @@ mod plan;
 mod script;
 mod second_folder;
 mod sections;
+mod squashed;
 mod trial;
 mod wrangler;
 

@@ -9,7 +9,6 @@ use super::file_name::{FileName, Kind, base_name, split_version};
 use super::folder::Folder;
 use super::layout::{CHECKSUM_SIGN, Member};
 use super::ledger::Ledger;
-use super::script::created_tables;
 
 /// In older versions it has no names, but the SHA-256 of each file.
 const DRIZZLE: &str = "__drizzle_migrations";
@@ -114,11 +113,11 @@ struct Row {
 /// The table of another tool.
 #[derive(Debug)]
 pub(super) struct Table {
-    name: String,
+    pub(super) name: String,
     /// Its entry in [`TABLES`].
     usual_name: &'static str,
     rows: Vec<Row>,
-    /// It names a numbered file of the folder, so it is certainly not about other files.
+    /// It lists a numbered file of the folder with its present text, so it is certainly not about other files.
     pub(super) names_a_file: bool,
 }
 
@@ -149,13 +148,8 @@ pub(super) struct Listed<'a> {
     pub(super) states: Vec<State>,
 }
 
-/// Reads the tables of other tools. One of Flyway's with another name counts if it names one of the folder's files, or if
-/// these seem to have replaced the files that it names. That is asked only while our own table `is_empty`.
-pub(super) async fn read(
-    ledger: &Ledger,
-    folder: &Folder,
-    is_empty: bool,
-) -> anyhow::Result<Vec<Table>> {
+/// Reads the tables of other tools, also those of Flyway's that may be about other files.
+pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec<Table>> {
     let files = folder.files()?;
     let database = ledger.client.database(&ledger.database.uuid);
     let names = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
@@ -181,53 +175,19 @@ pub(super) async fn read(
                 .await;
             let rows = rows.with_context(|| format!("read the table {name}"))?.rows;
             let is_named = |row: &Row| {
-                files.iter().any(|it| {
-                    !it.version.is_empty() && base_name(&it.path) == base_name(&row.script)
-                })
+                files
+                    .iter()
+                    .any(|it| !it.version.is_empty() && row.has_text_of(folder, it))
             };
-            let names_a_file = rows.iter().any(is_named);
-            if names_a_file
-                || name == usual_name
-                || name == FLYWAY_BEFORE_5
-                || is_empty && seems_squashed(ledger, folder, &files).await?
-            {
-                tables.push(Table {
-                    name,
-                    usual_name,
-                    rows,
-                    names_a_file,
-                });
-            }
+            tables.push(Table {
+                names_a_file: rows.iter().any(is_named),
+                name,
+                usual_name,
+                rows,
+            });
         }
     }
     Ok(tables)
-}
-
-/// Whether one of Flyway's files creates a table that the database has already, as one does that sums up earlier files.
-async fn seems_squashed(
-    ledger: &Ledger,
-    folder: &Folder,
-    files: &[FileName],
-) -> anyhow::Result<bool> {
-    let mut created = Vec::new();
-    for file in files
-        .iter()
-        .filter(|it| matches!(it.kind, Kind::Flyway('V' | 'B')))
-    {
-        // The last statement may lack its semicolon.
-        created.extend(created_tables(
-            &(folder.read(&file.path).unwrap_or_default() + "\n;"),
-        ));
-    }
-    let sql = "SELECT 1 FROM sqlite_schema WHERE lower(name) IN (SELECT value FROM json_each(?))";
-    let found = ledger.client.database(&ledger.database.uuid).prepare(sql);
-    let found = found
-        .bind(serde_json::to_string(&created)?)
-        .first::<i64>()
-        .await;
-    Ok(found
-        .context("look for the tables that the files create")?
-        .is_some())
 }
 
 /// Returns the versions that Flyway has applied, as files. A version at which it was told to begin counts as one.
@@ -276,6 +236,23 @@ pub(super) fn listed<'a>(
 }
 
 impl Table {
+    /// Whether it is taken to be about the folder's files. Another module of the program may have a table of Flyway's too.
+    pub(super) fn is_heeded(&self) -> bool {
+        self.names_a_file || self.name == self.usual_name || self.name == FLYWAY_BEFORE_5
+    }
+
+    /// If it is Flyway's, returns the numbered files that it lists as applied.
+    pub(super) fn scripts(&self) -> impl Iterator<Item = &str> {
+        let rows = self.rows.iter().filter(|row| {
+            self.usual_name == FLYWAY && row.is_not_applied == 0 && !row.key.is_empty()
+        });
+        rows.map(|row| base_name(&row.script))
+    }
+
+    pub(super) fn has_text_of(&self, folder: &Folder, file: &FileName) -> bool {
+        self.rows.iter().any(|row| row.has_text_of(folder, file))
+    }
+
     fn by_name(
         &self,
         folder: &Folder,
@@ -379,18 +356,7 @@ impl Table {
         let is_applied = match self.rows.iter().rfind(|row| row.is_of(file)) {
             Some(row) if row.has_failed != 0 => return State::InDoubt("it has failed".to_owned()),
             Some(row) if row.is_not_applied != 0 => false,
-            Some(row) if file.kind == Kind::Flyway('R') && !row.checksum.is_empty() => {
-                // Flyway's ChecksumCalculator takes the CRC-32 of the lines without their ends, as a signed number.
-                let mut crc = flate2::Crc::new();
-                crc.update(
-                    folder
-                        .read(&file.path)
-                        .unwrap_or_default()
-                        .replace(['\r', '\n'], "")
-                        .as_bytes(),
-                );
-                row.checksum == crc.sum().cast_signed().to_string()
-            }
+            Some(row) if file.kind == Kind::Flyway('R') => row.has_checksum_of(folder, file),
             Some(_) => true,
             None => self.rows.iter().any(covers),
         };
@@ -399,6 +365,19 @@ impl Table {
 }
 
 impl Row {
+    /// Whether it has the name of this file, and its checksum or none.
+    fn has_text_of(&self, folder: &Folder, file: &FileName) -> bool {
+        base_name(&self.script) == base_name(&file.path) && self.has_checksum_of(folder, file)
+    }
+
+    fn has_checksum_of(&self, folder: &Folder, file: &FileName) -> bool {
+        // Flyway's ChecksumCalculator takes the CRC-32 of the lines without their ends, as a signed number.
+        let mut crc = flate2::Crc::new();
+        let text = folder.read(&file.path).unwrap_or_default();
+        crc.update(text.replace(['\r', '\n'], "").as_bytes());
+        self.checksum.is_empty() || self.checksum == crc.sum().cast_signed().to_string()
+    }
+
     /// Flyway's files may have moved to another subfolder. After a merge, a file of another description may have its version.
     fn is_of(&self, file: &FileName) -> bool {
         let described = FileName::of(&self.script)

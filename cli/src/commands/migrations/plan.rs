@@ -10,6 +10,7 @@ use super::layout::{CHECKSUM_SIGN, Layout, Member};
 use super::ledger::{Entry, Ledger};
 use super::other_tools::{self, Listed, State, Table};
 use super::second_folder::{self, Shared};
+use super::squashed::Gone;
 use crate::terminal::note;
 
 #[derive(Debug)]
@@ -21,6 +22,7 @@ pub(super) struct Plan {
     /// What another folder that uses the same table has to do with the records.
     shared: Shared,
     other_tools: Vec<Table>,
+    gone: Option<Gone>,
 }
 
 impl Plan {
@@ -36,12 +38,14 @@ impl Plan {
         if !shared.is_empty() && !ledger.is_the_only_one().await? {
             shared = Shared::default();
         }
-        let mut other_tools =
-            other_tools::read(ledger, &folder, names(entries.as_deref()).is_empty()).await?;
+        let mut other_tools = other_tools::read(ledger, &folder).await?;
+        let gone = Gone::find(&other_tools, &folder, &names(entries.as_deref()))?;
+        other_tools.retain(Table::is_heeded);
         // Even then, a database in which Flyway has run these files is not new.
         other_tools.retain(|it| !ledger.ignores_other_tools || it.names_a_file);
         let mut plan = Self::new(folder, entries, shared, other_tools)?;
         plan.other_tools.retain(|_| !ledger.ignores_other_tools);
+        plan.gone = gone.filter(|_| !ledger.ignores_other_tools);
         for (name, other) in plan.shared.clashes.iter().chain(&plan.shared.namesakes) {
             note!(
                 "warning: '{}' has another {name}. The table knows only names, so if that one was applied, this one was not",
@@ -99,6 +103,7 @@ impl Plan {
             entries,
             shared,
             other_tools,
+            gone: None,
         })
     }
 
@@ -239,11 +244,19 @@ impl Plan {
     }
 
     /// Fails if another tool has applied a pending migration, or may have.
-    pub(super) fn refuse_applied_by_others(
+    pub(super) async fn refuse_applied_by_others(
         &self,
         ledger: &Ledger,
         runs_doubtful: bool,
     ) -> anyhow::Result<()> {
+        if let Some(gone) = self.gone.as_ref().filter(|_| !runs_doubtful) {
+            let pending = self
+                .pending()
+                .filter(|it| !it.is_out_of_reach)
+                .map(|it| &it.file);
+            gone.refuse_squashed(ledger, &self.folder, pending.collect())
+                .await?;
+        }
         let Some(Listed { table, states }) = self.listed_by_others()? else {
             return Ok(());
         };
@@ -268,7 +281,8 @@ impl Plan {
         ensure!(
             runs_doubtful || doubts.is_empty(),
             "by the table {table}, another tool may have run these files, or a part of them:{doubts}\nFind out what has run. \
-             Record each file that has run to its end with `{}`, undo the parts of others, and then apply with --run-doubtful",
+             Record each file that has run to its end with `{}`, undo the parts of others, and then apply with --run-doubtful. \
+             If that table is about other files, give --ignore-other-tools",
             ledger.baseline_command("FILE")
         );
         Ok(())

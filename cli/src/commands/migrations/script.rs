@@ -88,9 +88,11 @@ pub(super) fn drops_table(sql: &str) -> bool {
 
 /// Returns the tables that a file creates, in lower case.
 pub(super) fn created_tables(text: &str) -> impl Iterator<Item = String> {
-    statements(text).filter_map(|sql| match Step::of(sql) {
-        Step::Create(table) => Some(table),
-        _ => None,
+    statements(text).filter_map(|sql| {
+        let Step::Create(table) = Step::of(sql) else {
+            return None;
+        };
+        Some(table)
     })
 }
 

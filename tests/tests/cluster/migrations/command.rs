@@ -538,10 +538,7 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     project.sql("CREATE TABLE ran (a)").await;
     let flags = "--dir summed --table of_summed";
     let text = project.fails(&format!("migrations apply {flags}")).await;
-    assert!(
-        text.contains("V1__all.sql: the table lists V1__bill.sql"),
-        "{text}"
-    );
+    assert!(text.contains("V1__all.sql creates the table ran"), "{text}");
     project
         .ok(&format!("migrations baseline --to V1__all {flags}"))
         .await;
@@ -551,6 +548,44 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
         "{text}"
     );
     assert_eq!(project.ran().await, "V3__new");
+
+    // The squashed file has the next version, or the name of the first. The other module's version 3 is not ours.
+    flyway(
+        "flyway_schema_history",
+        "(1, '1', 'V1__init.sql', 1), (2, '2', 'V2__b.sql', 1)",
+    )
+    .await;
+    project
+        .sql(
+            "ALTER TABLE flyway_schema_history ADD checksum DEFAULT 7; \
+                 INSERT INTO billing_history VALUES (4, '3', 'V3__vat.sql', 1)",
+        )
+        .await;
+    for (file, said) in [
+        (
+            "V3__all",
+            "lists V1__init.sql, which the folder no longer has",
+        ),
+        (
+            "V1__init",
+            "lists V2__b.sql, which the folder no longer has",
+        ),
+        ("B3__all", "--skip-baseline"),
+    ] {
+        project.write(
+            &format!("{file}/{file}.sql"),
+            "CREATE TABLE IF NOT EXISTS ran (a); INSERT INTO ran VALUES ('all');",
+        );
+        project.write_logging(file, "V4__new");
+        let text = project
+            .fails(&format!("migrations apply --dir {file} --table of_{file}"))
+            .await;
+        assert!(text.contains(said), "{text}");
+    }
+    assert_eq!(project.ran().await, Value::Null);
+    project
+        .sql("DROP TABLE flyway_schema_history; DELETE FROM billing_history WHERE version = '3'")
+        .await;
 
     // The first two files were squashed, and the new one has the description of one of them.
     flyway(
