@@ -28,11 +28,12 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::header::{ACCEPT_ENCODING, CONNECTION};
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use http_body::Body as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -240,9 +241,12 @@ impl Service {
                     mark_https(request.headers_mut());
                 }
                 let accepted = request.headers().get(ACCEPT_ENCODING).cloned();
+                let has_chunks = request.version() >= Version::HTTP_11;
                 let mut response = self.dispatch.answer(request).await?;
+                // A compressed download states no length. Without chunks, it would seem whole if it broke off.
                 if let Some(accepted) = &accepted
                     && may_compress(&response)
+                    && (has_chunks || response.body().size_hint().exact().is_some())
                 {
                     let compressor = self.dispatch.compressor();
                     Box::pin(compressor.for_client(&mut response, accepted)).await;

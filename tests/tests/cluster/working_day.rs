@@ -128,7 +128,8 @@ async fn day_needs_only_the_program() {
                 "tidemark audit --url {url} --token {TOKEN} --since '{since}'"
             ))
             .await;
-        assert!(trail.contains("undelete"), "{since}: {trail}");
+        let has_name = |line: &str| line.contains("undelete") && line.contains("empty");
+        assert!(trail.lines().any(has_name), "{since}: {trail}");
     }
     // A flag wins over the environment, also before the subcommand.
     let replica = cluster.replicas[0].url();

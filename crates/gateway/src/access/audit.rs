@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_protocol::env::Clock;
+use tidemark_protocol::node::Performed;
 use tidemark_protocol::{DatabaseId, Failure};
 use tokio::time::Instant;
 use tracing::info;
@@ -159,13 +160,13 @@ impl Audit {
     /// Runs `work`, and records it as an audit event.
     ///
     /// Boxes it before anything is awaited: a node's future is large, and each frame around it would hold it once more.
-    pub(crate) fn audited<T>(
+    pub(crate) fn audited(
         &self,
         action: &'static str,
         who: Principal,
         object: Object,
-        work: impl Future<Output = Result<T, Failure>>,
-    ) -> impl Future<Output = Result<T, Failure>> {
+        work: impl Future<Output = Result<Performed, Failure>>,
+    ) -> impl Future<Output = Result<Performed, Failure>> {
         let work = Box::pin(work);
         let mut event = AuditEvent {
             audit: self.clone(),
@@ -177,6 +178,10 @@ impl Audit {
         async move {
             let done = work.await;
             event.set_outcome(done.as_ref().err());
+            if let Ok(Performed::Database(info)) = &done {
+                // An undeleted database had no name before.
+                event.object.name.clone_from(&info.name);
+            }
             done
         }
     }

@@ -128,5 +128,14 @@ async fn over_http_1_0_a_late_failure_has_a_status_too() {
         let whole = server.exchange(request).await;
         let length = format!("content-length: {}\r\n", WHOLE.len());
         assert!(whole.ends_with(WHOLE) && whole.contains(&length), "{whole}");
+        leader
+            .node
+            .script_exports([Reply::Answer(text.slice(..7000))]);
+        let takes_gzip = request.replace("host:", "accept-encoding: gzip\r\nhost:");
+        let long = server.exchange(&takes_gzip).await;
+        assert!(
+            long.ends_with("COMMIT;\n") && long.contains("content-length: 7"),
+            "{long:.300}"
+        );
     }
 }
