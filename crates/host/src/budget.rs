@@ -119,7 +119,7 @@ pools! {
     received_bytes: WaitingPool = (memory / 16).min(64 * MIB),
     /// The newest entries of the log. Those that are not durable yet stay even beyond this.
     log_cache_bytes: Pool = (memory / 32).min(64 * MIB),
-    /// Transactions that wait to be written to the history. Beyond this they are skipped, which leaves a gap.
+    /// Transactions that wait to be written to the history. Further ones wait in the log, unless its disk hangs.
     history_queue_bytes: Pool = (memory / 8).min(256 * MIB),
     /// The recent transactions that a voter keeps for replicas. Those that it spares for images may take as much again.
     feed_bytes: Pool = (memory / 16).min(64 * MIB),

@@ -120,13 +120,13 @@ pub(crate) fn still_fetching(what: &str) -> Failure {
     Failure::unavailable(text).retry_after(BUSY_WAIT)
 }
 
-/// Reports that the history lacks the newest state of a database. It skips transactions for which it has no disk or no memory.
+/// Reports that the history lacks the newest state of a database. It skips transactions while its disk is full or hangs.
 pub(crate) fn present_not_kept(archive: &Archive) -> Failure {
-    match archive.since_ms() {
-        u64::MAX => full(
+    match archive.is_paused() {
+        true => full(
             "the leader's history is paused until its disk has room, and a branch is made from the history",
         ),
-        _ => Failure::overloaded(
+        false => Failure::overloaded(
             "the history has not kept up with the writes to this database; try again",
         )
         .retry_after(BUSY_WAIT),

@@ -38,6 +38,9 @@ impl Leader<'_> {
             Some(entry) => answers::last_deletion_ms(&*self.catalogue, entry.final_name()).await?,
             None => None,
         };
+        if listed {
+            self.history.keep_for_undeletion(database).await;
+        }
         let _no_writes = self.context.departures.stop_for_deletion(database);
         let writes = self.databases.last_writes(database).await?;
         let delete = statement("DELETE FROM databases WHERE uuid = ?", [text(database)]);

@@ -270,7 +270,7 @@ impl DatabaseHandle {
         let Deadline { expires, limit } = deadline;
         let nothing_happened = || {
             let text = format!(
-                "the write did not begin within its deadline of {limit:?}: too many queue before it"
+                "the write did not begin within its deadline of {limit:?}: other writes or an open transaction came before it"
             );
             Failure::new(FailureKind::Deadline, text)
         };

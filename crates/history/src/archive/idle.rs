@@ -20,7 +20,7 @@ impl Archive {
         let gaps = self.shared.gaps.load(Ordering::Acquire);
         let mut is_whole = true;
         for (database, at) in written_databases(databases) {
-            if self.shared.paused.load(Ordering::Acquire) {
+            if self.is_paused() {
                 return;
             }
             if let Err(error) = self.ensure_recorded(databases, database, at).await {

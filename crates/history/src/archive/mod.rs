@@ -13,8 +13,8 @@
 //! 6. [`backfill`] gets from other members what this voter missed. A recovered cell begins with the history of the lost one
 //!    ([`inherit`]).
 //!
-//! Transactions wait for none of this. Only the first one of a database waits for a snapshot, and for the image if the
-//! database is small. When the disk is full or the files fail, transactions are not recorded. That is a gap: the
+//! Transactions wait for the writer only if its queue is full. The first one of a database waits for a snapshot, and for the image if
+//! the database is small. When the disk is full, or the files fail or hang, transactions are not recorded. That is a gap: the
 //! [`coverage`] begins again, and the next transaction of each database restarts its history with an image.
 
 mod backfill;
@@ -56,7 +56,7 @@ use tidemark_host::budget::Holder;
 use tidemark_host::{DiskPath, Environment, Strand, on_thread};
 use tidemark_protocol::{Incarnation, LocalId, Transaction};
 use tokio::sync::{OwnedMutexGuard, RwLock, oneshot};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::backfill::BackfillState;
@@ -94,6 +94,8 @@ const OWNER: &str = "owner";
 const SCRATCH: &str = "scratch";
 /// A transaction waits in memory at most this long until it is written.
 const WRITE_EVERY: Duration = Duration::from_secs(10);
+/// The log is not applied for at most this long while the queue is full.
+const ROOM_WAIT: Duration = Duration::from_secs(5);
 
 /// Where a voter keeps its history, and for how long.
 #[derive(Clone, Debug)]
@@ -197,21 +199,26 @@ impl Archive {
     /// Returns since when no transaction was missed, in milliseconds since 1970. While recording is paused, that is
     /// `u64::MAX`.
     pub fn since_ms(&self) -> u64 {
-        if self.shared.paused.load(Ordering::Acquire) {
+        if self.is_paused() {
             return u64::MAX;
         }
         self.shared.coverage.lock().since_ms
     }
 
+    /// Whether no transaction is recorded, because the disk is full or has failed.
+    pub fn is_paused(&self) -> bool {
+        self.shared.paused.load(Ordering::Acquire)
+    }
+
     /// Records a committed transaction. Call it in log order, before the transaction is applied.
     pub async fn record(&self, open: &Arc<impl OpenDatabase>, transaction: &Transaction) {
-        if self.shared.paused.load(Ordering::Acquire) {
+        if self.is_paused() {
             return;
         }
         let header = transaction.header();
         let database = header.database;
         if self.shared.recording.lock().contains(&database) {
-            return self.enqueue(transaction.clone());
+            return self.enqueue(transaction.clone()).await;
         }
         if self.shared.deferred.lock().contains(&database) {
             return self.shared.record_gap(database, self.now_ms());
@@ -219,7 +226,7 @@ impl Archive {
         let open = Arc::clone(open);
         let begun = self.begin(open, header.base, header.next, header.proposed_at_ms);
         match begun.await {
-            Ok(()) => self.enqueue(transaction.clone()),
+            Ok(()) => self.enqueue(transaction.clone()).await,
             Err(error) => {
                 tracing::warn!(%database, %error, "a transaction is not kept in the history");
                 self.shared.record_gap(database, self.now_ms());
@@ -233,10 +240,11 @@ impl Archive {
         }
     }
 
-    fn enqueue(&self, transaction: Transaction) {
+    async fn enqueue(&self, transaction: Transaction) {
         let bytes = transaction.memory_bytes();
         let pool = &self.shared.queued;
-        let is_skipped = pool.used() > 0 && pool.used() + bytes > pool.size();
+        let is_full = pool.used() > 0 && pool.used() + bytes > pool.size();
+        let is_skipped = is_full && !Box::pin(self.make_room()).await;
         let memory = pool.reserve_anyway(Holder::COMMIT.of(transaction.header().database), bytes);
         let posted = self.writer.post(move |writer| match is_skipped {
             true => {
@@ -249,6 +257,25 @@ impl Archive {
             // The writer has panicked, and logged that.
             self.shared.pause(true);
         }
+    }
+
+    /// Waits until the writer has emptied its queue, and returns whether it has. It waits only once for a writer that hangs.
+    async fn make_room(&self) -> bool {
+        if self.shared.is_making_room.swap(true, Ordering::AcqRel) {
+            return false;
+        }
+        let shared = Arc::clone(&self.shared);
+        let written = self.ask(move |writer| {
+            writer.write_all();
+            shared.is_making_room.store(false, Ordering::Release);
+        });
+        let is_done = matches!(timeout(ROOM_WAIT, written).await, Ok(Ok(())));
+        if !is_done {
+            tracing::warn!(
+                "the history's disk is too slow: transactions are not kept until it has caught up"
+            );
+        }
+        is_done
     }
 
     /// Makes all recorded transactions durable, which are those committed up to `index`. It never fails: what cannot be kept
@@ -401,7 +428,7 @@ impl Archive {
             tick.tick().await;
             self.shared.deferred.lock().clear();
             self.evict_past_states().await;
-            if self.shared.paused.load(Ordering::Acquire) {
+            if self.is_paused() {
                 self.resume().await;
             }
             let has_grown = !self.shared.grown.lock().is_empty();

@@ -35,6 +35,8 @@ pub(super) struct Shared {
     pub(super) removals: AtomicUsize,
     /// Counts the bytes that are queued for the writer, or wait there.
     pub(super) queued: Pool,
+    /// The writer was asked to empty its queue, and has not yet.
+    pub(super) is_making_room: AtomicBool,
     /// No transaction is recorded while this is set.
     pub(super) paused: AtomicBool,
     pub(super) written: Counter,
@@ -57,6 +59,7 @@ impl Shared {
             gap_opened: Notify::new(),
             removals: AtomicUsize::new(0),
             queued,
+            is_making_room: AtomicBool::new(false),
             paused: AtomicBool::new(false),
             written: Counter::default(),
             is_paused: Gauge::default(),

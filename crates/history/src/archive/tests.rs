@@ -3,9 +3,12 @@
 #![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
+use std::sync::atomic::Ordering;
+
 use futures_util::FutureExt;
 use tidemark_engine::Options;
 use tidemark_host::TempDir;
+use tidemark_host::budget::Holder;
 use tidemark_protocol::Incarnation;
 
 use super::{FOLDER, history_is_whole};
@@ -28,6 +31,30 @@ async fn idle_database_is_in_the_history_as_well() {
     assert!(history_is_whole(&folder).unwrap());
     let newest = archive.read(id, |history| Ok(history.stretches().last().copied()));
     assert_eq!(newest.await.unwrap().unwrap().restorable, Some(position));
+}
+
+/// At stake: a burst of writes leaves a gap, and the database cannot be undeleted.
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_waits_for_room_in_the_queue_unless_the_writer_hangs() {
+    let home = TempDir::new().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let (archive, orders) = (&voter.archive, voter.create(None).await);
+    voter.write(&orders, TABLE).await;
+    let queue = &archive.shared.queued;
+    let _full = queue.reserve_anyway(Holder::COMMIT, queue.size());
+    let last_kept = async || {
+        let kept = archive.read(orders.id(), |history| Ok(history.stretches()));
+        kept.await.unwrap()[0].last
+    };
+    let waited = voter.write(&orders, INSERT).await;
+    assert_eq!(last_kept().await, waited);
+
+    let (hang, released) = std::sync::mpsc::channel::<()>();
+    drop(archive.ask(move |_| released.recv()));
+    voter.write(&orders, INSERT).await;
+    drop(hang);
+    assert_eq!(last_kept().await, waited);
+    assert!(!archive.shared.is_making_room.load(Ordering::Acquire));
 }
 
 /// At stake: an undeletion takes the end of the history for the last state.

@@ -20,7 +20,7 @@ use super::{EndsFile, Shared, SyncedFiles, disk_space};
 const DATABASE_BYTES_MAX: usize = 8 << 20;
 /// At most this many transactions of one database wait.
 const DATABASE_COUNT_MAX: usize = 16_384;
-/// At most this many bytes of all databases wait.
+/// At most this many bytes of all databases wait, or half of the queue.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// A new segment begins at this size or age, because retention removes whole segments.
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
@@ -109,7 +109,7 @@ impl Writer {
             tail.memory.amount() >= DATABASE_BYTES_MAX || tail.waiting.len() >= DATABASE_COUNT_MAX;
         if is_large || is_full {
             self.write(database);
-        } else if self.waiting_bytes >= WAITING_BYTES_MAX {
+        } else if self.waiting_bytes >= WAITING_BYTES_MAX.min(self.shared.queued.size() / 2) {
             self.write_all();
         }
     }

@@ -33,7 +33,22 @@ const NAMING_WRITES_MAX: usize = 16;
 /// How much longer than its history a deletion stays on record. Voters remove old files in their own time.
 const RECORDS_MARGIN: Duration = Duration::from_secs(24 * 3600);
 
+/// A deletion waits this long for the image of a database whose history has a gap.
+const IMAGE_WAIT: Duration = Duration::from_secs(5);
+
 impl PastStates {
+    /// Tries to give the history the last state of a database that is about to be deleted.
+    pub(crate) async fn keep_for_undeletion(&self, database: LocalId) {
+        let archive = self.archive.as_ref().filter(|it| !it.is_paused());
+        let Some((archive, last)) = archive.zip(self.databases.position(database)) else {
+            return;
+        };
+        let kept = timeout(IMAGE_WAIT, archive.keep_last(self, database, last)).await;
+        if let Err(error) = kept.unwrap_or(Err(HistoryError::Busy)) {
+            tracing::warn!(%database, %error, "the history may lack the last state before a deletion");
+        }
+    }
+
     /// Prepares the deletion of the copy that a move left. Its history is durable afterwards, unless the disk fails.
     pub(crate) async fn record_removal(
         &self,
