@@ -132,8 +132,7 @@ pub(super) async fn pending(
     ledger: &Ledger,
     checks: &Checks,
 ) -> anyhow::Result<Vec<Migration>> {
-    plan.refuse_applied_by_others(ledger, checks.run_doubtful)
-        .await?;
+    plan.refuse_applied_by_others(ledger, checks.run_doubtful)?;
     if !checks.ignore_missing {
         plan.refuse_renamed(&ledger.table, |file| ledger.baseline_command(file))?;
         plan.refuse_clashes()?;

@@ -119,6 +119,8 @@ pub(super) struct Table {
     rows: Vec<Row>,
     /// It lists a numbered file of the folder with its present text, so it is certainly not about other files.
     pub(super) names_a_file: bool,
+    /// It is taken to be about the folder's files. Another module of the program may have a table of Flyway's too.
+    pub(super) is_heeded: bool,
 }
 
 /// What another tool's table says of a file.
@@ -181,10 +183,17 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
             };
             tables.push(Table {
                 names_a_file: rows.iter().any(is_named),
+                is_heeded: name == usual_name || name == FLYWAY_BEFORE_5,
                 name,
                 usual_name,
                 rows,
             });
+        }
+    }
+    let is_named_flyway = |it: &Table| it.usual_name == FLYWAY && it.names_a_file;
+    if tables.iter().any(is_named_flyway) {
+        for table in tables.iter_mut().filter(|it| it.usual_name == FLYWAY) {
+            table.is_heeded = table.names_a_file;
         }
     }
     Ok(tables)
@@ -236,11 +245,6 @@ pub(super) fn listed<'a>(
 }
 
 impl Table {
-    /// Whether it is taken to be about the folder's files. Another module of the program may have a table of Flyway's too.
-    pub(super) fn is_heeded(&self) -> bool {
-        self.names_a_file || self.name == self.usual_name || self.name == FLYWAY_BEFORE_5
-    }
-
     /// If it is Flyway's, returns the numbered files that it lists as applied.
     pub(super) fn scripts(&self) -> impl Iterator<Item = &str> {
         let rows = self.rows.iter().filter(|row| {

@@ -10,7 +10,7 @@ use super::layout::{CHECKSUM_SIGN, Layout, Member};
 use super::ledger::{Entry, Ledger};
 use super::other_tools::{self, Listed, State, Table};
 use super::second_folder::{self, Shared};
-use super::squashed::Gone;
+use super::squashed::{self, Doubts};
 use crate::terminal::note;
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Plan {
     /// What another folder that uses the same table has to do with the records.
     shared: Shared,
     other_tools: Vec<Table>,
-    gone: Option<Gone>,
+    doubts: Option<Doubts>,
 }
 
 impl Plan {
@@ -39,13 +39,18 @@ impl Plan {
             shared = Shared::default();
         }
         let mut other_tools = other_tools::read(ledger, &folder).await?;
-        let gone = Gone::find(&other_tools, &folder, &names(entries.as_deref()))?;
-        other_tools.retain(Table::is_heeded);
+        let doubts = match ledger.ignores_other_tools {
+            true => None,
+            false => {
+                squashed::doubts(ledger, &folder, &other_tools, &names(entries.as_deref())).await?
+            }
+        };
+        other_tools.retain(|it| it.is_heeded);
         // Even then, a database in which Flyway has run these files is not new.
         other_tools.retain(|it| !ledger.ignores_other_tools || it.names_a_file);
         let mut plan = Self::new(folder, entries, shared, other_tools)?;
         plan.other_tools.retain(|_| !ledger.ignores_other_tools);
-        plan.gone = gone.filter(|_| !ledger.ignores_other_tools);
+        plan.doubts = doubts;
         for (name, other) in plan.shared.clashes.iter().chain(&plan.shared.namesakes) {
             note!(
                 "warning: '{}' has another {name}. The table knows only names, so if that one was applied, this one was not",
@@ -103,7 +108,7 @@ impl Plan {
             entries,
             shared,
             other_tools,
-            gone: None,
+            doubts: None,
         })
     }
 
@@ -235,28 +240,30 @@ impl Plan {
 
     pub(super) fn listed_by_others(&self) -> anyhow::Result<Option<Listed<'_>>> {
         let recorded = names(self.entries.as_deref());
-        other_tools::listed(
-            &self.other_tools,
-            &self.folder,
-            &self.layout.migrations,
-            &recorded,
-        )
+        let migrations = &self.layout.migrations;
+        let listed = other_tools::listed(&self.other_tools, &self.folder, migrations, &recorded)?;
+        let Some(Doubts { table, reasons }) = &self.doubts else {
+            return Ok(listed);
+        };
+        let states = vec![State::NotApplied; migrations.len()];
+        let mut listed = listed.unwrap_or(Listed { table, states });
+        for (migration, state) in migrations.iter().zip(&mut listed.states) {
+            if let Some(reason) = reasons
+                .get(&migration.file.path)
+                .filter(|_| !migration.is_out_of_reach && !matches!(state, State::InDoubt(_)))
+            {
+                *state = State::InDoubt(reason.clone());
+            }
+        }
+        Ok(Some(listed))
     }
 
     /// Fails if another tool has applied a pending migration, or may have.
-    pub(super) async fn refuse_applied_by_others(
+    pub(super) fn refuse_applied_by_others(
         &self,
         ledger: &Ledger,
         runs_doubtful: bool,
     ) -> anyhow::Result<()> {
-        if let Some(gone) = self.gone.as_ref().filter(|_| !runs_doubtful) {
-            let pending = self
-                .pending()
-                .filter(|it| !it.is_out_of_reach)
-                .map(|it| &it.file);
-            gone.refuse_squashed(ledger, &self.folder, pending.collect())
-                .await?;
-        }
         let Some(Listed { table, states }) = self.listed_by_others()? else {
             return Ok(());
         };
@@ -281,7 +288,7 @@ impl Plan {
         ensure!(
             runs_doubtful || doubts.is_empty(),
             "by the table {table}, another tool may have run these files, or a part of them:{doubts}\nFind out what has run. \
-             Record each file that has run to its end with `{}`, undo the parts of others, and then apply with --run-doubtful. \
+             Record each file whose changes are all in the database with `{}`, undo the parts of others, and then apply with --run-doubtful. \
              If that table is about other files, give --ignore-other-tools",
             ledger.baseline_command("FILE")
         );

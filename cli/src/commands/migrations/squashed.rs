@@ -1,7 +1,9 @@
-//! Finds a pending file that seems to sum up files which Flyway has run.
+//! Finds the files that may sum up others which Flyway has run.
 //!
-//! Such a file can have any version and any name, and Flyway's table can have any name too. But that table lists files that are
-//! gone, and the file creates a table that the database has. Only the user knows whether the database has all of its changes.
+//! Such a file can have any version and any name, and Flyway's table can have any name too. So this looks for what Flyway's own
+//! validation finds: rows whose files are gone or have changed. Only the user knows whether the database has all changes of such a file.
+
+use std::collections::BTreeMap;
 
 use anyhow::Context as _;
 
@@ -10,87 +12,107 @@ use super::folder::Folder;
 use super::ledger::Ledger;
 use super::other_tools::Table;
 use super::script::created_tables;
+use crate::terminal::note;
 
-/// A numbered file that Flyway has run, and that the folder no longer has.
+/// The pending files that are in doubt.
 #[derive(Debug)]
-pub(super) struct Gone {
-    table: String,
-    script: String,
-    /// The files that Flyway has run as they are now.
-    unchanged: Vec<String>,
+pub(super) struct Doubts {
+    pub(super) table: String,
+    /// The reason for each, by its path.
+    pub(super) reasons: BTreeMap<String, String>,
 }
 
-impl Gone {
-    /// Returns `None` once we have a record of a file that Flyway does not list, because we have then taken over from it.
-    pub(super) fn find(
-        tables: &[Table],
-        folder: &Folder,
-        recorded: &[&str],
-    ) -> anyhow::Result<Option<Self>> {
-        let is_listed = |name: &&str| {
-            let mut scripts = tables.iter().flat_map(Table::scripts);
-            base_name(name).starts_with("R__") || scripts.any(|it| it == base_name(name))
-        };
-        if !recorded.iter().all(is_listed) {
-            return Ok(None);
-        }
-        let files = folder.files()?;
-        let is_here = |script: &str| files.iter().any(|it| base_name(&it.path) == script);
-        let mut by_relevance = Vec::from_iter(tables);
-        by_relevance.sort_by_key(|it| !it.is_heeded());
-        let gone = by_relevance.iter().find_map(|table| {
-            let script = table
-                .scripts()
-                .find(|it| !table.is_heeded() || !is_here(it))?;
-            Some((table.name.clone(), script.to_owned()))
-        });
-        let is_unchanged = |file: &&FileName| tables.iter().any(|it| it.has_text_of(folder, file));
-        Ok(gone.map(|(table, script)| Self {
-            table,
-            script,
-            unchanged: files
-                .iter()
-                .filter(is_unchanged)
-                .map(|it| it.path.clone())
-                .collect(),
-        }))
-    }
+/// Compares all of Flyway's tables with the folder, and warns of changed files. It does nothing once a file is recorded that Flyway does
+/// not list, because we have then taken over from it.
+pub(super) async fn doubts(
+    ledger: &Ledger,
+    folder: &Folder,
+    tables: &[Table],
+    recorded: &[&str],
+) -> anyhow::Result<Option<Doubts>> {
+    let mut tables = Vec::from_iter(tables.iter().filter(|it| it.scripts().next().is_some()));
+    tables.sort_by_key(|it| !it.is_heeded);
+    let is_listed = |path: &str| {
+        tables
+            .iter()
+            .flat_map(|it| it.scripts())
+            .any(|it| it == base_name(path))
+    };
+    let has_taken_over = recorded
+        .iter()
+        .any(|it| !base_name(it).starts_with("R__") && !is_listed(it));
+    let Some(table) = tables.first().filter(|_| !has_taken_over) else {
+        return Ok(None);
+    };
+    let mut files = folder.files()?;
+    files.retain(|it| matches!(it.kind, Kind::Flyway('V' | 'B')));
+    files.sort_by(|a, b| a.version.cmp(&b.version));
+    let is_here =
+        |script: &str| table.is_heeded && files.iter().any(|it| base_name(&it.path) == script);
+    let gone = Vec::from_iter(
+        table
+            .scripts()
+            .filter(|it| !is_here(it))
+            .filter_map(FileName::of),
+    );
+    // Old files are deleted from the first one on.
+    let first = files
+        .iter()
+        .find(|it| it.kind == Kind::Flyway('V') && table.is_heeded && is_listed(&it.path));
+    let hole = first.and_then(|first| gone.iter().find(|it| it.version > first.version));
+    let rival = tables
+        .get(1)
+        .filter(|_| table.is_heeded && !table.names_a_file);
 
-    /// Fails if one of the `pending` files may have replaced it.
-    pub(super) async fn refuse_squashed(
-        &self,
-        ledger: &Ledger,
-        folder: &Folder,
-        pending: Vec<&FileName>,
-    ) -> anyhow::Result<()> {
-        let Self {
-            table,
-            script,
-            unchanged,
-        } = self;
-        let sql = "SELECT lower(name) FROM sqlite_schema WHERE type = 'table' AND lower(name) IN (SELECT value FROM json_each(?))";
-        for FileName { path, kind, .. } in pending {
-            if !matches!(kind, Kind::Flyway('V' | 'B')) || unchanged.contains(path) {
-                continue;
-            }
-            // The last statement may lack its semicolon.
-            let created = Vec::from_iter(created_tables(&(folder.read(path)? + "\n;")));
-            let existing = ledger.client.database(&ledger.database.uuid).prepare(sql);
-            let existing = existing
-                .bind(serde_json::to_string(&created)?)
-                .first::<String>()
-                .await;
-            if let Some(existing) =
-                existing.with_context(|| format!("look for the tables that {path} creates"))?
-            {
-                anyhow::bail!(
-                    "{path} creates the table {existing}, which the database has already. It may sum up files that have run: the \
-                     table {table} lists {script}, which the folder no longer has in that form. If so, first give the database \
-                     each change of {path} that it lacks, and then record the file with `{}`. To run the file, give --run-doubtful",
-                    ledger.baseline_command(path)
+    let mut reasons = BTreeMap::new();
+    for file in files.iter().filter(|it| !recorded.contains(&&*it.path)) {
+        if table.has_text_of(folder, file) {
+            continue;
+        }
+        let has_run = table.scripts().any(|it| it == base_name(&file.path)) && table.is_heeded;
+        let reason = if let Some(gone) = gone.first()
+            && let Some(existing) = existing_table(ledger, folder, &file.path).await?
+        {
+            format!(
+                "it creates the table {existing}, which exists, and may sum up files such as {}",
+                gone.path
+            )
+        } else if let Some(hole) = hole.filter(|_| reasons.is_empty()) {
+            format!(
+                "{} has run and is gone, so it may have become a part of this one",
+                hole.path
+            )
+        } else if let Some(rival) = rival.filter(|_| !has_run && file.kind == Kind::Flyway('V')) {
+            format!(
+                "the table {} may be the one of this folder, so earlier versions may be missing",
+                rival.name
+            )
+        } else {
+            if has_run {
+                note!(
+                    "warning: {} has changed since Flyway ran it, and what was added to it does not run",
+                    file.path
                 );
             }
-        }
-        Ok(())
+            continue;
+        };
+        reasons.insert(file.path.clone(), reason);
     }
+    let table = table.name.clone();
+    Ok((!reasons.is_empty()).then_some(Doubts { table, reasons }))
+}
+
+/// Returns a table that a file creates, and that the database has already.
+async fn existing_table(
+    ledger: &Ledger,
+    folder: &Folder,
+    path: &str,
+) -> anyhow::Result<Option<String>> {
+    // The last statement may lack its semicolon.
+    let text = folder.read(path).unwrap_or_default() + "\n;";
+    let created = serde_json::to_string(&Vec::from_iter(created_tables(&text)))?;
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND lower(name) IN (SELECT value FROM json_each(?))";
+    let existing = ledger.client.database(&ledger.database.uuid).prepare(sql);
+    let existing = existing.bind(created).first::<String>().await;
+    existing.with_context(|| format!("look for the tables that {path} creates"))
 }

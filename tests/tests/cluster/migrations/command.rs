@@ -538,7 +538,10 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     project.sql("CREATE TABLE ran (a)").await;
     let flags = "--dir summed --table of_summed";
     let text = project.fails(&format!("migrations apply {flags}")).await;
-    assert!(text.contains("V1__all.sql creates the table ran"), "{text}");
+    assert!(
+        text.contains("V1__all.sql: it creates the table ran"),
+        "{text}"
+    );
     project
         .ok(&format!("migrations baseline --to V1__all {flags}"))
         .await;
@@ -549,39 +552,61 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     );
     assert_eq!(project.ran().await, "V3__new");
 
-    // The squashed file has the next version, or the name of the first. The other module's version 3 is not ours.
+    // Flyway has run V1__init and V2__b. The other module's version 3 is not ours.
     flyway(
         "flyway_schema_history",
         "(1, '1', 'V1__init.sql', 1), (2, '2', 'V2__b.sql', 1)",
     )
     .await;
-    project
-        .sql(
-            "ALTER TABLE flyway_schema_history ADD checksum DEFAULT 7; \
-                 INSERT INTO billing_history VALUES (4, '3', 'V3__vat.sql', 1)",
-        )
-        .await;
-    for (file, said) in [
+    let all = "CREATE TABLE IF NOT EXISTS ran (a); INSERT INTO ran VALUES ('all');";
+    project.write("next/V3__all.sql", all);
+    project.write("first/V1__init.sql", all);
+    project.write("baseline/B3__all.sql", all);
+    project.write_logging("hole", "V1__init V3__b_and_c");
+    project.write_logging("longer", "V1__init V2__b");
+    let change =
+        "ALTER TABLE flyway_schema_history ADD checksum; UPDATE flyway_schema_history SET checksum";
+    project.sql(&format!("{change} = 7 WHERE version = '2'; INSERT INTO billing_history VALUES (4, '3', 'V3__vat.sql', 1)")).await;
+    for (folder, command, said) in [
+        ("next", "baseline --to V4__new", "V3__all.sql stays pending"),
+        ("hole", "baseline --to V1__init", "recorded V1__init.sql"),
         (
-            "V3__all",
-            "lists V1__init.sql, which the folder no longer has",
+            "longer",
+            "baseline --to V2__b",
+            "warning: V2__b.sql has changed since Flyway ran it",
         ),
-        (
-            "V1__init",
-            "lists V2__b.sql, which the folder no longer has",
-        ),
-        ("B3__all", "--skip-baseline"),
     ] {
-        project.write(
-            &format!("{file}/{file}.sql"),
-            "CREATE TABLE IF NOT EXISTS ran (a); INSERT INTO ran VALUES ('all');",
-        );
-        project.write_logging(file, "V4__new");
+        project.write_logging(folder, "V4__new");
         let text = project
-            .fails(&format!("migrations apply --dir {file} --table of_{file}"))
+            .ok(&format!(
+                "migrations {command} --dir {folder} --table of_{folder}"
+            ))
             .await;
         assert!(text.contains(said), "{text}");
     }
+    project
+        .sql("UPDATE flyway_schema_history SET checksum = 7 WHERE version = '1'")
+        .await;
+    for (folder, said) in [
+        (
+            "first",
+            "V1__init.sql: it creates the table ran, which exists, and may sum up files such as V2__b.sql",
+        ),
+        ("hole", "V3__b_and_c.sql: V2__b.sql has run and is gone"),
+        ("baseline", "V4__new.sql: the table billing_history may be"),
+    ] {
+        project.write_logging(folder, "V4__new");
+        let text = project
+            .fails(&format!(
+                "migrations apply --dir {folder} --table of_{folder}"
+            ))
+            .await;
+        assert!(text.contains(said), "{text}");
+    }
+    let text = project
+        .fails("migrations apply --dir baseline --table of_baseline --run-doubtful")
+        .await;
+    assert!(text.contains("--skip-baseline"), "{text}");
     assert_eq!(project.ran().await, Value::Null);
     project
         .sql("DROP TABLE flyway_schema_history; DELETE FROM billing_history WHERE version = '3'")
