@@ -117,7 +117,7 @@ pub(super) struct Table {
     /// Its entry in [`TABLES`].
     usual_name: &'static str,
     rows: Vec<Row>,
-    /// It lists a numbered file of the folder with its present text, so it is certainly not about other files.
+    /// It lists a file of the folder with its present text, or a numbered one without a checksum, so it is certainly not about other files.
     pub(super) names_a_file: bool,
     /// It is taken to be about the folder's files. Another module of the program may have a table of Flyway's too.
     pub(super) is_heeded: bool,
@@ -177,13 +177,15 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
                 .await;
             let rows = rows.with_context(|| format!("read the table {name}"))?.rows;
             let is_named = |row: &Row| {
-                files
-                    .iter()
-                    .any(|it| !it.version.is_empty() && row.has_text_of(folder, it))
+                files.iter().any(|it| {
+                    (!it.version.is_empty() || !row.checksum.is_empty())
+                        && row.has_text_of(folder, it)
+                })
             };
             tables.push(Table {
                 names_a_file: rows.iter().any(is_named),
-                is_heeded: name == usual_name || name == FLYWAY_BEFORE_5,
+                is_heeded: !ledger.ignores_other_tools
+                    && (name == usual_name || name == FLYWAY_BEFORE_5),
                 name,
                 usual_name,
                 rows,
@@ -251,6 +253,13 @@ impl Table {
             self.usual_name == FLYWAY && row.is_not_applied == 0 && !row.key.is_empty()
         });
         rows.map(|row| base_name(&row.script))
+    }
+
+    pub(super) fn last_version(&self) -> Option<Vec<u128>> {
+        self.rows
+            .iter()
+            .map(|row| split_version(&row.key, false).0)
+            .max()
     }
 
     pub(super) fn has_text_of(&self, folder: &Folder, file: &FileName) -> bool {

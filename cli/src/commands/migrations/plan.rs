@@ -39,15 +39,10 @@ impl Plan {
             shared = Shared::default();
         }
         let mut other_tools = other_tools::read(ledger, &folder).await?;
-        let doubts = match ledger.ignores_other_tools {
-            true => None,
-            false => {
-                squashed::doubts(ledger, &folder, &other_tools, &names(entries.as_deref())).await?
-            }
-        };
-        other_tools.retain(|it| it.is_heeded);
-        // Even then, a database in which Flyway has run these files is not new.
-        other_tools.retain(|it| !ledger.ignores_other_tools || it.names_a_file);
+        let doubts =
+            squashed::doubts(ledger, &folder, &other_tools, &names(entries.as_deref())).await?;
+        // Even if the other tools are ignored, a database in which Flyway has run these files is not new.
+        other_tools.retain(|it| it.is_heeded || it.names_a_file);
         let mut plan = Self::new(folder, entries, shared, other_tools)?;
         plan.other_tools.retain(|_| !ledger.ignores_other_tools);
         plan.doubts = doubts;

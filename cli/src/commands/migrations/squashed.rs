@@ -49,35 +49,32 @@ pub(super) async fn doubts(
     files.sort_by(|a, b| a.version.cmp(&b.version));
     let is_here =
         |script: &str| table.is_heeded && files.iter().any(|it| base_name(&it.path) == script);
-    let gone = Vec::from_iter(
-        table
-            .scripts()
-            .filter(|it| !is_here(it))
-            .filter_map(FileName::of),
-    );
+    let gone = Vec::from_iter(table.scripts().filter(|it| !is_here(it)));
     // Old files are deleted from the first one on.
     let first = files
         .iter()
         .find(|it| it.kind == Kind::Flyway('V') && table.is_heeded && is_listed(&it.path));
-    let hole = first.and_then(|first| gone.iter().find(|it| it.version > first.version));
+    let mut holes = gone.iter().filter_map(|it| FileName::of(it));
+    let hole = first.and_then(|first| holes.find(|it| it.version > first.version));
     let rival = tables
         .get(1)
         .filter(|_| table.is_heeded && !table.names_a_file);
+    // The greatest version that may have run, once a table of another name seems to be about these files.
+    let mut reached = None;
 
     let mut reasons = BTreeMap::new();
-    for file in files.iter().filter(|it| !recorded.contains(&&*it.path)) {
-        if table.has_text_of(folder, file) {
-            continue;
-        }
+    for file in files.iter().filter(|it| !table.has_text_of(folder, it)) {
         let has_run = table.scripts().any(|it| it == base_name(&file.path)) && table.is_heeded;
         let reason = if let Some(gone) = gone.first()
             && let Some(existing) = existing_table(ledger, folder, &file.path).await?
         {
+            reached = table.last_version().filter(|_| !table.is_heeded);
             format!(
-                "it creates the table {existing}, which exists, and may sum up files such as {}",
-                gone.path
+                "it creates the table {existing}, which exists, and may sum up what has run as {gone}"
             )
-        } else if let Some(hole) = hole.filter(|_| reasons.is_empty()) {
+        } else if reached.as_ref().is_some_and(|it| file.version <= *it) {
+            "the table lists its version or a later one".to_owned()
+        } else if let Some(hole) = hole.as_ref().filter(|_| reasons.is_empty()) {
             format!(
                 "{} has run and is gone, so it may have become a part of this one",
                 hole.path
@@ -96,7 +93,9 @@ pub(super) async fn doubts(
             }
             continue;
         };
-        reasons.insert(file.path.clone(), reason);
+        if !recorded.contains(&&*file.path) {
+            reasons.insert(file.path.clone(), reason);
+        }
     }
     let table = table.name.clone();
     Ok((!reasons.is_empty()).then_some(Doubts { table, reasons }))

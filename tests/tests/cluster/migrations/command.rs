@@ -534,7 +534,7 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
         "summed/V1__all.sql",
         "CREATE TABLE IF NOT EXISTS \"Ran\" (a); INSERT INTO ran VALUES ('all')",
     );
-    project.write_logging("summed", "V3__new");
+    project.write_logging("summed", "V2__rows V3__new");
     project.sql("CREATE TABLE ran (a)").await;
     let flags = "--dir summed --table of_summed";
     let text = project.fails(&format!("migrations apply {flags}")).await;
@@ -542,12 +542,18 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
         text.contains("V1__all.sql: it creates the table ran"),
         "{text}"
     );
-    project
-        .ok(&format!("migrations baseline --to V1__all {flags}"))
-        .await;
+    assert!(
+        text.contains("V2__rows.sql: the table lists its version"),
+        "{text}"
+    );
+    for file in ["V1__all", "V2__rows"] {
+        project
+            .ok(&format!("migrations baseline --to {file} {flags}"))
+            .await;
+    }
     let text = project.ok(&format!("migrations apply {flags}")).await;
     assert!(
-        text.contains("applied already, judging by the name: V1__all.sql at 2"),
+        text.contains("applied already, judging by the name: V2__rows.sql at 2"),
         "{text}"
     );
     assert_eq!(project.ran().await, "V3__new");
@@ -590,7 +596,7 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     for (folder, said) in [
         (
             "first",
-            "V1__init.sql: it creates the table ran, which exists, and may sum up files such as V2__b.sql",
+            "V1__init.sql: it creates the table ran, which exists, and may sum up what has run as V2__b.sql",
         ),
         ("hole", "V3__b_and_c.sql: V2__b.sql has run and is gone"),
         ("baseline", "V4__new.sql: the table billing_history may be"),
