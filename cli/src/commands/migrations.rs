@@ -266,6 +266,15 @@ async fn baseline(
             None => migrations.push(migration),
         }
     }
+    let states = listed.iter().flat_map(|it| &it.states);
+    for (later, state) in plan.layout.migrations.iter().zip(states).skip(end + 1) {
+        if matches!(state, State::InDoubt(_)) && plan.is_pending(later) {
+            note!(
+                "warning: {path} is in doubt too, and the next `apply` may run it. If it has run, first record it with --to {path}",
+                path = later.file.path
+            );
+        }
+    }
     if !migrations.is_empty() {
         let create = plan.entries.is_none().then(|| ledger.create_statement());
         let records = migrations.iter().map(|it| ledger.record_statements(it));

@@ -546,10 +546,14 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
         text.contains("V2__rows.sql: the table lists its version"),
         "{text}"
     );
-    for file in ["V1__all", "V2__rows"] {
-        project
+    for (file, said) in [
+        ("V1__all", "V2__rows.sql is in doubt too"),
+        ("V2__rows", "recorded V2__rows.sql"),
+    ] {
+        let text = project
             .ok(&format!("migrations baseline --to {file} {flags}"))
             .await;
+        assert!(text.contains(said), "{text}");
     }
     let text = project.ok(&format!("migrations apply {flags}")).await;
     assert!(
