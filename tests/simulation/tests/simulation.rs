@@ -169,7 +169,7 @@ fn a_folder_that_is_not_synced_is_found() {
 fn a_checkpoint_that_is_not_synced_is_found() {
     check_found_by_power_loss(
         "sabotage::checkpoint_sync",
-        &[" after 1.", "cannot open database", "lost"],
+        &[" after 1.", "cannot open database", "is not intact", "lost"],
     );
 }
 
