@@ -1,6 +1,7 @@
 //! `tidemark migrations`: numbered SQL files that each run once. The folder and the table are those of wrangler.
 
 mod apply;
+mod baseline;
 mod dotenv;
 mod file_name;
 mod folder;
@@ -24,7 +25,6 @@ use serde_json::json;
 
 use self::folder::Folder;
 use self::ledger::Ledger;
-use self::other_tools::State;
 use self::plan::Plan;
 use self::wrangler::Binding;
 use super::db::find_database;
@@ -60,9 +60,8 @@ enum Command {
     },
     /// Record migrations as applied without running them, because another tool has
     Baseline {
-        /// The last migration to record
-        #[arg(long, value_name = "MIGRATION")]
-        to: String,
+        #[command(flatten)]
+        choice: baseline::Choice,
         #[command(flatten)]
         args: DatabaseArgs,
     },
@@ -155,8 +154,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             };
             args.run(apply).await
         }
-        Command::Baseline { to, args } => {
-            args.run(async |plan, ledger| baseline(&args, &to, plan, ledger).await)
+        Command::Baseline { choice, args } => {
+            args.run(async |plan, ledger| baseline::run(&args, &choice, plan, ledger).await)
                 .await
         }
     }
@@ -239,66 +238,6 @@ impl DatabaseArgs {
         let outcome = async { command(&Plan::read(folder, &ledger).await?, &ledger).await };
         outcome.await.context(described)
     }
-}
-
-async fn baseline(
-    args: &DatabaseArgs,
-    last: &str,
-    plan: &Plan,
-    ledger: &Ledger,
-) -> anyhow::Result<()> {
-    let end = plan.find(last)?;
-    let listed = plan.listed_by_others()?;
-    let mut migrations = Vec::new();
-    let all = plan.layout.migrations[..=end].iter().enumerate();
-    for (index, migration) in all.filter(|(_, it)| plan.is_pending(it)) {
-        // Only naming a file overrules the other tool.
-        match listed
-            .as_ref()
-            .filter(|it| index != end && it.states[index] != State::Applied)
-        {
-            Some(listed) => note!(
-                "{path} stays pending, because the table {} does not show that it has run to its end, with this text. If it has, \
-                 record it with --to {path}",
-                listed.table,
-                path = migration.file.path
-            ),
-            None => migrations.push(migration),
-        }
-    }
-    let states = listed.iter().flat_map(|it| &it.states);
-    for (later, state) in plan.layout.migrations.iter().zip(states).skip(end + 1) {
-        if matches!(state, State::InDoubt(_)) && plan.is_pending(later) {
-            note!(
-                "warning: {path} is in doubt too, and the next `apply` may run it. If it has run, first record it with --to {path}",
-                path = later.file.path
-            );
-        }
-    }
-    if !migrations.is_empty() {
-        let create = plan.entries.is_none().then(|| ledger.create_statement());
-        let records = migrations.iter().map(|it| ledger.record_statements(it));
-        let sql = String::from_iter(create.into_iter().chain(records));
-        let database = ledger.client.database(&ledger.database.uuid);
-        let recorded = progress::during("recording", database.exec(sql).into_future()).await;
-        recorded.context("record the migrations")?;
-    }
-    let names = Vec::from_iter(migrations.iter().map(|it| &it.file.path));
-    let (mut out, database) = (terminal::stdout(), &ledger.database.name);
-    if args.json {
-        return Ok(writeln!(
-            out,
-            "{}",
-            json!({ "database": database, "recorded": names })
-        )?);
-    }
-    if names.is_empty() {
-        writeln!(out, "{database} has no pending migrations up to {last}")?;
-    }
-    for name in names {
-        writeln!(out, "recorded {name}")?;
-    }
-    Ok(())
 }
 
 fn list(args: &DatabaseArgs, plan: &Plan) -> anyhow::Result<()> {

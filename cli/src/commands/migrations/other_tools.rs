@@ -384,11 +384,14 @@ impl Row {
     }
 
     fn has_checksum_of(&self, folder: &Folder, file: &FileName) -> bool {
+        if self.checksum.is_empty() {
+            return true;
+        }
         // Flyway's ChecksumCalculator takes the CRC-32 of the lines without their ends, as a signed number.
         let mut crc = flate2::Crc::new();
         let text = folder.read(&file.path).unwrap_or_default();
         crc.update(text.replace(['\r', '\n'], "").as_bytes());
-        self.checksum.is_empty() || self.checksum == crc.sum().cast_signed().to_string()
+        self.checksum == crc.sum().cast_signed().to_string()
     }
 
     /// Flyway's files may have moved to another subfolder. After a merge, a file of another description may have its version.

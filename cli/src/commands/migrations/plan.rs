@@ -233,11 +233,15 @@ impl Plan {
         Ok(())
     }
 
-    pub(super) fn listed_by_others(&self) -> anyhow::Result<Option<Listed<'_>>> {
-        let recorded = names(self.entries.as_deref());
+    /// Returns what another tool's table says of the migrations, once those in `also` are recorded too.
+    pub(super) fn listed_by_others(&self, also: &[&Member]) -> anyhow::Result<Option<Listed<'_>>> {
+        let mut recorded = names(self.entries.as_deref());
+        recorded.extend(also.iter().map(|it| &*it.name));
         let migrations = &self.layout.migrations;
         let listed = other_tools::listed(&self.other_tools, &self.folder, migrations, &recorded)?;
-        let Some(Doubts { table, reasons }) = &self.doubts else {
+        let Some(Doubts { table, reasons, .. }) =
+            self.doubts.as_ref().filter(|it| it.last(&recorded))
+        else {
             return Ok(listed);
         };
         let states = vec![State::NotApplied; migrations.len()];
@@ -259,7 +263,7 @@ impl Plan {
         ledger: &Ledger,
         runs_doubtful: bool,
     ) -> anyhow::Result<()> {
-        let Some(Listed { table, states }) = self.listed_by_others()? else {
+        let Some(Listed { table, states }) = self.listed_by_others(&[])? else {
             return Ok(());
         };
         let all = self.layout.migrations.iter().zip(&states);
@@ -283,7 +287,7 @@ impl Plan {
         ensure!(
             runs_doubtful || doubts.is_empty(),
             "by the table {table}, another tool may have run these files, or a part of them:{doubts}\nFind out what has run. \
-             Record each file whose changes are all in the database with `{}`, undo the parts of others, and then apply with --run-doubtful. \
+             Record the files whose changes are all in the database with `{}`, which takes one --to for each. Undo the parts of others, and then apply with --run-doubtful. \
              If that table is about other files, give --ignore-other-tools",
             ledger.baseline_command("FILE")
         );

@@ -3,7 +3,7 @@
 //! Such a file can have any version and any name, and Flyway's table can have any name too. So this looks for what Flyway's own
 //! validation finds: rows whose files are gone or have changed. Only the user knows whether the database has all changes of such a file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 
@@ -20,10 +20,24 @@ pub(super) struct Doubts {
     pub(super) table: String,
     /// The reason for each, by its path.
     pub(super) reasons: BTreeMap<String, String>,
+    /// The files that Flyway's tables list.
+    listed: BTreeSet<String>,
 }
 
-/// Compares all of Flyway's tables with the folder, and warns of changed files. It does nothing once a file is recorded that Flyway does
-/// not list, because we have then taken over from it.
+impl Doubts {
+    /// Whether a later command would still have them.
+    pub(super) fn last(&self, recorded: &[&str]) -> bool {
+        !has_taken_over(&self.listed, recorded)
+    }
+}
+
+/// Whether a file is recorded that Flyway does not list. The database is then no longer Flyway's.
+fn has_taken_over(listed: &BTreeSet<String>, recorded: &[&str]) -> bool {
+    let mut names = recorded.iter().map(|it| base_name(it));
+    names.any(|it| !it.starts_with("R__") && !listed.contains(it))
+}
+
+/// Compares all of Flyway's tables with the folder, and warns of changed files. It does nothing once we have taken over.
 pub(super) async fn doubts(
     ledger: &Ledger,
     folder: &Folder,
@@ -32,16 +46,11 @@ pub(super) async fn doubts(
 ) -> anyhow::Result<Option<Doubts>> {
     let mut tables = Vec::from_iter(tables.iter().filter(|it| it.scripts().next().is_some()));
     tables.sort_by_key(|it| !it.is_heeded);
-    let is_listed = |path: &str| {
-        tables
-            .iter()
-            .flat_map(|it| it.scripts())
-            .any(|it| it == base_name(path))
-    };
-    let has_taken_over = recorded
-        .iter()
-        .any(|it| !base_name(it).starts_with("R__") && !is_listed(it));
-    let Some(table) = tables.first().filter(|_| !has_taken_over) else {
+    let listed = BTreeSet::from_iter(tables.iter().flat_map(|it| it.scripts()).map(str::to_owned));
+    let Some(table) = tables
+        .first()
+        .filter(|_| !has_taken_over(&listed, recorded))
+    else {
         return Ok(None);
     };
     let mut files = folder.files()?;
@@ -51,9 +60,9 @@ pub(super) async fn doubts(
         |script: &str| table.is_heeded && files.iter().any(|it| base_name(&it.path) == script);
     let gone = Vec::from_iter(table.scripts().filter(|it| !is_here(it)));
     // Old files are deleted from the first one on.
-    let first = files
-        .iter()
-        .find(|it| it.kind == Kind::Flyway('V') && table.is_heeded && is_listed(&it.path));
+    let first = files.iter().find(|it| {
+        it.kind == Kind::Flyway('V') && table.is_heeded && listed.contains(base_name(&it.path))
+    });
     let mut holes = gone.iter().filter_map(|it| FileName::of(it));
     let hole = first.and_then(|first| holes.find(|it| it.version > first.version));
     let rival = tables
@@ -98,7 +107,11 @@ pub(super) async fn doubts(
         }
     }
     let table = table.name.clone();
-    Ok((!reasons.is_empty()).then_some(Doubts { table, reasons }))
+    Ok((!reasons.is_empty()).then_some(Doubts {
+        table,
+        reasons,
+        listed,
+    }))
 }
 
 /// Returns a table that a file creates, and that the database has already.

@@ -1,0 +1,113 @@
+//! Records migrations as applied without running them.
+
+use std::io::Write as _;
+
+use anyhow::{Context as _, ensure};
+use serde_json::json;
+
+use super::DatabaseArgs;
+use super::layout::Member;
+use super::ledger::Ledger;
+use super::other_tools::State;
+use super::plan::Plan;
+use crate::terminal::note;
+use crate::{progress, terminal};
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Choice {
+    /// The last migration to record. Give it once more for each earlier one that another tool's table does not show as applied
+    #[arg(long, value_name = "MIGRATION", required = true)]
+    to: Vec<String>,
+    /// Let the next `apply` run the other files that are in doubt
+    #[arg(long)]
+    run_doubtful: bool,
+}
+
+pub(super) async fn run(
+    args: &DatabaseArgs,
+    choice: &Choice,
+    plan: &Plan,
+    ledger: &Ledger,
+) -> anyhow::Result<()> {
+    let named = choice
+        .to
+        .iter()
+        .map(|it| plan.find(it))
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    let end = *named.iter().max().expect("--to is required");
+    let listed = plan.listed_by_others(&[])?;
+    let mut migrations = Vec::new();
+    let all = plan.layout.migrations[..=end].iter().enumerate();
+    for (index, migration) in all.filter(|(_, it)| plan.is_pending(it)) {
+        // Only naming a file overrules the other tool.
+        match listed
+            .as_ref()
+            .filter(|it| !named.contains(&index) && it.states[index] != State::Applied)
+        {
+            Some(listed) => note!(
+                "{path} stays pending, because the table {} does not show that it has run to its end, with this text. If it has, \
+                 record it with --to {path}",
+                listed.table,
+                path = migration.file.path
+            ),
+            None => migrations.push(migration),
+        }
+    }
+    if let Some(listed) = listed.filter(|_| !choice.run_doubtful) {
+        refuse_to_end_doubts(plan, &listed.states, &migrations)?;
+    }
+    if !migrations.is_empty() {
+        let create = plan.entries.is_none().then(|| ledger.create_statement());
+        let records = migrations.iter().map(|it| ledger.record_statements(it));
+        let sql = String::from_iter(create.into_iter().chain(records));
+        let database = ledger.client.database(&ledger.database.uuid);
+        let recorded = progress::during("recording", database.exec(sql).into_future()).await;
+        recorded.context("record the migrations")?;
+    }
+    let names = Vec::from_iter(migrations.iter().map(|it| &it.file.path));
+    let (mut out, database) = (terminal::stdout(), &ledger.database.name);
+    if args.json {
+        return Ok(writeln!(
+            out,
+            "{}",
+            json!({ "database": database, "recorded": names })
+        )?);
+    }
+    if names.is_empty() {
+        writeln!(
+            out,
+            "{database} has no pending migrations up to {}",
+            plan.layout.migrations[end].file.path
+        )?;
+    }
+    for name in names {
+        writeln!(out, "recorded {name}")?;
+    }
+    Ok(())
+}
+
+/// Some doubts end with a record, because the table cannot tell whether we have run a file or only recorded it. Fails if `apply`
+/// would then run a file without asking, for which it asks today.
+fn refuse_to_end_doubts(plan: &Plan, before: &[State], recorded: &[&Member]) -> anyhow::Result<()> {
+    let after = plan.listed_by_others(recorded)?;
+    let is_refused = |index: usize| {
+        after
+            .as_ref()
+            .is_some_and(|it| it.states[index] != State::NotApplied)
+    };
+    let stays =
+        |it: &Member| plan.is_pending(it) && recorded.iter().all(|other| other.name != it.name);
+    let all = plan.layout.migrations.iter().zip(before).enumerate();
+    let ended = String::from_iter(all.filter_map(|(index, (it, state))| match state {
+        State::InDoubt(why) if stays(it) && !is_refused(index) => {
+            Some(format!("\n  {}: {why}", it.file.path))
+        }
+        State::InDoubt(_) | State::Applied | State::NotApplied => None,
+    }));
+    ensure!(
+        ended.is_empty(),
+        "nothing was recorded, because these files are in doubt too, and the next `apply` would run them without asking:{ended}\n\
+         Add --to FILE for each one whose changes are all in the database. If the others are to run, add --run-doubtful"
+    );
+    Ok(())
+}
