@@ -64,7 +64,7 @@ pub use owner::copier::{Copied, Copier};
 pub use owner::{Admission, CheckpointMode, CheckpointReport, Growth, Owner};
 pub use read::branch_view::StatePages;
 pub use read::pinned_read::Pinned;
-pub use read::read_queue::{ReadPermit, thread_time};
+pub use read::read_queue::ReadPermit;
 pub use read::snapshot::Snapshot;
 pub use read::view::{Tracked, View};
 pub use sql::cache_metrics::{CacheFigures, cache_figures};

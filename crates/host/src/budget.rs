@@ -130,6 +130,8 @@ pools! {
     lasting_reads: WaitingPool = 96,
     /// The long reads and writes that run at one moment, while the node is busy.
     sql_turns: WaitingPool = cores,
+    /// The background jobs that run at one moment, while the node is busy.
+    background_turns: WaitingPool = 1,
     /// Reads that are tried on a SQL thread for a moment.
     brief_reads: WaitingPool = 32,
     /// The readers that interactive transactions keep between their requests.

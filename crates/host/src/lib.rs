@@ -5,6 +5,7 @@
 //! | for | use |
 //! |---|---|
 //! | work that blocks | [`Threads`], or a [`Strand`] if its jobs must run in order |
+//! | long work that no client waits for | [`Background`] |
 //! | a task that runs as long as the node | [`Tasks`] |
 //! | the time that a request has left | [`Deadline`] |
 //! | pauses between tries | [`Backoff`] |
@@ -16,6 +17,7 @@
 //! | what only Linux has | [`os`] |
 
 mod address;
+mod background;
 mod backoff;
 pub mod budget;
 mod connector;
@@ -35,6 +37,7 @@ mod thread_pool;
 mod threads;
 
 pub use address::{Address, AddressError};
+pub use background::Background;
 pub use backoff::{Backoff, jitter};
 pub use connector::{Connecting, Connector, Io, TcpConnector};
 pub use deadline::{Deadline, poll_until};

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tidemark_host::budget::{Holder, Permit, WaitingPool};
+use tidemark_host::os::thread_time;
 use tidemark_host::{Threads, on_thread};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout_at;
@@ -185,10 +186,4 @@ impl Database {
         let ran = timeout_at(deadline.into(), run).await;
         ran.unwrap_or(Some(Err(ReadError::Deadline)))
     }
-}
-
-/// Returns how long the calling thread has run.
-pub fn thread_time() -> Option<Duration> {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    time.try_into().ok()
 }

@@ -10,9 +10,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
 use tidemark_host::block_until;
 use tidemark_host::budget::{Holder, WaitingPool};
+use tidemark_host::os::process_time;
 use tokio::sync::Semaphore;
 
 use super::read_queue::{Slots, acquire};
@@ -84,10 +84,6 @@ impl TurnTaker {
         }
         (self.slice_began, self.worked) = (Instant::now(), process_time());
     }
-}
-
-fn process_time() -> Option<Duration> {
-    clock_gettime(ClockId::ProcessCPUTime).try_into().ok()
 }
 
 #[cfg(test)]

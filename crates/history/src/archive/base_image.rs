@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use tidemark_archive::image::{self, ImageHeader};
 use tidemark_archive::{Appender, ArchiveError, Start};
 use tidemark_engine::{OpenDatabase, Snapshot, genesis_position};
-use tidemark_host::DiskPath;
 use tidemark_host::budget::{Holder, Reservation};
+use tidemark_host::{Background, DiskPath};
 use tidemark_protocol::{LocalId, Position};
 use tokio::time::timeout;
 
@@ -166,10 +166,12 @@ impl Archive {
         let directory = self.directory(database);
         let shared = Arc::clone(&self.shared);
         let clock = Arc::clone(&self.environment.clock);
+        let budget = Arc::clone(&self.environment.budget);
         let state = (database, of.position());
         shared.images_in_progress.lock().push(state);
         move || {
-            let _held = permit;
+            // A transaction waits for the image of a small database, which has no permit.
+            let mut background = permit.as_ref().map(|_| Background::begin(&budget));
             let header = ImageHeader {
                 database,
                 position: of.position(),
@@ -179,6 +181,9 @@ impl Archive {
                 if open.is_leaving() {
                     // The voter waits for this job before it deletes or replaces the files.
                     return Err(HistoryError::Busy);
+                }
+                if let Some(background) = &mut background {
+                    background.pause_if_due();
                 }
                 of.page(page, into).map_err(HistoryError::from)
             };

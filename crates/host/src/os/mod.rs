@@ -11,6 +11,10 @@ mod linux;
 #[cfg(not(target_os = "linux"))]
 mod portable;
 
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
 #[cfg(target_os = "linux")]
 use linux as this;
 #[cfg(not(target_os = "linux"))]
@@ -19,3 +23,13 @@ pub use this::{
     FILE_HANDLES_MAX, end_first_when_out_of_memory, memory_bytes, open_files, resident_bytes,
     running_program, try_allocate, try_share_blocks, try_sync_file_system,
 };
+
+/// Returns how long all threads of this process have run.
+pub fn process_time() -> Option<Duration> {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().ok()
+}
+
+/// Returns how long the calling thread has run.
+pub fn thread_time() -> Option<Duration> {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().ok()
+}

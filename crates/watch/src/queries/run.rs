@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{ReadError, Tracked, View, thread_time};
+use tidemark_engine::{ReadError, Tracked, View};
+use tidemark_host::os::thread_time;
 use tidemark_protocol::live::Body;
 use tidemark_protocol::render::{AnswerBounds, AnswerLimit, Renderer, RowShape, ServedBy};
 use tidemark_protocol::{Failure, FailureKind, Position};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_host::budget::Budget;
+use tidemark_host::os::thread_time;
 use tidemark_protocol::LocalId;
 
 use super::Connection;
-use crate::read::read_queue::thread_time;
 
 /// A statement reports its time so far after about this many steps, so that it shows long before it ends.
 pub(super) const REPORT_STEPS: u64 = 1 << 15;

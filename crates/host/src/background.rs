@@ -1,0 +1,89 @@
+//! Lets long background work yield the processor to requests.
+//!
+//! While other threads use over half of the cores, background jobs run one at a time, and rest three times as long as they work.
+//! Together they then take a quarter of one core, so they still end. A lower priority would not do: the kernel cannot raise it again,
+//! and a starved thread would hold locks that requests need.
+
+use std::time::{Duration, Instant};
+
+use crate::budget::{Budget, Holder, Permit, WaitingPool};
+use crate::os::{process_time, thread_time};
+use crate::threads::block_until;
+
+/// A job works this long between two looks at the node.
+const SLICE: Duration = Duration::from_millis(5);
+/// The rest before a slice.
+const REST: Duration = Duration::from_millis(15);
+/// After this wait a job runs for a slice without its turn, because the one that has the turn may wait for a disk.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Paces one job, on the thread that made it.
+#[derive(Debug)]
+pub struct Background {
+    turns: WaitingPool,
+    cores: u32,
+    turn: Option<Permit>,
+    /// When the job last looked at the node, and the processor time of all other threads then.
+    looked: (Instant, Duration),
+    slice_began: Instant,
+}
+
+impl Background {
+    pub fn begin(budget: &Budget) -> Self {
+        Self {
+            turns: budget.background_turns.clone(),
+            cores: u32::try_from(budget.sql_turns.size()).unwrap_or(u32::MAX),
+            turn: None,
+            looked: (Instant::now(), time_of_others()),
+            slice_began: Instant::now(),
+        }
+    }
+
+    /// To be called between the steps of the job. At the end of a slice it may block.
+    pub fn pause_if_due(&mut self) {
+        if self.slice_began.elapsed() < SLICE {
+            return;
+        }
+        let (since, before) = self.looked;
+        let others = time_of_others().saturating_sub(before);
+        self.next_slice(others > since.elapsed().saturating_mul(self.cores) / 2);
+    }
+
+    fn next_slice(&mut self, is_node_busy: bool) {
+        self.turn = None;
+        if is_node_busy {
+            let turn = self.turns.reserve(Holder::BACKGROUND, 1);
+            self.turn = block_until(Instant::now() + WAIT_MAX, turn);
+        }
+        self.looked = (Instant::now(), time_of_others());
+        if is_node_busy {
+            block_until(Instant::now() + REST, std::future::pending::<()>());
+        }
+        self.slice_began = Instant::now();
+    }
+}
+
+fn time_of_others() -> Duration {
+    let times = process_time().zip(thread_time());
+    times.map_or(Duration::ZERO, |(all, own)| all.saturating_sub(own))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn on_a_busy_node_one_job_runs_at_a_time_and_none_waits_for_ever() {
+        let budget = Budget::default();
+        let [mut first, mut second] = [(); 2].map(|()| Background::begin(&budget));
+        first.next_slice(true);
+        second.next_slice(true);
+        assert!(first.turn.is_some() && second.turn.is_none());
+        assert!(first.slice_began >= first.looked.0 + REST);
+        first.next_slice(false);
+        second.next_slice(true);
+        assert!(first.turn.is_none() && second.turn.is_some());
+        drop(second);
+        assert_eq!(budget.background_turns.used(), 0);
+    }
+}
