@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use reqwest::header::HeaderMap;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::FailureKind;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
@@ -14,7 +14,7 @@ use tidemark_protocol::placement::CellId;
 
 use crate::client::{Client, path_segment};
 use crate::error::Error;
-use crate::transport::{Call, Effect, Reply};
+use crate::transport::{Call, Effect};
 
 /// Databases asked for per page of a list.
 const PAGE_LENGTH: u32 = 100;
@@ -280,11 +280,23 @@ impl Client {
 
     /// Deletes a database by name or UUID, with all its data, everywhere.
     pub async fn delete_database(&self, name_or_uuid: &str) -> Result<(), Error> {
+        self.delete_database_with_warnings(name_or_uuid)
+            .await
+            .map(drop)
+    }
+
+    /// Like [`Client::delete_database`], and returns the node's warnings. It has one if the deletion cannot be undone, because a
+    /// full disk has paused the history.
+    pub async fn delete_database_with_warnings(
+        &self,
+        name_or_uuid: &str,
+    ) -> Result<Vec<String>, Error> {
         let path = self.database_path(name_or_uuid, None)?;
-        let _: Reply = self
-            .call(&self.plain(Method::DELETE, path, Effect::Possible))
-            .await?;
-        Ok(())
+        let call = self.plain(Method::DELETE, path, Effect::Possible);
+        // The database is deleted, whatever the body is.
+        let answer = self.call(&call).await?.envelope::<Envelope<IgnoredAny>>();
+        let warnings = answer.into_iter().flat_map(|it| it.messages);
+        Ok(warnings.map(|it| it.message).collect())
     }
 
     /// Returns the status of the node that answers.

@@ -17,7 +17,7 @@ pub use self::history::{DeletedDatabase, HistoryEntry, HistoryQuery, SchemaEdit,
 pub use self::operation::{
     CreateDatabase, EditDatabase, Gives, Operation, Rule, SizeLimit, Target,
 };
-pub use self::results::{Difference, Performed, Preview, Restored, SchemaChange};
+pub use self::results::{Deleted, Difference, Performed, Preview, Restored, SchemaChange};
 pub use self::status::{
     DatabaseReplica, DatabaseReplicas, DatabaseStatus, NodeStatus, RefusedSource, ReplicaStatus,
     Role, Verification,

@@ -22,6 +22,7 @@ pub(crate) use self::display::{history_text, preview_text};
 use crate::access::NodeArgs;
 use crate::output::named;
 use crate::progress::during;
+use crate::terminal::note;
 use crate::{moment, terminal};
 
 /// How long a request may take, unless it goes through a whole database.
@@ -244,7 +245,12 @@ impl Databases {
         if !yes {
             self.confirm(&format!("Delete {name}")).await?;
         }
-        during("deleting", self.client.delete_database(&info.uuid)).await?;
+        let deleting = self.client.delete_database_with_warnings(&info.uuid);
+        let warnings = during("deleting", deleting).await?;
+        if !warnings.is_empty() {
+            note!("warning: {}", warnings.join("; "));
+            return self.print(&info, format!("deleted {name}"));
+        }
         let undo = self.nodes.command_line(&["db", "undelete", &info.uuid]);
         self.print(
             &info,

@@ -4,6 +4,9 @@
 //! second try cannot commit. The row of a deletion also has the ids of the database's last writes. If they
 //! are many, further rows have the older ones.
 //!
+//! A full disk or a message may have no room for all of these ids. A row that has lost its ids says so. Until a retry is too
+//! late, no database of that name can then tell a retry from a new write, and refuses both.
+//!
 //! The rows belong to a name, and go wherever a retry can go:
 //!
 //! - A move takes them to the target, in the transaction that opens the database there.
@@ -26,7 +29,9 @@ use crate::failures::{malformed, refused};
 use crate::statements::{integer, json, pack_requests, statement, text, unpack_requests};
 use crate::voter::Voter;
 
-/// How long a row stays. A retry needs 15 minutes, and the rest is for clocks that differ.
+/// For how long a retry must be recognized.
+const RETRY_MS: u64 = 15 * 60 * 1000;
+/// How long a row stays. What a retry does not need is for clocks that differ.
 pub const KEPT_MS: u64 = 3600 * 1000;
 /// The most writes in one row. They must fit into one value.
 pub const WRITES_MAX: usize = 100_000;
@@ -67,6 +72,34 @@ pub struct AnswerRow {
     outcome: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     writes: Vec<RequestId>,
+    /// It stands for writes whose ids there was no room for. The table has an empty blob for that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    lacks_writes: bool,
+}
+
+/// The ids of the last writes to a database that is about to be deleted.
+#[derive(Debug, Default)]
+pub struct LastWrites {
+    /// The newest is the first.
+    pub ids: Vec<RequestId>,
+    /// There was no room for the older ones.
+    pub is_cut: bool,
+}
+
+/// The last writes to the deleted databases of a name.
+#[derive(Debug)]
+pub struct EarlierWrites {
+    /// In ascending order.
+    pub ids: Vec<RequestId>,
+    /// Until this time, a retry may have an id that the list lacks.
+    pub cut_until_ms: u64,
+}
+
+/// What becomes of the rows that do not fit into the bytes that may be read.
+#[derive(Clone, Copy)]
+enum Rest {
+    LeftOut,
+    WithoutWrites,
 }
 
 impl AnswerRow {
@@ -78,6 +111,7 @@ impl AnswerRow {
             at_ms: now_ms,
             outcome: serde_json::to_string(outcome).expect("plain fields"),
             writes: Vec::new(),
+            lacks_writes: false,
         }
     }
 
@@ -95,18 +129,19 @@ impl AnswerRow {
         statements
     }
 
-    /// Like [`AnswerRow::record`], for a deletion with its database's last `writes`, newest first. The row's time may be ahead
+    /// Like [`AnswerRow::record`], for a deletion with its database's last `writes`. The row's time may be ahead
     /// of the clock, so other rows expire by `now_ms`.
     pub fn record_deletion(
         mut self,
-        writes: &[RequestId],
+        writes: &LastWrites,
         now_ms: u64,
         random: &dyn Random,
     ) -> Vec<Statement> {
-        let (mut statements, mut lists) = (prepare(now_ms), writes.chunks(WRITES_MAX));
+        let (mut statements, mut lists) = (prepare(now_ms), writes.ids.chunks(WRITES_MAX));
         self.writes = lists.next().unwrap_or_default().to_vec();
         statements.push(self.insert("INSERT"));
-        for older in lists {
+        for older in lists.chain(writes.is_cut.then_some(&[][..])) {
+            self.lacks_writes = older.is_empty();
             self.request = RequestId::from_bytes(random.bytes16());
             (self.at_ms, self.writes) = (self.at_ms.saturating_sub(1), older.to_vec());
             statements.push(self.insert("INSERT"));
@@ -127,9 +162,12 @@ impl AnswerRow {
             text(&self.name),
             integer(self.at_ms),
             text(&self.outcome),
-            pack_requests(&self.writes),
+            match self.writes.is_empty() && !self.lacks_writes {
+                true => Value::Null,
+                false => pack_requests(&self.writes),
+            },
         ];
-        let sql = format!("{verb} INTO answers VALUES (?, ?, ?, ?, ?, nullif(?, x''))");
+        let sql = format!("{verb} INTO answers VALUES (?, ?, ?, ?, ?, ?)");
         statement(&sql, row)
     }
 
@@ -185,7 +223,7 @@ pub fn reword(failure: Failure) -> Failure {
     refused(text)
 }
 
-/// Reads the newest rows of a name from the catalogue or the registry, up to about `bytes_max`.
+/// Reads the newest rows of a name from the catalogue or the registry. Beyond about `bytes_max` they lack their writes.
 pub async fn of_name(
     voter: &dyn Voter,
     database: LocalId,
@@ -200,7 +238,7 @@ pub async fn of_name(
         database,
         &condition,
         "at_ms DESC",
-        bytes_max,
+        (bytes_max, Rest::WithoutWrites),
         [text(name)],
     )
     .await?;
@@ -218,7 +256,7 @@ pub(crate) async fn of_request(
         database,
         "request = ?",
         "rowid",
-        MESSAGE_BYTES_MAX,
+        (MESSAGE_BYTES_MAX, Rest::LeftOut),
         [text(request)],
     )
     .await?;
@@ -227,35 +265,41 @@ pub(crate) async fn of_request(
 
 /// Returns the time of the last deletion of a database of this name.
 pub async fn last_deletion_ms(voter: &dyn Voter, name: &str) -> Result<Option<u64>, Failure> {
-    let last = "rowid IN (SELECT rowid FROM answers WHERE name = ? AND outcome = ? ORDER BY at_ms DESC LIMIT 1)";
-    let params = [text(name), json(&Outcome::Deleted)];
+    let last = "rowid IN (SELECT rowid FROM answers WHERE name = ? AND outcome IN (?, ?) ORDER BY at_ms DESC LIMIT 1)";
+    let params = [
+        text(name),
+        json(&Outcome::Deleted),
+        json(&Outcome::DeletedWithoutHistory),
+    ];
     let mut rows = select(
         voter,
         LocalId::CATALOGUE,
         last,
         "rowid",
-        MESSAGE_BYTES_MAX,
+        (MESSAGE_BYTES_MAX, Rest::LeftOut),
         params,
     )
     .await?;
     Ok(rows.pop().map(|(_, row)| row.at_ms))
 }
 
-/// Returns the ids of the last writes to the deleted databases that had this name, in ascending order.
-pub async fn earlier_writes(voter: &dyn Voter, name: &str) -> Result<Vec<RequestId>, Failure> {
+/// Reads the last writes to the deleted databases that had this name.
+pub async fn earlier_writes(voter: &dyn Voter, name: &str) -> Result<EarlierWrites, Failure> {
     let condition = "name = ? AND writes IS NOT NULL";
     let rows = select(
         voter,
         LocalId::CATALOGUE,
         condition,
         "at_ms DESC",
-        NAME_BYTES_MAX,
+        (NAME_BYTES_MAX, Rest::WithoutWrites),
         [text(name)],
     )
     .await?;
-    let mut writes: Vec<_> = rows.into_iter().flat_map(|(_, row)| row.writes).collect();
-    writes.sort_unstable();
-    Ok(writes)
+    let cut = rows.iter().filter(|(_, row)| row.lacks_writes);
+    let cut_until_ms = cut.map(|(_, row)| row.at_ms + RETRY_MS).max().unwrap_or(0);
+    let mut ids: Vec<_> = rows.into_iter().flat_map(|(_, row)| row.writes).collect();
+    ids.sort_unstable();
+    Ok(EarlierWrites { ids, cut_until_ms })
 }
 
 /// Reads some rows of these databases from the catalogue, after the row number `after`. Returns them with their numbers.
@@ -272,45 +316,46 @@ pub(crate) async fn of_databases(
         LocalId::CATALOGUE,
         condition,
         "rowid",
-        MESSAGE_BYTES_MAX,
+        (MESSAGE_BYTES_MAX, Rest::LeftOut),
         params,
     )
     .await
 }
 
-/// Reads the rows that meet a condition, as far as the first ones in `order` fit into `bytes_max`. Returns them with their
-/// numbers, in the order of those.
+/// Reads the rows that meet a condition. They are whole as far as the first ones in `order` fit into `bytes_max`. Returns them
+/// with their numbers, in the order of those.
 async fn select<const N: usize>(
     voter: &dyn Voter,
     database: LocalId,
     condition: &str,
     order: &str,
-    bytes_max: usize,
+    (bytes_max, rest): (usize, Rest),
     params: [Value; N],
 ) -> Result<Vec<(i64, AnswerRow)>, Failure> {
     let exists = statement("SELECT 1 FROM sqlite_schema WHERE name = 'answers'", []);
     if voter.read(database, exists).await?.is_empty() {
         return Ok(Vec::new());
     }
+    let is_wanted = match rest {
+        Rest::LeftOut => "fits",
+        Rest::WithoutWrites => "true",
+    };
     let sql = format!(
-        "SELECT rowid, json_object('request', request, 'uuid', uuid, 'name', name, 'at_ms', at_ms, 'outcome', outcome), \
-         coalesce(writes, x'') FROM answers WHERE rowid IN (SELECT number FROM \
-           (SELECT rowid AS number, sum({BYTES}) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) AS bytes \
+        "SELECT number, json_object('request', request, 'uuid', uuid, 'name', name, 'at_ms', at_ms, 'outcome', outcome), \
+         iif(fits OR length(writes) IS NULL, writes, x'') FROM \
+           (SELECT rowid AS number, sum({BYTES}) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) <= {bytes_max} AS fits \
             FROM answers WHERE {condition}) \
-         WHERE bytes <= {bytes_max}) ORDER BY rowid"
+         CROSS JOIN answers ON answers.rowid = number WHERE {is_wanted} ORDER BY number"
     );
     let parse = |row: &Vec<Value>| {
-        let [
-            Value::Integer(number),
-            Value::Text(row),
-            Value::Blob(writes),
-        ] = row.as_slice()
-        else {
+        let [Value::Integer(number), Value::Text(row), writes] = row.as_slice() else {
             return Err(malformed("a row of the table 'answers'"));
         };
-        let row: AnswerRow = serde_json::from_str(row).map_err(malformed)?;
-        let writes = unpack_requests(writes);
-        Ok((*number, AnswerRow { writes, ..row }))
+        let mut row: AnswerRow = serde_json::from_str(row).map_err(malformed)?;
+        if let Value::Blob(writes) = writes {
+            (row.writes, row.lacks_writes) = (unpack_requests(writes), writes.is_empty());
+        }
+        Ok((*number, row))
     };
     let rows = voter.read(database, statement(&sql, params)).await?;
     rows.iter().map(parse).collect()

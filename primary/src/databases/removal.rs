@@ -16,12 +16,12 @@ use std::collections::{BTreeSet, HashSet};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use tidemark_cells::answers::{KEPT_MS, WRITES_MAX};
+use tidemark_cells::answers::{KEPT_MS, LastWrites, WRITES_MAX};
 use tidemark_consensus::{Manifest, unreadable_requests};
 use tidemark_engine::{genesis_position, is_open};
 use tidemark_host::{DiskPath, if_there, poll_until};
 use tidemark_protocol::catalogue::{Catalogue, Hidden};
-use tidemark_protocol::{Failure, LocalId, RequestId};
+use tidemark_protocol::{Failure, LocalId};
 use tokio::task::JoinHandle;
 
 use super::error::{DatabasesError, io_error};
@@ -48,13 +48,13 @@ pub(super) fn finish_removals(root: &DiskPath) -> Result<HashSet<LocalId>, Datab
 }
 
 impl Databases {
-    /// Returns the ids of the last writes to a database that is about to be deleted, newest first. No further write may begin.
+    /// Returns the ids of the last writes to a database that is about to be deleted. No further write may begin.
     pub(crate) async fn last_writes(
         self: &Arc<Self>,
         database: LocalId,
-    ) -> Result<Vec<RequestId>, Failure> {
+    ) -> Result<LastWrites, Failure> {
         let Some(handle) = self.wake(database).await else {
-            return Ok(Vec::new());
+            return Ok(LastWrites::default());
         };
         let (begun, table) = handle.last_requests();
         let context = &self.context;
@@ -74,18 +74,14 @@ impl Databases {
         let read = read
             .await
             .map_err(|error| Failure::unavailable(error.to_string()))?;
-        let mut writes = read.map_err(unreadable_requests)?;
+        let mut ids = read.map_err(unreadable_requests)?;
         // A deletion must fit on a full disk, because it is what makes room.
-        if writes.len() > WRITES_MAX
-            && let Some(consensus) = context.consensus.get()
-            && context
-                .disk_room
-                .check(consensus, size_of_val(&*writes) as u64, true)
-                .is_err()
-        {
-            writes.truncate(WRITES_MAX);
+        let fits = |consensus| context.disk_room.fits(consensus, size_of_val(&*ids) as u64);
+        let is_cut = ids.len() > WRITES_MAX && context.consensus.get().is_some_and(|it| !fits(it));
+        if is_cut {
+            ids.truncate(WRITES_MAX);
         }
-        Ok(writes)
+        Ok(LastWrites { ids, is_cut })
     }
 
     /// Removes a deleted database. The task of the first call ends when the files are gone.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tidemark_history::{Archive, Databases, FOLDER};
 use tidemark_host::TempDir;
+use tidemark_host::budget::Holder;
 use tidemark_protocol::node::Moment;
 use tidemark_protocol::{Bookmark, FailureKind, Lists, Position};
 
@@ -61,6 +62,52 @@ async fn branch_of_the_present_blames_the_disk_while_the_history_is_paused() {
     archive(&primary).resume().await;
     branch().await.unwrap();
     drop(handle);
+    primary.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_says_whether_a_paused_history_has_the_last_state() {
+    for is_written in [false, true] {
+        let (_home, primary, handle, term) = start_with_database().await;
+        write(&handle, TABLE, term).await.unwrap();
+        archive(&primary).sync(None).await;
+        archive(&primary).pause();
+        if is_written {
+            write(&handle, INSERT, term).await.unwrap();
+        }
+        let uuid = handle.uuid();
+        drop(handle);
+        let deleted = primary.delete(uuid, None).await.unwrap();
+        assert_eq!(deleted.lacks_last_state, is_written);
+        archive(&primary).resume().await;
+        assert_eq!(primary.undelete(uuid).await.is_err(), is_written);
+        primary.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_is_refused_until_the_image_after_a_gap_is_written() {
+    let (_home, primary, handle, term) = start_with_database().await;
+    write(&handle, TABLE, term).await.unwrap();
+    archive(&primary).pause();
+    write(
+        &handle,
+        "CREATE TABLE large AS SELECT randomblob(2000000)",
+        term,
+    )
+    .await
+    .unwrap();
+    let images = &primary.databases.context.environment.budget.history_images;
+    let reserve = || images.try_reserve(Holder::BACKGROUND, 1);
+    let other_images = Vec::from_iter(std::iter::from_fn(reserve));
+    archive(&primary).resume().await;
+    let uuid = handle.uuid();
+    drop(handle);
+    let refusal = primary.delete(uuid, None).await.unwrap_err();
+    assert_eq!(refusal.kind, FailureKind::Overloaded, "{refusal}");
+    drop(other_images);
+    assert!(!primary.delete(uuid, None).await.unwrap().lacks_last_state);
+    primary.undelete(uuid).await.unwrap();
     primary.stop().await;
 }
 

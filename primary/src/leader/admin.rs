@@ -3,7 +3,9 @@
 use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_cells::{is_unmet, note_deleted_by, require_owned};
 use tidemark_protocol::catalogue::{ORIGIN, REVOKED};
-use tidemark_protocol::node::{DatabaseInfo, EditDatabase, Outcome, RevokedToken, SizeLimit};
+use tidemark_protocol::node::{
+    DatabaseInfo, Deleted, EditDatabase, Outcome, RevokedToken, SizeLimit,
+};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, RequestId, Statement, Value};
 
 use super::Leader;
@@ -22,7 +24,7 @@ impl Leader<'_> {
         &self,
         uuid: DatabaseId,
         request: Option<RequestId>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Deleted, Failure> {
         let database = self.catalogue.local(uuid);
         let entry = (self.catalogue.get()).and_then(|it| it.owned(database).cloned());
         let listed = entry.is_some();
@@ -38,9 +40,9 @@ impl Leader<'_> {
             Some(entry) => answers::last_deletion_ms(&*self.catalogue, entry.final_name()).await?,
             None => None,
         };
-        if listed {
-            self.history.keep_for_undeletion(database).await;
-        }
+        // A database that never got its name cannot be undeleted.
+        let is_named = entry.as_ref().is_some_and(|it| !it.is_unfinished());
+        let lacks_last_state = is_named && !self.history.keep_last_state(database).await?;
         let _no_writes = self.context.departures.stop_for_deletion(database);
         let writes = self.databases.last_writes(database).await?;
         let delete = statement("DELETE FROM databases WHERE uuid = ?", [text(database)]);
@@ -58,7 +60,11 @@ impl Leader<'_> {
         if let Some(entry) = entry {
             let random = &*self.context.environment.random;
             let key = request.unwrap_or_else(|| RequestId::from_bytes(random.bytes16()));
-            let row = AnswerRow::new(key, &entry, &Outcome::Deleted, deleted_ms);
+            let outcome = match lacks_last_state {
+                true => Outcome::DeletedWithoutHistory,
+                false => Outcome::Deleted,
+            };
+            let row = AnswerRow::new(key, &entry, &outcome, deleted_ms);
             statements.extend(row.record_deletion(&writes, now_ms, random));
         }
         let deleted = self
@@ -69,7 +75,7 @@ impl Leader<'_> {
         }
         self.catalogue.refresh_after_write().await?;
         self.cluster.let_home_hear().await;
-        Ok(())
+        Ok(Deleted { lacks_last_state })
     }
 
     pub(crate) async fn edit(
@@ -182,7 +188,7 @@ mod tests {
         );
         assert!(gave.unwrap().wrote);
         let retried = leader.delete(uuid, request).await;
-        for result in [deleted, edited.map(drop), retried] {
+        for result in [deleted.map(drop), edited.map(drop), retried.map(drop)] {
             assert_eq!(result, Err(Failure::no_database(uuid)));
         }
         assert!(primary.catalogue.get().unwrap().get(id).unwrap().replicated);

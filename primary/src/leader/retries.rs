@@ -1,7 +1,8 @@
 //! Recognizes the retries that a database's own request table cannot: those of operations on a whole database, and those of
 //! writes whose database was deleted since. Both are in the catalogue's table of [`answers`].
 
-use tidemark_cells::answers::{self, AnswerRow};
+use tidemark_cells::answers::{self, AnswerRow, EarlierWrites};
+use tidemark_host::timestamp;
 use tidemark_protocol::node::Outcome;
 use tidemark_protocol::{CatalogueEntry, Failure, RequestId, Statement};
 
@@ -21,7 +22,7 @@ impl Leader<'_> {
     }
 
     /// Refuses a write whose first try went to an earlier database of the same name.
-    pub(super) async fn check_not_written_before(
+    pub(crate) async fn check_not_written_before(
         &self,
         handle: &DatabaseHandle,
         request: Option<RequestId>,
@@ -37,8 +38,8 @@ impl Leader<'_> {
                 Box::pin(handle.earlier_writes.get_or_try_init(read)).await?
             }
         };
-        if earlier.binary_search(&request).is_err() {
-            return Ok(());
+        if earlier.ids.binary_search(&request).is_err() {
+            return self.check_all_are_known(earlier);
         }
         let text = "an earlier try of this request wrote to a database of this name, which was deleted afterwards. \
                     The request did not run again, and its first answer is no longer known. An undeleted database has \
@@ -46,10 +47,19 @@ impl Leader<'_> {
         Err(Failure::bad_request(text))
     }
 
-    async fn read_earlier_writes(
-        &self,
-        handle: &DatabaseHandle,
-    ) -> Result<Vec<RequestId>, Failure> {
+    fn check_all_are_known(&self, earlier: &EarlierWrites) -> Result<(), Failure> {
+        if earlier.cut_until_ms == 0 || earlier.cut_until_ms <= self.now_ms() {
+            return Ok(());
+        }
+        let text = format!(
+            "a database of this name was deleted after more writes than there was room to remember, and this may be a retry \
+             of one of them. Write again after {}, or use a database of another name",
+            timestamp(earlier.cut_until_ms)
+        );
+        Err(Failure::bad_request(text))
+    }
+
+    async fn read_earlier_writes(&self, handle: &DatabaseHandle) -> Result<EarlierWrites, Failure> {
         let name = (self.catalogue.require()?.owned(handle.id())).map(|it| it.name.clone());
         let name = name.ok_or_else(|| Failure::no_database(handle.uuid()))?;
         answers::earlier_writes(&*self.catalogue, &name).await

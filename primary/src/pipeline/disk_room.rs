@@ -156,6 +156,27 @@ impl DiskRoom {
         is_better.then_some(followers[0].node)
     }
 
+    /// Returns the reports of this node and of the followers that complete a majority, and what this node has measured.
+    fn needed(&self, consensus: &Consensus, grows: bool) -> (Vec<Report>, Space) {
+        let (settled, space) = (self.settled.load(Relaxed), consensus.disk_space());
+        // Without a majority the log refuses the write.
+        let (mut needed, majority) = self.followers(consensus, grows);
+        needed.truncate(majority - 1);
+        needed.push(Report {
+            node: self.node,
+            room: room_of(space),
+            settled,
+        });
+        (needed, space)
+    }
+
+    /// Whether a further write of this size fits, if it may use the margin.
+    pub(crate) fn fits(&self, consensus: &Consensus, bytes: u64) -> bool {
+        let admitted = self.admitted.load(Relaxed) + bytes;
+        let (needed, _) = self.needed(consensus, false);
+        needed.iter().all(|it| it.left(false, admitted).is_some())
+    }
+
     /// Fails unless a file of this size fits, which does not go through the log.
     pub(crate) fn check_copy(&self, consensus: &Consensus, bytes: u64) -> Result<(), Failure> {
         self.check(consensus, bytes.div_ceil(COPIES), true)
@@ -168,16 +189,7 @@ impl DiskRoom {
         bytes: u64,
         grows: bool,
     ) -> Result<(), Failure> {
-        let (settled, space) = (self.settled.load(Relaxed), consensus.disk_space());
-        let own = Report {
-            node: self.node,
-            room: room_of(space),
-            settled,
-        };
-        // Without a majority the log refuses the write.
-        let (mut needed, majority) = self.followers(consensus, grows);
-        needed.truncate(majority - 1);
-        needed.push(own);
+        let (needed, space) = self.needed(consensus, grows);
         let admitted = self.admitted.load(Relaxed);
         if let Some(full) = needed.iter().find(|it| it.room(grows) < COPIES * bytes) {
             if full.node == self.node

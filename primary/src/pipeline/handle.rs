@@ -115,7 +115,7 @@ pub(crate) struct DatabaseHandle {
     requests: Arc<Mutex<RequestTable>>,
     undecided: Undecided,
     /// The ids of the last writes to deleted databases that had this one's name, in ascending order.
-    pub(crate) earlier_writes: tokio::sync::OnceCell<Vec<RequestId>>,
+    pub(crate) earlier_writes: tokio::sync::OnceCell<tidemark_cells::answers::EarlierWrites>,
     writes_known: Mutex<HashSet<u64, RandomState>>,
     pub(crate) proposed: HighestProposed,
     /// The number of the idle scan during which the database was last used.

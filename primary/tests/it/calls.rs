@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_host::Deadline;
-use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Performed, Restored, Verification};
+use tidemark_protocol::node::{
+    CreateDatabase, DatabaseInfo, Deleted, Performed, Restored, Verification,
+};
 use tidemark_protocol::{
     Admin, Bookmark, Call, DatabaseId, Execute, Failure, Moment, Operation, RequestId, Rights,
 };
@@ -51,7 +53,7 @@ pub(crate) trait Operations: Admin {
         &self,
         database: DatabaseId,
         request: Option<RequestId>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Deleted, Failure> {
         self.ask(Operation::Delete(database), request).await
     }
 

@@ -28,6 +28,8 @@ pub enum Outcome {
     Edited(DatabaseInfo),
     /// It deleted the database.
     Deleted,
+    /// It deleted the database, and the leader's history lacked the last state.
+    DeletedWithoutHistory,
     /// It started a move, or found that none was needed.
     MoveStarted(MoveStatus),
     /// It cancelled a move, or found none to cancel.

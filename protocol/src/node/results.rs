@@ -19,6 +19,8 @@ pub enum Performed {
     Bookmark(Bookmark),
     /// The description of a database.
     Database(DatabaseInfo),
+    /// What is left of a deleted database.
+    Deleted(Deleted),
     /// An export.
     Exported(Exported),
     /// Entries of the history of a database.
@@ -45,6 +47,13 @@ impl Performed {
         let result = T::try_from(self).ok();
         result.expect("an operation has one type of result")
     }
+}
+
+/// The result of a deletion.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Deleted {
+    /// The leader keeps history, but could not add the last state to it. So an undeletion will fail there.
+    pub lacks_last_state: bool,
 }
 
 /// The result of a restore.

@@ -28,9 +28,11 @@ $("database-list").addEventListener("click", ({ target }) => {
     name: found.name,
     text: `It disappears at every node. You can undelete it while its history is kept. Its id: ${found.uuid}`,
     act: async () => {
-      await ask(databasePath(found.uuid), { method: "DELETE" });
+      const answer = await ask(databasePath(found.uuid), { method: "DELETE" });
       forgetSession(found.name);
       await list();
+      const [warning]: { message: string }[] = JSON.parse(answer.text).messages;
+      if (warning) say(notice, `${found.name} is deleted, but ${warning.message}.`);
     },
   });
 });

@@ -14,9 +14,10 @@ use serde_json::Value;
 use tidemark_directory::{ClusterSettings, SETTINGS_PATH};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::{
-    CreateBody, Database, DatabaseSummary, EditBody, ResultInfo, invalid_property, malformed,
+    CreateBody, Database, DatabaseSummary, EditBody, ErrorItem, ResultInfo, invalid_property,
+    malformed,
 };
-use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, ListDatabases};
+use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Deleted, ListDatabases};
 use tidemark_protocol::placement::{CellId, Cells, Destination};
 use tidemark_protocol::{DatabaseId, Failure, Operation, Right, headers};
 use tidemark_router::Access;
@@ -31,6 +32,9 @@ use crate::http::envelope;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath, NamePath, no_database};
 use crate::metrics::Route;
+
+/// The code of the warning that a deletion cannot be undone.
+const WITHOUT_HISTORY: u32 = 7910;
 
 /// The page sizes are D1's.
 const PER_PAGE_DEFAULT: u64 = 1000;
@@ -158,8 +162,8 @@ pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request
                 Some(DatabaseId::CATALOGUE) => Err(no_database(&call.database)),
                 None => Err(caller.missing(&call.database, &options)),
                 Some(id) => {
-                    let () = caller.change(Operation::Delete(id), &options).await?;
-                    Ok(envelope::success(&(), None))
+                    let done: Deleted = caller.change(Operation::Delete(id), &options).await?;
+                    Ok(deleted(done.lacks_last_state))
                 }
             }
         };
@@ -168,6 +172,19 @@ pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request
         call.at_leader(Effect::Writes, work).await
     };
     gateway.answer(caller, &head, work).await
+}
+
+/// Builds the answer to a deletion. D1's has no result, so the warning is among its messages.
+pub(super) fn deleted(lacks_last_state: bool) -> Response {
+    if !lacks_last_state {
+        return envelope::success(&(), None);
+    }
+    let message = "the deletion cannot be undone at this leader, whose history lacks the last state: its disk is full or has \
+                   failed. Another voter or a backup may have that state";
+    envelope::warning(ErrorItem {
+        code: WITHOUT_HISTORY,
+        message: message.to_owned(),
+    })
 }
 
 /// Handles `PUT`, whose body has all properties that can be changed.

@@ -4,7 +4,7 @@ use axum::response::Response;
 use tidemark_protocol::node::{FirstAnswer, Outcome, Restored};
 use tidemark_protocol::{Failure, RequestId, headers};
 
-use super::databases::described;
+use super::databases::{deleted, described};
 use super::time_travel::restored;
 use crate::access::Caller;
 use crate::http::envelope;
@@ -59,7 +59,8 @@ fn answer_again(asked: Asked<'_>, first: FirstAnswer) -> Result<Response, Failur
         {
             described(info)
         }
-        (Asked::Delete(name), Outcome::Deleted) if is_meant(name) => envelope::success(&(), None),
+        (Asked::Delete(name), Outcome::Deleted) if is_meant(name) => deleted(false),
+        (Asked::Delete(name), Outcome::DeletedWithoutHistory) if is_meant(name) => deleted(true),
         (Asked::StartMove(name), Outcome::MoveStarted(status))
         | (Asked::CancelMove(name), Outcome::MoveCancelled(status))
             if is_meant(name) =>

@@ -409,9 +409,11 @@ impl Admin for Double {
             Operation::Export(_, options, output) => self.export(options, output).await?.into(),
             Operation::Import(database, file) => self.import(call, database, file).await?.into(),
             Operation::Create(create) => self.create(create, call.request)?.into(),
-            Operation::Delete(database) => self
-                .delete(database, call.request)
-                .map(Performed::Nothing)?,
+            Operation::Delete(database) => {
+                self.delete(database, call.request)?;
+                let lacks_last_state = false;
+                tidemark_protocol::node::Deleted { lacks_last_state }.into()
+            }
             Operation::Edit(database, edit) => self.edit(database, edit, call.request)?.into(),
             Operation::Verify(_) => {
                 let position = bookmark().claimed();

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
+use tidemark_archive::History;
 use tidemark_protocol::{LocalId, Position, Seq};
 
 use super::base_image::{Continuity, continuity};
@@ -57,18 +58,28 @@ impl Archive {
     }
 
     /// Makes the history of a database durable up to its last state. Call it before the files go: that breaks off an image.
+    /// Returns `false` if the history lacks that state all the same, as it may while it is paused.
     pub async fn keep_last(
         &self,
         databases: &dyn Databases,
         database: LocalId,
         last: Position,
-    ) -> Result<(), HistoryError> {
-        if last.seq != Seq::ZERO {
-            self.ensure_recorded(databases, database, last).await?;
-            self.image_written(database).await;
-            self.sync_database(database).await;
+    ) -> Result<bool, HistoryError> {
+        if last.seq == Seq::ZERO {
+            return Ok(true);
         }
-        Ok(())
+        if !self.is_paused() {
+            self.ensure_recorded(databases, database, last).await?;
+        }
+        self.image_written(database).await;
+        self.sync_database(database).await;
+        if !self.is_paused() && self.shared.recording.lock().contains(&database) {
+            return Ok(true);
+        }
+        // Unlike other readers, this one does not wait for the sweep of another database.
+        let directory = self.directory(database);
+        let end = self.on_thread(move || History::open(&directory).map(|it| it.stretches().pop()));
+        Ok((end.await??).is_some_and(|it| it.restorable.is_some() && it.last.reached(&last)))
     }
 
     /// Whether the history on disk leads to this state.

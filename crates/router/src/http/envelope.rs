@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use serde::Serialize;
 use tidemark_protocol::d1::{
-    ENVELOPE_HEAD, ENVELOPE_TAIL, ErrorItem, ResultInfo, write_failure, write_success,
+    ENVELOPE_HEAD, ENVELOPE_TAIL, Envelope, ErrorItem, ResultInfo, write_failure, write_success,
 };
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{Bookmark, Delivered, Failure, FailureKind, Why, headers};
@@ -98,6 +98,19 @@ pub fn note_forwarded(response: &mut Response, why: Why, waited: Duration) {
 pub fn success(result: &impl Serialize, info: Option<&ResultInfo>) -> Response {
     let result = serde_json::to_vec(result).expect("the API's types are plain data");
     json(StatusCode::OK, Body::from(write_success(&result, info)))
+}
+
+/// Builds the response for a success that has no result, but something that the caller should know.
+pub fn warning(message: ErrorItem) -> Response {
+    let envelope = Envelope::<()> {
+        result: None,
+        success: true,
+        errors: Vec::new(),
+        messages: vec![message],
+        result_info: None,
+    };
+    let body = serde_json::to_vec(&envelope).expect("the API's types are plain data");
+    json(StatusCode::OK, Body::from(body))
 }
 
 pub fn failure(failure: &Failure) -> Response {

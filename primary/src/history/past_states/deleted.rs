@@ -33,19 +33,30 @@ const NAMING_WRITES_MAX: usize = 16;
 /// How much longer than its history a deletion stays on record. Voters remove old files in their own time.
 const RECORDS_MARGIN: Duration = Duration::from_secs(24 * 3600);
 
-/// A deletion waits this long for the image of a database whose history has a gap.
+/// A deletion waits this long for the image of a database whose history has a gap. The image is finished in any case.
 const IMAGE_WAIT: Duration = Duration::from_secs(5);
+/// The pause that a client should make after that.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl PastStates {
-    /// Tries to give the history the last state of a database that is about to be deleted.
-    pub(crate) async fn keep_for_undeletion(&self, database: LocalId) {
-        let archive = self.archive.as_ref().filter(|it| !it.is_paused());
-        let Some((archive, last)) = archive.zip(self.databases.position(database)) else {
-            return;
+    /// Gives the history the last state of a database whose files are about to go. Returns `false` if the disk is full or has failed,
+    /// because databases must be able to leave such a disk. Fails if it is worth waiting for the history.
+    pub(crate) async fn keep_last_state(&self, database: LocalId) -> Result<bool, Failure> {
+        let Some((archive, last)) = self.archive.as_ref().zip(self.databases.position(database))
+        else {
+            return Ok(true);
         };
-        let kept = timeout(IMAGE_WAIT, archive.keep_last(self, database, last)).await;
-        if let Err(error) = kept.unwrap_or(Err(HistoryError::Busy)) {
-            tracing::warn!(%database, %error, "the history may lack the last state before a deletion");
+        match timeout(IMAGE_WAIT, archive.keep_last(self, database, last)).await {
+            Ok(Ok(true)) => Ok(true),
+            Err(_) | Ok(Err(HistoryError::Busy | HistoryError::Stopped)) => {
+                let text = "the database stays until its history has its last state, which is being written; try again";
+                Err(Failure::overloaded(text).retry_after(RETRY_AFTER))
+            }
+            Ok(kept) => {
+                let error = kept.err().map(tracing::field::display);
+                tracing::warn!(%database, error, "the history lacks the last state of a database that goes");
+                Ok(false)
+            }
         }
     }
 
@@ -54,19 +65,7 @@ impl PastStates {
         &self,
         database: LocalId,
     ) -> Result<Vec<Statement>, Failure> {
-        if let Some((archive, last)) = self.archive.as_ref().zip(self.databases.position(database))
-        {
-            match archive.keep_last(self, database, last).await {
-                Ok(()) => {}
-                Err(error @ (HistoryError::Busy | HistoryError::Stopped)) => {
-                    return Err(Failure::unavailable(error.to_string()));
-                }
-                // Databases must be able to leave a full disk.
-                Err(error) => {
-                    tracing::warn!(%database, %error, "the history lacks the last state before a move")
-                }
-            }
-        }
+        self.keep_last_state(database).await?;
         let writes = self.databases.last_writes(database).await?;
         let environment = &self.databases.context.environment;
         let now_ms = environment.clock.unix_ms();
@@ -75,7 +74,7 @@ impl PastStates {
         };
         // If the target is lost, this copy can be undeleted, and a retry must not repeat one of its writes.
         if let Some(entry) = self.catalogue.require()?.get(database)
-            && !writes.is_empty()
+            && !writes.ids.is_empty()
         {
             let key = RequestId::from_bytes(environment.random.bytes16());
             let row = AnswerRow::new(key, entry, &Outcome::Deleted, now_ms).hidden(database);

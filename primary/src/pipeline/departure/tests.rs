@@ -3,19 +3,23 @@
 #![allow(clippy::unwrap_used)]
 
 use std::pin::pin;
+use std::time::Duration;
 
 use tidemark_cells::answers;
 use tidemark_consensus::{RequestTable, RestoredRequests};
-use tidemark_host::Deadline;
+use tidemark_host::{Deadline, TempDir};
 use tidemark_protocol::catalogue::Hidden;
-use tidemark_protocol::node::{DatabaseInfo, EditDatabase};
+use tidemark_protocol::node::{DatabaseInfo, EditDatabase, Outcome};
 use tidemark_protocol::placement::Cells;
 use tidemark_protocol::{CellId, Failure, FailureKind, Operation, RequestId, Seq};
 
 use super::*;
 use crate::calls::Operations;
 use crate::catalogue::{statement, text};
-use crate::testing::{DEADLINE, INSERT, TABLE, request, start_with_database, write};
+use crate::testing::{
+    DEADLINE, INSERT, TABLE, Ticking, database, request, serving_after, start_by,
+    start_with_database, write,
+};
 use crate::voter::Primary;
 
 /// Hides the row of the only database, as the decision does.
@@ -149,7 +153,7 @@ async fn deletion_records_a_write_in_flight_while_the_writer_is_busy() {
         .await
         .unwrap();
     let recorded = answers::earlier_writes(&*primary.catalogue, "orders").await;
-    assert_eq!(recorded.unwrap(), [id]);
+    assert_eq!(recorded.unwrap().ids, [id]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,7 +173,55 @@ async fn deletion_records_more_writes_than_one_row_holds() {
         .await
         .unwrap();
     let recorded = answers::earlier_writes(&*primary.catalogue, "orders").await;
-    assert!(recorded.unwrap() == ids);
+    let recorded = recorded.unwrap();
+    assert!(recorded.ids == ids && recorded.cut_until_ms == 0);
+
+    // A message to another cell has room for one row's ids.
+    let rows = answers::of_name(&*primary.catalogue, LocalId::CATALOGUE, "orders", 2 << 20).await;
+    let rows = serde_json::to_string(&rows.unwrap()).unwrap();
+    let mut sent = vec![statement("DELETE FROM answers", [])];
+    sent.extend(answers::adopt(
+        &serde_json::from_str::<Vec<_>>(&rows).unwrap(),
+        now_ms,
+    ));
+    primary.catalogue.write(sent, None, term).await.unwrap();
+    let arrived = answers::earlier_writes(&*primary.catalogue, "orders")
+        .await
+        .unwrap();
+    assert_eq!(arrived.ids.len(), answers::WRITES_MAX);
+    assert!(arrived.cut_until_ms > now_ms);
+}
+
+/// The deletion had no room for the id of the write that is retried.
+#[tokio::test(flavor = "multi_thread")]
+async fn write_with_an_id_is_refused_while_it_may_be_a_forgotten_one() {
+    let (home, clock) = (TempDir::new().unwrap(), Arc::new(Ticking::default()));
+    let primary = start_by(home.path(), Arc::clone(&clock)).await;
+    let id = database(&primary).await.id();
+    let leader = primary.resources.leader().unwrap();
+    let environment = &primary.databases.context.environment;
+    let (now_ms, entry) = (
+        environment.clock.unix_ms(),
+        primary.catalogue.get().unwrap().get(id).cloned(),
+    );
+    let [key, kept, forgotten] = [1, 2, 3].map(|it| RequestId::from_bytes([it; 16]));
+    let row = answers::AnswerRow::new(key, &entry.unwrap(), &Outcome::Deleted, now_ms);
+    let writes = answers::LastWrites {
+        ids: vec![kept],
+        is_cut: true,
+    };
+    let deletion = row.record_deletion(&writes, now_ms, &*environment.random);
+    let term = serving_after(&primary, Term(0)).await;
+    primary.catalogue.write(deletion, None, term).await.unwrap();
+
+    let handle = primary.databases.handle(id).await.unwrap();
+    let check = async |request| leader.check_not_written_before(&handle, request).await;
+    let refusal = check(Some(forgotten)).await.unwrap_err().message;
+    assert!(refusal.contains("this may be a retry"), "{refusal}");
+    check(None).await.unwrap();
+    clock.pass(Duration::from_secs(15 * 60));
+    check(Some(forgotten)).await.unwrap();
+    assert!(check(Some(kept)).await.is_err());
 }
 
 /// After a move the local id differs from the UUID, which the writer knows only from its handle.
