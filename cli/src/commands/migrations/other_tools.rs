@@ -1,5 +1,7 @@
 //! Finds migrations that another tool has applied already, in that tool's own table.
 
+use std::collections::BTreeSet;
+
 use anyhow::Context as _;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
@@ -117,7 +119,7 @@ pub(super) struct Table {
     /// Its entry in [`TABLES`].
     usual_name: &'static str,
     rows: Vec<Row>,
-    /// It lists a file of the folder with its present text, or a numbered one without a checksum, so it is certainly not about other files.
+    /// It lists the present text of a file of the folder under any name, or a numbered one without a checksum, so it is certainly not about other files.
     pub(super) names_a_file: bool,
     /// It is taken to be about the folder's files. Another module of the program may have a table of Flyway's too.
     pub(super) is_heeded: bool,
@@ -153,6 +155,13 @@ pub(super) struct Listed<'a> {
 /// Reads the tables of other tools, also those of Flyway's that may be about other files.
 pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec<Table>> {
     let files = folder.files()?;
+    let of_flyway = files.iter().filter(|it| matches!(it.kind, Kind::Flyway(_)));
+    // That of an empty file says nothing.
+    let checksums = BTreeSet::from_iter(
+        of_flyway
+            .map(|it| checksum(folder, it))
+            .filter(|it| it != "0"),
+    );
     let database = ledger.client.database(&ledger.database.uuid);
     let names = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
     let columns = format!(
@@ -177,10 +186,9 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
                 .await;
             let rows = rows.with_context(|| format!("read the table {name}"))?.rows;
             let is_named = |row: &Row| {
-                files.iter().any(|it| {
-                    (!it.version.is_empty() || !row.checksum.is_empty())
-                        && row.has_text_of(folder, it)
-                })
+                let is_there =
+                    |it: &FileName| !it.version.is_empty() && row.has_text_of(folder, it);
+                files.iter().any(is_there) || checksums.contains(&row.checksum)
             };
             tables.push(Table {
                 names_a_file: rows.iter().any(is_named),
@@ -384,14 +392,7 @@ impl Row {
     }
 
     fn has_checksum_of(&self, folder: &Folder, file: &FileName) -> bool {
-        if self.checksum.is_empty() {
-            return true;
-        }
-        // Flyway's ChecksumCalculator takes the CRC-32 of the lines without their ends, as a signed number.
-        let mut crc = flate2::Crc::new();
-        let text = folder.read(&file.path).unwrap_or_default();
-        crc.update(text.replace(['\r', '\n'], "").as_bytes());
-        self.checksum == crc.sum().cast_signed().to_string()
+        self.checksum.is_empty() || self.checksum == checksum(folder, file)
     }
 
     /// Flyway's files may have moved to another subfolder. After a merge, a file of another description may have its version.
@@ -411,6 +412,14 @@ impl Row {
             .find_map(|name| FileName::of(name))
             .filter(|it| !it.words.is_empty())
     }
+}
+
+/// Flyway's ChecksumCalculator takes the CRC-32 of the lines without their ends, as a signed number.
+fn checksum(folder: &Folder, file: &FileName) -> String {
+    let mut crc = flate2::Crc::new();
+    let text = folder.read(&file.path).unwrap_or_default();
+    crc.update(text.replace(['\r', '\n'], "").as_bytes());
+    crc.sum().cast_signed().to_string()
 }
 
 /// Returns the query for the rows of the table `name`, oldest first. `table` is what its tool usually calls it.

@@ -59,12 +59,20 @@ pub(super) async fn doubts(
     let is_here =
         |script: &str| table.is_heeded && files.iter().any(|it| base_name(&it.path) == script);
     let gone = Vec::from_iter(table.scripts().filter(|it| !is_here(it)));
-    // Old files are deleted from the first one on.
-    let first = files.iter().find(|it| {
-        it.kind == Kind::Flyway('V') && table.is_heeded && listed.contains(base_name(&it.path))
-    });
+    // Old files are deleted from the first one on, or give way to a baseline. Any other may have a new name, or be a part of others.
+    let is_kept =
+        |it: &&FileName| it.kind == Kind::Flyway('V') && listed.contains(base_name(&it.path));
+    let first = files.iter().find(is_kept);
+    let is_explained = |gone: &FileName| {
+        let covers = |it: &FileName| it.kind == Kind::Flyway('B') && gone.version <= it.version;
+        first.map_or_else(
+            || files.iter().any(covers),
+            |first| gone.version <= first.version,
+        )
+    };
     let mut holes = gone.iter().filter_map(|it| FileName::of(it));
-    let hole = first.and_then(|first| holes.find(|it| it.version > first.version));
+    let hole =
+        holes.find(|it| table.is_heeded && matches!(it.kind, Kind::Flyway(_)) && !is_explained(it));
     let rival = tables
         .get(1)
         .filter(|_| table.is_heeded && !table.names_a_file);
@@ -73,7 +81,8 @@ pub(super) async fn doubts(
 
     let mut reasons = BTreeMap::new();
     for file in files.iter().filter(|it| !table.has_text_of(folder, it)) {
-        let has_run = table.scripts().any(|it| it == base_name(&file.path)) && table.is_heeded;
+        let is_listed = table.scripts().any(|it| it == base_name(&file.path));
+        let has_run = is_listed && table.is_heeded;
         let reason = if let Some(gone) = gone.first()
             && let Some(existing) = existing_table(ledger, folder, &file.path).await?
         {
@@ -83,11 +92,13 @@ pub(super) async fn doubts(
             )
         } else if reached.as_ref().is_some_and(|it| file.version <= *it) {
             "the table lists its version or a later one".to_owned()
-        } else if let Some(hole) = hole.as_ref().filter(|_| reasons.is_empty()) {
+        } else if let Some(hole) = hole.as_ref() {
             format!(
-                "{} has run and is gone, so it may have become a part of this one",
+                "{} has run and is gone, so it may have become this one, or a part of it",
                 hole.path
             )
+        } else if is_listed && !table.is_heeded && !ledger.ignores_other_tools {
+            "the table lists its name, with another text".to_owned()
         } else if let Some(rival) = rival.filter(|_| !has_run && file.kind == Kind::Flyway('V')) {
             format!(
                 "the table {} may be the one of this folder, so earlier versions may be missing",

@@ -11,6 +11,7 @@ pub(super) async fn count(project: &Project<'_>) {
     flyway_is_followed_by_the_advice_as_it_is_printed(project).await;
     a_failed_or_renamed_file_of_another_tool_is_refused(project).await;
     only_what_is_certain_of_flyway_counts(project).await;
+    files_of_flyway_that_were_all_renamed_or_edited_are_in_doubt(project).await;
 }
 
 async fn what_another_tool_has_applied_does_not_run_again(project: &Project<'_>) {
@@ -459,4 +460,42 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     project
         .sql("DROP TABLE billing_history; DROP TABLE merged_history; DROP TABLE failed_history")
         .await;
+}
+
+async fn files_of_flyway_that_were_all_renamed_or_edited_are_in_doubt(project: &Project<'_>) {
+    // The second row has the checksum of this text.
+    let text = "INSERT INTO ran VALUES ('b');";
+    project.sql(
+        "CREATE TABLE own_history (installed_rank, version, script, success, checksum); CREATE TABLE ran (a); \
+         INSERT INTO own_history VALUES (1, '1', 'V1__a.sql', 1, 7), (2, '2', 'V2__b.sql', 1, -597498016)",
+    ).await;
+    project.write_logging("dated", "V20240101__first");
+    project.write("dated/V20240102__second.sql", text);
+    project.write(
+        "edited/V1__a.sql",
+        "-- A licence.\nINSERT INTO ran VALUES ('a');",
+    );
+    project.write("edited/V2__b.sql", &format!("-- A licence.\n{text}"));
+    for (folder, doubts) in [
+        (
+            "dated",
+            [
+                "V20240101__first.sql: V1__a.sql has run and is gone",
+                "V20240102__second.sql: ",
+            ],
+        ),
+        (
+            "edited",
+            ["V1__a.sql: the table lists its name", "V2__b.sql: "],
+        ),
+    ] {
+        let said = project
+            .fails(&format!(
+                "migrations apply --dir {folder} --table of_{folder}"
+            ))
+            .await;
+        assert!(doubts.iter().all(|it| said.contains(it)), "{said}");
+    }
+    assert_eq!(project.ran().await, Value::Null);
+    project.sql("DROP TABLE own_history").await;
 }
