@@ -42,6 +42,7 @@ impl Leader<'_> {
         let uuid = request.database;
         let entry = catalogue.owned(catalogue.local(uuid));
         let database = entry.ok_or_else(|| Failure::no_database(uuid))?.id;
+        self.context.floods.note_request(database);
         let handle = self.databases.handle_as(database, Some(uuid)).await?;
         if is_pending(&catalogue, &handle) {
             match Box::pin(self.catalogue.wait_filled(&handle, deadline)).await {

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 
 use super::departure::Departures;
 use super::disk_room::DiskRoom;
+use super::floods::Floods;
 use super::interactive::OpenTransactions;
 use crate::config::PrimaryConfig;
 use crate::failures::shut_down;
@@ -40,6 +41,7 @@ pub(crate) struct PipelineContext {
     pub(crate) open: Arc<OpenTransactions>,
     pub(crate) departures: Departures,
     pub(crate) disk_room: DiskRoom,
+    pub(crate) floods: Floods,
     pub(super) database_bytes_max: Option<u64>,
     /// Writers run on threads outside the runtime.
     pub(super) runtime: Handle,
@@ -69,6 +71,7 @@ impl PipelineContext {
             open: Arc::default(),
             departures: Departures::default(),
             disk_room: DiskRoom::new(config.node, metrics.disk_refusals.clone()),
+            floods: Floods::default(),
             database_bytes_max: config.database_bytes_max,
             runtime: Handle::current(),
             metrics,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
+use tidemark_cells::answers::EarlierWrites;
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Database, EngineError, Opened, SqlFile};
 use tidemark_history::PastPages;
@@ -37,7 +38,7 @@ use crate::metrics::Stage;
 
 /// How long a write that has begun waits beyond its deadline. SQL stops at the deadline and reports that a moment later.
 pub(crate) const GRACE: Duration = Duration::from_millis(100);
-/// A database with so many unanswered writes leaves the node's last places for requests to others.
+/// A database with so many unanswered writes leaves the node's last places for requests to others, and its answers take turns.
 const LONG_QUEUE: usize = 16;
 /// How many statements per database are remembered as writes.
 const WRITES_KNOWN_MAX: usize = 1024;
@@ -110,12 +111,13 @@ pub(crate) struct DatabaseHandle {
     pub(super) context: Arc<PipelineContext>,
     /// Each write holds a permit until its outcome is known. That bounds both the queue and the overlay.
     pub(super) permits: Arc<Semaphore>,
+    answer_turn: Semaphore,
     pub(super) read_transactions: ReadTransactions,
     /// Only the writer changes it.
     requests: Arc<Mutex<RequestTable>>,
     undecided: Undecided,
-    /// The ids of the last writes to deleted databases that had this one's name, in ascending order.
-    pub(crate) earlier_writes: tokio::sync::OnceCell<tidemark_cells::answers::EarlierWrites>,
+    /// The ids of the last writes to deleted databases that had this one's name.
+    pub(crate) earlier_writes: tokio::sync::OnceCell<EarlierWrites>,
     writes_known: Mutex<HashSet<u64, RandomState>>,
     pub(crate) proposed: HighestProposed,
     /// The number of the idle scan during which the database was last used.
@@ -167,6 +169,7 @@ impl DatabaseHandle {
                 permits: Arc::new(Semaphore::new(writes_max)),
                 read_transactions: ReadTransactions::default(),
                 requests,
+                answer_turn: Semaphore::new(1),
                 earlier_writes: tokio::sync::OnceCell::new(),
                 writes_known: Mutex::default(),
                 proposed,
@@ -323,7 +326,12 @@ impl DatabaseHandle {
                     failure
                 })
             }
-            Ok(Ok(result)) => result,
+            Ok(Ok(result)) => {
+                if self.has_long_queue() {
+                    self.context.floods.wait_for_turn(&self.answer_turn).await;
+                }
+                result
+            }
             Ok(Err(_closed)) => {
                 // No other request may come that would notice a writer that has panicked.
                 if !self.drained().await {
