@@ -285,8 +285,8 @@ impl Client {
             .map(drop)
     }
 
-    /// Like [`Client::delete_database`], and returns the node's warnings. It has one if the deletion cannot be undone, because a
-    /// full disk has paused the history.
+    /// Like [`Client::delete_database`], and returns the node's warnings. It has one if the deletion may be final, because the
+    /// history is off or a full disk has paused it.
     pub async fn delete_database_with_warnings(
         &self,
         name_or_uuid: &str,

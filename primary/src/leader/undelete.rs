@@ -56,7 +56,16 @@ impl Leader<'_> {
                 Some(Origin { database, position })
             }
             None if deleted.was_empty => None,
-            None => return Err(Failure::no_database(uuid)),
+            None if deleted.deleted_ms <= self.history.archive()?.horizon_ms() => {
+                return Err(Failure::no_database(uuid));
+            }
+            None => {
+                let text = format!(
+                    "database {uuid} was deleted, but the leader's history has nothing of it, as after a full disk. Try again \
+                     when another voter leads, or get it from a backup with `tidemark restore`"
+                );
+                return Err(Failure::bad_request(text));
+            }
         };
         let former = Former {
             id: database,

@@ -52,7 +52,7 @@ impl Performed {
 /// The result of a deletion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Deleted {
-    /// The leader keeps history, but could not add the last state to it. So an undeletion will fail there.
+    /// The leader keeps no history, or could not add the last state to it. So an undeletion may fail.
     pub lacks_last_state: bool,
 }
 

@@ -33,7 +33,7 @@ use crate::http::options::RequestOptions;
 use crate::http::paths::{self, DatabasePath, NamePath, no_database};
 use crate::metrics::Route;
 
-/// The code of the warning that a deletion cannot be undone.
+/// The code of the warning that a deletion may be final.
 const WITHOUT_HISTORY: u32 = 7910;
 
 /// The page sizes are D1's.
@@ -179,8 +179,8 @@ pub(super) fn deleted(lacks_last_state: bool) -> Response {
     if !lacks_last_state {
         return envelope::success(&(), None);
     }
-    let message = "the deletion cannot be undone at this leader, whose history lacks the last state: its disk is full or has \
-                   failed. Another voter or a backup may have that state";
+    let message = "the deletion may be final, because the leader's history lacks the last state. The history is off, or its \
+                   disk was full or has failed. Another voter or a backup may have that state";
     envelope::warning(ErrorItem {
         code: WITHOUT_HISTORY,
         message: message.to_owned(),

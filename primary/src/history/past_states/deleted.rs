@@ -39,12 +39,12 @@ const IMAGE_WAIT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl PastStates {
-    /// Gives the history the last state of a database whose files are about to go. Returns `false` if the disk is full or has failed,
-    /// because databases must be able to leave such a disk. Fails if it is worth waiting for the history.
+    /// Gives the history the last state of a database whose files are about to go. Returns `false` if there is no history, or if its
+    /// disk is full or has failed: databases must be able to leave such a disk. Fails if it is worth waiting for the history.
     pub(crate) async fn keep_last_state(&self, database: LocalId) -> Result<bool, Failure> {
         let Some((archive, last)) = self.archive.as_ref().zip(self.databases.position(database))
         else {
-            return Ok(true);
+            return Ok(self.archive.is_some());
         };
         match timeout(IMAGE_WAIT, archive.keep_last(self, database, last)).await {
             Ok(Ok(true)) => Ok(true),
