@@ -42,6 +42,8 @@ pub enum Errno {
     Io,
     /// `ENOSPC`
     NoSpace,
+    /// `EDQUOT`
+    Quota,
 }
 
 impl FailingCalls {
@@ -78,14 +80,23 @@ impl FailingCalls {
 
     /// From now on, all these calls of this node's process fail. A new process is well again.
     pub fn fail(&self, node: &Node, call: Call, error: Errno) {
+        self.tell(node, &command(call, error));
+    }
+
+    /// Lets these calls succeed again.
+    pub fn mend(&self, node: &Node, call: Call) {
+        self.tell(node, &format!("disable name={}", point(call)));
+    }
+
+    fn tell(&self, node: &Node, command: &str) {
         let told = Command::new("timeout")
             .args([TOLD_WITHIN_S, "fiu-ctrl", "-f"])
             .arg(self.pipes())
-            .args(["-c", &command(call, error), &node.pid().to_string()])
+            .args(["-c", command, &node.pid().to_string()])
             .status();
         assert!(
             told.expect("run fiu-ctrl").success(),
-            "cannot make {call:?} of {} fail",
+            "cannot tell {} to {command}",
             node.name()
         );
     }
@@ -109,19 +120,23 @@ impl FailingCalls {
     }
 }
 
-/// As libfiu's remote control takes it.
-fn command(call: Call, error: Errno) -> String {
-    let point = match call {
+fn point(call: Call) -> &'static str {
+    match call {
         Call::Fdatasync => "posix/io/sync/fdatasync",
         Call::Fsync => "posix/io/sync/fsync",
         Call::Pwrite => "posix/io/rw/pwrite",
         Call::Ftruncate => "posix/io/rw/ftruncate",
         Call::Rename => "posix/io/dir/rename",
-    };
+    }
+}
+
+/// As libfiu's remote control takes it.
+fn command(call: Call, error: Errno) -> String {
     // libfiu takes the value for errno from its "failure information".
     let errno = match error {
         Errno::Io => 5,
         Errno::NoSpace => 28,
+        Errno::Quota => 122,
     };
-    format!("enable name={point},failinfo={errno}")
+    format!("enable name={},failinfo={errno}", point(call))
 }

@@ -99,6 +99,13 @@ impl SmallDisks {
         Self::mounted_by(&mount, program)
     }
 
+    /// Like [`Self::in_memory`], with plenty of space for only so many files and directories.
+    pub fn with_inodes(program: &str, inodes: u32) -> Self {
+        let mount =
+            format!(r#"mount -t tmpfs -o size=400m,nr_inodes={inodes} tidemark-test "$data""#);
+        Self::mounted_by(&mount, program)
+    }
+
     /// Wraps `program`, with ext4 on a loop device. `None` reports a skip.
     pub fn on_disk(program: &str, mib: u32) -> Option<Self> {
         let found = Command::new("sh")

@@ -107,6 +107,30 @@ async fn whatever_call_fails_the_node_ends_and_has_every_acknowledged_write() {
     cell.stop().await;
 }
 
+/// The disk shows free space all the while.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_whose_quota_is_used_up_waits_until_it_is_raised() {
+    if !FailingCalls::available() {
+        return;
+    }
+    let seed = Seed::of("a_voter_whose_quota_is_used_up_waits_until_it_is_raised");
+    let faults = FailingCalls::new(PROGRAM, OFTEN);
+    let mut cell = Cell::of(&faults.program(), Layout::default()).await;
+    let mut work = Workload::start(&cell, seed, LOAD).await;
+    work.progress(30, PATIENCE).await;
+    let at = (cell.leader().await + 1) % cell.voters.len();
+    work.fault(None);
+    let voter = &cell.voters[at];
+    faults.fail(voter, Call::Pwrite, Errno::Quota);
+    let waits = async || voter.log().contains("until there is room").then_some(());
+    wait::until("the voter waits", PATIENCE, waits).await;
+    work.progress(100, PATIENCE).await;
+    faults.mend(voter, Call::Pwrite);
+    work.check(&cell, PATIENCE).await;
+    assert_eq!(cell.voters[at].ended(), None);
+    cell.stop().await;
+}
+
 /// An operator finds out from the log of the replica what it lacks, and need do no more than give it that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_whose_disk_is_full_says_so_and_goes_on_when_there_is_room() {

@@ -110,6 +110,46 @@ async fn a_tenant_that_fills_the_disks_is_refused_until_it_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn tenants_that_take_all_inodes_are_refused_until_they_are_deleted() {
+    if !SmallDiskCell::available() {
+        return;
+    }
+    let disks = SmallDisks::with_inodes(PROGRAM, 600);
+    let mut cell = Cell::of(&disks.program(), VOTERS).await;
+    let _disks = disks;
+    let api = with_tables(&cell, &["quiet"]).await;
+    let mut tenants = Vec::new();
+    let refusal = loop {
+        let name = format!("tenant-{}", tenants.len());
+        let body = format!(r#"{{"name":"{name}"}}"#);
+        let created = wait::until("a creation is decided", PATIENCE, async || {
+            let created = api
+                .send(Method::POST, &Api::path(""), &[], body.clone())
+                .await;
+            Some(created.expect("the node lives")).filter(|it| it.status != 429)
+        })
+        .await;
+        if created.status != 200 {
+            break created;
+        }
+        let filled = write(&api, &name, "CREATE TABLE t (v)").await;
+        tenants.push(name);
+        if filled.status != 200 {
+            break filled;
+        }
+    };
+    assert_is_full(&refusal);
+    assert_eq!(write(&api, "quiet", "UPDATE t SET v = 2").await.status, 200);
+    for name in &tenants {
+        delete(&api, name).await;
+    }
+    grows_again(&api, "quiet").await;
+    assert_all_run(&mut cell);
+    cell.verified(PATIENCE).await;
+    cell.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn voters_start_read_and_delete_on_disks_that_another_program_has_filled() {
     if !SmallDiskCell::available() {
         return;

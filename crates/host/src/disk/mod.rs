@@ -26,6 +26,10 @@ pub use temp_dir::TempDir;
 
 use crate::os;
 
+/// With fewer free inodes, each counts for at most [`INODE_BYTES`] of free space. So a disk that runs out of them is a full disk.
+const INODES_FEW: u64 = 16 << 10;
+const INODE_BYTES: u64 = 256 << 10;
+
 /// Opens files and keeps their names. A method means what its namesake in [`std::fs`] means. All of them block.
 pub trait Disk: Send + Sync + 'static {
     /// Opens a file, or a directory in order to sync it.
@@ -100,8 +104,11 @@ pub trait Disk: Send + Sync + 'static {
             return Ok(Space::UNKNOWN);
         }
         let [free, all] = [seen.f_bavail, seen.f_blocks].map(|it| it.saturating_mul(seen.f_frsize));
+        // Some file systems make inodes as they need them, and count none.
+        let by_inodes =
+            (seen.f_files > 0 && seen.f_favail < INODES_FEW).then(|| seen.f_favail * INODE_BYTES);
         Ok(Space {
-            free,
+            free: free.min(by_inodes.unwrap_or(free)),
             reserved: 0,
             all,
         })

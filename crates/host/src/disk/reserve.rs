@@ -29,7 +29,7 @@ const FILL_BYTES_MIN: u64 = 256 << 10;
 const LOOK_EVERY_BYTES: u64 = 256 << 10;
 /// The pause between two tries of a write that waits for room.
 const TRY_EVERY: Duration = Duration::from_millis(200);
-/// A disk that has this much room for a write, and refuses it so many times in a row, lacks something else than space.
+/// A disk that has this much room for a write, and refuses it so many times in a row, is broken.
 const ROOM_BYTES_MIN: u64 = 1 << 20;
 const REFUSALS_MAX: u32 = 3;
 
@@ -149,7 +149,9 @@ impl Reserve {
                 outcome => return outcome,
             };
             let free = SystemDisk.space(&self.roots[0])?.free;
-            let has_room = free >= bytes as u64 + ROOM_BYTES_MIN;
+            // The free space does not show a user's quota.
+            let has_room =
+                free >= bytes as u64 + ROOM_BYTES_MIN && error.kind() != ErrorKind::QuotaExceeded;
             refusals = if has_room { refusals + 1 } else { 0 };
             if refusals == REFUSALS_MAX || !(self.may_wait)() {
                 return Err(error);
