@@ -20,12 +20,13 @@ const ROUND_EVERY: Duration = Duration::from_secs(1);
 const UPDATES_PER_ROUND: u64 = 20;
 /// A database that comes and goes lives for so many rounds.
 const ROUNDS_KEPT: u64 = 30;
-const HISTORY: &str = "10min";
+/// With the defaults, the history would grow for a month, and under this light load the log for over an hour.
+const FLAGS: [&str; 4] = ["--history", "10min", "--checkpoint-every", "64MiB"];
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How long. The history has its full size after about half an hour.
+    /// How long.
     #[arg(long, default_value = "120")]
     minutes: u64,
     /// Minutes between two lines.
@@ -39,8 +40,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let confined = Confined::new(&node_program()?, Bound::Memory(args.mib << 20));
     let confined = confined.context("bound the memory of a process")?;
-    let flags = ["--history", HISTORY];
-    let cell = Cell::with_flags(&confined.program(), Layout::default(), &flags).await;
+    let cell = Cell::with_flags(&confined.program(), Layout::default(), &FLAGS).await;
     let client = cell
         .nodes()
         .skip(1)
