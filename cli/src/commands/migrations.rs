@@ -7,12 +7,12 @@ mod file_name;
 mod folder;
 mod layout;
 mod ledger;
+mod missing_files;
 mod other_tools;
 mod plan;
 mod script;
 mod second_folder;
 mod sections;
-mod squashed;
 mod trial;
 mod wrangler;
 

@@ -155,13 +155,9 @@ pub(super) struct Listed<'a> {
 /// Reads the tables of other tools, also those of Flyway's that may be about other files.
 pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec<Table>> {
     let files = folder.files()?;
-    let of_flyway = files.iter().filter(|it| matches!(it.kind, Kind::Flyway(_)));
     // That of an empty file says nothing.
-    let checksums = BTreeSet::from_iter(
-        of_flyway
-            .map(|it| checksum(folder, it))
-            .filter(|it| it != "0"),
-    );
+    let checksums = files.iter().map(|it| checksum(folder, it));
+    let checksums = BTreeSet::from_iter(checksums.filter(|it| it != "0"));
     let database = ledger.client.database(&ledger.database.uuid);
     let names = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
     let columns = format!(
@@ -261,13 +257,6 @@ impl Table {
             self.usual_name == FLYWAY && row.is_not_applied == 0 && !row.key.is_empty()
         });
         rows.map(|row| base_name(&row.script))
-    }
-
-    pub(super) fn last_version(&self) -> Option<Vec<u128>> {
-        self.rows
-            .iter()
-            .map(|row| split_version(&row.key, false).0)
-            .max()
     }
 
     pub(super) fn has_text_of(&self, folder: &Folder, file: &FileName) -> bool {

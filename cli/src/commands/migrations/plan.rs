@@ -8,9 +8,9 @@ use super::file_name::{FileName, Kind};
 use super::folder::Folder;
 use super::layout::{CHECKSUM_SIGN, Layout, Member};
 use super::ledger::{Entry, Ledger};
+use super::missing_files::MissingFiles;
 use super::other_tools::{self, Listed, State, Table};
 use super::second_folder::{self, Shared};
-use super::squashed::{self, Doubts};
 use crate::terminal::note;
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Plan {
     /// What another folder that uses the same table has to do with the records.
     shared: Shared,
     other_tools: Vec<Table>,
-    doubts: Option<Doubts>,
+    missing_files: Option<MissingFiles>,
 }
 
 impl Plan {
@@ -39,13 +39,15 @@ impl Plan {
             shared = Shared::default();
         }
         let mut other_tools = other_tools::read(ledger, &folder).await?;
-        let doubts =
-            squashed::doubts(ledger, &folder, &other_tools, &names(entries.as_deref())).await?;
+        let missing_files = match ledger.ignores_other_tools {
+            true => None,
+            false => MissingFiles::find(&folder, &other_tools, &names(entries.as_deref()))?,
+        };
         // Even if the other tools are ignored, a database in which Flyway has run these files is not new.
         other_tools.retain(|it| it.is_heeded || it.names_a_file);
         let mut plan = Self::new(folder, entries, shared, other_tools)?;
         plan.other_tools.retain(|_| !ledger.ignores_other_tools);
-        plan.doubts = doubts;
+        plan.missing_files = missing_files;
         for (name, other) in plan.shared.clashes.iter().chain(&plan.shared.namesakes) {
             note!(
                 "warning: '{}' has another {name}. The table knows only names, so if that one was applied, this one was not",
@@ -103,7 +105,7 @@ impl Plan {
             entries,
             shared,
             other_tools,
-            doubts: None,
+            missing_files: None,
         })
     }
 
@@ -239,18 +241,17 @@ impl Plan {
         recorded.extend(also.iter().map(|it| &*it.name));
         let migrations = &self.layout.migrations;
         let listed = other_tools::listed(&self.other_tools, &self.folder, migrations, &recorded)?;
-        let Some(Doubts { table, reasons, .. }) =
-            self.doubts.as_ref().filter(|it| it.last(&recorded))
+        let missing = self.missing_files.as_ref();
+        let Some(MissingFiles { table, reason, .. }) =
+            missing.filter(|it| it.count_with(&recorded))
         else {
             return Ok(listed);
         };
         let states = vec![State::NotApplied; migrations.len()];
         let mut listed = listed.unwrap_or(Listed { table, states });
         for (migration, state) in migrations.iter().zip(&mut listed.states) {
-            if let Some(reason) = reasons
-                .get(&migration.file.path)
-                .filter(|_| !migration.is_out_of_reach && !matches!(state, State::InDoubt(_)))
-            {
+            let is_repeatable = migration.file.kind == Kind::Flyway('R');
+            if *state == State::NotApplied && !migration.is_out_of_reach && !is_repeatable {
                 *state = State::InDoubt(reason.clone());
             }
         }

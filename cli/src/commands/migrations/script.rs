@@ -86,16 +86,6 @@ pub(super) fn drops_table(sql: &str) -> bool {
     pairs.any(|(first, second)| first.is("drop") && second.is("table"))
 }
 
-/// Returns the tables that a file creates, in lower case.
-pub(super) fn created_tables(text: &str) -> impl Iterator<Item = String> {
-    statements(text).filter_map(|sql| {
-        let Step::Create(table) = Step::of(sql) else {
-            return None;
-        };
-        Some(table)
-    })
-}
-
 fn statements(text: &str) -> impl Iterator<Item = &str> {
     let mut start = 0;
     let ends = tokens(text).filter(|token| token.ends_statement);

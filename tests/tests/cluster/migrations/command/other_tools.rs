@@ -273,7 +273,7 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
              CREATE TABLE ran (a)"
         )).await
     };
-    // Another module's table says nothing of this folder.
+    // Nothing shows that this is the table of another module, and not of files that were squashed.
     flyway(
         "billing_history",
         "(1, '1', 'V1__bill.sql', 1), (2, '2', 'V2__tax.sql', 1), (3, NULL, 'R__views.sql', 1)",
@@ -281,28 +281,17 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     .await;
     project.write_logging("module", "B2__app V3__c");
     project.write("module/R__views.sql", "SELECT 1;");
-    project
-        .ok("migrations apply --dir module --table of_module")
-        .await;
+    let apply = "migrations apply --dir module --table of_module";
+    let text = project.fails(apply).await;
+    let doubt = "V3__c.sql: it may repeat one of 2 files that have run and are gone or changed, from V1__bill.sql";
+    assert!(text.contains(doubt), "{text}");
+    project.ok(&format!("{apply} --ignore-other-tools")).await;
+    project.ok(apply).await;
     assert_eq!(project.ran().await, "B2__app V3__c");
 
-    // But it may be about files that were squashed into one, which would add its rows again.
-    project.write(
-        "summed/V1__all.sql",
-        "CREATE TABLE IF NOT EXISTS \"Ran\" (a); INSERT INTO ran VALUES ('all')",
-    );
-    project.write_logging("summed", "V2__rows V3__new");
+    project.write_logging("summed", "V1__all V2__rows V3__new");
     project.sql("CREATE TABLE ran (a)").await;
     let flags = "--dir summed --table of_summed";
-    let text = project.fails(&format!("migrations apply {flags}")).await;
-    assert!(
-        text.contains("V1__all.sql: it creates the table ran"),
-        "{text}"
-    );
-    assert!(
-        text.contains("V2__rows.sql: the table lists its version"),
-        "{text}"
-    );
     // Either record alone would let the other file run.
     for (file, other) in [("V1__all", "V2__rows"), ("V2__rows", "V1__all")] {
         let text = project
@@ -315,7 +304,7 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     }
     project
         .ok(&format!(
-            "migrations baseline --to V2__rows --to V1__all {flags}"
+            "migrations baseline --to V2__rows --to V1__all --run-doubtful {flags}"
         ))
         .await;
     let text = project.ok(&format!("migrations apply {flags}")).await;
@@ -365,12 +354,9 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
         .sql("UPDATE flyway_schema_history SET checksum = 7 WHERE version = '1'")
         .await;
     for (folder, said) in [
-        (
-            "first",
-            "V1__init.sql: it creates the table ran, which exists, and may sum up what has run as V2__b.sql",
-        ),
-        ("hole", "V3__b_and_c.sql: V2__b.sql has run and is gone"),
-        ("baseline", "V4__new.sql: the table billing_history may be"),
+        ("first", "has applied migrations up to V1__init.sql"),
+        ("hole", "V3__b_and_c.sql: it may repeat"),
+        ("baseline", "V4__new.sql: it may repeat"),
     ] {
         project.write_logging(folder, "V4__new");
         let text = project
@@ -471,23 +457,19 @@ async fn files_of_flyway_that_were_all_renamed_or_edited_are_in_doubt(project: &
     ).await;
     project.write_logging("dated", "V20240101__first");
     project.write("dated/V20240102__second.sql", text);
+    project.write_logging("plain", "0007_first 0008_second");
     project.write(
         "edited/V1__a.sql",
         "-- A licence.\nINSERT INTO ran VALUES ('a');",
     );
     project.write("edited/V2__b.sql", &format!("-- A licence.\n{text}"));
     for (folder, doubts) in [
+        ("plain", ["0007_first.sql: ", "0008_second.sql: "]),
         (
             "dated",
-            [
-                "V20240101__first.sql: V1__a.sql has run and is gone",
-                "V20240102__second.sql: ",
-            ],
+            ["V20240101__first.sql: ", "V20240102__second.sql: "],
         ),
-        (
-            "edited",
-            ["V1__a.sql: the table lists its name", "V2__b.sql: "],
-        ),
+        ("edited", ["V1__a.sql: ", "V2__b.sql: "]),
     ] {
         let said = project
             .fails(&format!(

@@ -1,0 +1,85 @@
+//! Finds the files that Flyway has run, and that the folder no longer has.
+//!
+//! Such a file may have been deleted, renamed or summed up in others, under any name and with any text. Flyway's table can have any
+//! name too. Only the user knows which it was, so every pending file is in doubt until we have taken over.
+
+use std::collections::BTreeSet;
+
+use super::file_name::{FileName, Kind, base_name};
+use super::folder::Folder;
+use super::other_tools::Table;
+use crate::terminal::note;
+
+#[derive(Debug)]
+pub(super) struct MissingFiles {
+    pub(super) table: String,
+    /// Why a pending file is in doubt.
+    pub(super) reason: String,
+    /// The files that Flyway's tables list.
+    listed: BTreeSet<String>,
+}
+
+impl MissingFiles {
+    /// Compares Flyway's tables with the folder, and warns of changed files. It does nothing once we have taken over.
+    pub(super) fn find(
+        folder: &Folder,
+        tables: &[Table],
+        recorded: &[&str],
+    ) -> anyhow::Result<Option<Self>> {
+        let listed = BTreeSet::from_iter(tables.iter().flat_map(Table::scripts).map(str::to_owned));
+        if listed.is_empty() || has_taken_over(&listed, recorded) {
+            return Ok(None);
+        }
+        let files = folder.files()?;
+        // If one table is certainly about this folder, the others are those of other modules.
+        let is_known = tables
+            .iter()
+            .any(|it| it.names_a_file && it.scripts().next().is_some());
+        for table in tables.iter().filter(|it| it.names_a_file || !is_known) {
+            let mut missing = Vec::new();
+            // A row may also stand for a class of Java, or for the version at which Flyway was told to begin.
+            for script in table
+                .scripts()
+                .filter(|it| FileName::of(it).is_some_and(|it| it.kind != Kind::Program))
+            {
+                match files
+                    .iter()
+                    .find(|it| table.is_heeded && base_name(&it.path) == script)
+                {
+                    Some(file) if table.has_text_of(folder, file) => {}
+                    Some(file) => note!(
+                        "warning: {} has changed since Flyway ran it, and what was added to it does not run",
+                        file.path
+                    ),
+                    None => missing.push(script),
+                }
+            }
+            let reason = match missing[..] {
+                [] => continue,
+                [only] => format!("it may repeat {only}, which has run and is gone or changed"),
+                [first, .., last] => format!(
+                    "it may repeat one of {} files that have run and are gone or changed, from {first} to {last}",
+                    missing.len()
+                ),
+            };
+            let table = table.name.clone();
+            return Ok(Some(Self {
+                table,
+                reason,
+                listed,
+            }));
+        }
+        Ok(None)
+    }
+
+    /// Whether they still count with these records.
+    pub(super) fn count_with(&self, recorded: &[&str]) -> bool {
+        !has_taken_over(&self.listed, recorded)
+    }
+}
+
+/// Whether a file is recorded that Flyway does not list. The database is then no longer Flyway's.
+fn has_taken_over(listed: &BTreeSet<String>, recorded: &[&str]) -> bool {
+    let mut names = recorded.iter().map(|it| base_name(it));
+    names.any(|it| !it.starts_with("R__") && !listed.contains(it))
+}
