@@ -66,23 +66,16 @@ async fn branch_of_the_present_blames_the_disk_while_the_history_is_paused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deletion_says_whether_a_paused_history_has_the_last_state() {
-    for is_written in [false, true] {
-        let (_home, primary, handle, term) = start_with_database().await;
-        write(&handle, TABLE, term).await.unwrap();
-        archive(&primary).sync(None).await;
-        archive(&primary).pause();
-        if is_written {
-            write(&handle, INSERT, term).await.unwrap();
-        }
-        let uuid = handle.uuid();
-        drop(handle);
-        let deleted = primary.delete(uuid, None).await.unwrap();
-        assert_eq!(deleted.lacks_last_state, is_written);
-        archive(&primary).resume().await;
-        assert_eq!(primary.undelete(uuid).await.is_err(), is_written);
-        primary.stop().await;
-    }
+async fn deletion_resumes_a_paused_history_that_has_room_again() {
+    let (_home, primary, handle, term) = start_with_database().await;
+    write(&handle, TABLE, term).await.unwrap();
+    archive(&primary).pause();
+    write(&handle, INSERT, term).await.unwrap();
+    let uuid = handle.uuid();
+    drop(handle);
+    assert!(!primary.delete(uuid, None).await.unwrap().lacks_last_state);
+    primary.undelete(uuid).await.unwrap();
+    primary.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

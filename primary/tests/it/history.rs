@@ -8,11 +8,11 @@ use tidemark_host::{DiskPath, TempDir};
 use tidemark_primary::{Primary, PrimaryConfig};
 use tidemark_protocol::node::{DatabaseInfo, HistoryEntry, Moment, Restored};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Execute, Failure, FailureKind, Freshness, Incarnation, NodeId, Operation,
-    RequestId, Value,
+    Bookmark, DatabaseId, Execute, Failure, FailureKind, Freshness, Incarnation, Lists, NodeId,
+    Operation, RequestId, Value,
 };
 
-use crate::calls::Operations;
+use crate::calls::{Operations, call};
 use crate::harness::{create, request, rows, run, start, start_again, start_with};
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -423,6 +423,46 @@ async fn repeated_branch_counts_once_and_a_taken_name_is_refused() {
     let nobody = DatabaseId::from_bytes([1; 16]);
     let missing = branch(&primary, nobody, "other", None, None).await;
     assert_eq!(missing.unwrap_err().kind, FailureKind::NoDatabase);
+    primary.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_deleted_without_a_history_does_not_come_back_as_something_older() {
+    let directory = TempDir::new().unwrap();
+    let primary = start_again(directory.path(), 1).await;
+    let [shop, older] = [create(&primary, "shop").await, create(&primary, "x").await];
+    for database in [shop, older] {
+        write(&primary, database, "CREATE TABLE t(v)").await;
+    }
+    assert!(!primary.delete(older, None).await.unwrap().lacks_last_state);
+    primary.stop().await;
+    drop(primary);
+
+    let primary = start_without(directory.path()).await;
+    let newer = create(&primary, "x").await;
+    for database in [shop, newer] {
+        write(&primary, database, "CREATE TABLE u(v)").await;
+        assert!(
+            primary
+                .delete(database, None)
+                .await
+                .unwrap()
+                .lacks_last_state
+        );
+    }
+    primary.stop().await;
+    drop(primary);
+
+    let primary = start_again(directory.path(), 2).await;
+    let named = primary.deleted(call(LIMIT), Some("x")).await.unwrap();
+    assert_eq!(named[0].uuid, newer);
+    for (database, said) in [
+        (shop, "lacks the last writes"),
+        (newer, "has nothing of it"),
+    ] {
+        let refusal = primary.undelete(database).await.unwrap_err().message;
+        assert!(refusal.contains(said), "{refusal}");
+    }
     primary.stop().await;
 }
 

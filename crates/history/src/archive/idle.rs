@@ -68,6 +68,9 @@ impl Archive {
         if last.seq == Seq::ZERO {
             return Ok(true);
         }
+        if self.is_paused() {
+            self.resume().await;
+        }
         if !self.is_paused() {
             self.ensure_recorded(databases, database, last).await?;
         }

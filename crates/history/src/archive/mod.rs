@@ -452,7 +452,7 @@ impl Archive {
     pub async fn resume(&self) {
         let root = self.root.clone();
         let room = self.on_thread(move || disk_space::check(&root, 0)).await;
-        if self.writer.is_poisoned() || !matches!(room, Ok(Ok(()))) {
+        if !self.is_paused() || self.writer.is_poisoned() || !matches!(room, Ok(Ok(()))) {
             return;
         }
         let now_ms = self.now_ms();

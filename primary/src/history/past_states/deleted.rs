@@ -83,13 +83,13 @@ impl PastStates {
         Ok(statements)
     }
 
-    /// Returns the statements that record a deletion, if the database is listed and history is kept.
+    /// Returns the statements that record a deletion, if the database is listed. Without them, a history that is turned on again
+    /// later would pass its old end for the last state.
     pub(crate) fn record_deletion(
         &self,
         database: LocalId,
         deleted_ms: u64,
     ) -> Option<Vec<Statement>> {
-        self.archive.as_ref()?;
         let catalogue = self.catalogue.get()?;
         let origin = catalogue.origin(database);
         let last = self.databases.position(database);
@@ -115,7 +115,10 @@ impl PastStates {
 
     /// Deletions and undeletions before this time are forgotten.
     pub(crate) fn records_horizon_ms(&self) -> u64 {
-        let kept = self.config.history.saturating_add(RECORDS_MARGIN);
+        let kept = Some(self.config.history).filter(|it| !it.is_zero());
+        let kept = kept
+            .unwrap_or(crate::config::HISTORY)
+            .saturating_add(RECORDS_MARGIN);
         let now_ms = self.databases.context.environment.clock.unix_ms();
         now_ms.saturating_sub(kept.as_millis().try_into().unwrap_or(u64::MAX))
     }
@@ -220,9 +223,10 @@ impl PastStates {
         let is_gone = |id: &LocalId| *id != LocalId::CATALOGUE && catalogue.get(*id).is_none();
         let mut others: BTreeSet<_> = histories.into_iter().filter(is_gone).collect();
         let (is_fetching, horizon_ms) = (self.is_fetching(), archive.horizon_ms());
+        // A name must not pass to an earlier database because the history lacks the last one.
         deletions.retain(|it| {
             others.remove(&it.entry.id)
-                || (it.was_empty || is_fetching || self.is_outside(&it.entry))
+                || (name.is_some() || it.was_empty || is_fetching || self.is_outside(&it.entry))
                     && it.deleted_ms > horizon_ms
         });
         let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.id).collect();
