@@ -1,13 +1,13 @@
 //! Lets long background work yield the processor to requests.
 //!
-//! While other threads use over half of the cores, background jobs run one at a time, and rest three times as long as they work.
+//! While the processor is short, background jobs run one at a time, and rest three times as long as they work.
 //! Together they then take a quarter of one core, so they still end. A lower priority would not do: the kernel cannot raise it again,
 //! and a starved thread would hold locks that requests need.
 
 use std::time::{Duration, Instant};
 
 use crate::budget::{Budget, Holder, Permit, WaitingPool};
-use crate::os::{process_time, thread_time};
+use crate::processor::ProcessorUse;
 use crate::threads::block_until;
 
 /// A job works this long between two looks at the node.
@@ -21,10 +21,10 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Background {
     turns: WaitingPool,
-    cores: u32,
+    cores: usize,
     turn: Option<Permit>,
-    /// When the job last looked at the node, and the processor time of all other threads then.
-    looked: (Instant, Duration),
+    /// What the job saw before its last rest and slice.
+    before: ProcessorUse,
     slice_began: Instant,
 }
 
@@ -32,9 +32,9 @@ impl Background {
     pub fn begin(budget: &Budget) -> Self {
         Self {
             turns: budget.background_turns.clone(),
-            cores: u32::try_from(budget.sql_turns.size()).unwrap_or(u32::MAX),
+            cores: budget.sql_turns.size(),
             turn: None,
-            looked: (Instant::now(), time_of_others()),
+            before: ProcessorUse::now(),
             slice_began: Instant::now(),
         }
     }
@@ -44,9 +44,7 @@ impl Background {
         if self.slice_began.elapsed() < SLICE {
             return;
         }
-        let (since, before) = self.looked;
-        let others = time_of_others().saturating_sub(before);
-        self.next_slice(others > since.elapsed().saturating_mul(self.cores) / 2);
+        self.next_slice(ProcessorUse::now().is_short_since(self.before, self.cores));
     }
 
     fn next_slice(&mut self, is_node_busy: bool) {
@@ -55,17 +53,12 @@ impl Background {
             let turn = self.turns.reserve(Holder::BACKGROUND, 1);
             self.turn = block_until(Instant::now() + WAIT_MAX, turn);
         }
-        self.looked = (Instant::now(), time_of_others());
+        self.before = ProcessorUse::now();
         if is_node_busy {
             block_until(Instant::now() + REST, std::future::pending::<()>());
         }
         self.slice_began = Instant::now();
     }
-}
-
-fn time_of_others() -> Duration {
-    let times = process_time().zip(thread_time());
-    times.map_or(Duration::ZERO, |(all, own)| all.saturating_sub(own))
 }
 
 #[cfg(test)]
@@ -76,10 +69,11 @@ mod tests {
     fn on_a_busy_node_one_job_runs_at_a_time_and_none_waits_for_ever() {
         let budget = Budget::default();
         let [mut first, mut second] = [(); 2].map(|()| Background::begin(&budget));
+        let began = Instant::now();
         first.next_slice(true);
         second.next_slice(true);
         assert!(first.turn.is_some() && second.turn.is_none());
-        assert!(first.slice_began >= first.looked.0 + REST);
+        assert!(first.slice_began >= began + REST);
         first.next_slice(false);
         second.next_slice(true);
         assert!(first.turn.is_none() && second.turn.is_some());

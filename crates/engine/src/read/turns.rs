@@ -4,15 +4,13 @@
 //! wait behind fifty. So only as many long statements run as there are cores, each for a [`SLICE`] at a time, and the others sleep.
 //!
 //! A read queues first among those of its own database. Many reads of one database thus do not get more turns than a few of
-//! another. Statements take no turns while the node uses less than half of its cores: they then wait for the disk, which serves many
-//! at once.
+//! another. Statements take turns only while the processor is short. Otherwise they wait for the disk, which serves many at once.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidemark_host::block_until;
 use tidemark_host::budget::{Holder, WaitingPool};
-use tidemark_host::os::process_time;
+use tidemark_host::{ProcessorUse, block_until};
 use tokio::sync::Semaphore;
 
 use super::read_queue::{Slots, acquire};
@@ -36,8 +34,8 @@ pub(crate) struct TurnTaker {
     turns: Turns,
     deadline: Instant,
     slice_began: Instant,
-    /// The processor time of the process when the slice began, unless it is the first.
-    worked: Option<Duration>,
+    /// The use of the processor when the slice began, unless it is the first.
+    before: Option<ProcessorUse>,
     turn: Option<Slots>,
 }
 
@@ -56,7 +54,7 @@ impl Turns {
             turns: self.clone(),
             deadline,
             slice_began: Instant::now(),
-            worked: None,
+            before: None,
             turn: None,
         }
     }
@@ -65,14 +63,12 @@ impl Turns {
 impl TurnTaker {
     /// To be called between the steps of a statement. At the end of a slice it may block.
     pub(crate) fn pause_if_due(&mut self) {
-        let slice = self.slice_began.elapsed();
-        if slice < SLICE {
+        if self.slice_began.elapsed() < SLICE {
             return;
         }
-        let cores = u32::try_from(self.turns.of_node.size()).unwrap_or(u32::MAX);
-        let worked = self.worked.zip(process_time());
-        let worked = worked.map(|(before, now)| now.saturating_sub(before));
-        self.next_slice(worked.is_some_and(|it| it > slice.saturating_mul(cores) / 2));
+        let is_short =
+            |before| ProcessorUse::now().is_short_since(before, self.turns.of_node.size());
+        self.next_slice(self.before.is_some_and(is_short));
     }
 
     fn next_slice(&mut self, is_node_busy: bool) {
@@ -82,7 +78,7 @@ impl TurnTaker {
             let turn = acquire(&turns.of_database, &turns.of_node, turns.holder);
             self.turn = block_until(self.deadline.min(Instant::now() + WAIT_MAX), turn);
         }
-        (self.slice_began, self.worked) = (Instant::now(), process_time());
+        (self.slice_began, self.before) = (Instant::now(), Some(ProcessorUse::now()));
     }
 }
 

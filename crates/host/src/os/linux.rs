@@ -1,6 +1,7 @@
 //! The implementation for Linux.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{env, fs, io};
 
 /// The kernel shows the limits of containers and systemd units here.
@@ -63,6 +64,13 @@ pub fn resident_bytes() -> Option<u64> {
     let (_, line) = status.split_once("\nRssAnon:")?;
     let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kib << 10)
+}
+
+/// Returns how long the calling thread has been ready to run, and has waited for a core.
+pub fn time_without_core() -> Option<Duration> {
+    let figures = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    let nanoseconds = figures.split(' ').nth(1)?.parse().ok()?;
+    Some(Duration::from_nanos(nanoseconds))
 }
 
 /// Returns how many file handles this process has.

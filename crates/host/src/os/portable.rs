@@ -51,3 +51,7 @@ pub fn resident_bytes() -> Option<u64> {
 pub fn open_files() -> Option<u64> {
     Some(fs::read_dir("/dev/fd").ok()?.count() as u64)
 }
+
+pub fn time_without_core() -> Option<std::time::Duration> {
+    None
+}

@@ -1,0 +1,54 @@
+//! Tells a long job whether the processor is short, so that it should make way for others.
+
+use std::time::{Duration, Instant};
+
+use crate::os::{process_time, thread_time, time_without_core};
+
+/// The use of the processor up to one moment, as one thread sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct ProcessorUse {
+    at: Instant,
+    /// How long the other threads of the process have run.
+    others: Duration,
+    /// How long this thread has waited for a core.
+    waited: Duration,
+}
+
+impl ProcessorUse {
+    pub fn now() -> Self {
+        let times = process_time().zip(thread_time());
+        Self {
+            at: Instant::now(),
+            others: times.map_or(Duration::ZERO, |(all, own)| all.saturating_sub(own)),
+            waited: time_without_core().unwrap_or_default(),
+        }
+    }
+
+    /// Whether the node's other threads have used over half of its cores since `before`, or this one has waited for a core a quarter of the
+    /// time. A node that shares its machine with busy programs never gets half of the cores, so only the wait shows the shortage.
+    pub fn is_short_since(self, before: Self, cores: usize) -> bool {
+        let time = self.at - before.at;
+        let of_all_cores = time.saturating_mul(u32::try_from(cores).unwrap_or(u32::MAX));
+        self.others.saturating_sub(before.others) > of_all_cores / 2
+            || self.waited.saturating_sub(before.waited) > time / 4
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_processor_is_short_if_the_node_or_another_program_takes_it() {
+        let before = ProcessorUse::now();
+        let after = |others, waited| ProcessorUse {
+            at: before.at + Duration::from_millis(100),
+            others: before.others + Duration::from_millis(others),
+            waited: before.waited + Duration::from_millis(waited),
+        };
+        assert!(after(210, 0).is_short_since(before, 4));
+        assert!(after(10, 30).is_short_since(before, 4));
+        // The thread has waited for the disk.
+        assert!(!after(190, 20).is_short_since(before, 4));
+    }
+}
