@@ -1,6 +1,6 @@
-//! Finds the files that Flyway has run, and that the folder no longer has.
+//! Finds the files that Flyway has run, and that the folder no longer has as they were.
 //!
-//! Such a file may have been deleted, renamed or summed up in others, under any name and with any text. Flyway's table can have any
+//! Such a file may have been deleted, renamed, split or summed up in others, under any name and with any text. Flyway's table can have any
 //! name too. Only the user knows which it was, so every pending file is in doubt until we have taken over.
 
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ impl MissingFiles {
         recorded: &[&str],
     ) -> anyhow::Result<Option<Self>> {
         let listed = BTreeSet::from_iter(tables.iter().flat_map(Table::scripts).map(str::to_owned));
-        if listed.is_empty() || has_taken_over(&listed, recorded) {
+        if has_taken_over(&listed, recorded) {
             return Ok(None);
         }
         let files = folder.files()?;
@@ -37,22 +37,21 @@ impl MissingFiles {
             .any(|it| it.names_a_file && it.scripts().next().is_some());
         for table in tables.iter().filter(|it| it.names_a_file || !is_known) {
             let mut missing = Vec::new();
-            // A row may also stand for a class of Java, or for the version at which Flyway was told to begin.
-            for script in table
-                .scripts()
-                .filter(|it| FileName::of(it).is_some_and(|it| it.kind != Kind::Program))
-            {
-                match files
-                    .iter()
-                    .find(|it| table.is_heeded && base_name(&it.path) == script)
-                {
-                    Some(file) if table.has_text_of(folder, file) => {}
+            for script in table.scripts_to_find() {
+                let is_it = |it: &&FileName| table.is_heeded && base_name(&it.path) == script;
+                match files.iter().find(is_it) {
+                    Some(file)
+                        if file.kind == Kind::Flyway('R') || table.has_text_of(folder, file) =>
+                    {
+                        continue;
+                    }
                     Some(file) => note!(
                         "warning: {} has changed since Flyway ran it, and what was added to it does not run",
                         file.path
                     ),
-                    None => missing.push(script),
+                    None => {}
                 }
+                missing.push(script);
             }
             let reason = match missing[..] {
                 [] => continue,

@@ -259,6 +259,28 @@ impl Table {
         rows.map(|row| base_name(&row.script))
     }
 
+    /// If it is Flyway's, returns all that it has run: also repeatable files and classes of Java. The version at which it was told to begin
+    /// stands for unknown files, unless the table is heeded and so covers them.
+    pub(super) fn scripts_to_find(&self) -> impl Iterator<Item = &str> {
+        let is_beginning = |row: &Row| row.is_covering != 0 && FileName::of(&row.script).is_none();
+        let rows = self.rows.iter().filter(move |row| {
+            self.usual_name == FLYWAY
+                && row.is_not_applied == 0
+                && !(self.is_heeded && is_beginning(row))
+        });
+        rows.map(|row| base_name(&row.script))
+    }
+
+    /// Returns the name under which Flyway has run the text of this file.
+    fn script_with_text_of(&self, folder: &Folder, file: &FileName) -> Option<&str> {
+        let is_of_flyway = self.usual_name == FLYWAY && file.kind != Kind::Flyway('R');
+        let sum = is_of_flyway
+            .then(|| checksum(folder, file))
+            .filter(|it| it != "0")?;
+        let row = self.rows.iter().rfind(|row| row.checksum == sum)?;
+        (row.is_not_applied == 0 && !row.is_of(file)).then_some(&row.script)
+    }
+
     pub(super) fn has_text_of(&self, folder: &Folder, file: &FileName) -> bool {
         self.rows.iter().any(|row| row.has_text_of(folder, file))
     }
@@ -317,6 +339,12 @@ impl Table {
                         "the version before it is dirty, as after a failure to undo this one"
                             .to_owned(),
                     )
+                }
+                (State::NotApplied, None) if !recorded.contains(&&**name) => {
+                    let script = self.script_with_text_of(folder, file);
+                    script.map_or(State::NotApplied, |it| {
+                        State::InDoubt(format!("its text has run as {it}"))
+                    })
                 }
                 (state, _) => state,
             }

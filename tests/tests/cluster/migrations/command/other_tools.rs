@@ -283,7 +283,7 @@ async fn only_what_is_certain_of_flyway_counts(project: &Project<'_>) {
     project.write("module/R__views.sql", "SELECT 1;");
     let apply = "migrations apply --dir module --table of_module";
     let text = project.fails(apply).await;
-    let doubt = "V3__c.sql: it may repeat one of 2 files that have run and are gone or changed, from V1__bill.sql";
+    let doubt = "V3__c.sql: it may repeat one of 3 files that have run and are gone or changed, from V1__bill.sql";
     assert!(text.contains(doubt), "{text}");
     project.ok(&format!("{apply} --ignore-other-tools")).await;
     project.ok(apply).await;
@@ -478,6 +478,30 @@ async fn files_of_flyway_that_were_all_renamed_or_edited_are_in_doubt(project: &
             .await;
         assert!(doubts.iter().all(|it| said.contains(it)), "{said}");
     }
+    // The second file has changed, and its old text comes back under a new name after we have taken over.
+    project
+        .sql("UPDATE own_history SET checksum = NULL WHERE version = '1'")
+        .await;
+    project.write("edited/V3__new.sql", "SELECT 1;");
+    let flags = "--dir edited --table of_edited";
+    project
+        .ok(&format!("migrations baseline --to V2__b {flags}"))
+        .await;
+    let apply = format!("migrations apply {flags}");
+    assert!(
+        project
+            .fails(&apply)
+            .await
+            .contains("V3__new.sql: it may repeat V2__b.sql")
+    );
+    project.ok(&format!("{apply} --run-doubtful")).await;
+    project.write("edited/V4__again.sql", text);
+    assert!(
+        project
+            .fails(&apply)
+            .await
+            .contains("V4__again.sql: its text has run as V2__b.sql")
+    );
     assert_eq!(project.ran().await, Value::Null);
     project.sql("DROP TABLE own_history").await;
 }
