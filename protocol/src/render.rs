@@ -128,6 +128,17 @@ pub trait ResultSink {
         Ok(())
     }
 
+    /// Called before `cell` for a long value, which may take six times its size in the answer.
+    fn reserve_cell(
+        &mut self,
+        index: usize,
+        value: ValueRef<'_>,
+        memory: &AnswerMemory<'_>,
+    ) -> Result<(), AnswerLimit> {
+        let _ = (index, value, memory);
+        Ok(())
+    }
+
     /// Forget everything: the request starts again from its first statement.
     fn reset(&mut self);
 
@@ -645,6 +656,30 @@ impl ResultSink for Renderer {
     #[inline]
     fn reserve(&mut self, memory: &AnswerMemory<'_>) -> Result<(), AnswerLimit> {
         self.reservation.hold(self.out.len(), memory)
+    }
+
+    fn reserve_cell(
+        &mut self,
+        index: usize,
+        value: ValueRef<'_>,
+        memory: &AnswerMemory<'_>,
+    ) -> Result<(), AnswerLimit> {
+        if self.shape == RowShape::Objects && self.key_ranges[index].is_empty() {
+            return Ok(());
+        }
+        let is_base64 = self.shape == RowShape::Typed || self.form == ValueForm::Exact;
+        let bytes = match value {
+            ValueRef::Text(text) => json::text_bytes(text),
+            ValueRef::Blob(blob) if is_base64 => blob.len() / 3 * 4,
+            ValueRef::Blob(blob) => json::byte_array_bytes(blob),
+            ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
+        };
+        self.check_room(bytes)?;
+        // What follows the last long value should not double the buffer.
+        let more = bytes + CAPACITY_INITIAL;
+        self.reservation.hold(self.out.len() + more, memory)?;
+        self.out.reserve(more);
+        Ok(())
     }
 
     fn reset(&mut self) {

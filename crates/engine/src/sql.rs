@@ -223,7 +223,10 @@ impl Sql {
             .expect("a number has no zero byte");
         self.connection
             .run_internal(&pragma)
-            .map_err(|code| engine_error(&self.connection, code, "set the cache size"))
+            .map_err(|code| engine_error(&self.connection, code, "set the cache size"))?;
+        // That has read the schema.
+        self.connection.measure_schema();
+        Ok(())
     }
 
     /// Makes SQLite itself refuse writes, as a last line of defence.

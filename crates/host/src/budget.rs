@@ -134,8 +134,8 @@ pools! {
     background_turns: WaitingPool = 1,
     /// Reads that are tried on a SQL thread for a moment.
     brief_reads: WaitingPool = 32,
-    /// The readers that interactive transactions keep between their requests.
-    pinned_readers: Pool, fair = 512,
+    /// The readers that interactive transactions keep between their requests. Each may keep five file handles open.
+    pinned_readers: Pool, fair = (handles / 8).min(512),
 
     /// Exports and other reads of a whole copy. Each holds a thread and a connection, and keeps a WAL from starting over.
     exports: Pool = 4,

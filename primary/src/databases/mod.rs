@@ -286,7 +286,7 @@ impl Databases {
                         .try_reserve_last(Holder::REQUEST.of(database))
                 });
                 if files.is_none() && self.peek(database).is_none() {
-                    let text = "this node has no file handles to open the database: try again, or raise its limit of open files";
+                    let text = "this node has no file handles or no memory to open the database: try again, or raise its limit of open files";
                     return Err(Failure::overloaded(text));
                 }
                 let named = uuid.unwrap_or(database.uuid_if_first());

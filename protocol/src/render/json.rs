@@ -1,5 +1,6 @@
 //! JSON tokens, appended to a buffer.
 
+use std::str::Utf8Chunk;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -20,6 +21,27 @@ pub fn value(out: &mut Vec<u8>, value: ValueRef<'_>, form: ValueForm) {
         (ValueRef::Blob(blob), ValueForm::D1) => byte_array(out, blob),
         (ValueRef::Blob(blob), ValueForm::Exact) => base64_object(out, blob),
     }
+}
+
+/// Returns the bytes that [`text`] writes between the quotation marks.
+pub(super) fn text_bytes(text: &[u8]) -> usize {
+    let escaped = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 2,
+        0..0x20 => 6,
+        _ => 1,
+    };
+    let of_chunk = |chunk: Utf8Chunk<'_>| {
+        let replaced =
+            usize::from(!chunk.invalid().is_empty()) * char::REPLACEMENT_CHARACTER.len_utf8();
+        chunk.valid().as_bytes().iter().map(escaped).sum::<usize>() + replaced
+    };
+    text.utf8_chunks().map(of_chunk).sum()
+}
+
+/// Returns the bytes that [`byte_array`] writes, but for one bracket.
+pub(super) fn byte_array_bytes(bytes: &[u8]) -> usize {
+    let with_comma = |byte: &u8| 2 + usize::from(*byte >= 10) + usize::from(*byte >= 100);
+    bytes.iter().map(with_comma).sum()
 }
 
 /// A quoted, escaped string.
@@ -142,6 +164,15 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn the_size_of_a_value_is_known_before_it_is_written(bytes in prop::collection::vec(any::<u8>(), 1..200)) {
+            let (mut as_text, mut as_array) = (Vec::new(), Vec::new());
+            text(&mut as_text, &bytes);
+            byte_array(&mut as_array, &bytes);
+            prop_assert_eq!(as_text.len(), text_bytes(&bytes) + 2);
+            prop_assert_eq!(as_array.len(), byte_array_bytes(&bytes) + 1);
+        }
+
         /// Written without a float, and yet as JavaScript would write that.
         #[test]
         fn milliseconds_are_written_as_javascript_writes_the_double(

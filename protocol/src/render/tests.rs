@@ -514,3 +514,28 @@ fn descriptions_say_what_statements_are() {
     }]);
     assert_eq!(got, want);
 }
+
+#[test]
+fn a_long_value_is_judged_by_its_size_in_the_answer_before_it_is_written() {
+    let served_by = ServedBy {
+        region: "ENAM".to_owned(),
+        primary: true,
+    };
+    let bounds = AnswerBounds {
+        rows_max: 1,
+        bytes_max: 500_000,
+    };
+    let (zeros, asked) = (vec![0; 100_000], std::cell::Cell::new(0));
+    let memory = |bytes| -> Result<Box<dyn std::any::Any + Send + Sync>, AnswerLimit> {
+        asked.set(bytes);
+        Ok(Box::new(()))
+    };
+    let mut sink = Renderer::new(RowShape::Arrays, ValueForm::D1, bounds, &served_by);
+    let as_text = sink.reserve_cell(0, ValueRef::Text(&zeros), &memory);
+    assert!(matches!(as_text, Err(AnswerLimit::Bytes { .. })));
+    assert!(
+        sink.reserve_cell(0, ValueRef::Blob(&zeros), &memory)
+            .is_ok()
+    );
+    assert_eq!(asked.get() / 10_000, 20);
+}

@@ -5,6 +5,7 @@ mod load;
 mod memory;
 mod memory_limit;
 mod page_cache;
+mod schema_memory;
 mod vectors;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -35,7 +36,7 @@ use crate::sql::{Vacuum, deletes_node};
 
 pub use self::memory::caches_share_a_lock;
 pub(super) use self::memory::initialize;
-pub(crate) use self::memory_limit::{NoMemory, refusal};
+pub(crate) use self::memory_limit::{NoMemory, OwnMemory, refusal, refuse};
 pub(crate) use self::vectors::Block;
 
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
@@ -78,6 +79,8 @@ pub(super) struct Context {
     /// What the authorizer has noticed, while [`Connection::prepare`] compiles a statement.
     facts: RefCell<Option<StatementFacts>>,
     guards: RefCell<Guards>,
+    /// A statement was compiled since the schema was measured, so the schema may have changed.
+    has_compiled: Cell<bool>,
     /// Where the stack was when SQLite was called last.
     stack_start: Cell<usize>,
     offsets: counters::Offsets,
@@ -134,6 +137,7 @@ struct Charge {
     files: Reservation,
     /// The page cache, as it was after the last transaction.
     cache: RefCell<Reservation>,
+    schema: RefCell<schema_memory::SchemaMemory>,
 }
 
 // SAFETY: SQLite is compiled thread-safe and the connection opened in multi-thread mode: it may move
@@ -184,14 +188,16 @@ impl Connection {
         holder: Holder,
     ) -> Self {
         // SAFETY: the connection is open, and this owns it.
-        unsafe { function_call::attach(self.raw, (patterns, budget.pattern_bytes.clone())) };
+        unsafe { function_call::attach(self.raw, (patterns, Arc::clone(budget))) };
         let files = budget.file_handles.databases.reserve_anyway(holder, 2);
         let cache = RefCell::new(Reservation::empty(budget.page_cache_bytes.clone(), holder));
+        let schema = RefCell::new(schema_memory::SchemaMemory::new(budget, holder));
         let budget = Arc::clone(budget);
         self.charge = Some(Charge {
             budget,
             files,
             cache,
+            schema,
         });
         self
     }
@@ -660,6 +666,7 @@ unsafe extern "C" fn x_authorize(
     if context.internal.get() {
         return c::SQLITE_OK;
     }
+    context.has_compiled.set(true);
     // SAFETY: SQLite passes null or zero-terminated texts that live during the call.
     let text = |raw: *const c_char| unsafe {
         if raw.is_null() {

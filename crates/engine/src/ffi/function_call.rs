@@ -58,7 +58,7 @@ pub(super) enum Outcome {
 pub(crate) enum Failure {
     /// The result would be longer than a value may be.
     TooLong,
-    /// SQLite has no memory to convert an argument.
+    /// There is no memory for an argument or the result.
     NoMemory,
     /// Anything else, with the message for the client.
     Message(String),

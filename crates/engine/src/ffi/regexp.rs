@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use tidemark_host::budget::Pool;
+use tidemark_host::budget::Budget;
 use tidemark_protocol::Value;
 
 use super::function_call::{Call, Class, Failure, Function, Outcome};
@@ -112,9 +112,9 @@ fn compiled(call: &Call<'_>, index: usize, text: &[u8]) -> Result<Arc<Pattern>, 
     let source = source.ok_or_else(|| failure("missing regexp pattern"))?;
     let source = str::from_utf8(source);
     let source = source.map_err(|_| failure("invalid regexp pattern: it is not UTF-8"))?;
-    let pattern = match call.attached::<(Patterns, Pool)>() {
-        Some((patterns, memory)) => patterns.get(memory, source, ends_in_newline)?,
-        None => Arc::new(Pattern::compile(source, ends_in_newline)?),
+    let pattern = match call.attached::<(Patterns, Arc<Budget>)>() {
+        Some((patterns, budget)) => patterns.get(budget, source, ends_in_newline)?,
+        None => Arc::new(Pattern::compile(None, source, ends_in_newline)?),
     };
     call.keep(index, Arc::clone(&pattern));
     Ok(pattern)

@@ -52,6 +52,13 @@ impl Pinned {
         reader.and_then(Reader::position)
     }
 
+    /// Returns the memory of its reader's schema.
+    pub fn schema_bytes(&self) -> usize {
+        self.reader
+            .as_ref()
+            .map_or(0, |it| it.sql.connection().schema_bytes())
+    }
+
     /// Whether a statement was answered, even if with an SQL error.
     pub fn has_answered(&self) -> bool {
         self.has_answered
@@ -107,6 +114,7 @@ impl Pinned {
             (permit, control)
         };
         let ran = run_on(reader, shared, permit, statements, (control, true), sink);
+        reader.sql.connection().reserve_or_empty_cache();
         let has_set = reader.sql.take_savepoint();
         match ran {
             Ok(()) => {

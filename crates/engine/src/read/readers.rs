@@ -63,9 +63,12 @@ impl Reader {
 }
 
 /// Returns how many readers a database may have now. When file handles are short, a short read opens only the first. A long
-/// read is limited by its permit (see `read_queue`), and must leave a reader for short ones.
+/// read is limited by its permit (see `read_queue`), and must leave a reader for short ones. Each reader has its own schema.
 fn readers_max(options: &Options, control: &Control) -> usize {
     let handles = &options.budget.file_handles;
+    if handles.are_schemas_too_large() {
+        return 1 + usize::from(control.steps_max.is_none() && options.readers_max > 1);
+    }
     if control.steps_max.is_some() && handles.databases.used() > handles.share_of_databases() {
         return 1;
     }

@@ -383,8 +383,11 @@ impl Sql {
             sink.begin_row();
             for column in 0..count {
                 let value = bound.column(column);
-                if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
-                    had_long_value |= bytes.len() > SHORT_BYTES_MAX;
+                if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value
+                    && bytes.len() > SHORT_BYTES_MAX
+                {
+                    had_long_value = true;
+                    self.connection.reserve_cell(sink, column, value)?;
                 }
                 sink.cell(column, value);
             }

@@ -1,9 +1,11 @@
 //! Page caches and large transactions keep to the node's budget, and work without it.
 
-use tidemark_engine::Options;
+use tidemark_engine::{Options, Pinned, ReadError};
 use tidemark_host::budget::{Budget, Sizes};
 
-use crate::support::Node;
+use tidemark_protocol::render::{AnswerLimit, Discard};
+
+use crate::support::{Node, soon, statement};
 
 const MIB: usize = 1 << 20;
 
@@ -37,6 +39,60 @@ fn a_cache_that_finds_no_room_is_emptied() {
     drop(first);
     assert_eq!(used(), 0);
     assert_eq!((count(&second), used()), (2400, 2));
+}
+
+#[test]
+fn an_idle_transaction_counts_its_cache_and_its_schema() {
+    let options = within(Sizes::default());
+    let mut node = Node::with(&options);
+    node.commit(&fill(2400));
+    let columns = Vec::from_iter((0..100).map(|it| format!("c{it} CHECK (c{it} > 0)"))).join(",");
+    node.commit(&String::from_iter(
+        (0..50).map(|it| format!("CREATE TABLE t{it}({columns});")),
+    ));
+    let (caches, schemas) = (
+        &options.budget.page_cache_bytes,
+        &options.budget.file_handles.schemas,
+    );
+    let before = (caches.used(), schemas.used());
+    let mut pinned = Pinned::begin(&node.database).unwrap();
+    pinned
+        .read(
+            &[statement("SELECT sum(length(hex(b))) FROM t")],
+            &soon(),
+            &mut Discard,
+        )
+        .unwrap();
+    assert!(caches.used() > before.0 + 2 * MIB && pinned.schema_bytes() > MIB / 2);
+    assert_eq!(schemas.used(), before.1 + pinned.schema_bytes());
+}
+
+#[test]
+fn regular_expressions_and_their_results_keep_to_the_memory_of_statements() {
+    let options = within(Sizes {
+        statement_bytes: 16 * MIB,
+        pattern_bytes: MIB,
+        ..Sizes::default()
+    });
+    let node = Node::with(&options);
+    let patterns = |count: usize| {
+        let all = Vec::from_iter((0..count).map(|it| format!(r"'a' REGEXP '\w{{{}}}'", 30 + it)));
+        node.try_read(&[statement(&format!("SELECT {}", all.join(", ")))])
+    };
+    patterns(3).unwrap();
+    assert!(matches!(
+        patterns(10),
+        Err(ReadError::Answer(AnswerLimit::Memory))
+    ));
+    assert!(options.budget.pattern_bytes.used() <= MIB);
+    // Without the count this would end as a value that is too long.
+    let long = "SELECT regexp_replace(printf('%.*c', 1000000, 'a'), '(a+)', replace(hex(zeroblob(100)), '00', '$1'))";
+    let refusal = node
+        .try_read(&[statement(long)])
+        .map(drop)
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("of this node's memory"), "{refusal}");
 }
 
 #[test]

@@ -174,11 +174,14 @@ impl Spool {
         Ok(Arc::new(spooled))
     }
 
-    /// Whether more than half of either limit is used.
+    /// Whether more than half of either limit is used, or the files take more of the disk than they leave to the databases.
     pub(crate) fn is_half_full(&self) -> bool {
         let budget = &self.config.budget;
         let pools = [&budget.spool_files, &budget.spool_bytes];
         pools.iter().any(|pool| pool.used() > pool.size() / 2)
+            || self
+                .free_bytes()
+                .is_ok_and(|free| budget.spool_bytes.used() as u64 > free)
     }
 
     /// Bytes that more files may take now.

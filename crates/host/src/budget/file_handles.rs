@@ -2,7 +2,8 @@
 //!
 //! Databases and connections are counted. A part of the limit stays for all else, such as the log, the history and files that
 //! are open for a moment. The *share* of databases is half of what connections leave. An open database also takes
-//! memory, in proportion to its handles, so a node with little memory has a smaller share.
+//! memory, in proportion to its handles, so a node with little memory has a smaller share. Databases whose schemas fill their own pool count as
+//! filling the share.
 //!
 //! | when | then |
 //! |---|---|
@@ -22,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::memory::Memory;
-use super::{Holder, Pool, Reservation};
+use super::{Class, Holder, Pool, Reservation};
 use crate::{Deadline, block_until};
 
 /// An eighth of the limit is not counted, up to this many.
@@ -43,12 +44,16 @@ pub struct FileHandles {
     /// The handles that open databases have.
     pub databases: Pool,
     pub connections: Pool,
+    /// The bytes of the schemas of open databases.
+    pub schemas: Pool,
     /// The handles of databases that are about to open. Otherwise all requests of a burst would see the same room.
     opening: Pool,
     /// The largest share that the memory allows.
     share_max: AtomicUsize,
+    /// The bytes that schemas should have at most.
+    schemas_max: AtomicUsize,
     shortage: Arc<Shortage>,
-    /// A database may take far more memory than its handles say, for example with a large schema.
+    /// A database may take far more memory than its handles say, for example for its page hashes.
     pub(super) memory: OnceLock<Arc<Memory>>,
 }
 
@@ -73,7 +78,9 @@ impl FileHandles {
             limit,
             databases: counted(),
             connections: counted(),
+            schemas: Pool::new(usize::MAX),
             opening: counted(),
+            schemas_max: AtomicUsize::new(usize::MAX),
             share_max: AtomicUsize::new(usize::MAX),
             shortage: Arc::default(),
             memory: OnceLock::new(),
@@ -83,6 +90,7 @@ impl FileHandles {
     /// Bounds the share of databases by the memory that they may take.
     pub(super) fn keep_within(&self, bytes: usize) -> Arc<Shortage> {
         self.share_max.store(bytes / BYTES_PER_HANDLE, Relaxed);
+        self.schemas_max.store(bytes / 2, Relaxed);
         Arc::clone(&self.shortage)
     }
 
@@ -105,6 +113,22 @@ impl FileHandles {
         (left / 2).min(self.share_max.load(Relaxed))
     }
 
+    /// Whether schemas take more memory than they should.
+    pub fn are_schemas_too_large(&self) -> bool {
+        self.schemas.used() > self.schemas_max.load(Relaxed)
+    }
+
+    /// Returns how much of the share the open databases take, together with `more` handles of others that are like them.
+    fn taken_with(&self, more: usize) -> usize {
+        let used = self.databases.used();
+        let of_schemas = self.schemas.used() as u128 * self.share_of_databases() as u128
+            / self.schemas_max.load(Relaxed).max(1) as u128;
+        let with_more = of_schemas * (used + more) as u128 / used.max(1) as u128;
+        usize::try_from(with_more)
+            .unwrap_or(usize::MAX)
+            .max(used + more)
+    }
+
     /// Resolves when databases should close before the next scan is due. Scans thus follow each other after a short pause at least.
     pub async fn shortage(&self) {
         self.shortage.began.notified().await;
@@ -113,7 +137,7 @@ impl FileHandles {
 
     /// Returns the handles that databases have, and how many a scan should leave them.
     pub fn to_keep(&self) -> (usize, usize) {
-        let (used, share) = (self.databases.used(), self.share_of_databases());
+        let (used, share) = (self.taken_with(0), self.share_of_databases());
         let was_short = self.shortage.is_of_memory.swap(false, Relaxed);
         match was_short || self.memory.get().is_some_and(|it| it.is_short()) {
             true => (used, (used / 2).clamp(share / 8, share)),
@@ -123,7 +147,7 @@ impl FileHandles {
 
     /// Whether even a committed transaction must not leave one more database open.
     pub fn are_short_for_commits(&self) -> bool {
-        self.databases.used() / 7 > self.share_of_databases() / 4
+        self.taken_with(0) / 7 > self.share_of_databases() / 4
     }
 
     /// Waits until a client's connection may be accepted.
@@ -136,7 +160,7 @@ impl FileHandles {
     /// Reserves the handles of a database that a request is about to open. Returns `None` if it must wait.
     pub fn try_reserve(&self, holder: Holder) -> Option<Reservation> {
         let reserved = self.try_reserve_last(holder)?;
-        let wanted = self.databases.used() + self.opening.used();
+        let wanted = self.taken_with(self.opening.used());
         (wanted / 3 <= self.share_of_databases() / 2).then_some(reserved)
     }
 
@@ -170,9 +194,41 @@ impl FileHandles {
     /// Reserves even the last handles, for a request that cannot wait any longer. Returns `None` if none are left.
     pub fn try_reserve_last(&self, holder: Holder) -> Option<Reservation> {
         let reserved = self.opening.reserve_anyway(holder, FILES_OF_REQUEST);
-        if (self.databases.used() + self.opening.used()) / 5 > self.share_of_databases() / 4 {
+        if self.taken_with(self.opening.used()) / 5 > self.share_of_databases() / 4 {
             self.shortage.began.notify_one();
         }
-        (self.left() > 0).then_some(reserved)
+        // Each may bring another large schema, so they open one at a time.
+        let must_wait = holder.class == Class::Request
+            && self.are_schemas_too_large()
+            && self.opening.used() > FILES_OF_REQUEST;
+        (self.left() > 0 && !must_wait).then_some(reserved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_schemas_make_databases_close_and_others_open_one_at_a_time() {
+        let handles = FileHandles::new(100_000);
+        handles.keep_within(1000 * BYTES_PER_HANDLE);
+        let _open = handles.databases.reserve_anyway(Holder::REQUEST, 20);
+        let schemas = |times: usize| {
+            handles
+                .schemas
+                .reserve_anyway(Holder::REQUEST, times * 500 * BYTES_PER_HANDLE)
+        };
+        let fitting = schemas(1);
+        assert_eq!(handles.to_keep(), (1000, 1000));
+        let opening = Vec::from_iter(std::iter::from_fn(|| handles.try_reserve(Holder::REQUEST)));
+        assert_eq!(opening.len(), 2);
+        drop((opening, fitting));
+
+        let _twice = schemas(2);
+        assert!(handles.to_keep() == (2000, 1000) && handles.are_short_for_commits());
+        let first = handles.try_reserve_last(Holder::REQUEST);
+        assert!(first.is_some() && handles.try_reserve_last(Holder::REQUEST).is_none());
+        assert!(handles.try_reserve_last(Holder::COMMIT).is_some());
     }
 }

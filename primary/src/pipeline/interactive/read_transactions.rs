@@ -29,6 +29,8 @@ use crate::failures::storage_failure;
 
 /// The most pinned readers of one database.
 const READERS_MAX: usize = 32;
+/// A reader with a larger schema is refused while all schemas take too much memory.
+const SMALL_SCHEMA_BYTES_MAX: usize = 256 << 10;
 /// The most read transactions of one database, with or without a reader.
 const ALL_MAX: usize = 1000;
 
@@ -232,8 +234,15 @@ impl ReadTransactions {
                 "{max} transactions read at this node: it takes no more"
             ))
         })?;
+        // The first one always passes, so that even the largest schema can be read in a transaction.
+        let has_large_schemas =
+            database.budget().file_handles.are_schemas_too_large() && pool.used() > 1;
         let pinned = Pinned::begin(database)
             .map_err(|error| Failure::internal(storage_failure(&error, uuid).message))?;
+        if pinned.schema_bytes() > SMALL_SCHEMA_BYTES_MAX && has_large_schemas {
+            let text = "this node has no memory for another reader of this database's schema: end other transactions, or try again";
+            return Err(busy(text.to_owned()));
+        }
         Ok(PinnedReader {
             pinned,
             _permits: (permit.map_err(|_| shut_down())?, of_node),

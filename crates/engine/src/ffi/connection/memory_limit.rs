@@ -7,6 +7,7 @@
 //! statements never contend for it. Allocations outside a client's statement are neither counted nor refused: those for opening
 //! files, commits and applies.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::ffi::c_int;
 use std::marker::PhantomData;
@@ -14,6 +15,7 @@ use std::mem::ManuallyDrop;
 use std::ptr;
 
 use tidemark_host::budget::{Pool, Reservation};
+use tidemark_protocol::ValueRef;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 
 use super::Connection;
@@ -75,16 +77,51 @@ impl Connection {
 
     /// Lets the sink reserve the memory of its answer so far.
     pub(crate) fn reserve_answer(&self, sink: &mut impl ResultSink) -> Result<(), AnswerLimit> {
-        sink.reserve(&|bytes| {
-            let Some(charge) = &self.charge else {
-                return Ok(Box::new(()));
-            };
-            let pool = &charge.budget.answer_bytes;
-            match pool.try_reserve(charge.files.holder(), bytes) {
-                Some(reservation) => Ok(Box::new(reservation)),
-                None => Err(AnswerLimit::Together { max: pool.size() }),
-            }
-        })
+        sink.reserve(&|bytes| self.answer_memory(bytes))
+    }
+
+    /// Lets the sink reserve the memory for a long value, before it gets that.
+    #[cold]
+    pub(crate) fn reserve_cell(
+        &self,
+        sink: &mut impl ResultSink,
+        column: usize,
+        value: ValueRef<'_>,
+    ) -> Result<(), AnswerLimit> {
+        sink.reserve_cell(column, value, &|bytes| self.answer_memory(bytes))
+    }
+
+    fn answer_memory(&self, bytes: usize) -> Result<Box<dyn Any + Send + Sync>, AnswerLimit> {
+        let Some(charge) = &self.charge else {
+            return Ok(Box::new(()));
+        };
+        let pool = &charge.budget.answer_bytes;
+        match pool.try_reserve(charge.files.holder(), bytes) {
+            Some(reservation) => Ok(Box::new(reservation)),
+            None => Err(AnswerLimit::Together { max: pool.size() }),
+        }
+    }
+}
+
+/// Memory that a function of ours has allocated for the statement that runs here. It counts until this is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct OwnMemory(Cell<c_int>);
+
+impl OwnMemory {
+    /// Counts so many bytes in all, and returns whether there was so much.
+    pub(crate) fn grow_to(&self, bytes: usize) -> bool {
+        let more = c_int::try_from(bytes).unwrap_or(c_int::MAX) - self.0.get();
+        let is_taken = take(more);
+        if is_taken {
+            self.0.set(self.0.get() + more);
+        }
+        is_taken
+    }
+}
+
+impl Drop for OwnMemory {
+    fn drop(&mut self) {
+        take(-self.0.get());
     }
 }
 
@@ -130,6 +167,11 @@ pub(super) fn is_kept() -> bool {
 /// Why the last statement on this thread got no more memory, if that was so.
 pub(crate) fn refusal() -> Option<NoMemory> {
     HERE.with(|here| here.refused.get())
+}
+
+/// Notes that the statement that runs here lacks memory of another pool.
+pub(crate) fn refuse() {
+    HERE.with(|here| here.refused.set(Some(NoMemory::Now)));
 }
 
 /// Takes memory for the statement that runs here, or gives it back (below 0). False: there is no more for it.

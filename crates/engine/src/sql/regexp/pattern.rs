@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use fancy_regex::{Captures, CompileError, Error, Expr, Regex, RegexBuilder};
 use parking_lot::Mutex;
-use tidemark_host::budget::{Holder, Pool, Reservation};
+use tidemark_host::budget::{Budget, Holder, Reservation};
 
 use super::syntax;
-use crate::ffi::Failure;
+use crate::ffi::{Failure, refuse};
 
 /// The longest pattern. It is SQLite's limit for `LIKE`.
 const BYTES_MAX: usize = 50_000;
@@ -17,6 +17,8 @@ const BYTES_MAX: usize = 50_000;
 const BACKTRACKS_MAX: usize = 10_000_000;
 /// The largest [`size`] of a pattern. It admits `\w{1,1024}`.
 const SIZE_MAX: usize = 64 << 20;
+/// The largest [`size`] of a small pattern.
+const SMALL_SIZE_MAX: usize = 1 << 20;
 /// How many patterns the cache holds.
 const CACHED_MAX: usize = 64;
 /// Characters of a pattern that an error shows.
@@ -27,38 +29,37 @@ const SHOWN_MAX: usize = 60;
 /// A clone is the same cache.
 #[derive(Clone, Default, derive_more::Debug)]
 #[debug("Patterns")]
-pub struct Patterns(Arc<Mutex<VecDeque<Cached>>>);
-
-type Cached = (Arc<Pattern>, Reservation);
+pub struct Patterns(Arc<Mutex<VecDeque<Arc<Pattern>>>>);
 
 pub(crate) struct Pattern {
     source: String,
     regex: Regex,
-    size: usize,
+    /// It counts for as long as the cache or a statement has the pattern.
+    _memory: Option<Reservation>,
     /// Whether it is for texts that end in a newline or for the others. `None`: for both.
     for_final_newline: Option<bool>,
 }
 
 impl Patterns {
-    /// Returns the pattern from the cache, or compiles it and keeps it within `memory`.
+    /// Returns the pattern from the cache, or compiles it and keeps it within the budget.
     pub(crate) fn get(
         &self,
-        memory: &Pool,
+        budget: &Budget,
         source: &str,
         ends_in_newline: bool,
     ) -> Result<Arc<Pattern>, Failure> {
-        let is_it = |(it, _): &Cached| it.source == source && it.suits(ends_in_newline);
+        let is_it = |it: &Arc<Pattern>| it.source == source && it.suits(ends_in_newline);
         {
             let mut cache = self.0.lock();
             if let Some(at) = cache.iter().position(is_it) {
                 cache.make_contiguous()[..=at].rotate_right(1);
-                return Ok(Arc::clone(&cache[0].0));
+                return Ok(Arc::clone(&cache[0]));
             }
         }
-        let pattern = Arc::new(Pattern::compile(source, ends_in_newline)?);
+        let pattern = Arc::new(Pattern::compile(Some(budget), source, ends_in_newline)?);
         let mut cache = self.0.lock();
-        let reserved = memory.reserve_anyway(Holder::REQUEST, pattern.size);
-        cache.push_front((Arc::clone(&pattern), reserved));
+        let memory = &budget.pattern_bytes;
+        cache.push_front(Arc::clone(&pattern));
         cache.truncate(CACHED_MAX);
         while memory.used() > memory.size() && cache.pop_back().is_some() {}
         Ok(pattern)
@@ -66,7 +67,11 @@ impl Patterns {
 }
 
 impl Pattern {
-    pub(crate) fn compile(source: &str, ends_in_newline: bool) -> Result<Self, Failure> {
+    pub(crate) fn compile(
+        budget: Option<&Budget>,
+        source: &str,
+        ends_in_newline: bool,
+    ) -> Result<Self, Failure> {
         if source.len() > BYTES_MAX {
             let reason = format!("it has {} bytes, the limit is {BYTES_MAX}", source.len());
             return Err(invalid(source, &reason));
@@ -79,6 +84,7 @@ impl Pattern {
             let reason = "it is too large; use smaller counts in {…}, or [0-9A-Za-z_] for \\w";
             return Err(invalid(source, reason));
         }
+        let memory = budget.map(|it| reserve(it, size)).transpose()?;
         let mut builder = RegexBuilder::new(&rewritten.text);
         builder
             .backtrack_limit(BACKTRACKS_MAX)
@@ -92,7 +98,7 @@ impl Pattern {
         Ok(Self {
             source: source.to_owned(),
             regex: builder.build().map_err(failed)?,
-            size,
+            _memory: memory,
             for_final_newline: rewritten.has_end.then_some(ends_in_newline),
         })
     }
@@ -123,6 +129,21 @@ impl Pattern {
             text.len()
         ))
     }
+}
+
+/// Running statements keep their patterns beyond the size of the cache: up to half as much as their own memory. Small patterns may
+/// exceed that by an eighth, so that a statement with many large ones fails no others.
+fn reserve(budget: &Budget, size: usize) -> Result<Reservation, Failure> {
+    let mut all_max = budget.statement_bytes.size() / 2;
+    if size <= SMALL_SIZE_MAX {
+        all_max += all_max / 8;
+    }
+    let reserved = budget.pattern_bytes.reserve_anyway(Holder::REQUEST, size);
+    if budget.pattern_bytes.used() > all_max.max(size) {
+        refuse();
+        return Err(Failure::NoMemory);
+    }
+    Ok(reserved)
 }
 
 /// Estimates the bytes of an expression once it is compiled. The library bounds each part of a pattern, but not their sum.

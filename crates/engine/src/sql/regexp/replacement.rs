@@ -12,13 +12,15 @@
 use fancy_regex::Captures;
 
 use super::syntax::{skip, take};
-use crate::ffi::Failure;
+use crate::ffi::{Failure, OwnMemory};
 
 /// What to put in the place of each match.
 pub(crate) struct Replacement<'r> {
     text: &'r str,
     /// The longest result.
     bytes_max: usize,
+    /// Counts the result among the memory of its statement.
+    memory: OwnMemory,
 }
 
 struct Output<'o> {
@@ -36,7 +38,11 @@ enum Case {
 
 impl<'r> Replacement<'r> {
     pub(crate) fn new(text: &'r str, bytes_max: usize) -> Self {
-        Self { text, bytes_max }
+        Self {
+            text,
+            bytes_max,
+            memory: OwnMemory::default(),
+        }
     }
 
     /// Appends the replacement of one match. Returns false if it is malformed or names a group that took no part.
@@ -67,6 +73,9 @@ impl<'r> Replacement<'r> {
             }
             if output.made.len() > self.bytes_max {
                 return Err(Failure::TooLong);
+            }
+            if !self.memory.grow_to(output.made.len()) {
+                return Err(Failure::NoMemory);
             }
         }
         Ok(true)
