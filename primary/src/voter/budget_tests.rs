@@ -53,7 +53,7 @@ async fn two_nodes_in_one_process_have_separate_budgets() {
     let long = "SELECT hex(zeroblob(500000)) FROM (VALUES (1), (2))";
     let _elsewhere = [(); 3].map(|()| read(&of_large, long).unwrap());
     assert_eq!(budget(&small).answer_bytes.used(), 0);
-    let medium = "SELECT hex(zeroblob(350000)) FROM (VALUES (1), (2))";
+    let medium = "SELECT hex(zeroblob(450000)) FROM (VALUES (1), (2))";
     let held = read(&of_small, medium).unwrap();
     read(&of_small, medium).unwrap_err();
     drop(held);
