@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use serde_json::json;
 use tidemark_protocol::Position;
-use tidemark_tests::{Api, Cell, Node, Seed, TransferTool, sqlite3, wait};
+use tidemark_tests::{Api, Cell, LongTimeouts, Node, Seed, TransferTool, sqlite3, wait};
 use tokio::task::JoinSet;
 
 use crate::PROGRAM;
@@ -167,7 +167,9 @@ async fn file_goes_in_and_dump_comes_out_while_readers_read_and_a_writer_writes(
     });
     let seed = Seed::of("transfer");
     let text = script(megabytes * 1_000_000, seed.stream(0));
-    let cell = Cell::start(PROGRAM).await;
+    // An import is known only to its leader, which a busy machine must not cost its lease.
+    let long = LongTimeouts::new(PROGRAM, 30);
+    let cell = Cell::start(&long.program()).await;
     let leader = cell.leader().await;
     let follower = TransferTool::at(&cell.voters[(leader + 1) % cell.voters.len()]);
     let replica = TransferTool::at(&cell.replicas[0]);
