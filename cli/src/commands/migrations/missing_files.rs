@@ -37,7 +37,7 @@ impl MissingFiles {
             .any(|it| it.names_a_file && it.scripts().next().is_some());
         for table in tables.iter().filter(|it| it.names_a_file || !is_known) {
             let mut missing = Vec::new();
-            for script in table.scripts_to_find() {
+            for script in table.scripts_to_find(&files) {
                 let is_it = |it: &&FileName| table.is_heeded && base_name(&it.path) == script;
                 match files.iter().find(is_it) {
                     Some(file)

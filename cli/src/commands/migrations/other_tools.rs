@@ -260,21 +260,24 @@ impl Table {
     }
 
     /// If it is Flyway's, returns all that it has run: also repeatable files and classes of Java. The version at which it was told to begin
-    /// stands for unknown files, unless the table is heeded and so covers them.
-    pub(super) fn scripts_to_find(&self) -> impl Iterator<Item = &str> {
-        let is_beginning = |row: &Row| row.is_covering != 0 && FileName::of(&row.script).is_none();
+    /// stands for unknown files, unless it is 0 or covers some of `files`.
+    pub(super) fn scripts_to_find(&self, files: &[FileName]) -> impl Iterator<Item = &str> {
+        let is_known_beginning = move |row: &Row| {
+            let version = split_version(&row.key, false).0;
+            let is_covered = |it: &FileName| !it.version.is_empty() && it.version <= version;
+            row.is_covering != 0
+                && FileName::of(&row.script).is_none()
+                && (row.key == "0" || self.is_heeded && files.iter().any(is_covered))
+        };
         let rows = self.rows.iter().filter(move |row| {
-            self.usual_name == FLYWAY
-                && row.is_not_applied == 0
-                && !(self.is_heeded && is_beginning(row))
+            self.usual_name == FLYWAY && row.is_not_applied == 0 && !is_known_beginning(row)
         });
         rows.map(|row| base_name(&row.script))
     }
 
     /// Returns the name under which Flyway has run the text of this file.
     fn script_with_text_of(&self, folder: &Folder, file: &FileName) -> Option<&str> {
-        let is_of_flyway = self.usual_name == FLYWAY && file.kind != Kind::Flyway('R');
-        let sum = is_of_flyway
+        let sum = (self.usual_name == FLYWAY)
             .then(|| checksum(folder, file))
             .filter(|it| it != "0")?;
         let row = self.rows.iter().rfind(|row| row.checksum == sum)?;

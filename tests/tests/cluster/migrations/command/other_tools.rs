@@ -502,6 +502,26 @@ async fn files_of_flyway_that_were_all_renamed_or_edited_are_in_doubt(project: &
             .await
             .contains("V4__again.sql: its text has run as V2__b.sql")
     );
+    project.write("edited/R__again.sql", text);
+    assert!(
+        project
+            .fails(&apply)
+            .await
+            .contains("R__again.sql: its text has run")
+    );
+
+    // Flyway was told to begin at a version whose file has a later number now.
+    project.sql(
+        "DROP TABLE own_history; CREATE TABLE flyway_schema_history (installed_rank, version, script, type); \
+         INSERT INTO flyway_schema_history VALUES (1, '1', '<< Flyway Baseline >>', 'BASELINE')",
+    ).await;
+    let said = project
+        .fails("migrations apply --dir plain --table of_plain")
+        .await;
+    assert!(
+        said.contains("0007_first.sql: it may repeat << Flyway Baseline >>"),
+        "{said}"
+    );
     assert_eq!(project.ran().await, Value::Null);
-    project.sql("DROP TABLE own_history").await;
+    project.sql("DROP TABLE flyway_schema_history").await;
 }
