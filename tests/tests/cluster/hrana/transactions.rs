@@ -119,11 +119,10 @@ async fn forgotten_transactions_cost_a_write_a_few_seconds_once() {
     first.ask(node, &["SELECT 1"]).await;
     assert!(alone.elapsed() > Duration::from_secs(5));
     let forgetful = (2..7).map(async |number| {
-        let begin = json!([
-            execute("BEGIN"),
-            execute(&format!("INSERT INTO t VALUES ({number}, 0)")),
-            execute("SELECT count(*) FROM t WHERE a = 100")
-        ]);
+        // The turn may come just before the deadline, and leave no time for a further statement.
+        let insert =
+            format!("INSERT INTO t SELECT {number}, count(*) FROM t WHERE a = 100 RETURNING b");
+        let begin = json!([execute("BEGIN"), execute(&insert)]);
         pipeline(node, &Value::Null, &begin).await
     });
     let write = async {
@@ -137,7 +136,7 @@ async fn forgotten_transactions_cost_a_write_a_few_seconds_once() {
     later.retain(|answer| answer["results"][1]["type"] == "ok");
     assert!(!later.is_empty());
     for answer in &later {
-        assert_eq!(value(answer, 2), "1", "{answer}");
+        assert_eq!(value(answer, 1), "1", "{answer}");
     }
     assert!(cell.overdue_transactions() >= later.len());
     assert_eq!(
