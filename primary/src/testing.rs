@@ -92,8 +92,19 @@ pub(crate) async fn start_in_time(directory: &DiskPath) -> Arc<Primary> {
 
 /// As [`start`], by this clock.
 pub(crate) async fn start_by(directory: &DiskPath, clock: Arc<Ticking>) -> Arc<Primary> {
+    start_changed(directory, clock, |_| ()).await
+}
+
+/// As [`start_by`], with other settings.
+pub(crate) async fn start_changed(
+    directory: &DiskPath,
+    clock: Arc<Ticking>,
+    change: fn(&mut PrimaryConfig),
+) -> Arc<Primary> {
+    let mut config = test_config(directory);
+    change(&mut config);
     let threads = Arc::new(OnTokio(Handle::current()));
-    start_on(directory, Sizes::default(), threads, clock).await
+    start_as(config, Sizes::default(), threads, clock).await
 }
 
 /// Starts a cell of one voter once the directory is free, and waits until it serves.
@@ -113,9 +124,18 @@ pub(crate) async fn start_on(
     threads: Arc<dyn Threads>,
     clock: Arc<dyn Clock>,
 ) -> Arc<Primary> {
+    start_as(test_config(directory), sizes, threads, clock).await
+}
+
+async fn start_as(
+    config: PrimaryConfig,
+    sizes: Sizes,
+    threads: Arc<dyn Threads>,
+    clock: Arc<dyn Clock>,
+) -> Arc<Primary> {
     let started = async {
         loop {
-            match try_start(directory, sizes, &threads, &clock).await {
+            match try_start(config.clone(), sizes, &threads, &clock).await {
                 Ok(primary) => break primary,
                 Err(_held) => tokio::time::sleep(Duration::from_millis(5)).await,
             }
@@ -128,12 +148,11 @@ pub(crate) async fn start_on(
 }
 
 async fn try_start(
-    directory: &DiskPath,
+    config: PrimaryConfig,
     sizes: Sizes,
     threads: &Arc<dyn Threads>,
     clock: &Arc<dyn Clock>,
 ) -> Result<Arc<Primary>, PrimaryError> {
-    let config = test_config(directory);
     let environment = Environment {
         budget: Budget::new(sizes),
         ..test_environment(Arc::clone(threads), Arc::clone(clock))

@@ -4,6 +4,7 @@ mod cell_history;
 mod changes;
 mod copies;
 mod deleted;
+mod unrecorded;
 
 use std::collections::HashMap;
 use std::sync::Arc;

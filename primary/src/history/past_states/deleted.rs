@@ -1,12 +1,12 @@
 //! What a voter knows about deleted databases.
 //!
-//! The catalogue records each deletion. Earlier versions did not, so their deletions are looked up in the catalogue's history.
+//! The catalogue records each deletion. [`super::unrecorded`] finds those of earlier versions.
 //! The copies that moves leave are deleted too, but clients neither list nor undelete them.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
-use tidemark_archive::{ArchiveError, Found, Stretch};
+use tidemark_archive::Stretch;
 use tidemark_cells::answers::AnswerRow;
 use tidemark_cells::{moves_table, text};
 use tidemark_history::HistoryError;
@@ -14,12 +14,12 @@ use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::{Deletion, Origin};
 use tidemark_protocol::node::{DeletedDatabase, Outcome};
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Position, RequestId, Seq, Statement,
+    CatalogueEntry, DatabaseId, Failure, LocalId, Position, RequestId, Seq, Statement,
 };
 use tokio::time::{sleep, timeout};
 
 use super::{PastStates, still_fetching};
-use crate::catalogue::{last_positions, read_deletions, read_whole};
+use crate::catalogue::{last_positions, read_deletions};
 
 /// How long to wait until the catalogue lists a database that has files here.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(30);
@@ -27,11 +27,10 @@ const CATALOGUE_WAIT: Duration = Duration::from_secs(30);
 /// The time between two checks of the catalogue.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
-/// A database that begins with content gets its name within this many writes to the catalogue, or is assumed to.
-const NAMING_WRITES_MAX: usize = 16;
-
-/// How much longer than its history a deletion stays on record. Voters remove old files in their own time.
-const RECORDS_MARGIN: Duration = Duration::from_secs(24 * 3600);
+/// A deletion stays on record for twice as long as its history, because voters remove old files in their own time. These bound
+/// the additional time.
+pub(super) const RECORDS_MARGIN_MIN: Duration = Duration::from_secs(3600);
+const RECORDS_MARGIN_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A deletion waits this long for the image of a database whose history has a gap. The image is finished in any case.
 const IMAGE_WAIT: Duration = Duration::from_secs(5);
@@ -116,9 +115,8 @@ impl PastStates {
     /// Deletions and undeletions before this time are forgotten.
     pub(crate) fn records_horizon_ms(&self) -> u64 {
         let kept = Some(self.config.history).filter(|it| !it.is_zero());
-        let kept = kept
-            .unwrap_or(crate::config::HISTORY)
-            .saturating_add(RECORDS_MARGIN);
+        let kept = kept.unwrap_or(crate::config::HISTORY);
+        let kept = kept.saturating_add(kept.clamp(RECORDS_MARGIN_MIN, RECORDS_MARGIN_MAX));
         let now_ms = self.databases.context.environment.clock.unix_ms();
         now_ms.saturating_sub(kept.as_millis().try_into().unwrap_or(u64::MAX))
     }
@@ -138,7 +136,7 @@ impl PastStates {
         }
     }
 
-    /// Fails if a deleted database had a later state than `kept`, with which its history ends here.
+    /// Fails if a deleted database had, or may have had, a later state than `kept`, with which its history ends here.
     pub(crate) async fn check_is_last(
         &self,
         entry: &CatalogueEntry,
@@ -148,11 +146,17 @@ impl PastStates {
         let handle = self.databases.handle(LocalId::CATALOGUE).await?;
         let ask = move || last_positions::went_beyond(handle.database(), database, kept);
         let went_beyond = self.databases.context.on_sql_thread(ask).await?;
-        if !went_beyond.map_err(unreadable)? {
+        let reason = if went_beyond.map_err(unreadable)? {
+            "lacks the last writes to"
+        } else if self.record_of(database).await?.is_none()
+            && self.may_have_gone_beyond(database, kept).await?
+        {
+            "has a gap, and may lack the last writes to"
+        } else {
             return Ok(());
-        }
+        };
         let text = format!(
-            "the leader's history lacks the last writes to database {uuid}: it ends at {kept}. Try again when another \
+            "the leader's history {reason} database {uuid}: it ends at {kept}. Try again when another \
              voter leads, or get what is kept as a file with `tidemark restore --database {uuid}`"
         );
         Err(Failure::bad_request(text))
@@ -251,32 +255,6 @@ impl PastStates {
         Ok(listed.collect())
     }
 
-    /// Looks up the deletions that the catalogue has no record of. Fails if a history cannot be read.
-    async fn look_up_all(&self, mut gone: BTreeSet<LocalId>) -> Result<Vec<Deletion>, Failure> {
-        let mut cache = self.unrecorded.lock().await;
-        cache.retain(|database, _| gone.remove(database));
-        for database in gone {
-            if self.is_left_by_move(database).await? {
-                cache.insert(database, None);
-                continue;
-            }
-            match self.look_up(database).await {
-                Ok((deletion, was_named)) => {
-                    drop(cache.insert(database, was_named.then_some(deletion)))
-                }
-                // Its last state or its name is not kept, so it cannot be undeleted.
-                Err(failure) if failure.kind == FailureKind::NoDatabase => {}
-                Err(mut failure) => {
-                    failure.message += &format!(
-                        ". This concerns database {database}; others can be undeleted by their UUIDs"
-                    );
-                    return Err(failure);
-                }
-            }
-        }
-        Ok(cache.values().flatten().cloned().collect())
-    }
-
     /// Looks up a database that a client deleted in this cell.
     pub(crate) async fn deleted_as(&self, uuid: DatabaseId) -> Result<Deletion, Failure> {
         let is_meant = |it: &Deletion| it.entry.uuid == uuid && it.entry.hidden().is_none();
@@ -317,7 +295,7 @@ impl PastStates {
         Ok(recorded.rfind(|it| it.entry.id == database))
     }
 
-    async fn is_left_by_move(&self, database: LocalId) -> Result<bool, Failure> {
+    pub(super) async fn is_left_by_move(&self, database: LocalId) -> Result<bool, Failure> {
         let left = "source = ?1 AND +state = 'given' OR target = ?1 AND +state = 'dropped'";
         let row = moves_table::newest(&*self.catalogue, left, text(database));
         Ok(row.await?.is_some())
@@ -337,58 +315,9 @@ impl PastStates {
         let read = context.on_sql_thread(move || read_deletions(handle.database(), only));
         read.await?.map_err(unreadable)
     }
-
-    /// Finds a database in the catalogue of the time of its last write. Also returns whether it ever got its name.
-    async fn look_up(&self, database: LocalId) -> Result<(Deletion, bool), Failure> {
-        let archive = self.archive()?;
-        let last = self.last_stretch(database).await?;
-        let written_ms = last
-            .ok_or_else(|| Failure::no_database(database.uuid_if_first()))?
-            .last_ms;
-        let states = archive.read(LocalId::CATALOGUE, move |history| {
-            let then = match history.at_time(written_ms)? {
-                Found::At(then) | Found::Last(then) | Found::Gap { before: then, .. } => Some(then),
-                Found::Before => history.stretches().iter().find_map(|it| it.restorable),
-            };
-            then.map_or(Ok(Vec::new()), |then| {
-                history.states_from(then, NAMING_WRITES_MAX)
-            })
-        });
-        let (mut found, mut was_named) = (None, true);
-        for state in states.await.map_err(unreadable)? {
-            let options = self.config.databases.engine.clone();
-            let copy = archive.past_state(LocalId::CATALOGUE, state, None, options);
-            let copy = match copy.await {
-                Err(HistoryError::Archive(
-                    ArchiveError::Gap { .. } | ArchiveError::Unknown { .. },
-                )) => return Err(Failure::no_database(database.uuid_if_first())),
-                copy => copy.map_err(unreadable)?,
-            };
-            let context = &self.databases.context;
-            let read = context.on_sql_thread(move || read_whole(copy.database()));
-            let (_, catalogue) = read.await?.map_err(unreadable)?;
-            let Some(entry) = catalogue.get(database) else {
-                was_named = false;
-                break;
-            };
-            found = Some(Deletion {
-                entry: entry.clone(),
-                origin: catalogue.origin(database),
-                deleted_ms: written_ms,
-                was_empty: false,
-            });
-            if !entry.is_unfinished() {
-                break;
-            }
-        }
-        Ok((
-            found.ok_or_else(|| Failure::no_database(database.uuid_if_first()))?,
-            was_named,
-        ))
-    }
 }
 
-fn unreadable(error: impl std::fmt::Display) -> Failure {
+pub(super) fn unreadable(error: impl std::fmt::Display) -> Failure {
     let text = format!("the history of deleted databases cannot be read: {error}");
     Failure::internal(text)
 }
