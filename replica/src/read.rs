@@ -400,7 +400,7 @@ impl ReplicaCopy<'_> {
                 format!("the copy of database {database} cannot be read: {reason}"),
             ),
             Miss::NoHandles => Failure::overloaded(
-                "this replica has no file handles to open the database: try again, or raise its limit of open files",
+                "this replica lacks the file handles or the memory to open the database: try again, or give it more",
             ),
             Miss::Gone => Failure::new(
                 FailureKind::NoDatabase,

@@ -52,21 +52,12 @@ impl Database {
             .create_dir_all()
             .map_err(at("create", directory))?;
         let path = directory.canonicalize().map_err(at("resolve", directory))?;
-        let open = || -> Result<_, OpenError> {
-            let claim = OpenDirectory::claim(&path).ok_or_else(|| OpenError::AlreadyOpen {
-                directory: path.clone(),
-            })?;
-            prepare(&path)?;
-            let shared = Arc::new(Shared::new(id, path.clone(), options.clone(), claim));
-            Ok((Owner::open(shared.clone()), shared))
-        };
-        let (mut owner, mut shared) = open()?;
-        if shared.is_damaged() {
-            // A page of the schema is damaged. That has removed the stored hashes, so this finds no position.
-            drop((owner, shared));
-            (owner, shared) = open()?;
-        }
-        let owner = owner?;
+        let claim = OpenDirectory::claim(&path).ok_or_else(|| OpenError::AlreadyOpen {
+            directory: path.clone(),
+        })?;
+        prepare(&path)?;
+        let shared = Arc::new(Shared::new(id, path, options.clone(), claim));
+        let owner = Owner::open(Arc::clone(&shared))?;
         Ok(Opened {
             database: Arc::new(Self {
                 readers: Readers::default(),
@@ -245,6 +236,9 @@ pub(crate) fn read_on<S: ResultSink>(
     control: &Control,
     sink: &mut S,
 ) -> (Result<(), RunError>, Result<(), EngineError>) {
+    if let Err(error) = reader.sql.load_schema() {
+        return (Err(error), Ok(()));
+    }
     reader.forget();
     let is_single = Sql::is_single(statements);
     if !is_single && let Err(error) = reader.sql.begin_read() {

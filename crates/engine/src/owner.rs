@@ -114,8 +114,6 @@ pub struct Owner {
     backfill: BackfillState,
     /// The files are marked as damaged, so no checksum identifies them.
     is_marked: bool,
-    /// The connection has its settings, which need a readable schema.
-    is_set_up: bool,
     poison: Option<String>,
     interactive: Option<Interactive>,
     _not_sync: PhantomData<Cell<()>>,
@@ -196,8 +194,8 @@ impl Owner {
             .expect("nobody else has this lock yet")
             .compare_with(Arc::clone(&shared.known));
         shared.record(key, acknowledged, pages);
-        let sql = Sql::new(connection, options.statements_cached);
-        let mut owner = Self {
+        let sql = Sql::new(connection, options.statements_cached, options.cache_kib);
+        Ok(Self {
             sql,
             wal,
             journal,
@@ -213,14 +211,11 @@ impl Owner {
             turns,
             backfill: BackfillState::after(key),
             is_marked,
-            is_set_up: false,
             poison: None,
             interactive: None,
             shared,
             _not_sync: PhantomData,
-        };
-        owner.set_up()?;
-        Ok(owner)
+        })
     }
 
     /// Returns the applied position, which readers see. It is `None` while the database is unidentified.
@@ -397,6 +392,7 @@ impl Owner {
         control: &Control,
         sink: &mut S,
     ) -> Result<(), RunError> {
+        self.sql.load_schema()?;
         let is_vacuum = rules == Rules::Request
             && matches!(input, Input::Statements(statements) if self.sql.is_vacuum(statements))
             && sink.interest() != Interest::Description;
@@ -639,16 +635,6 @@ impl Owner {
 
     /// Closes the connection. Transactions that await acknowledgement are dropped.
     pub fn close(self) {}
-
-    /// Makes the settings that need a readable schema, once the content is known to be good.
-    fn set_up(&mut self) -> Result<(), EngineError> {
-        if self.is_set_up || self.acknowledged.is_none() {
-            return Ok(());
-        }
-        self.sql.set_cache(self.shared.options.cache_kib)?;
-        self.is_set_up = true;
-        Ok(())
-    }
 
     fn execute_error(&mut self, error: RunError, control: &Control) -> ExecuteError {
         let too_large = self

@@ -27,6 +27,7 @@ pub(crate) mod regexp;
 mod request_texts;
 mod run;
 pub(crate) mod run_control;
+mod schema;
 mod search_caches;
 pub(crate) mod sql_buffer;
 mod statement_kind;
@@ -36,7 +37,6 @@ mod vectors;
 mod view_depth;
 
 use std::collections::BTreeMap;
-use std::ffi::CString;
 
 use tidemark_protocol::connection_state::DEFER_FOREIGN_KEYS;
 use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStatistics};
@@ -154,6 +154,8 @@ pub(crate) struct Sql {
     trusts_references: bool,
     /// A volatile statement or a PRAGMA ran since [`Sql::take_volatile`].
     ran_volatile: bool,
+    /// The size that the page cache gets with [`Sql::load_schema`]. Afterwards this is `None`.
+    cache_kib_to_set: Option<u32>,
     /// See [`Sql::use_schema`].
     cached_for_schema: Option<u32>,
     unreported: Unreported,
@@ -192,7 +194,7 @@ impl Uncommitted {
 }
 
 impl Sql {
-    pub(crate) fn new(connection: Connection, statements_cached: usize) -> Self {
+    pub(crate) fn new(connection: Connection, statements_cached: usize, cache_kib: u32) -> Self {
         Self {
             cached: StatementCache::new(statements_cached),
             begin_read: None,
@@ -208,6 +210,7 @@ impl Sql {
             has_new_savepoint: false,
             trusts_references: false,
             ran_volatile: false,
+            cache_kib_to_set: Some(cache_kib),
             cached_for_schema: None,
             unreported: Unreported::default(),
             connection,
@@ -216,17 +219,6 @@ impl Sql {
 
     pub(crate) fn connection(&self) -> &Connection {
         &self.connection
-    }
-
-    pub(crate) fn set_cache(&mut self, cache_kib: u32) -> Result<(), EngineError> {
-        let pragma = CString::new(format!("PRAGMA cache_size=-{cache_kib}"))
-            .expect("a number has no zero byte");
-        self.connection
-            .run_internal(&pragma)
-            .map_err(|code| engine_error(&self.connection, code, "set the cache size"))?;
-        // That has read the schema.
-        self.connection.measure_schema();
-        Ok(())
     }
 
     /// Makes SQLite itself refuse writes, as a last line of defence.
@@ -256,15 +248,6 @@ impl Sql {
 
     pub(crate) fn take_volatile(&mut self) -> bool {
         std::mem::take(&mut self.ran_volatile)
-    }
-
-    /// Loads the schema, which has this version, and drops the statements of older ones. SQLite would recompile those by
-    /// itself, but their facts would still describe the old views.
-    pub(crate) fn use_schema(&mut self, version: u32) {
-        if self.cached_for_schema.replace(version) != Some(version) {
-            self.cached.clear();
-            self.read_schema();
-        }
     }
 
     /// Whether the request is a VACUUM by itself, which must run outside of a transaction.

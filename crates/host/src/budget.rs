@@ -90,6 +90,8 @@ pools! {
     pattern_bytes: Pool = (memory / 32).min(64 * MIB),
     /// The pages that connections keep between their transactions. One that finds no room empties its cache.
     page_cache_bytes: Pool = memory / 8,
+    /// The parsed schemas of all connections. Beyond this, databases close. One schema stops growing at this size.
+    schema_bytes: Pool = memory / 8,
     /// Large transactions that run or await their commit. One that finds no room moves to a file.
     transaction_bytes: Pool = memory / 8,
     /// The bodies of requests, unless they are small. A body exists several times while it is parsed.
@@ -245,7 +247,9 @@ impl Budget {
             &self.parsed_bytes,
             &self.transaction_bytes,
         ];
-        let shortage = self.file_handles.keep_within(memory_bytes / 4);
+        let shortage = self
+            .file_handles
+            .keep_within(memory_bytes / 4, self.schema_bytes.clone());
         let weak = of_requests.map(Pool::downgrade).into();
         let memory = Arc::new(Memory::new(memory_bytes, resident, weak, shortage));
         self.file_handles.memory.get_or_init(|| Arc::clone(&memory));

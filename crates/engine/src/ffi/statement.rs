@@ -298,6 +298,11 @@ impl Prepared {
         self.take_status(c::SQLITE_STMTSTATUS_REPREPARE)
     }
 
+    /// Returns the memory that it takes.
+    pub(crate) fn bytes(&mut self) -> u64 {
+        self.take_status(c::SQLITE_STMTSTATUS_MEMUSED)
+    }
+
     fn take_status(&mut self, counter: c_int) -> u64 {
         // SAFETY: the statement is alive. The counters are 32 bits wide and may wrap.
         let value = unsafe { c::sqlite3_stmt_status(self.raw, counter, 1) };

@@ -56,7 +56,7 @@ impl OldPages {
     }
 
     /// The pages of a copy with no known damage. Reads only those of the schema.
-    pub fn known(snapshot: Snapshot) -> Self {
+    pub fn known(mut snapshot: Snapshot) -> Self {
         let sound = snapshot
             .schema_pages()
             .map(|pages| (snapshot.position(), pages));

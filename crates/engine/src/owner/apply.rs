@@ -148,7 +148,6 @@ impl Owner {
         self.lock()?.invalidate();
         self.write(position, std::slice::from_ref(transaction), &[change])?;
         self.tip.clear();
-        self.set_up()?;
         self.shared.publish_jump();
         Ok(self.acknowledged)
     }

@@ -32,10 +32,10 @@ impl Owner {
     pub fn begin(&mut self, control: &Control) -> Result<(), ExecuteError> {
         self.roll_back_open()?;
         let base = self.ready_to_write()?;
-        if let Err(error) = self.sql.begin_write() {
-            return self
-                .end_transaction(Err(RunError::Storage(error)), control)
-                .map(drop);
+        let loaded = self.sql.load_schema();
+        let begun = loaded.and_then(|()| self.sql.begin_write().map_err(RunError::Storage));
+        if begun.is_err() {
+            return self.end_transaction(begun, control).map(drop);
         }
         self.sql.forget_savepoints();
         self.interactive = Some(Interactive {

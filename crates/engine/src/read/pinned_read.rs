@@ -15,7 +15,7 @@ use tidemark_protocol::sql::tokens;
 use tidemark_protocol::{Position, Statement};
 
 use crate::database::{Database, read_error, run_on};
-use crate::error::{EngineError, ReadError};
+use crate::error::ReadError;
 use crate::read::read_queue::ReadPermit;
 use crate::read::readers::Reader;
 use crate::sql::run_control::Control;
@@ -33,8 +33,10 @@ pub struct Pinned {
 }
 
 impl Pinned {
-    pub fn begin(database: &Arc<Database>) -> Result<Self, EngineError> {
+    pub fn begin(database: &Arc<Database>) -> Result<Self, ReadError> {
         let mut reader = database.readers.detach(database.shared())?;
+        let failed = |error| read_error(error, database.shared(), &Control::until(Instant::now()));
+        reader.sql.load_schema().map_err(failed)?;
         reader.forget();
         reader.sql.take_savepoint();
         reader.sql.begin_read()?;

@@ -24,7 +24,7 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn open(shared: &Arc<Shared>) -> Result<Self, EngineError> {
-        // It reads the schema, which may be damaged.
+        // It reads the first page, which may be damaged.
         Self::connect(shared).map_err(|error| shared.known.error().unwrap_or(error))
     }
 
@@ -35,8 +35,10 @@ impl Reader {
         let connection = shared
             .connect(wal.clone(), Duration::from_secs(1))
             .map_err(|code| EngineError::of_code("open a reader", code))?;
-        let mut sql = Sql::new(connection, options.statements_cached);
-        sql.set_cache(options.cache_kib)?;
+        let mut sql = Sql::new(connection, options.statements_cached, options.cache_kib);
+        // The first transaction opens the WAL. This statement needs no schema.
+        let read = sql.connection().run_internal(c"PRAGMA user_version");
+        read.map_err(|code| engine_error(sql.connection(), code, "open a reader"))?;
         sql.set_read_only()?;
         if wal.lock().is_ok_and(|mut wal| wal.inner().is_err()) {
             // SQLite takes a file without bytes for a new database, which has no WAL.

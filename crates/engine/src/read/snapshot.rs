@@ -80,8 +80,9 @@ impl Snapshot {
         self.shared.known.all_at(version, pages)
     }
 
-    /// Lists the pages of `sqlite_schema`. Returns `None` if they are damaged, or if a table hides SQLite's `dbstat`.
-    pub(crate) fn schema_pages(&self) -> Option<Vec<PageNo>> {
+    /// Lists the pages of `sqlite_schema`. Returns `None` if they are damaged, if memory is short, or if a table hides SQLite's `dbstat`.
+    pub(crate) fn schema_pages(&mut self) -> Option<Vec<PageNo>> {
+        self.reader.sql.load_schema().ok()?;
         let connection = self.reader.sql.connection();
         let sql = c"SELECT pageno FROM dbstat('main') WHERE name = 'sqlite_schema'";
         let mut rows = connection.prepare_internal(sql).ok()?;

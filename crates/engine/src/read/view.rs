@@ -136,7 +136,7 @@ impl View {
         let mut borrowed = self.borrowed.lock();
         let borrowed = borrowed.as_mut().expect("present until dropped");
         let shared = self.database.shared();
-        let ran = self.prepare(borrowed).map_err(RunError::Storage);
+        let ran = self.prepare(borrowed);
 
         let reader = &mut borrowed.reader;
         reader.sql.take_volatile();
@@ -161,17 +161,24 @@ impl View {
         }
     }
 
-    fn prepare(&self, borrowed: &mut Borrowed) -> Result<(), EngineError> {
+    fn prepare(&self, borrowed: &mut Borrowed) -> Result<(), RunError> {
         if borrowed.is_broken {
-            return Err(EngineError::of_code("reset a reader", Code(Code::MISUSE)));
+            return Err(RunError::Storage(EngineError::of_code(
+                "reset a reader",
+                Code(Code::MISUSE),
+            )));
         }
         if !borrowed.knows_schema {
             let mut first = [0; PAGE_SIZE];
-            self.page(PageNo(1), &mut first)?;
+            self.page(PageNo(1), &mut first)
+                .map_err(RunError::Storage)?;
             let version = first[SCHEMA_VERSION_AT..]
                 .first_chunk()
                 .expect("a whole page");
-            borrowed.reader.sql.use_schema(u32::from_be_bytes(*version));
+            borrowed
+                .reader
+                .sql
+                .use_schema(u32::from_be_bytes(*version))?;
             borrowed.knows_schema = true;
         }
         Ok(())

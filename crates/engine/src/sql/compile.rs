@@ -13,12 +13,14 @@ use super::request_texts::Text;
 use super::run::{Run, WRONG_COUNT};
 use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
 use super::{Access, NO_STATEMENT, RunError, Sql};
-use crate::ffi::{Code, Prepared, take_double_quoted_strings};
+use crate::ffi::{Code, Prepared, refusal, take_double_quoted_strings};
 use crate::sql::authorizer::StatementFacts;
 use crate::sql::sql_buffer::SqlBuffer;
 
 /// Texts longer than this are compiled each time.
 const CACHED_TEXT_BYTES_MAX: usize = 16 << 10;
+/// So are statements that take more memory than this, as a short one on a large view may.
+const CACHED_PROGRAM_BYTES_MAX: u64 = 512 << 10;
 
 impl Sql {
     pub(super) fn run_text<S: ResultSink>(
@@ -86,6 +88,9 @@ impl Sql {
                 self.read_schema();
             }
             let is_void = head.is_explained || run.describes;
+            if is_defining && !is_void && run.options.access == Access::Write {
+                self.check_schema_may_grow(&text.sql[run.start..], run.statement)?;
+            }
             // A request that fails is undone as a whole. Here the transaction goes on.
             let needs_savepoint = is_defining
                 && run.options.access == Access::Write
@@ -170,7 +175,12 @@ impl Sql {
             && run.options.rules == Rules::Request
             && !prepared.facts().savepoint;
         let is_only = rest.is_empty() && skip_to_statement(text.sql).len() == sql.len();
-        if is_plain && is_only && kept && !run.describes {
+        if is_plain
+            && is_only
+            && kept
+            && !run.describes
+            && prepared.bytes() <= CACHED_PROGRAM_BYTES_MAX
+        {
             self.cached.put(text.sql, prepared);
         }
         result.map(|()| next)
@@ -198,6 +208,7 @@ impl Sql {
             (compiled, facts)
         };
         let was_open = !connection.is_autocommit();
+        let _account = connection.open_account();
         let (mut compiled, mut facts) = prepare();
         let has_failed = matches!(compiled, Err(code) if code.primary() == Code::ERROR);
         // The strings may be those of a schema that SQLite has just read, or new columns.
@@ -211,6 +222,9 @@ impl Sql {
         // libSQL does not look whether it could drop the tables of a vector index.
         if let Some(stopped) = connection.stopped() {
             return Err(stopped.into());
+        }
+        if refusal().is_some() {
+            compiled = Err(Code(Code::NOMEM));
         }
         if was_open && connection.is_autocommit() {
             compiled = compiled.and(Err(Code(Code::IOERR)));

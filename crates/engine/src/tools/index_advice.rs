@@ -35,7 +35,8 @@ impl Database {
     pub fn suggest_indexes(&self, sql: &str, deadline: Instant) -> Result<IndexAdvice, ReadError> {
         let shared = self.shared();
         let work = || {
-            let reader = Reader::open(shared).map_err(RunError::Storage)?;
+            let mut reader = Reader::open(shared).map_err(RunError::Storage)?;
+            reader.sql.load_schema()?;
             let copy = SchemaCopy::of(reader, &shared.options.limits, deadline)?;
             advise(&copy, &planned_statements(sql))
         };

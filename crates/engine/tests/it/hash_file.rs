@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
-use tidemark_engine::{CheckpointMode, EngineError, claimed_position};
+use tidemark_engine::{CheckpointMode, EngineError, ReadError, claimed_position};
 use tidemark_host::DiskPath;
 use tidemark_protocol::Position;
 
@@ -161,7 +161,7 @@ fn hashes_do_not_count_for_a_file_that_another_program_changed() {
 }
 
 #[test]
-fn damage_in_the_schema_is_found_at_open() {
+fn damage_in_the_schema_is_found_at_open_or_by_the_first_statement() {
     let mut node = large();
     node.commit(&format!("CREATE VIEW v AS SELECT '{}'", "x".repeat(20_000)));
     let bytes = node.bytes();
@@ -169,9 +169,12 @@ fn damage_in_the_schema_is_found_at_open() {
         .chunks(4096)
         .rposition(|page| page[2000] == b'x')
         .unwrap();
-    for offset in [60, overflow as u64 * 4096 + 2000] {
-        assert_eq!(check_opens_truly(&node, |copy| rot(copy, offset)), None);
-    }
+    assert_eq!(check_opens_truly(&node, |copy| rot(copy, 60)), None);
+    rot(&node.path, overflow as u64 * 4096 + 2000);
+    let node = node.reopen();
+    let read = node.try_read(&[statement("SELECT 1")]);
+    assert!(matches!(read, Err(ReadError::Damaged { .. })), "{read:?}");
+    assert_eq!(node.reopen().owner.position(), None);
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! Page caches and large transactions keep to the node's budget, and work without it.
 
 use tidemark_engine::{Options, Pinned, ReadError};
-use tidemark_host::budget::{Budget, Sizes};
-
+use tidemark_host::budget::{Budget, Holder, Sizes};
 use tidemark_protocol::render::{AnswerLimit, Discard};
 
 use crate::support::{Node, soon, statement};
@@ -52,7 +51,7 @@ fn an_idle_transaction_counts_its_cache_and_its_schema() {
     ));
     let (caches, schemas) = (
         &options.budget.page_cache_bytes,
-        &options.budget.file_handles.schemas,
+        &options.budget.schema_bytes,
     );
     let before = (caches.used(), schemas.used());
     let mut pinned = Pinned::begin(&node.database).unwrap();
@@ -65,6 +64,87 @@ fn an_idle_transaction_counts_its_cache_and_its_schema() {
         .unwrap();
     assert!(caches.used() > before.0 + 2 * MIB && pinned.schema_bytes() > MIB / 2);
     assert_eq!(schemas.used(), before.1 + pinned.schema_bytes());
+}
+
+/// A view that takes some megabytes once it is parsed.
+fn large_view(number: usize) -> String {
+    format!(
+        "CREATE VIEW v{number} AS SELECT 5 IN ({})",
+        vec!["1"; 30_000].join(",")
+    )
+}
+
+#[test]
+fn a_schema_is_read_only_for_a_statement_and_only_if_there_is_room() {
+    let options = within(Sizes {
+        statement_bytes: 32 * MIB,
+        ..Sizes::default()
+    });
+    let mut node = Node::with(&options);
+    node.commit(&large_view(1));
+    let (statements, schemas) = (
+        &options.budget.statement_bytes,
+        &options.budget.schema_bytes,
+    );
+    let of_owner = schemas.used();
+    let others = statements.reserve_anyway(Holder::REQUEST, 35 * MIB);
+    let _pages = node.database.snapshot().unwrap();
+    let refusal = node.try_read(&[statement("SELECT 1")]);
+    assert!(matches!(
+        refusal,
+        Err(ReadError::Answer(AnswerLimit::Memory))
+    ));
+    assert!(matches!(
+        Pinned::begin(&node.database),
+        Err(ReadError::Answer(AnswerLimit::Memory))
+    ));
+    assert_eq!(schemas.used(), of_owner);
+    drop(others);
+    assert_eq!(node.read("SELECT * FROM v1").1.integer(), 0);
+    assert!(schemas.used() > of_owner + MIB);
+}
+
+#[test]
+fn a_schema_that_fills_its_pool_can_only_shrink() {
+    let options = within(Sizes {
+        schema_bytes: MIB,
+        ..Sizes::default()
+    });
+    let mut node = Node::with(&options);
+    node.commit(&large_view(1));
+    // It is measured only now and then.
+    let refusal = (0..).find_map(|it| {
+        node.try_execute(&[statement(&format!("CREATE TABLE t{it}(a)"))])
+            .map(drop)
+            .err()
+    });
+    let refusal = refusal.unwrap().to_string();
+    assert!(
+        refusal.contains("schema takes more than 1 MiB"),
+        "{refusal}"
+    );
+    node.commit("DROP VIEW v1; CREATE TABLE u(a)");
+}
+
+#[test]
+fn compiling_keeps_to_the_memory_of_statements() {
+    let options = within(Sizes {
+        statement_bytes: 16 * MIB,
+        ..Sizes::default()
+    });
+    let mut node = Node::with(&options);
+    node.commit(&large_view(1));
+    let sql = format!(
+        "EXPLAIN QUERY PLAN SELECT 1 FROM {}",
+        vec!["v1"; 20].join(",")
+    );
+    let refusal = node
+        .try_read(&[statement(&sql)])
+        .map(drop)
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("of this node's memory"), "{refusal}");
+    assert_eq!(options.budget.statement_bytes.used(), 0);
 }
 
 #[test]
@@ -80,6 +160,9 @@ fn regular_expressions_and_their_results_keep_to_the_memory_of_statements() {
         node.try_read(&[statement(&format!("SELECT {}", all.join(", ")))])
     };
     patterns(3).unwrap();
+    // The cache makes room for a pattern that takes all there is.
+    node.read(r"SELECT 'a' REGEXP '[0-9]{100}'");
+    node.read(r"SELECT 'a' REGEXP '\w{200}'");
     assert!(matches!(
         patterns(10),
         Err(ReadError::Answer(AnswerLimit::Memory))

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::memory::Memory;
-use super::{Class, Holder, Pool, Reservation};
+use super::{Holder, Pool, Reservation};
 use crate::{Deadline, block_until};
 
 /// An eighth of the limit is not counted, up to this many.
@@ -44,14 +44,11 @@ pub struct FileHandles {
     /// The handles that open databases have.
     pub databases: Pool,
     pub connections: Pool,
-    /// The bytes of the schemas of open databases.
-    pub schemas: Pool,
     /// The handles of databases that are about to open. Otherwise all requests of a burst would see the same room.
     opening: Pool,
     /// The largest share that the memory allows.
     share_max: AtomicUsize,
-    /// The bytes that schemas should have at most.
-    schemas_max: AtomicUsize,
+    schemas: OnceLock<Pool>,
     shortage: Arc<Shortage>,
     /// A database may take far more memory than its handles say, for example for its page hashes.
     pub(super) memory: OnceLock<Arc<Memory>>,
@@ -78,9 +75,8 @@ impl FileHandles {
             limit,
             databases: counted(),
             connections: counted(),
-            schemas: Pool::new(usize::MAX),
             opening: counted(),
-            schemas_max: AtomicUsize::new(usize::MAX),
+            schemas: OnceLock::new(),
             share_max: AtomicUsize::new(usize::MAX),
             shortage: Arc::default(),
             memory: OnceLock::new(),
@@ -88,9 +84,9 @@ impl FileHandles {
     }
 
     /// Bounds the share of databases by the memory that they may take.
-    pub(super) fn keep_within(&self, bytes: usize) -> Arc<Shortage> {
+    pub(super) fn keep_within(&self, bytes: usize, schemas: Pool) -> Arc<Shortage> {
         self.share_max.store(bytes / BYTES_PER_HANDLE, Relaxed);
-        self.schemas_max.store(bytes / 2, Relaxed);
+        self.schemas.get_or_init(|| schemas);
         Arc::clone(&self.shortage)
     }
 
@@ -115,14 +111,15 @@ impl FileHandles {
 
     /// Whether schemas take more memory than they should.
     pub fn are_schemas_too_large(&self) -> bool {
-        self.schemas.used() > self.schemas_max.load(Relaxed)
+        self.schemas.get().is_some_and(|it| it.used() > it.size())
     }
 
     /// Returns how much of the share the open databases take, together with `more` handles of others that are like them.
     fn taken_with(&self, more: usize) -> usize {
         let used = self.databases.used();
-        let of_schemas = self.schemas.used() as u128 * self.share_of_databases() as u128
-            / self.schemas_max.load(Relaxed).max(1) as u128;
+        let of_schemas = self.schemas.get().map_or(0, |it| {
+            it.used() as u128 * self.share_of_databases() as u128 / it.size().max(1) as u128
+        });
         let with_more = of_schemas * (used + more) as u128 / used.max(1) as u128;
         usize::try_from(with_more)
             .unwrap_or(usize::MAX)
@@ -197,11 +194,7 @@ impl FileHandles {
         if self.taken_with(self.opening.used()) / 5 > self.share_of_databases() / 4 {
             self.shortage.began.notify_one();
         }
-        // Each may bring another large schema, so they open one at a time.
-        let must_wait = holder.class == Class::Request
-            && self.are_schemas_too_large()
-            && self.opening.used() > FILES_OF_REQUEST;
-        (self.left() > 0 && !must_wait).then_some(reserved)
+        (self.left() > 0).then_some(reserved)
     }
 }
 
@@ -210,15 +203,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_schemas_make_databases_close_and_others_open_one_at_a_time() {
+    fn large_schemas_make_databases_close_and_others_wait() {
         let handles = FileHandles::new(100_000);
-        handles.keep_within(1000 * BYTES_PER_HANDLE);
+        let pool = Pool::new(500 * BYTES_PER_HANDLE);
+        handles.keep_within(1000 * BYTES_PER_HANDLE, pool.clone());
         let _open = handles.databases.reserve_anyway(Holder::REQUEST, 20);
-        let schemas = |times: usize| {
-            handles
-                .schemas
-                .reserve_anyway(Holder::REQUEST, times * 500 * BYTES_PER_HANDLE)
-        };
+        let schemas = |times: usize| pool.reserve_anyway(Holder::REQUEST, times * pool.size());
         let fitting = schemas(1);
         assert_eq!(handles.to_keep(), (1000, 1000));
         let opening = Vec::from_iter(std::iter::from_fn(|| handles.try_reserve(Holder::REQUEST)));
@@ -227,8 +217,6 @@ mod tests {
 
         let _twice = schemas(2);
         assert!(handles.to_keep() == (2000, 1000) && handles.are_short_for_commits());
-        let first = handles.try_reserve_last(Holder::REQUEST);
-        assert!(first.is_some() && handles.try_reserve_last(Holder::REQUEST).is_none());
-        assert!(handles.try_reserve_last(Holder::COMMIT).is_some());
+        assert!(handles.try_reserve(Holder::REQUEST).is_none());
     }
 }

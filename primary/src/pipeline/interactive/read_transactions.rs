@@ -24,8 +24,7 @@ use tokio::time::Instant;
 
 use super::open_transactions::Registration;
 use super::write_lock::overdue;
-use crate::failures::shut_down;
-use crate::failures::storage_failure;
+use crate::failures::{read_failure, shut_down};
 
 /// The most pinned readers of one database.
 const READERS_MAX: usize = 32;
@@ -237,8 +236,8 @@ impl ReadTransactions {
         // The first one always passes, so that even the largest schema can be read in a transaction.
         let has_large_schemas =
             database.budget().file_handles.are_schemas_too_large() && pool.used() > 1;
-        let pinned = Pinned::begin(database)
-            .map_err(|error| Failure::internal(storage_failure(&error, uuid).message))?;
+        let pinned =
+            Pinned::begin(database).map_err(|error| read_failure(error, uuid, deadline.limit))?;
         if pinned.schema_bytes() > SMALL_SCHEMA_BYTES_MAX && has_large_schemas {
             let text = "this node has no memory for another reader of this database's schema: end other transactions, or try again";
             return Err(busy(text.to_owned()));

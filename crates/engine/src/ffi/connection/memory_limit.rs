@@ -4,8 +4,8 @@
 //! bound that ends the process, and with it every database of the node.
 //!
 //! Each thread counts for the statement that it runs, and draws on the shared budget half a mebibyte at a time. So small
-//! statements never contend for it. Allocations outside a client's statement are neither counted nor refused: those for opening
-//! files, commits and applies.
+//! statements never contend for it. Compiling a statement and reading a schema count too. Other allocations are neither counted nor
+//! refused: those for opening files, commits and applies.
 
 use std::any::Any;
 use std::cell::Cell;

@@ -1,7 +1,9 @@
 //! Counts the parsed schema of a connection in the node's budget.
 //!
-//! Each connection has its own, and thousands of tables take tens of megabytes. Nothing is refused here: the sum decides how many
-//! databases stay open. Measuring walks the whole schema, so it is done only after a statement was compiled, and not too often.
+//! Each connection has its own, and thousands of tables take tens of megabytes. While it is read, it counts as a statement's memory,
+//! and may be refused. Afterwards the sum of all schemas decides how many databases stay open.
+//!
+//! Measuring walks the whole schema, so it is done only after a statement was compiled, and not too often.
 
 use std::time::Instant;
 
@@ -22,7 +24,7 @@ pub(super) struct SchemaMemory {
 impl SchemaMemory {
     pub(super) fn new(budget: &Budget, holder: Holder) -> Self {
         Self {
-            reserved: Reservation::empty(budget.file_handles.schemas.clone(), holder),
+            reserved: Reservation::empty(budget.schema_bytes.clone(), holder),
             next_measurement: Instant::now(),
         }
     }
@@ -41,9 +43,21 @@ impl Connection {
         }
         self.context.has_compiled.set(false);
         let bytes = self.status_bytes(c::SQLITE_DBSTATUS_SCHEMA_USED);
-        let pool = &charge.budget.file_handles.schemas;
+        let pool = &charge.budget.schema_bytes;
         memory.reserved = pool.reserve_anyway(charge.files.holder(), bytes);
         memory.next_measurement = began + began.elapsed() * REST;
+    }
+
+    /// Returns the size of the pool for all schemas, if this one alone is larger.
+    pub(crate) fn exceeded_schema_limit(&self) -> Option<usize> {
+        let charge = self.charge.as_ref()?;
+        let limit = charge.budget.schema_bytes.size();
+        if self.schema_bytes() > limit {
+            // A part may have been dropped since.
+            charge.schema.borrow_mut().next_measurement = Instant::now();
+        }
+        self.measure_schema();
+        (self.schema_bytes() > limit).then_some(limit)
     }
 
     /// Returns the bytes of the schema, as they were last measured.

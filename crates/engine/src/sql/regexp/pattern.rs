@@ -56,7 +56,14 @@ impl Patterns {
                 return Ok(Arc::clone(&cache[0]));
             }
         }
-        let pattern = Arc::new(Pattern::compile(Some(budget), source, ends_in_newline)?);
+        let compile = || Pattern::compile(Some(budget), source, ends_in_newline);
+        let pattern = Arc::new(match compile() {
+            Err(Failure::NoMemory) => {
+                self.0.lock().clear();
+                compile()?
+            }
+            compiled => compiled?,
+        });
         let mut cache = self.0.lock();
         let memory = &budget.pattern_bytes;
         cache.push_front(Arc::clone(&pattern));

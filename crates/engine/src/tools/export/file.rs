@@ -112,11 +112,12 @@ impl SqliteFile {
             sql: Sql::new(
                 connection.charged_to(&budget, Default::default(), Holder::REQUEST),
                 0,
+                CACHE_KIB,
             ),
             path: path.to_owned(),
         };
-        let set = file.sql.set_cache(CACHE_KIB);
-        set.map_err(|error| file.failed(&error))?;
+        let loaded = file.sql.load_schema();
+        loaded.map_err(|error| file.failed(&describe(error)))?;
         Ok(file)
     }
 
