@@ -148,6 +148,15 @@ impl<F: Clone> Links<F> {
         oldest.is_some_and(|(secret, _)| self.downloads.remove(&secret).is_some())
     }
 
+    /// Lets the files that wait for a client expire by this time.
+    pub(crate) fn expire_by(&mut self, latest: Instant) {
+        let uploads = self.uploads.values_mut().filter(|it| it.begun.is_none());
+        let downloads = self.downloads.values_mut().map(|(it, _)| &mut it.expires);
+        for expires in uploads.map(|it| &mut it.expires).chain(downloads) {
+            *expires = latest.min(*expires);
+        }
+    }
+
     /// Forgets what is too old.
     pub(crate) fn expire(&mut self, now: Instant) {
         self.slots.retain(|_, slot| now < slot.expires);

@@ -77,6 +77,10 @@ pub(crate) enum SpoolError {
         "this node's disk is full: it has {free} bytes free, and {min} are kept for its log. Make room there, or ask another node"
     )]
     LowDisk { free: u64, min: u64 },
+    #[error(
+        "the files in transit on this node take {used} bytes, and leave its databases only {free}; try again in a minute"
+    )]
+    Share { used: usize, free: u64 },
     #[error("this node cannot {doing} a file in transit: {source}")]
     Io {
         doing: &'static str,
@@ -94,6 +98,7 @@ impl From<SpoolError> for Failure {
             SpoolError::Full { .. }
             | SpoolError::Files { .. }
             | SpoolError::LowDisk { .. }
+            | SpoolError::Share { .. }
             | SpoolError::Io { .. } => Failure::overloaded(text).retry_after(FULL_WAIT),
         }
     }
@@ -174,14 +179,20 @@ impl Spool {
         Ok(Arc::new(spooled))
     }
 
-    /// Whether more than half of either limit is used, or the files take more of the disk than they leave to the databases.
+    /// Whether more than half of either limit is used, or of the room on the disk.
     pub(crate) fn is_half_full(&self) -> bool {
         let budget = &self.config.budget;
         let pools = [&budget.spool_files, &budget.spool_bytes];
-        pools.iter().any(|pool| pool.used() > pool.size() / 2)
-            || self
-                .free_bytes()
-                .is_ok_and(|free| budget.spool_bytes.used() as u64 > free)
+        pools.iter().any(|pool| pool.used() > pool.size() / 2) || self.check_share().is_err()
+    }
+
+    /// Fails if the files take more of the disk than they leave to the databases.
+    pub(super) fn check_share(&self) -> Result<(), SpoolError> {
+        let (used, free) = (self.config.budget.spool_bytes.used(), self.free_bytes()?);
+        match used as u64 > free {
+            true => Err(SpoolError::Share { used, free }),
+            false => Ok(()),
+        }
     }
 
     /// Bytes that more files may take now.

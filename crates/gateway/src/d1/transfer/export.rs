@@ -216,18 +216,16 @@ fn begin(
     at: Bookmark,
 ) -> Result<Result<JobId, Busy>, Failure> {
     let transfers = &gateway.transfers;
-    let spool = transfers.spool()?;
-    let mut state = transfers.state.lock();
-    if state.exports.is_running(database) {
+    if transfers.state.lock().exports.is_running(database) {
         return Ok(Err(Busy));
     }
+    transfers.make_room()?;
+    let mut state = transfers.state.lock();
     let permit = Arc::new(transfers.enter()?);
     let Ok(job) = state.exports.begin(database, (), at, Instant::now()) else {
         return Ok(Err(Busy));
     };
     state.exports.add_message(job, "Starting export...");
-    // Otherwise a script that exports many databases would block all imports and exports for an hour.
-    while spool.is_half_full() && state.links.forget_oldest_fetched() {}
     drop(state);
     let (gateway, caller) = (Arc::clone(gateway), caller.detach());
     let work = async move {
@@ -296,6 +294,8 @@ async fn run(
             };
             transfers.state.lock().links.offer(secret, download);
             transfers.expire_later(expires);
+            // A refusal would concern only further files.
+            let _ = transfers.make_room();
             Ok(ExportFile {
                 name,
                 secret,

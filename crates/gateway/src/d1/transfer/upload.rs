@@ -144,6 +144,7 @@ async fn take(
     body: Body,
 ) -> Result<Response, Failure> {
     let transfers = &gateway.transfers;
+    transfers.make_room()?;
     let file = received(Arc::clone(transfers.spool()?), slot, head, body).await?;
     let upload = Upload {
         file,
@@ -153,6 +154,8 @@ async fn take(
     };
     if transfers.state.lock().links.put(slot, upload) {
         transfers.expire_later(slot.expires);
+        // A refusal would concern only further files.
+        let _ = transfers.make_room();
     }
     let mut response = envelope::success(&(), None);
     let etag = HeaderValue::try_from(format!("\"{}\"", slot.etag)).expect("hex digits");

@@ -1,5 +1,7 @@
 //! The spool's limits, and when its files are deleted.
 
+use tidemark_host::{Disk, DiskPath, Space};
+
 use super::*;
 
 #[tokio::test]
@@ -49,6 +51,41 @@ async fn last_of_the_disk_is_left_to_the_log() {
     let message = put.failure(429, 7500, "overloaded");
     assert!(message.contains("are kept for its log"), "{message}");
     world.has_files(0).await;
+}
+
+/// A disk with 5 MiB free.
+#[derive(Debug)]
+struct NearlyFull;
+
+impl Disk for NearlyFull {
+    fn space(&self, _: &std::path::Path) -> std::io::Result<Space> {
+        let (free, reserved, all) = (5 << 20, 0, 1 << 30);
+        Ok(Space {
+            free,
+            reserved,
+            all,
+        })
+    }
+}
+
+#[tokio::test]
+async fn files_that_take_more_than_they_leave_admit_no_further_one_and_go_after_a_minute() {
+    let bounds = |config: &mut SpoolConfig| {
+        config.free_bytes_min = 0;
+        config.directory = DiskPath::new(Arc::new(NearlyFull), config.directory.to_path_buf());
+    };
+    let world = World::with(Double::leading(), bounds, |_| {}).await;
+    assert_eq!(
+        world.upload(&vec![b' '; 6 << 20]).await.status.as_u16(),
+        200
+    );
+    let message = world.upload(b"1").await.failure(429, 7500, "overloaded");
+    assert!(message.contains("leave its databases only"), "{message}");
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(61)).await;
+    tokio::time::resume();
+    world.has_files(0).await;
+    assert_eq!(world.upload(b"1").await.status.as_u16(), 200);
 }
 
 #[tokio::test]
