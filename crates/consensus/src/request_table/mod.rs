@@ -4,7 +4,7 @@
 //! every voter fills its table in log order. The file `requests` is written before the log is purged, so the file and the
 //! rest of the log always give the whole table.
 //!
-//! A request stays for at least [`AGE_MAX_MS`], unless [`COUNT_MAX`] others follow it. Its answer stays until younger
+//! A request stays for at least 15 minutes, unless [`COUNT_MAX`] others follow it. Its answer stays until younger
 //! answers fill [`ANSWERS_BYTES_MAX`], or the node lacks the memory. A later retry is a new request.
 //!
 //! A node that lacks the memory for the requests themselves moves the oldest ones to a temporary file ([`spill`]). It forgets
@@ -19,7 +19,7 @@
 //! age = sum of min(max(0, stamp - stamp before), STEP_MAX_MS), over the requests after it
 //! ```
 //!
-//! A jump forward ages the requests by at most one step, which is less than an election takes. A jump back does not age
+//! A jump forward ages the requests by at most one step, and [`AGE_MAX_MS`] has a minute to spare for such jumps. A jump back does not age
 //! them. If requests are rarer than one per step, each stays until `AGE_MAX_MS / STEP_MAX_MS` others have followed. The
 //! table alone gives all ages, so no voter forgets a request before the same log index.
 
@@ -62,10 +62,11 @@ const PART_COUNT_MAX: usize = 16 << 10;
 const ANSWERS_BYTES_MAX: usize = 32 << 20;
 /// Bytes of answers that a database keeps without asking the node's budget.
 const ANSWERS_BYTES_FREE: usize = 64 << 10;
-/// Milliseconds for which a request is remembered, at least.
-const AGE_MAX_MS: u64 = 15 * 60 * 1000;
-/// The most time that counts between two requests. It bounds the effect of a clock that jumps.
-const STEP_MAX_MS: u64 = 1000;
+/// The age at which a request is forgotten.
+const AGE_MAX_MS: u64 = 16 * 60 * 1000;
+/// The most time that counts between two requests. It bounds the effect of a clock that jumps. With a shorter step,
+/// thousands of rarely written databases would each keep more answers than data.
+const STEP_MAX_MS: u64 = 10_000;
 
 const FILE: &str = "requests";
 /// The file of a peer's table, until it replaces ours.

@@ -199,7 +199,7 @@ fn oldest_requests_are_forgotten_by_count_and_by_age() {
     for step in 1..=steps {
         by_age.note(&transaction(9 + step, 5 + step * STEP_MAX_MS, b"[]"));
     }
-    // The first step took it from 9 ms to 1005 ms.
+    // The first step took it from 9 ms to 10,005 ms.
     assert!(by_age.get(&id(4)).unwrap().is_none() && by_age.get(&id(5)).unwrap().is_some());
     assert_eq!(by_age.numbers.len(), by_age.order.len());
 }

@@ -177,7 +177,13 @@ impl Archive {
         let clock = Arc::clone(&environment.clock);
         let (ends, unknown) = EndsFile::open(&root)?;
         *shared.grown.lock() = unknown;
-        let writer = Writer::new(root.clone(), clock, Arc::clone(&shared), ends);
+        let writer = Writer::new(
+            root.clone(),
+            clock,
+            Arc::clone(&shared),
+            ends,
+            config.retention,
+        );
         Ok(Arc::new(Self {
             root,
             retention: config.retention,

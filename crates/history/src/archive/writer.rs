@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_archive::{Appender, ArchiveError, Ends};
@@ -22,9 +23,11 @@ const DATABASE_BYTES_MAX: usize = 8 << 20;
 const DATABASE_COUNT_MAX: usize = 16_384;
 /// At most this many bytes of all databases wait, or half of the queue.
 const WAITING_BYTES_MAX: usize = 32 << 20;
-/// A new segment begins at this size or age, because retention removes whole segments.
+/// A new segment begins at this size, because retention removes whole segments.
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
-const SEGMENT_MS_MAX: u64 = 24 * 3600 * 1000;
+/// It also begins after a quarter of the retention period, within these bounds.
+const SEGMENT_AGE_MIN: Duration = Duration::from_secs(300);
+const SEGMENT_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Up to this many files are synced one by one. For more, the writer syncs the whole file system, which holds up the log.
 const SYNCED_ALONE_MAX: usize = 256;
 
@@ -43,7 +46,7 @@ pub(super) struct Writer {
     shared: Arc<Shared>,
     tails: HashMap<LocalId, Tail, foldhash::fast::FixedState>,
     waiting_bytes: usize,
-
+    segment_age: Duration,
     /// These files were written since the last sync.
     unsynced: HashSet<DiskPath>,
     ends: EndsFile,
@@ -55,6 +58,7 @@ impl Writer {
         clock: Arc<dyn Clock>,
         shared: Arc<Shared>,
         ends: EndsFile,
+        retention: Duration,
     ) -> Self {
         Self {
             root,
@@ -62,7 +66,7 @@ impl Writer {
             shared,
             tails: HashMap::default(),
             waiting_bytes: 0,
-
+            segment_age: (retention / 4).clamp(SEGMENT_AGE_MIN, SEGMENT_AGE_MAX),
             unsynced: HashSet::new(),
             ends,
         }
@@ -152,7 +156,8 @@ impl Writer {
             return;
         }
         let now_ms = self.clock.unix_ms();
-        let written = disk_space::check(&self.root, 0).and_then(|()| append(tail, now_ms));
+        let written =
+            disk_space::check(&self.root, 0).and_then(|()| append(tail, now_ms, self.segment_age));
         match written {
             Ok(bytes) => {
                 self.shared.written.inc_by(bytes);
@@ -374,8 +379,8 @@ fn sync(path: &DiskPath) -> io::Result<()> {
 }
 
 /// Writes the waiting transactions of a database. Returns their size on disk.
-fn append(tail: &mut Tail, now_ms: u64) -> Result<u64, ArchiveError> {
-    let is_old = now_ms.saturating_sub(tail.end.began_ms()) > SEGMENT_MS_MAX;
+fn append(tail: &mut Tail, now_ms: u64, segment_age: Duration) -> Result<u64, ArchiveError> {
+    let is_old = Duration::from_millis(now_ms.saturating_sub(tail.end.began_ms())) > segment_age;
     if tail.end.bytes() >= SEGMENT_BYTES_MAX || is_old {
         // After a loss of power, only the last segment is checked.
         let path = tail.end.path();
