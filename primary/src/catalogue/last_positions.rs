@@ -33,15 +33,19 @@ pub(crate) fn record(
     ]
 }
 
-/// Whether the database is known to have gone beyond `kept`. Blocks.
+/// Whether the database has gone beyond `kept`, or `None` if its position is not on record. Blocks.
 pub(crate) fn went_beyond(
     catalogue: &Database,
     database: LocalId,
     kept: Position,
-) -> Result<bool, ReadError> {
+) -> Result<Option<bool>, ReadError> {
     let has_row = |query| read_rows(catalogue, query).map(|rows| !rows.is_empty());
     let exists = "SELECT 1 FROM sqlite_schema WHERE name = 'last_positions'";
     let later = "SELECT 1 FROM last_positions WHERE uuid = ? AND (epoch, seq) > (?, ?)";
     let (epoch, seq) = (integer(kept.epoch.0.into()), integer(kept.seq.0));
-    Ok(has_row(statement(exists, []))? && has_row(statement(later, [text(database), epoch, seq]))?)
+    let recorded = "SELECT 1 FROM last_positions WHERE uuid = ?";
+    if !has_row(statement(exists, []))? || !has_row(statement(recorded, [text(database)]))? {
+        return Ok(None);
+    }
+    has_row(statement(later, [text(database), epoch, seq])).map(Some)
 }

@@ -14,7 +14,7 @@ use tidemark_history::{Archive, Databases, FOLDER};
 use tidemark_host::TempDir;
 use tidemark_host::budget::Holder;
 use tidemark_protocol::node::Moment;
-use tidemark_protocol::{Bookmark, FailureKind, Lists, LocalId, Position};
+use tidemark_protocol::{Bookmark, FailureKind, Lists, Position};
 
 use crate::calls::{Operations, call};
 use crate::config::PrimaryConfig;
@@ -211,44 +211,47 @@ async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
 
 /// At stake: an undeletion succeeds without the writes that came while the history was off.
 #[tokio::test(flavor = "multi_thread")]
-async fn deletion_without_a_record_is_undone_only_if_the_history_has_seen_it() {
-    let (home, clock) = (TempDir::new().unwrap(), Arc::<Ticking>::default());
-    let primary = start_by(home.path(), Arc::clone(&clock)).await;
-    let term = serving_after(&primary, Default::default()).await;
-    let mut ids = Vec::new();
-    for name in ["seen", "unseen", "last"] {
-        let handle = database_in(&primary, name, None).await;
+async fn deletion_without_a_record_is_undone_only_if_the_history_has_had_no_gap() {
+    for has_gap in [false, true] {
+        let (home, clock) = (TempDir::new().unwrap(), Arc::<Ticking>::default());
+        let primary = start_by(home.path(), Arc::clone(&clock)).await;
+        let term = serving_after(&primary, Default::default()).await;
+        let other = database_in(&primary, "other", None).await.id();
+        let handle = database_in(&primary, "shop", None).await;
+        let shop = handle.id();
         write(&handle, TABLE, term).await.unwrap();
-        ids.push(handle.id().uuid_if_first());
+        drop(handle);
+        primary.stop().await;
+        drop(primary);
+
+        let without = |config: &mut PrimaryConfig| config.history = Duration::ZERO;
+        let change = if has_gap {
+            without
+        } else {
+            |_: &mut PrimaryConfig| ()
+        };
+        let primary = start_changed(home.path(), Arc::clone(&clock), change).await;
+        let term = serving_after(&primary, Default::default()).await;
+        let handle = primary.databases.handle(shop).await.unwrap();
+        write(&handle, INSERT, term).await.unwrap();
+        drop(handle);
+        primary.delete(shop.uuid_if_first(), None).await.unwrap();
+        // The next deletion removes the record.
+        clock.pass(Duration::from_secs(40 * 24 * 3600));
+        primary.delete(other.uuid_if_first(), None).await.unwrap();
+        primary.stop().await;
+        drop(primary);
+
+        let primary = start_by(home.path(), clock).await;
+        match primary.undelete(shop.uuid_if_first()).await {
+            Ok(_) => assert!(!has_gap),
+            Err(refusal) => assert!(
+                has_gap && refusal.message.contains("may lack the last writes"),
+                "{refusal}"
+            ),
+        }
+        primary.stop().await;
     }
-    primary.delete(ids[0], None).await.unwrap();
-    primary.stop().await;
-    drop(primary);
-
-    let without = |config: &mut PrimaryConfig| config.history = Duration::ZERO;
-    let primary = start_changed(home.path(), Arc::clone(&clock), without).await;
-    let term = serving_after(&primary, Default::default()).await;
-    let handle = primary
-        .databases
-        .handle(LocalId::first(ids[1]))
-        .await
-        .unwrap();
-    write(&handle, INSERT, term).await.unwrap();
-    drop(handle);
-    primary.delete(ids[1], None).await.unwrap();
-    // The next deletion removes both records.
-    clock.pass(Duration::from_secs(40 * 24 * 3600));
-    primary.delete(ids[2], None).await.unwrap();
-    primary.stop().await;
-    drop(primary);
-
-    let primary = start_by(home.path(), clock).await;
-    let refusal = primary.undelete(ids[1]).await.unwrap_err().message;
-    assert!(refusal.contains("may lack the last writes"), "{refusal}");
-    primary.undelete(ids[0]).await.unwrap();
-    // Now the catalogue's history goes on after its gap.
-    assert_eq!(primary.undelete(ids[1]).await.unwrap_err().message, refusal);
-    primary.stop().await;
 }
 
 /// At stake: a list that lacks a database tells its owner that it is gone for good.

@@ -52,7 +52,7 @@ impl Leader<'_> {
         let content = match self.history.last_stretch(database).await? {
             Some(kept) => {
                 let position = kept.last;
-                self.history.check_is_last(&entry, position).await?;
+                self.history.check_is_last(&entry, kept).await?;
                 Some(Origin { database, position })
             }
             None if deleted.was_empty => None,
@@ -61,8 +61,8 @@ impl Leader<'_> {
             }
             None => {
                 let text = format!(
-                    "database {uuid} was deleted, but the leader's history has nothing of it, as after a full disk. Try again \
-                     when another voter leads, or get it from a backup with `tidemark restore`"
+                    "database {uuid} was deleted, but the leader's history has nothing of it, as when it was off or the disk full. If there are \
+                     other voters, try again when one of them leads. Or get it from a backup with `tidemark restore`"
                 );
                 return Err(Failure::bad_request(text));
             }

@@ -13,9 +13,7 @@ use tidemark_history::HistoryError;
 use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::{Deletion, Origin};
 use tidemark_protocol::node::{DeletedDatabase, Outcome};
-use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, LocalId, Position, RequestId, Seq, Statement,
-};
+use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, LocalId, RequestId, Seq, Statement};
 use tokio::time::{sleep, timeout};
 
 use super::{PastStates, still_fetching};
@@ -29,7 +27,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// A deletion stays on record for twice as long as its history, because voters remove old files in their own time. These bound
 /// the additional time.
-pub(super) const RECORDS_MARGIN_MIN: Duration = Duration::from_secs(3600);
+const RECORDS_MARGIN_MIN: Duration = Duration::from_secs(3600);
 const RECORDS_MARGIN_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A deletion waits this long for the image of a database whose history has a gap. The image is finished in any case.
@@ -104,7 +102,7 @@ impl PastStates {
         };
         let horizon_ms = self.records_horizon_ms();
         let mut statements = Vec::from(deletion.record(horizon_ms));
-        if let Some(last) = last.filter(|_| !is_unwritten) {
+        if let Some(last) = last {
             statements.extend(last_positions::record(
                 database, last, deleted_ms, horizon_ms,
             ));
@@ -136,28 +134,27 @@ impl PastStates {
         }
     }
 
-    /// Fails if a deleted database had, or may have had, a later state than `kept`, with which its history ends here.
+    /// Fails if a deleted database had, or may have had, a later state than the one with which `kept`, its history here, ends.
     pub(crate) async fn check_is_last(
         &self,
         entry: &CatalogueEntry,
-        kept: Position,
+        kept: Stretch,
     ) -> Result<(), Failure> {
-        let (database, uuid) = (entry.id, entry.uuid);
+        let (database, uuid, end) = (entry.id, entry.uuid, kept.last);
         let handle = self.databases.handle(LocalId::CATALOGUE).await?;
-        let ask = move || last_positions::went_beyond(handle.database(), database, kept);
+        let ask = move || last_positions::went_beyond(handle.database(), database, end);
         let went_beyond = self.databases.context.on_sql_thread(ask).await?;
-        let reason = if went_beyond.map_err(unreadable)? {
-            "lacks the last writes to"
-        } else if self.record_of(database).await?.is_none()
-            && self.may_have_gone_beyond(database, kept).await?
-        {
-            "has a gap, and may lack the last writes to"
-        } else {
-            return Ok(());
+        let reason = match went_beyond.map_err(unreadable)? {
+            Some(true) => "lacks the last writes to",
+            // Earlier versions recorded no position, and a record may have expired.
+            None if kept.last_ms < self.archive()?.since_ms() => {
+                "has a gap, and may lack the last writes to"
+            }
+            Some(false) | None => return Ok(()),
         };
         let text = format!(
-            "the leader's history {reason} database {uuid}: it ends at {kept}. Try again when another \
-             voter leads, or get what is kept as a file with `tidemark restore --database {uuid}`"
+            "the leader's history {reason} database {uuid}: it ends at {end}. If there are other \
+             voters, try again when one of them leads. Or get what is kept as a file with `tidemark restore --from ARCHIVE --database {uuid} --data FOLDER`"
         );
         Err(Failure::bad_request(text))
     }
@@ -211,7 +208,7 @@ impl PastStates {
 
     /// Lists the deleted databases whose last state is kept, the last deletion first.
     ///
-    /// With a name, the list has only that name, and may end after the first database that is not undeleted.
+    /// With a name, the list has only that name, and may lack what cannot be read.
     pub(super) async fn list_deleted_as(
         &self,
         name: Option<&str>,
@@ -238,10 +235,8 @@ impl PastStates {
             it.entry.hidden().is_none() && name.is_none_or(|name| it.entry.final_name() == name)
         };
         let is_enough = |it| name.is_some() && is_meant(it) && !undeleted.contains(&it.entry.id);
-        // The unrecorded deletions are older, and each takes a past state of the catalogue.
-        if !deletions.iter().any(is_enough) {
-            deletions.extend(self.look_up_all(others).await?);
-        }
+        let has_enough = deletions.iter().any(is_enough);
+        deletions.extend(self.look_up_all(others, has_enough).await?);
         deletions.retain(is_meant);
         deletions.sort_by_key(|it| (it.deleted_ms, it.entry.id.to_bytes()));
 

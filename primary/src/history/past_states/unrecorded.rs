@@ -3,27 +3,25 @@
 //! Earlier versions made no record, or none while the history was off. And a record expires even if a history that is off does not.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
-use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, Found, History};
-use tidemark_engine::Database;
 use tidemark_history::HistoryError;
 use tidemark_protocol::catalogue::Deletion;
-use tidemark_protocol::{Failure, FailureKind, LocalId, Position};
+use tidemark_protocol::{Catalogue, Failure, FailureKind, LocalId, Position, Seq};
 
 use super::PastStates;
-use super::deleted::{RECORDS_MARGIN_MIN, unreadable};
-use crate::catalogue::{last_positions, read_whole};
+use super::deleted::unreadable;
+use crate::catalogue::read_whole;
 
 /// A database that begins with content gets its name within this many writes to the catalogue, or is assumed to.
 const NAMING_WRITES_MAX: usize = 16;
 
 impl PastStates {
-    /// Looks up the deletions that the catalogue has no record of. Fails if a history cannot be read.
+    /// Looks up the deletions that the catalogue has no record of. Fails if a history cannot be read, unless it `may_skip` that.
     pub(super) async fn look_up_all(
         &self,
         mut gone: BTreeSet<LocalId>,
+        may_skip: bool,
     ) -> Result<Vec<Deletion>, Failure> {
         let mut cache = self.unrecorded.lock().await;
         cache.retain(|database, _| gone.remove(database));
@@ -37,7 +35,7 @@ impl PastStates {
                     drop(cache.insert(database, was_named.then_some(deletion)))
                 }
                 // Its last state or its name is not kept, so it cannot be undeleted.
-                Err(failure) if failure.kind == FailureKind::NoDatabase => {}
+                Err(failure) if failure.kind == FailureKind::NoDatabase || may_skip => {}
                 Err(mut failure) => {
                     failure.message += &format!(
                         ". This concerns database {database}; others can be undeleted by their UUIDs"
@@ -63,9 +61,10 @@ impl PastStates {
             })
         });
         let (mut found, mut was_named) = (None, true);
-        for state in states.await.map_err(unreadable)? {
-            let read = self.ask_past_catalogue(state, read_whole).await?;
-            let (_, catalogue) = read.ok_or_else(unknown)?;
+        let states = states.await.map_err(unreadable)?;
+        // The empty catalogue has no tables.
+        for state in states.into_iter().filter(|it| it.seq != Seq::ZERO) {
+            let catalogue = self.past_catalogue(state).await?.ok_or_else(unknown)?;
             let Some(entry) = catalogue.get(database) else {
                 was_named = false;
                 break;
@@ -83,80 +82,8 @@ impl PastStates {
         Ok((found.ok_or_else(unknown)?, was_named))
     }
 
-    /// Whether a deleted database may have gone beyond `kept`, with which its history ends.
-    pub(super) async fn may_have_gone_beyond(
-        &self,
-        database: LocalId,
-        kept: Position,
-    ) -> Result<bool, Failure> {
-        // If the deletion lies in a gap, so may the last writes.
-        let Some(after) = self.state_after_deletion(database).await? else {
-            return Ok(true);
-        };
-        let ask =
-            move |catalogue: &Database| last_positions::went_beyond(catalogue, database, kept);
-        Ok(self.ask_past_catalogue(after, ask).await?.unwrap_or(true))
-    }
-
-    /// Finds a state of the catalogue so soon after a deletion that it has the record, if there ever was one. Returns `None`
-    /// if the history lacks the deletion.
-    async fn state_after_deletion(&self, database: LocalId) -> Result<Option<Position>, Failure> {
-        let archive = self.archive()?;
-        let written_ms = self
-            .last_stretch(database)
-            .await?
-            .map_or(0, |it| it.last_ms);
-        let stretches = archive.read(LocalId::CATALOGUE, move |history| {
-            Ok((state_at(history, written_ms)?, history.stretches()))
-        });
-        let (Some(then), stretches) = stretches.await.map_err(unreadable)? else {
-            return Ok(None);
-        };
-        for stretch in stretches.into_iter().filter(|it| it.last.reached(&then)) {
-            let Some(first) = stretch.restorable else {
-                continue;
-            };
-            if self.was_listed(database, stretch.last).await? != Some(false) {
-                continue;
-            }
-            let first = if then.reached(&first) { then } else { first };
-            if self.was_listed(database, first).await? != Some(true) {
-                return Ok(None);
-            }
-            let (mut from_ms, mut to_ms, mut after) = (
-                stretch.first_ms.max(written_ms),
-                stretch.last_ms,
-                stretch.last,
-            );
-            while Duration::from_millis(to_ms.saturating_sub(from_ms)) > RECORDS_MARGIN_MIN {
-                let middle_ms = from_ms.midpoint(to_ms);
-                let state = archive.read(LocalId::CATALOGUE, move |it| state_at(it, middle_ms));
-                let state = state.await.map_err(unreadable)?.unwrap_or(first);
-                match self.was_listed(database, state).await? {
-                    Some(false) => (to_ms, after) = (middle_ms, state),
-                    Some(true) | None => from_ms = middle_ms,
-                }
-            }
-            return Ok(Some(after));
-        }
-        Ok(None)
-    }
-
-    async fn was_listed(
-        &self,
-        database: LocalId,
-        state: Position,
-    ) -> Result<Option<bool>, Failure> {
-        let read = self.ask_past_catalogue(state, read_whole).await?;
-        Ok(read.map(|(_, catalogue)| catalogue.get(database).is_some()))
-    }
-
     /// Returns `None` if the history lacks that state.
-    async fn ask_past_catalogue<T: Send + 'static, E: Display + Send + 'static>(
-        &self,
-        state: Position,
-        ask: impl FnOnce(&Database) -> Result<T, E> + Send + 'static,
-    ) -> Result<Option<T>, Failure> {
+    async fn past_catalogue(&self, state: Position) -> Result<Option<Catalogue>, Failure> {
         let options = self.config.databases.engine.clone();
         let copy = self
             .archive()?
@@ -168,8 +95,9 @@ impl PastStates {
             copy => copy.map_err(unreadable)?,
         };
         let context = &self.databases.context;
-        let answer = context.on_sql_thread(move || ask(copy.database()));
-        answer.await?.map(Some).map_err(unreadable)
+        let read = context.on_sql_thread(move || read_whole(copy.database()));
+        let (_, catalogue) = read.await?.map_err(unreadable)?;
+        Ok(Some(catalogue))
     }
 }
 
