@@ -1,6 +1,7 @@
 //! Finds migrations that another tool has applied already, in that tool's own table.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 use anyhow::Context as _;
 use ring::digest::{SHA256, digest};
@@ -156,8 +157,10 @@ pub(super) struct Listed<'a> {
 pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec<Table>> {
     let files = folder.files()?;
     // That of an empty file says nothing.
-    let checksums = files.iter().map(|it| checksum(folder, it));
-    let checksums = BTreeSet::from_iter(checksums.filter(|it| it != "0"));
+    let checksums = LazyLock::new(|| {
+        let all = files.iter().map(|it| checksum(folder, it));
+        BTreeSet::from_iter(all.filter(|it| it != "0"))
+    });
     let database = ledger.client.database(&ledger.database.uuid);
     let names = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
     let columns = format!(
@@ -184,7 +187,8 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
             let is_named = |row: &Row| {
                 let is_there =
                     |it: &FileName| !it.version.is_empty() && row.has_text_of(folder, it);
-                files.iter().any(is_there) || checksums.contains(&row.checksum)
+                files.iter().any(is_there)
+                    || !row.checksum.is_empty() && checksums.contains(&row.checksum)
             };
             tables.push(Table {
                 names_a_file: rows.iter().any(is_named),
