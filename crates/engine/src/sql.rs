@@ -154,8 +154,9 @@ pub(crate) struct Sql {
     trusts_references: bool,
     /// A volatile statement or a PRAGMA ran since [`Sql::take_volatile`].
     ran_volatile: bool,
-    /// The size that the page cache gets with [`Sql::load_schema`]. Afterwards this is `None`.
-    cache_kib_to_set: Option<u32>,
+    cache_kib: u32,
+    /// What the schema took after [`Sql::load_schema`]. It is `None` while that is due.
+    loaded_schema_bytes: Option<usize>,
     /// See [`Sql::use_schema`].
     cached_for_schema: Option<u32>,
     unreported: Unreported,
@@ -210,7 +211,8 @@ impl Sql {
             has_new_savepoint: false,
             trusts_references: false,
             ran_volatile: false,
-            cache_kib_to_set: Some(cache_kib),
+            cache_kib,
+            loaded_schema_bytes: None,
             cached_for_schema: None,
             unreported: Unreported::default(),
             connection,

@@ -4,6 +4,8 @@ use crate::value::ValueRef;
 
 /// Digits of a number up to here are an integer that a double holds.
 const DIGITS_EXACT_MAX: usize = 15;
+/// The bytes of a long value that are written at a time.
+const PART_BYTES: usize = 16 << 10;
 
 /// A value as SQL text on one line, that gives back the same value wherever SQLite reads it.
 pub fn write_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
@@ -20,6 +22,16 @@ pub fn write_value_for(
     value: ValueRef<'_>,
     reads: impl FnMut(&str) -> Option<f64>,
 ) {
+    write_value_in_parts(out, value, reads, |_| ());
+}
+
+/// Like [`write_value_for`]. After each part of a text or blob, `take` may empty `out`.
+pub fn write_value_in_parts(
+    out: &mut Vec<u8>,
+    value: ValueRef<'_>,
+    reads: impl FnMut(&str) -> Option<f64>,
+    take: impl FnMut(&mut Vec<u8>),
+) {
     match value {
         ValueRef::Null => out.extend_from_slice(b"NULL"),
         ValueRef::Integer(i64::MIN) => out.extend_from_slice(b"(-9223372036854775807-1)"),
@@ -27,8 +39,8 @@ pub fn write_value_for(
             out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
         }
         ValueRef::Real(real) => self::real(out, real, reads),
-        ValueRef::Text(bytes) => text(out, bytes),
-        ValueRef::Blob(bytes) => hex(out, bytes),
+        ValueRef::Text(bytes) => text(out, bytes, take),
+        ValueRef::Blob(bytes) => hex(out, bytes, take),
     }
 }
 
@@ -80,14 +92,14 @@ fn exact(real: f64) -> String {
 }
 
 /// Line ends go through `replace`, as in D1's exports: tools that handle the file change raw ones.
-fn text(out: &mut Vec<u8>, bytes: &[u8]) {
+fn text(out: &mut Vec<u8>, bytes: &[u8], mut take: impl FnMut(&mut Vec<u8>)) {
     let has = |byte: u8| bytes.contains(&byte);
     let (feed, carriage) = (has(b'\n'), has(b'\r'));
     let plain = std::str::from_utf8(bytes).is_ok() && !has(0);
     // With a backslash of its own the text might contain what would be replaced.
     if !plain || ((feed || carriage) && has(b'\\')) {
         out.extend_from_slice(b"CAST(");
-        hex(out, bytes);
+        hex(out, bytes, take);
         out.extend_from_slice(b" AS TEXT)");
         return;
     }
@@ -99,13 +111,16 @@ fn text(out: &mut Vec<u8>, bytes: &[u8]) {
         out.extend_from_slice(b"replace(");
     }
     out.push(b'\'');
-    for byte in bytes {
-        match byte {
-            b'\'' => out.extend_from_slice(b"''"),
-            b'\n' => out.extend_from_slice(b"\\n"),
-            b'\r' => out.extend_from_slice(b"\\r"),
-            byte => out.push(*byte),
+    for part in bytes.chunks(PART_BYTES) {
+        for byte in part {
+            match byte {
+                b'\'' => out.extend_from_slice(b"''"),
+                b'\n' => out.extend_from_slice(b"\\n"),
+                b'\r' => out.extend_from_slice(b"\\r"),
+                byte => out.push(*byte),
+            }
         }
+        take(out);
     }
     out.push(b'\'');
     for (_, wrap) in wraps.iter().filter(|(wrapped, _)| *wrapped) {
@@ -114,12 +129,15 @@ fn text(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-fn hex(out: &mut Vec<u8>, bytes: &[u8]) {
+fn hex(out: &mut Vec<u8>, bytes: &[u8], mut take: impl FnMut(&mut Vec<u8>)) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     out.extend_from_slice(b"X'");
-    for byte in bytes {
-        out.push(DIGITS[usize::from(byte >> 4)]);
-        out.push(DIGITS[usize::from(byte & 15)]);
+    for part in bytes.chunks(PART_BYTES) {
+        for byte in part {
+            out.push(DIGITS[usize::from(byte >> 4)]);
+            out.push(DIGITS[usize::from(byte & 15)]);
+        }
+        take(out);
     }
     out.push(b'\'');
 }

@@ -36,7 +36,7 @@ use crate::sql::{Vacuum, deletes_node};
 
 pub use self::memory::caches_share_a_lock;
 pub(super) use self::memory::initialize;
-pub(crate) use self::memory_limit::{NoMemory, OwnMemory, refusal, refuse};
+pub(crate) use self::memory_limit::{NoMemory, OwnMemory, has_much_left_over, refusal, refuse};
 pub(crate) use self::vectors::Block;
 
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();

@@ -40,7 +40,7 @@ pub(crate) use c_string::tail;
 pub(crate) use clock::take_clock_was_read;
 pub use connection::caches_share_a_lock;
 pub(crate) use connection::{
-    Block, Connection, NoMemory, OwnMemory, Setup, Stopped, refusal, refuse,
+    Block, Connection, NoMemory, OwnMemory, Setup, Stopped, has_much_left_over, refusal, refuse,
 };
 pub(crate) use double_quotes::take_double_quoted_strings;
 pub(crate) use function_call::Failure;

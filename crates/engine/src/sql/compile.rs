@@ -82,20 +82,28 @@ impl Sql {
             let head = StatementKind::of(&text.sql[run.start..]);
             self.before_statement(run);
             let is_defining = head.verb == Verb::Define;
+            if head.verb == Verb::Other {
+                self.check_columns_of_views()?;
+            }
             // EXPLAIN does not run its statement, so SQLite would not notice a new schema.
             if is_defining || head.is_explained {
                 // libSQL's own statements must not find another schema than the one that it is compiling against.
+                let _account = self.connection.open_account();
                 self.read_schema();
             }
             let is_void = head.is_explained || run.describes;
-            if is_defining && !is_void && run.options.access == Access::Write {
-                self.check_schema_may_grow(&text.sql[run.start..], run.statement)?;
-            }
             // A request that fails is undone as a whole. Here the transaction goes on.
             let needs_savepoint = is_defining
                 && run.options.access == Access::Write
                 && (is_void || run.options.stays_open);
-            let mut next = |sql: &mut Self| sql.run_next(text, head, &mut window, run, sink);
+            let mut next = |sql: &mut Self| {
+                let (start, statement) = (run.start, run.statement);
+                let end = sql.run_next(text, head, &mut window, run, sink)?;
+                if is_defining && !is_void && run.options.access == Access::Write {
+                    sql.check_schema_size(&text.sql[start..end], statement)?;
+                }
+                Ok(end)
+            };
             run.start = if needs_savepoint {
                 self.in_savepoint(!is_void, next)?
             } else {

@@ -4,35 +4,57 @@
 
 use std::ffi::CString;
 
+use tidemark_protocol::render::AnswerLimit;
 use tidemark_protocol::sql::tokens;
 
 use super::errors::{coded, engine_error, failure};
 use super::{RunError, Sql};
-use crate::ffi::{Code, refusal};
+use crate::ffi::{Code, has_much_left_over, refusal};
 
 impl Sql {
     /// To be called before the connection runs SQL.
     #[inline]
     pub(crate) fn load_schema(&mut self) -> Result<(), RunError> {
-        self.cache_kib_to_set
-            .map_or(Ok(()), |kib| self.set_cache(kib))
+        match self.loaded_schema_bytes {
+            Some(_) => Ok(()),
+            None => self.load_schema_anew(),
+        }
     }
 
-    /// SQLite reads the schema for this PRAGMA.
     #[cold]
-    fn set_cache(&mut self, kib: u32) -> Result<(), RunError> {
-        let pragma =
-            CString::new(format!("PRAGMA cache_size=-{kib}")).expect("a number has no zero byte");
+    fn load_schema_anew(&mut self) -> Result<(), RunError> {
+        // SQLite reads the schema for this PRAGMA.
+        let set_cache = CString::new(format!("PRAGMA cache_size=-{}", self.cache_kib))
+            .expect("a number has no zero byte");
         let (connection, doing) = (&self.connection, "read the schema");
+        let forgotten = connection.run_internal(c"PRAGMA writable_schema=RESET");
+        forgotten.map_err(|code| RunError::Storage(engine_error(connection, code, doing)))?;
         let _account = connection.open_account();
         connection
-            .run_internal(&pragma)
+            .run_internal(&set_cache)
             .map_err(|code| match refusal() {
                 Some(_) => failure(connection, Code(Code::NOMEM), None, 0, doing),
                 None => RunError::Storage(engine_error(connection, code, doing)),
             })?;
-        connection.measure_schema();
-        self.cache_kib_to_set = None;
+        self.loaded_schema_bytes = Some(connection.measure_schema_now());
+        Ok(())
+    }
+
+    /// SQLite adds the columns of each view that a statement reads to the schema. If they take too much, this refuses further
+    /// statements, and the next transaction begins without them.
+    pub(super) fn check_columns_of_views(&mut self) -> Result<(), RunError> {
+        let loaded = self.loaded_schema_bytes.ok_or(AnswerLimit::Memory)?;
+        let limit = self.connection.schema_bytes_max();
+        if has_much_left_over()
+            && self
+                .connection
+                .measure_schema_now()
+                .saturating_sub(loaded.max(limit))
+                > limit / 2
+        {
+            self.loaded_schema_bytes = None;
+            return Err(AnswerLimit::Memory.into());
+        }
         Ok(())
     }
 
@@ -47,22 +69,22 @@ impl Sql {
         Ok(())
     }
 
-    /// Refuses the CREATE or ALTER that `sql` begins with, if the schema is too large already. A DROP passes.
-    pub(super) fn check_schema_may_grow(
-        &self,
-        sql: &str,
-        statement: usize,
-    ) -> Result<(), RunError> {
-        match self.connection.exceeded_schema_limit() {
-            Some(limit) if !tokens(sql).next().is_some_and(|word| word.is("DROP")) => {
-                let text = format!(
-                    "this database's schema takes more than {} MiB, an eighth of the node's memory; drop tables, views or \
-                     triggers, or give the node more memory",
-                    limit >> 20
-                );
-                Err(coded(text, Code(Code::NOMEM), statement))
-            }
-            _ => Ok(()),
+    /// Fails if the schema is too large after this statement. A DROP passes.
+    pub(super) fn check_schema_size(&self, sql: &str, statement: usize) -> Result<(), RunError> {
+        if tokens(sql).next().is_some_and(|word| word.is("DROP")) {
+            return Ok(());
         }
+        let (connection, limit) = (&self.connection, self.connection.schema_bytes_max());
+        // Of a schema that was too large, a part may have been dropped.
+        let must_measure = has_much_left_over() || connection.schema_bytes() > limit;
+        if !must_measure || connection.measure_schema_now() <= limit {
+            return Ok(());
+        }
+        let text = format!(
+            "this database's schema would take more than {} MiB, an eighth of the node's memory; drop tables, indexes, views or \
+             triggers, or give the node more memory",
+            limit >> 20
+        );
+        Err(coded(text, Code(Code::NOMEM), statement))
     }
 }

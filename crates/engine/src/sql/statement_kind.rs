@@ -12,7 +12,8 @@ pub(crate) struct StatementKind {
 /// The kinds of statements that the engine treats differently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verb {
-    /// CREATE, DROP or ALTER. libSQL makes and drops the tables of a vector index while it *compiles* these.
+    /// CREATE, DROP, ALTER, or ANALYZE, whose samples are part of the parsed schema. libSQL makes and drops the tables of a
+    /// vector index while it *compiles* these.
     Define,
     Pragma,
     Vacuum,
@@ -28,7 +29,7 @@ impl StatementKind {
             let verb = if is("EXPLAIN") || (is_explained && (is("QUERY") || is("PLAN"))) {
                 is_explained = true;
                 continue;
-            } else if is("CREATE") || is("DROP") || is("ALTER") {
+            } else if is("CREATE") || is("DROP") || is("ALTER") || is("ANALYZE") {
                 Verb::Define
             } else if is("PRAGMA") {
                 Verb::Pragma

@@ -2,6 +2,7 @@
 
 use tidemark_engine::{Options, Pinned, ReadError};
 use tidemark_host::budget::{Budget, Holder, Sizes};
+use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::render::{AnswerLimit, Discard};
 
 use crate::support::{Node, soon, statement};
@@ -105,25 +106,71 @@ fn a_schema_is_read_only_for_a_statement_and_only_if_there_is_room() {
 }
 
 #[test]
-fn a_schema_that_fills_its_pool_can_only_shrink() {
+fn no_statement_makes_a_schema_larger_than_its_pool() {
     let options = within(Sizes {
         schema_bytes: MIB,
         ..Sizes::default()
     });
     let mut node = Node::with(&options);
-    node.commit(&large_view(1));
-    // It is measured only now and then.
-    let refusal = (0..).find_map(|it| {
-        node.try_execute(&[statement(&format!("CREATE TABLE t{it}(a)"))])
-            .map(drop)
-            .err()
+    node.commit("CREATE TABLE t(a)");
+    node.commit(&String::from_iter(
+        (0..100).map(|it| format!("CREATE VIEW w{it} AS SELECT a FROM t;")),
+    ));
+    let rename = format!("ALTER TABLE t RENAME a TO {}", "n".repeat(15_000));
+    for sql in [large_view(1), rename] {
+        let refusal = node.refused(&sql);
+        assert!(
+            refusal.contains("schema would take more than 1 MiB"),
+            "{refusal}"
+        );
+    }
+    // Small steps are measured only now and then.
+    let grow = |it| {
+        node.try_execute(&[statement(&format!(
+            "CREATE VIEW x{it} AS SELECT '{}'",
+            "x".repeat(10_000)
+        ))])
+        .is_err()
+    };
+    assert!((0..5000).any(grow));
+    node.commit("DROP VIEW x0; DROP VIEW w0");
+}
+
+#[test]
+fn the_columns_of_views_that_were_read_are_forgotten_when_they_take_too_much() {
+    let options = within(Sizes {
+        schema_bytes: 2 * MIB,
+        ..Sizes::default()
     });
-    let refusal = refusal.unwrap().to_string();
-    assert!(
-        refusal.contains("schema takes more than 1 MiB"),
-        "{refusal}"
-    );
-    node.commit("DROP VIEW v1; CREATE TABLE u(a)");
+    let mut node = Node::with(&options);
+    let columns = Vec::from_iter((0..1000).map(|it| format!("c{it}"))).join(",");
+    node.commit(&format!("CREATE TABLE t({columns})"));
+    node.commit(&String::from_iter(
+        (0..300).map(|it| format!("CREATE VIEW v{it} AS SELECT * FROM t;")),
+    ));
+    let mut refusals = 0;
+    for sql in (0..300).map(|it| format!("SELECT count(*) FROM v{it}")) {
+        if let Err(refusal) = node.try_read(&[statement(&sql)]) {
+            assert!(matches!(refusal, ReadError::Answer(AnswerLimit::Memory)));
+            refusals += 1;
+            node.read(&sql);
+        }
+        assert!(options.budget.schema_bytes.used() < 5 * MIB);
+    }
+    assert!(refusals > 0);
+}
+
+#[test]
+fn an_export_hands_over_a_long_value_in_small_pieces() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t AS SELECT zeroblob(3000000), printf('%.*c', 3000000, 'x')");
+    let (pieces, lengths) = std::sync::mpsc::channel();
+    let output: DumpOutput = Box::new(move |piece| pieces.send(piece.len()).is_ok());
+    node.database
+        .export(&DumpOptions::default(), soon().deadline, output)
+        .unwrap();
+    let lengths = Vec::from_iter(lengths);
+    assert!(lengths.iter().sum::<usize>() > 9_000_000 && lengths.iter().all(|it| *it < MIB / 8));
 }
 
 #[test]

@@ -382,7 +382,8 @@ impl Reader {
         let piece = spool::read(&self.file, self.sent_bytes, length).await;
         let piece = piece.map_err(|error| unreadable(&error))?;
         self.sent_bytes += length;
-        self.is_between_statements = self.sent_bytes == bytes;
+        // The export hands over a long value in parts, which have no line ends.
+        self.is_between_statements = self.sent_bytes == bytes && piece.ends_with(b"\n");
         Ok(Some(piece.into()))
     }
 

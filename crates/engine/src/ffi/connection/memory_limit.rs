@@ -29,6 +29,7 @@ thread_local! {
             is_kept: Cell::new(false),
             used: Cell::new(0),
             taken: Cell::new(0),
+            left_over: Cell::new(0),
             reservation: ManuallyDrop::new(Cell::new(None)),
             refused: Cell::new(None),
         }
@@ -40,6 +41,8 @@ struct Here {
     is_kept: Cell<bool>,
     used: Cell<i64>,
     taken: Cell<i64>,
+    /// What earlier statements on this thread have allocated and not freed, such as parts of a schema.
+    left_over: Cell<i64>,
     /// It has what was taken, unless no node owns the connection. Without a destructor, the thread's state is cheaper to reach.
     reservation: ManuallyDrop<Cell<Option<Reservation<&'static Pool>>>>,
     /// Why the last statement got no more memory.
@@ -129,7 +132,8 @@ impl Drop for MemoryAccount<'_> {
     fn drop(&mut self) {
         HERE.with(|here| {
             here.is_kept.set(false);
-            here.used.set(0);
+            here.left_over
+                .set(here.left_over.get() + here.used.take().max(0));
             here.taken.set(0);
             here.reservation.set(None);
         });
@@ -162,6 +166,11 @@ impl Here {
 /// Whether memory is counted on this thread.
 pub(super) fn is_kept() -> bool {
     HERE.with(|here| here.is_kept.get())
+}
+
+/// Whether the statements on this thread have left much allocated since this last returned true.
+pub(crate) fn has_much_left_over() -> bool {
+    HERE.with(|here| here.left_over.get() > PORTION && here.left_over.take() > 0)
 }
 
 /// Why the last statement on this thread got no more memory, if that was so.

@@ -10,7 +10,7 @@ use std::time::Instant;
 use libsql_ffi as c;
 use tidemark_host::budget::{Budget, Holder, Reservation};
 
-use super::Connection;
+use super::{Charge, Connection};
 
 /// The time between two measurements is at least this many times as long as one takes.
 const REST: u32 = 50;
@@ -31,33 +31,35 @@ impl SchemaMemory {
 }
 
 impl Connection {
-    /// To be called once the schema was read, and whenever it may have changed.
+    /// To be called whenever the schema may have changed.
     #[cold]
-    pub(crate) fn measure_schema(&self) {
+    pub(super) fn measure_schema(&self) {
+        let is_due = |it: &Charge| it.schema.borrow().next_measurement <= Instant::now();
+        if self.charge.as_ref().is_some_and(is_due) {
+            self.measure_schema_now();
+        }
+    }
+
+    /// Returns the bytes of the schema.
+    #[cold]
+    pub(crate) fn measure_schema_now(&self) -> usize {
         let Some(charge) = &self.charge else {
-            return;
+            return 0;
         };
         let (began, mut memory) = (Instant::now(), charge.schema.borrow_mut());
-        if began < memory.next_measurement {
-            return;
-        }
         self.context.has_compiled.set(false);
         let bytes = self.status_bytes(c::SQLITE_DBSTATUS_SCHEMA_USED);
         let pool = &charge.budget.schema_bytes;
         memory.reserved = pool.reserve_anyway(charge.files.holder(), bytes);
         memory.next_measurement = began + began.elapsed() * REST;
+        bytes
     }
 
-    /// Returns the size of the pool for all schemas, if this one alone is larger.
-    pub(crate) fn exceeded_schema_limit(&self) -> Option<usize> {
-        let charge = self.charge.as_ref()?;
-        let limit = charge.budget.schema_bytes.size();
-        if self.schema_bytes() > limit {
-            // A part may have been dropped since.
-            charge.schema.borrow_mut().next_measurement = Instant::now();
-        }
-        self.measure_schema();
-        (self.schema_bytes() > limit).then_some(limit)
+    /// Returns the size of the pool for all schemas.
+    pub(crate) fn schema_bytes_max(&self) -> usize {
+        self.charge
+            .as_ref()
+            .map_or(usize::MAX, |it| it.budget.schema_bytes.size())
     }
 
     /// Returns the bytes of the schema, as they were last measured.

@@ -25,7 +25,7 @@
 //! dropped, as in the dumps of SQLite's shell.
 
 use bytes::Bytes;
-use tidemark_protocol::dump::{DumpOutput, write_value_for};
+use tidemark_protocol::dump::{DumpOutput, write_value_in_parts};
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{Statement, ValueRef};
@@ -84,14 +84,16 @@ impl<F> Dump<F> {
     }
 
     fn flush(&mut self) {
-        if !self.unwanted && !self.text.is_empty() {
-            let piece = std::mem::replace(&mut self.text, Vec::with_capacity(PIECE_CAPACITY));
-            self.unwanted = !(self.output)(Bytes::from(piece));
-        }
+        hand_over(&mut self.text, &mut self.output, &mut self.unwanted);
     }
 
     /// A sink can only stop a read by a bound.
     const STOP: AnswerLimit = AnswerLimit::Rows { max: 0 };
+}
+
+fn hand_over(text: &mut Vec<u8>, output: &mut DumpOutput, unwanted: &mut bool) {
+    let piece = std::mem::replace(text, Vec::with_capacity(PIECE_CAPACITY));
+    *unwanted = *unwanted || !piece.is_empty() && !output(Bytes::from(piece));
 }
 
 impl<F: FnMut(&str) -> Option<f64>> ResultSink for Dump<F> {
@@ -112,7 +114,12 @@ impl<F: FnMut(&str) -> Option<f64>> ResultSink for Dump<F> {
         if index > 0 {
             self.text.push(b',');
         }
-        write_value_for(&mut self.text, value, &mut self.reads);
+        // A value may take 128 MiB as text.
+        write_value_in_parts(&mut self.text, value, &mut self.reads, |text| {
+            if text.len() >= PIECE_BYTES {
+                hand_over(text, &mut self.output, &mut self.unwanted);
+            }
+        });
     }
 
     fn end_row(&mut self) -> Result<(), AnswerLimit> {
