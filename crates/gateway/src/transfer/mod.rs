@@ -135,12 +135,12 @@ impl Transfers {
 
     /// Keeps files that wait for a client from filling the spool or the disk for an hour. Fails if no further file should begin.
     pub(crate) fn make_room(self: &Arc<Self>) -> Result<(), Failure> {
-        /// How long such files stay once they take more of the disk than they leave.
+        /// How long such files stay once no further one may begin.
         const LAST_MINUTE: Duration = Duration::from_secs(60);
         let spool = self.spool()?;
         let links = &mut self.state.lock().links;
         while spool.is_half_full() && links.forget_oldest_fetched() {}
-        spool.check_share().map_err(|error| {
+        spool.check_room().map_err(|error| {
             let latest = Instant::now() + LAST_MINUTE;
             links.expire_by(latest);
             self.expire_later(latest);

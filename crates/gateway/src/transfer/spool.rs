@@ -78,7 +78,7 @@ pub(crate) enum SpoolError {
     )]
     LowDisk { free: u64, min: u64 },
     #[error(
-        "the files in transit on this node take {used} bytes, and leave its databases only {free}; try again in a minute"
+        "the files in transit on this node take {used} bytes, and leave its databases only {free}; try again in a minute, or with a smaller file"
     )]
     Share { used: usize, free: u64 },
     #[error("this node cannot {doing} a file in transit: {source}")]
@@ -140,6 +140,7 @@ impl Spool {
         Ok(SpoolWriter {
             file,
             looked_at: None,
+            keeps_to_share: false,
             spooled: SpoolFile {
                 path,
                 bytes: 0,
@@ -186,8 +187,17 @@ impl Spool {
         pools.iter().any(|pool| pool.used() > pool.size() / 2) || self.check_share().is_err()
     }
 
+    /// Fails if no further file may begin.
+    pub(super) fn check_room(&self) -> Result<(), SpoolError> {
+        let files = &self.config.budget.spool_files;
+        match files.used() < files.size() {
+            true => self.check_share(),
+            false => Err(SpoolError::Files { max: files.size() }),
+        }
+    }
+
     /// Fails if the files take more of the disk than they leave to the databases.
-    pub(super) fn check_share(&self) -> Result<(), SpoolError> {
+    fn check_share(&self) -> Result<(), SpoolError> {
         let (used, free) = (self.config.budget.spool_bytes.used(), self.free_bytes()?);
         match used as u64 > free {
             true => Err(SpoolError::Share { used, free }),
@@ -233,15 +243,27 @@ pub(crate) struct SpoolWriter {
     file: DiskFile,
     /// The size of the file when the free space was last checked.
     looked_at: Option<u64>,
+    keeps_to_share: bool,
     spooled: SpoolFile,
 }
 
 impl SpoolWriter {
+    /// Lets the file of an import take only half of the room, because its pages need the rest.
+    pub(crate) fn for_import(self) -> Self {
+        Self {
+            keeps_to_share: true,
+            ..self
+        }
+    }
+
     pub(crate) fn write(&mut self, piece: &[u8]) -> Result<(), SpoolError> {
         let spooled = &mut self.spooled;
         let looked_at = self.looked_at;
         if looked_at.is_none_or(|at| spooled.bytes - at >= LOOK_EVERY_BYTES) {
             spooled.counted.spool.check_disk()?;
+            if self.keeps_to_share {
+                spooled.counted.spool.check_share()?;
+            }
             self.looked_at = Some(spooled.bytes);
         }
         let bytes = piece.len() as u64;

@@ -32,7 +32,7 @@ use crate::http::{envelope, header};
 use crate::metrics::Route;
 use crate::transfer::links::{Upload, UploadLink};
 use crate::transfer::spool::{Spool, SpoolFile, SpoolWriter};
-use crate::transfer::{Etag, Secret};
+use crate::transfer::{Etag, Secret, Transfers};
 
 /// The longest pause that a sender may make.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -144,8 +144,7 @@ async fn take(
     body: Body,
 ) -> Result<Response, Failure> {
     let transfers = &gateway.transfers;
-    transfers.make_room()?;
-    let file = received(Arc::clone(transfers.spool()?), slot, head, body).await?;
+    let file = received(transfers, slot, head, body).await?;
     let upload = Upload {
         file,
         request: gateway.forwarder.new_request_id(),
@@ -164,12 +163,12 @@ async fn take(
 }
 
 async fn received(
-    spool: Arc<Spool>,
+    transfers: &Arc<Transfers>,
     slot: UploadLink,
     head: &Parts,
     body: Body,
 ) -> Result<Arc<SpoolFile>, Failure> {
-    let etag = slot.etag;
+    let (spool, etag) = (Arc::clone(transfers.spool()?), slot.etag);
     let max = spool.config.import_bytes_max;
     let announced = header::parsed::<u64>(&head.headers, CONTENT_LENGTH);
     let mut body = body.into_data_stream();
@@ -177,6 +176,7 @@ async fn received(
         if let Some(bytes) = announced.filter(|bytes| *bytes > max) {
             return Err(too_large(bytes, max));
         }
+        transfers.make_room()?;
         let mut receiving = on_disk(move || Receiving::begin(&spool)).await?;
         let mut batch = Vec::new();
         let mut got: u64 = 0;
@@ -242,7 +242,7 @@ struct Receiving {
 impl Receiving {
     fn begin(spool: &Arc<Spool>) -> Result<Self, Failure> {
         Ok(Self {
-            writer: spool.create()?,
+            writer: spool.create()?.for_import(),
             hash: Md5::new(),
         })
     }

@@ -75,6 +75,13 @@ async fn files_that_take_more_than_they_leave_admit_no_further_one_and_go_after_
         config.directory = DiskPath::new(Arc::new(NearlyFull), config.directory.to_path_buf());
     };
     let world = World::with(Double::leading(), bounds, |_| {}).await;
+    let large = world.upload(&vec![b' '; 10 << 20]).await;
+    assert!(
+        large
+            .failure(429, 7500, "overloaded")
+            .contains("a smaller file")
+    );
+    world.has_files(0).await;
     assert_eq!(
         world.upload(&vec![b' '; 6 << 20]).await.status.as_u16(),
         200
