@@ -210,7 +210,14 @@ impl Load<'_> {
             _ => {
                 let text = format!("{status} {}", String::from_iter(text.chars().take(400)));
                 let beginning = text.chars().filter(|it| it.is_alphabetic()).take(70);
-                record.wrong.insert((self.name, beginning.collect()), text);
+                if record
+                    .wrong
+                    .insert((self.name, beginning.collect()), text.clone())
+                    .is_none()
+                {
+                    // A long run shows it at once.
+                    eprintln!("{}: {text}", self.name);
+                }
                 "wrong"
             }
         };
