@@ -172,6 +172,8 @@ pools! {
     change_buffer_bytes: Pool = (memory / 32).min(64 * MIB),
     /// The pages that wait for all decoders. Beyond this a decoder skips them, and its consumers use the history.
     change_inbox_bytes: Pool = (memory / 16).min(128 * MIB),
+    /// The definitions of the tables that streams of changes read. A stream that finds no room is refused.
+    change_table_bytes: Pool, fair = memory / 8,
     /// The files of snapshots and large transactions. Snapshots may take three quarters. A setting changes it.
     change_spool_bytes: Pool = 16 * GIB,
     /// Streams of changes that read the history.
@@ -254,7 +256,10 @@ impl Budget {
         let memory = Arc::new(Memory::new(memory_bytes, resident, weak, shortage));
         self.file_handles.memory.get_or_init(|| Arc::clone(&memory));
         self.statement_bytes.share(Arc::clone(&memory), true);
-        for pool in of_requests[1..].iter().chain([&&self.page_cache_bytes]) {
+        for pool in of_requests[1..]
+            .iter()
+            .chain([&&self.page_cache_bytes, &&self.change_table_bytes])
+        {
             pool.share(Arc::clone(&memory), false);
         }
     }

@@ -59,7 +59,7 @@ impl<'a> Rows<'a> {
     ) -> Result<()> {
         let cell = entry.cell()?;
         let record = cell.record(self.pager)?;
-        let values = decode(&self.table.layout, cell.rowid, &record, usize::MAX);
+        let values = decode(&self.table.layout, cell.rowid, &record.bytes, usize::MAX);
         let values = values.ok_or_else(|| corrupt(entry.node.page, "a record cannot be read"))?;
         take(self.row(&values, cell.rowid))
     }

@@ -45,5 +45,5 @@ pub use change::{Change, Row, Sink, Table};
 pub use comparison::{Queryable, compare};
 pub use decoder::{Decoder, Options};
 pub use error::Error;
-pub use pages::Pages;
+pub use pages::{LONG_RECORD_BYTES, Pages};
 pub use schema::Layouts;

@@ -1,5 +1,6 @@
 //! A page of a B-tree and its cells, in SQLite's file format.
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::rc::Rc;
 
@@ -41,6 +42,12 @@ pub(crate) struct Cell<'a> {
     pub(crate) overflow: u32,
     /// The beginning of the record.
     pub(crate) local: &'a [u8],
+}
+
+/// The whole record of a cell.
+pub(crate) struct Record<'a> {
+    pub(crate) bytes: Cow<'a, [u8]>,
+    _memory: Option<Box<dyn Any>>,
 }
 
 impl Node {
@@ -131,13 +138,17 @@ impl<'a> Cell<'a> {
 
     /// Returns the whole record.
     #[inline]
-    pub(crate) fn record(&self, pager: &Pager<'_>) -> Result<Cow<'a, [u8]>> {
+    pub(crate) fn record(&self, pager: &Pager<'_>) -> Result<Record<'a>> {
         if self.local.len() == self.record_bytes {
-            return Ok(Cow::Borrowed(self.local));
+            return Ok(Record {
+                bytes: Cow::Borrowed(self.local),
+                _memory: None,
+            });
         }
         if self.record_bytes > RECORD_BYTES_MAX || self.overflow_pages() > pager.count as usize {
             return Err(corrupt(self.overflow, "its record is too long"));
         }
+        let _memory = pager.reserve(self.overflow, self.record_bytes)?;
         let mut record = Vec::with_capacity(self.record_bytes);
         record.extend_from_slice(self.local);
         let mut page = self.overflow;
@@ -147,6 +158,9 @@ impl<'a> Cell<'a> {
             record.extend_from_slice(&image[4..4 + bytes]);
             page = u32_at(&image, 0);
         }
-        Ok(Cow::Owned(record))
+        Ok(Record {
+            bytes: Cow::Owned(record),
+            _memory,
+        })
     }
 }

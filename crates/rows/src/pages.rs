@@ -1,5 +1,6 @@
 //! The pages of one state, and a small cache of them.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
@@ -11,6 +12,9 @@ use crate::error::{Error, Result, corrupt};
 /// Enough for a small transaction to read each page once.
 const CACHED_PAGES: usize = 31;
 
+/// Shorter records are read without asking for memory.
+pub const LONG_RECORD_BYTES: usize = 256 << 10;
+
 pub(crate) type Image = [u8; PAGE_SIZE];
 
 /// One state of a database. It must not change while it is read.
@@ -19,6 +23,11 @@ pub trait Pages {
 
     /// Reads a page, from 1 up to the count. Long work reads pages all the time, so an error here is the way to cancel it.
     fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()>;
+
+    /// Asks for the memory of a record above [`LONG_RECORD_BYTES`]. What this returns is dropped with the record.
+    fn reserve(&self, _bytes: usize) -> io::Result<Box<dyn Any>> {
+        Ok(Box::new(()))
+    }
 }
 
 /// A database file in memory.
@@ -50,6 +59,15 @@ impl<'a> Pager<'a> {
             count: pages.page_count(),
             cache: RefCell::default(),
         }
+    }
+
+    /// Asks for the memory of the record that goes on at `page`, if it is long.
+    pub(crate) fn reserve(&self, page: u32, bytes: usize) -> Result<Option<Box<dyn Any>>> {
+        let reserved = (bytes > LONG_RECORD_BYTES).then(|| self.pages.reserve(bytes));
+        reserved.transpose().map_err(|source| Error::Read {
+            page: PageNo(page),
+            source,
+        })
     }
 
     pub(crate) fn check(&self, page: u32) -> Result<()> {

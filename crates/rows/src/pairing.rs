@@ -73,7 +73,9 @@ pub(crate) fn records_differ(old: Rows<'_>, new: Rows<'_>) -> Result<bool> {
             (before, after) => return Ok(before.is_some() || after.is_some()),
         };
         let (before, after) = (before.cell()?, after.cell()?);
-        if before.rowid != after.rowid || before.record(old.pager)? != after.record(new.pager)? {
+        if before.rowid != after.rowid
+            || before.record(old.pager)?.bytes != after.record(new.pager)?.bytes
+        {
             return Ok(true);
         }
     }

@@ -27,6 +27,8 @@ mod decoder;
 mod encoder;
 mod entry;
 mod inbox;
+mod layouts;
+mod long_rows;
 mod metrics;
 mod pages;
 pub mod past;

@@ -2,12 +2,14 @@
 //!
 //! The hashes of both states say which pages differ, and [`tidemark_rows::compare`] counts the rows in those.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
 use tidemark_engine::{Control, Database, ReadError, View, table_layout};
+use tidemark_host::budget::{Holder, Pool};
 use tidemark_protocol::node::Difference;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::value::without_params;
@@ -40,6 +42,7 @@ pub fn differences(
         })?;
         Ok(State {
             view: database.view()?,
+            memory: database.budget().statement_bytes.clone(),
             deadline,
             is_wanted,
             error,
@@ -56,6 +59,7 @@ pub fn differences(
 
 struct State<'a> {
     view: View,
+    memory: Pool,
     deadline: Instant,
     is_wanted: &'a dyn Fn() -> bool,
     /// Why a read failed. The comparison only learns that it did.
@@ -76,6 +80,14 @@ impl Pages for State<'_> {
             self.error.set(Some(error));
             io::ErrorKind::Other.into()
         })
+    }
+
+    fn reserve(&self, bytes: usize) -> io::Result<Box<dyn Any>> {
+        let Some(reserved) = self.memory.try_reserve(Holder::REQUEST, bytes) else {
+            self.error.set(Some(AnswerLimit::Memory.into()));
+            return Err(io::ErrorKind::OutOfMemory.into());
+        };
+        Ok(Box::new(reserved))
     }
 }
 

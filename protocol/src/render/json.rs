@@ -23,8 +23,8 @@ pub fn value(out: &mut Vec<u8>, value: ValueRef<'_>, form: ValueForm) {
     }
 }
 
-/// Returns the bytes that [`text`] writes between the quotation marks.
-pub(super) fn text_bytes(text: &[u8]) -> usize {
+/// Returns the bytes that a text takes between its quotation marks.
+pub fn text_bytes(text: &[u8]) -> usize {
     let escaped = |byte: &u8| match byte {
         b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 2,
         0..0x20 => 6,

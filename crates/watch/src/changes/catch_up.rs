@@ -17,6 +17,7 @@ use super::context::{Context, Job, Present, interrupted, unavailable};
 use super::decoder::Decoders;
 use super::encoder::{self, Encoder};
 use super::entry::{Entry, Header};
+use super::layouts::CountedLayouts;
 use super::pages;
 use super::past::{Past, Replay, differing_pages};
 use super::selection::Selection;
@@ -119,9 +120,10 @@ impl Producer {
             let differing = differing_pages(old.hashes(), new.hashes());
             let (old, new) = (pages::of_past(job, &*old), pages::of_past(job, &*new));
             let ChangesRequest { format, tables, .. } = &selection.request;
+            let layouts = CountedLayouts::new(&job.context, selection.database);
             let mut encoder = match guesses_renames {
-                true => Encoder::guessing_renames(&old, *format, tables.as_ref())?,
-                false => Encoder::open(&old, *format, tables.as_ref())?,
+                true => Encoder::guessing_renames(layouts, &old, *format, tables.as_ref())?,
+                false => Encoder::open(layouts, &old, *format, tables.as_ref())?,
             };
             encoder.advance(&job.context, header, (&old, &new), differing)
         })
@@ -268,7 +270,13 @@ impl Replaying {
             None => {
                 let ChangesRequest { format, tables, .. } = &self.selection.request;
                 let tables = tables.as_ref().filter(|_| !self.is_for_others);
-                Encoder::open(&pages::of_past(job, &self.replay.state()), *format, tables)?
+                let layouts = CountedLayouts::new(&job.context, self.selection.database);
+                Encoder::open(
+                    layouts,
+                    &pages::of_past(job, &self.replay.state()),
+                    *format,
+                    tables,
+                )?
             }
         };
         let mut bytes = 0;
@@ -309,5 +317,12 @@ fn snapshot(
     state: &dyn Pages,
 ) -> Result<Entry, Failure> {
     let ChangesRequest { format, tables, .. } = &selection.request;
-    encoder::snapshot(&job.context, at, state, *format, tables.as_ref())
+    encoder::snapshot(
+        &job.context,
+        selection.database,
+        at,
+        state,
+        *format,
+        tables.as_ref(),
+    )
 }

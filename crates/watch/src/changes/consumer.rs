@@ -180,9 +180,13 @@ impl Consumer {
         let (cursor, count, json) = if reading.entry.is_spooled() {
             let (selection, reading) = (Arc::clone(&self.selection), reading.clone());
             // Boxed, so that an idle consumer has no room for it.
-            Box::pin(self.context.run(move |_| selection.part(&reading))).await?
+            Box::pin(
+                self.context
+                    .run(move |job| selection.part(&reading, &job.context.answer_bytes)),
+            )
+            .await?
         } else {
-            self.selection.part(&reading)?
+            self.selection.part(&reading, &self.context.answer_bytes)?
         };
         reading.sent += count;
         self.reading = cursor.inside.map(|_| reading);
@@ -190,7 +194,7 @@ impl Consumer {
         Ok(Item::Changes {
             cursor,
             rows: count as u64,
-            json: json.into(),
+            json,
         })
     }
 

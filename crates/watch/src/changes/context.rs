@@ -32,6 +32,11 @@ pub(super) struct Context {
     pub(super) config: ChangesConfig,
     pub(super) metrics: Metrics,
     pub(super) decoders: Decoders,
+    pub(super) table_bytes: Pool,
+    /// Long rows count here while they are encoded.
+    pub(super) statement_bytes: Pool,
+    /// Their messages count here.
+    pub(super) answer_bytes: Pool,
     pub(super) replays: Turns,
     pub(super) snapshots: Turns,
     pub(super) heartbeats: Heartbeats,
@@ -53,6 +58,9 @@ impl Context {
             copies,
             past,
             decoders: Decoders::default(),
+            table_bytes: budget.change_table_bytes.clone(),
+            statement_bytes: budget.statement_bytes.clone(),
+            answer_bytes: budget.answer_bytes.clone(),
             replays: Turns::new(
                 "read the history",
                 &budget.change_replays,

@@ -23,6 +23,7 @@ use super::context::{Context, Job, Present, interrupted};
 use super::encoder::Encoder;
 use super::entry::{Entry, Header};
 use super::inbox::Inbox;
+use super::layouts::CountedLayouts;
 use super::pages::{self, Rewound};
 use super::past::differing_pages;
 use super::selection::Selection;
@@ -276,7 +277,9 @@ impl Decoder {
     fn begin(&self, job: &Job, copy: &OpenCopy) -> Result<Encoder, Failure> {
         copy.wait_for_apply();
         let mut old = Present::of(copy.clone())?;
-        let mut encoder = Encoder::open(&pages::of_view(job, &old.view), self.format, None)?;
+        let layouts = CountedLayouts::new(&self.context, self.database);
+        let mut encoder =
+            Encoder::open(layouts, &pages::of_view(job, &old.view), self.format, None)?;
         loop {
             let new = Present::of(copy.clone())?;
             let from = old.view.position();

@@ -5,30 +5,37 @@ use std::sync::Arc;
 
 use tidemark_protocol::changes::{self as wire, Format, Tables};
 use tidemark_protocol::render::{ValueForm, json};
-use tidemark_protocol::{Failure, FailureKind, PageNo, Position, ValueRef, with_causes};
-use tidemark_rows::{Change, Decoder, Error, Layouts, Options, Pages, Row, Sink, Table};
+use tidemark_protocol::{
+    DatabaseId, Failure, FailureKind, PageNo, Position, ValueRef, with_causes,
+};
+use tidemark_rows::{Change, Decoder, Error, Options, Pages, Row, Sink, Table};
 
-use super::context::Context;
+use super::context::{Context, overloaded};
 use super::entry::{Entry, EntryBuilder, Header};
+use super::layouts::{CountedLayouts, NO_ROOM};
+use super::long_rows;
 
 /// Turns the transactions after a state into entries.
 pub(super) struct Encoder {
     walk: Decoder,
+    layouts: Arc<CountedLayouts>,
     format: Format,
 }
 
 impl Encoder {
     /// Reads all tables of the state once.
     pub(super) fn open(
+        layouts: Arc<CountedLayouts>,
         state: &dyn Pages,
         format: Format,
         tables: Option<&Tables>,
     ) -> Result<Self, Failure> {
-        Self::with(state, format, options(format, tables))
+        Self::with(layouts, state, format, options(format, tables))
     }
 
     /// Like [`Self::open`], but gives the changes that 0.2.0 gave.
     pub(super) fn guessing_renames(
+        layouts: Arc<CountedLayouts>,
         state: &dyn Pages,
         format: Format,
         tables: Option<&Tables>,
@@ -37,13 +44,22 @@ impl Encoder {
             guesses_renames: true,
             ..options(format, tables)
         };
-        Self::with(state, format, options)
+        Self::with(layouts, state, format, options)
     }
 
-    fn with(state: &dyn Pages, format: Format, options: Options) -> Result<Self, Failure> {
-        let walk = Decoder::open(state, layouts(), options);
+    fn with(
+        layouts: Arc<CountedLayouts>,
+        state: &dyn Pages,
+        format: Format,
+        options: Options,
+    ) -> Result<Self, Failure> {
+        let walk = Decoder::open(state, Arc::clone(&layouts) as _, options);
         let walk = walk.map_err(|error| failure(&error))?;
-        Ok(Self { walk, format })
+        Ok(Self {
+            walk,
+            layouts,
+            format,
+        })
     }
 
     /// Moves on to `new`. After a failure it must be dropped.
@@ -57,6 +73,7 @@ impl Encoder {
         let mut entry = encode(context, header, self.format, |sink| {
             self.walk.advance(old, new, written, sink)
         })?;
+        self.layouts.keep_only(&self.walk);
         entry.corrected = self.walk.corrected().to_vec();
         Ok(entry)
     }
@@ -76,21 +93,19 @@ impl Encoder {
 /// Encodes all rows of the state at `position`.
 pub(super) fn snapshot(
     context: &Context,
+    database: DatabaseId,
     position: Position,
     state: &dyn Pages,
     format: Format,
     tables: Option<&Tables>,
 ) -> Result<Entry, Failure> {
+    let layouts = CountedLayouts::new(context, database);
     encode(
         context,
         Header::between(position, position),
         format,
-        |sink| Decoder::snapshot(state, layouts(), options(format, tables), sink).map(drop),
+        |sink| Decoder::snapshot(state, layouts, options(format, tables), sink).map(drop),
     )
-}
-
-fn layouts() -> Arc<dyn Layouts> {
-    Arc::new(tidemark_engine::table_layout)
 }
 
 fn options(format: Format, tables: Option<&Tables>) -> Options {
@@ -102,6 +117,14 @@ fn options(format: Format, tables: Option<&Tables>) -> Options {
 }
 
 fn failure(error: &Error) -> Failure {
+    if matches!(error, Error::Layout { message, .. } if message == NO_ROOM) {
+        return overloaded(NO_ROOM.to_owned());
+    }
+    if let Error::Read { source, .. } = error
+        && let Some(refusal) = source.get_ref().and_then(|it| it.downcast_ref::<Failure>())
+    {
+        return refusal.clone();
+    }
     let kind = if matches!(error, Error::Read { .. }) {
         FailureKind::Unavailable
     } else {
@@ -138,8 +161,10 @@ fn encode(
 }
 
 fn push(entry: &mut EntryBuilder<'_>, change: Change<'_>, format: Format) -> Result<(), Failure> {
-    let mut push_row = |op, row: Row<'_>, before, after| {
-        entry.push(&row.table.name, |out| match format {
+    let mut push_row = |op, row: Row<'_>, before: Option<Row<'_>>, after: Option<Row<'_>>| {
+        let long_bytes =
+            before.map_or(0, long_rows::json_bytes) + after.map_or(0, long_rows::json_bytes);
+        entry.push(&row.table.name, long_bytes, |out| match format {
             Format::Tidemark => tidemark(out, op, row, [before, after]),
             Format::Debezium => debezium(out, op, row, [before, after]),
         })
@@ -164,7 +189,7 @@ fn push(entry: &mut EntryBuilder<'_>, change: Change<'_>, format: Format) -> Res
             (to, wire::Change::Rename { table, from })
         }
     };
-    entry.push(&table.name, |out| {
+    entry.push(&table.name, 0, |out| {
         serde_json::to_writer(out, &change).expect("a Vec takes every write");
     })
 }

@@ -10,6 +10,7 @@ use tidemark_protocol::transaction::Backing as _;
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId};
 
 use super::context::{Context, overloaded, unwritable};
+use super::long_rows;
 
 /// A run is read and checked as a whole, so it has only this fraction of a part.
 const RUNS_PER_PART: usize = 16;
@@ -113,13 +114,22 @@ impl<'c> EntryBuilder<'c> {
         self.entry.renames.push((from.to_owned(), to.to_owned()));
     }
 
-    /// Adds the change that `write` appends.
+    /// Adds the change that `write` appends. Long rows take `long_bytes` of it.
     pub(super) fn push(
         &mut self,
         table: &str,
+        long_bytes: usize,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), Failure> {
         let part_bytes = self.context.config.part_bytes;
+        let mut _memory = None;
+        if long_bytes > 0 {
+            _memory = Some(long_rows::reserve(
+                &self.context.statement_bytes,
+                long_bytes,
+            )?);
+            self.lines.reserve_exact(long_bytes + part_bytes);
+        }
         let start = self.lines.len();
         write(&mut self.lines);
         self.lines.push(b'\n');
@@ -204,6 +214,7 @@ impl<'c> EntryBuilder<'c> {
             run.body = self.entry.bodies.len();
         }
         self.lines.clear();
+        self.lines.shrink_to(2 * config.part_bytes);
         if offset / PARTS_PER_FILE > config.part_bytes {
             self.entry.bodies.push(file.freeze());
         } else {

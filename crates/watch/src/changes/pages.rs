@@ -1,5 +1,6 @@
 //! The states that the walk reads. A page cannot be read once its job is cancelled, which ends the walk.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
@@ -10,6 +11,7 @@ use tidemark_protocol::{PAGE_SIZE, PageNo};
 use tidemark_rows::Pages;
 
 use super::context::Job;
+use super::long_rows;
 
 /// Pages of the view that [`Rewound`] keeps. Most transactions pass through the same few interior pages.
 const CACHED_PAGES_MAX: usize = 128;
@@ -32,6 +34,11 @@ impl<F: Fn(PageNo, &mut Page) -> io::Result<()>> Pages for State<'_, F> {
             return Err(io::ErrorKind::Interrupted.into());
         }
         (self.read)(page, into)
+    }
+
+    fn reserve(&self, bytes: usize) -> io::Result<Box<dyn Any>> {
+        let reserved = long_rows::reserve(&self.job.context.statement_bytes, bytes);
+        Ok(Box::new(reserved.map_err(io::Error::other)?))
     }
 }
 

@@ -4,10 +4,14 @@ use std::fmt;
 use std::io::Write as _;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use tidemark_host::budget::Pool;
 use tidemark_protocol::changes::{ChangesRequest, Cursor, Format, Inside, Item};
 use tidemark_protocol::{Bookmark, BookmarkKey, DatabaseId, Failure, FailureKind, Position};
+use tidemark_rows::LONG_RECORD_BYTES;
 
 use super::entry::{Entry, Header, Run};
+use super::long_rows;
 
 /// Room for the fields around the changes.
 const FRAME_BYTES: usize = 320;
@@ -94,7 +98,11 @@ impl Selection {
     }
 
     /// Returns the next message, and the number of changes in it.
-    pub(super) fn part(&self, reading: &Reading) -> Result<(Cursor, usize, Vec<u8>), Failure> {
+    pub(super) fn part(
+        &self,
+        reading: &Reading,
+        memory: &Pool,
+    ) -> Result<(Cursor, usize, Bytes), Failure> {
         let Reading { entry, total, sent } = reading;
         let header = &entry.header;
         let (lines, bytes) = self.next_lines(reading)?;
@@ -105,6 +113,10 @@ impl Selection {
             false => self.inside(header, count, state_check),
         };
         let cursor = cursor_after(sent + count);
+        let is_long = bytes > self.part_bytes.max(LONG_RECORD_BYTES);
+        let memory = is_long
+            .then(|| long_rows::reserve(memory, bytes))
+            .transpose()?;
         let mut out = Vec::with_capacity(bytes);
         begin_message(
             &mut out,
@@ -126,7 +138,7 @@ impl Selection {
         }
         out.pop_if(|last| *last == b',');
         out.extend_from_slice(b"]}");
-        Ok((cursor, count, out))
+        Ok((cursor, count, long_rows::counted(out, memory)))
     }
 
     /// Returns the changes of the next message, and a bound of its size. They depend only on the first of them and on the size

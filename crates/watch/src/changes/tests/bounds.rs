@@ -150,6 +150,62 @@ async fn decoders_share_the_limits_of_the_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn definitions_of_tables_keep_to_their_pool_and_replaced_ones_leave_it() {
+    let fixture = Fixture::with_table();
+    let server = fixture.voter_within(Sizes {
+        change_table_bytes: 100_000,
+        ..Sizes::default()
+    });
+    let columns = Vec::from_iter((0..100).map(|it| format!("c{it}"))).join(",");
+    let mut client = server.open(json!({})).await;
+    for number in 0..10 {
+        fixture.write(&format!(
+            "DROP TABLE IF EXISTS wide; CREATE TABLE wide(n{number}, {columns})"
+        ));
+        assert!(!client.read_to(fixture.node.bookmark()).await.is_empty());
+    }
+    assert_eq!(server.metrics().jumps.get(), 0);
+    fixture.write(&String::from_iter(
+        (0..10).map(|it| format!("CREATE TABLE wide{it}({columns});")),
+    ));
+    let failure = server
+        .try_open(json!({"since": "snapshot"}))
+        .await
+        .unwrap_err();
+    assert_eq!(failure.kind, FailureKind::Overloaded);
+    assert!(failure.message.contains("definitions"), "{failure}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_rows_keep_to_the_memory_of_statements_and_answers() {
+    let fixture = Fixture::with_table();
+    fixture.write("INSERT INTO t VALUES (1, printf('%.*c', 1000000, char(1)))");
+    let snapshot = async |statement_bytes, answer_bytes| {
+        let server = fixture.voter_within(Sizes {
+            statement_bytes,
+            answer_bytes,
+            ..Sizes::default()
+        });
+        let Opened::Stream(mut stream) = server.try_open(json!({"since": "snapshot"})).await?
+        else {
+            panic!("a voter forwards nothing")
+        };
+        while !matches!(stream.next().await?, Item::Changes { json, .. } if json.len() > 6_000_000)
+        {
+        }
+        Ok::<_, Failure>(())
+    };
+    snapshot(7_100_000, 6_100_000).await.unwrap();
+    for (statements, answers, kind) in [
+        (900_000, 6_100_000, FailureKind::TooLarge),
+        (6_100_000, 6_100_000, FailureKind::Overloaded),
+        (7_100_000, 5_900_000, FailureKind::TooLarge),
+    ] {
+        assert_eq!(snapshot(statements, answers).await.unwrap_err().kind, kind);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn files_leave_the_reserve_of_the_disk() {
     let fixture = Fixture::with_table();
     let server = fixture.voter(|it| (it.free_bytes_min, it.free_part_min) = (u64::MAX, 1));

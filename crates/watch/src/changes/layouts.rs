@@ -1,0 +1,58 @@
+//! Keeps the definitions of tables, which each encoder has for itself, within the node's budget.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+use tidemark_host::budget::{Holder, Reservation};
+use tidemark_protocol::layout::{Column, Layout};
+use tidemark_protocol::{DatabaseId, LocalId};
+use tidemark_rows::{Decoder, Layouts};
+
+use super::context::Context;
+
+/// The error of a layout that does not fit.
+pub(super) const NO_ROOM: &str =
+    "this node has no memory for the definitions of so many tables: try again, or another node";
+/// What a column takes besides its name and type, with the allocator's rounding.
+const COLUMN_BYTES: usize = size_of::<Column>() + 48;
+
+/// Reserves the memory of each layout that one encoder asks for.
+pub(super) struct CountedLayouts {
+    memory: Mutex<Reservation>,
+    has_grown: AtomicBool,
+}
+
+impl CountedLayouts {
+    pub(super) fn new(context: &Context, database: DatabaseId) -> Arc<Self> {
+        let holder = Holder::REQUEST.of(LocalId::first(database));
+        Arc::new(Self {
+            memory: Mutex::new(Reservation::empty(context.table_bytes.clone(), holder)),
+            has_grown: AtomicBool::new(false),
+        })
+    }
+
+    /// Releases the layouts that new ones have replaced.
+    pub(super) fn keep_only(&self, decoder: &Decoder) {
+        if self.has_grown.swap(false, Relaxed) {
+            let kept: usize = decoder.tables().map(|it| bytes(&it.sql, &it.layout)).sum();
+            let mut memory = self.memory.lock();
+            let released = memory.amount().saturating_sub(kept);
+            memory.shrink(released);
+        }
+    }
+}
+
+impl Layouts for CountedLayouts {
+    fn layout(&self, name: &str, sql: &str) -> Result<Layout, String> {
+        let layout = tidemark_engine::table_layout(name, sql)?;
+        self.has_grown.store(true, Relaxed);
+        let fits = self.memory.lock().try_grow(bytes(sql, &layout));
+        fits.then_some(layout).ok_or_else(|| NO_ROOM.to_owned())
+    }
+}
+
+/// The names, types and defaults are a second copy of the text at most.
+fn bytes(sql: &str, layout: &Layout) -> usize {
+    2 * sql.len() + layout.columns.capacity() * COLUMN_BYTES
+}
