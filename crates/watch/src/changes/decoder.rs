@@ -233,7 +233,10 @@ impl Decoder {
                     let deadline = failing.get_or_insert_with(|| Deadline::after(wait_max));
                     // If the head has moved, one transaction has failed. That concerns only the consumers that want it.
                     let is_unreadable = is_first && self.buffer.borrow().head == head;
-                    if is_unreadable && (deadline.has_passed() || !failure.kind.retryable()) {
+                    // Reading all tables again and again would not help a node that lacks the memory for them.
+                    let may_pass =
+                        failure.kind.retryable() && failure.kind != FailureKind::Overloaded;
+                    if is_unreadable && (deadline.has_passed() || !may_pass) {
                         tracing::info!(db = %self.database, %failure, "a decoder of changes ends");
                         return failure;
                     }
