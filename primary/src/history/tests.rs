@@ -7,6 +7,7 @@ mod epochs;
 mod given;
 mod window;
 
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -211,47 +212,50 @@ async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
 
 /// At stake: an undeletion succeeds without the writes that came while the history was off.
 #[tokio::test(flavor = "multi_thread")]
-async fn deletion_without_a_record_is_undone_only_if_the_history_has_had_no_gap() {
-    for has_gap in [false, true] {
-        let (home, clock) = (TempDir::new().unwrap(), Arc::<Ticking>::default());
-        let primary = start_by(home.path(), Arc::clone(&clock)).await;
-        let term = serving_after(&primary, Default::default()).await;
-        let other = database_in(&primary, "other", None).await.id();
-        let handle = database_in(&primary, "shop", None).await;
-        let shop = handle.id();
-        write(&handle, TABLE, term).await.unwrap();
-        drop(handle);
-        primary.stop().await;
-        drop(primary);
+async fn deletion_without_a_history_leaves_a_gap_and_is_not_undone_once_its_record_has_expired() {
+    let [home, killed] = [(); 2].map(|()| TempDir::new().unwrap());
+    let clock = Arc::<Ticking>::default();
+    let primary = start_by(home.path(), Arc::clone(&clock)).await;
+    let term = serving_after(&primary, Default::default()).await;
+    let other = database_in(&primary, "other", None).await.id();
+    let handle = database_in(&primary, "shop", None).await;
+    let (shop, since_ms) = (handle.id(), archive(&primary).since_ms());
+    write(&handle, TABLE, term).await.unwrap();
+    drop(handle);
+    primary.stop().await;
+    drop(primary);
 
-        let without = |config: &mut PrimaryConfig| config.history = Duration::ZERO;
-        let change = if has_gap {
-            without
-        } else {
-            |_: &mut PrimaryConfig| ()
-        };
-        let primary = start_changed(home.path(), Arc::clone(&clock), change).await;
-        let term = serving_after(&primary, Default::default()).await;
-        let handle = primary.databases.handle(shop).await.unwrap();
-        write(&handle, INSERT, term).await.unwrap();
-        drop(handle);
-        primary.delete(shop.uuid_if_first(), None).await.unwrap();
-        // The next deletion removes the record.
-        clock.pass(Duration::from_secs(40 * 24 * 3600));
-        primary.delete(other.uuid_if_first(), None).await.unwrap();
-        primary.stop().await;
-        drop(primary);
+    let without = |config: &mut PrimaryConfig| config.history = Duration::ZERO;
+    let primary = start_changed(home.path(), Arc::clone(&clock), without).await;
+    let term = serving_after(&primary, Default::default()).await;
+    let handle = primary.databases.handle(shop).await.unwrap();
+    write(&handle, INSERT, term).await.unwrap();
+    drop(handle);
+    // The node is as if it were killed after the deletion: its log is not purged, and the database has no files.
+    let copied = Command::new("cp")
+        .arg("-R")
+        .args([home.path().join(".").as_os_str(), killed.path().as_os_str()])
+        .status();
+    assert!(copied.unwrap().success());
+    std::fs::remove_dir_all(killed.path().join("databases").join(shop.to_string())).unwrap();
+    primary.delete(shop.uuid_if_first(), None).await.unwrap();
+    // The next deletion removes the record.
+    clock.pass(Duration::from_secs(40 * 24 * 3600));
+    primary.delete(other.uuid_if_first(), None).await.unwrap();
+    primary.stop().await;
+    drop(primary);
 
-        let primary = start_by(home.path(), clock).await;
-        match primary.undelete(shop.uuid_if_first()).await {
-            Ok(_) => assert!(!has_gap),
-            Err(refusal) => assert!(
-                has_gap && refusal.message.contains("may lack the last writes"),
-                "{refusal}"
-            ),
-        }
-        primary.stop().await;
-    }
+    let primary = start_by(home.path(), Arc::clone(&clock)).await;
+    let refusal = primary.undelete(shop.uuid_if_first()).await.unwrap_err();
+    assert!(
+        refusal.message.contains("may lack the last writes"),
+        "{refusal}"
+    );
+    primary.stop().await;
+
+    let primary = start_by(killed.path(), clock).await;
+    assert!(archive(&primary).since_ms() > since_ms);
+    primary.stop().await;
 }
 
 /// At stake: a list that lacks a database tells its owner that it is gone for good.

@@ -146,9 +146,14 @@ impl PastStates {
         let went_beyond = self.databases.context.on_sql_thread(ask).await?;
         let reason = match went_beyond.map_err(unreadable)? {
             Some(true) => "lacks the last writes to",
-            // Earlier versions recorded no position, and a record may have expired.
+            // Version 0.1.0 recorded no position, nor did 0.2.0 while its history was off. And a record may have expired.
             None if kept.last_ms < self.archive()?.since_ms() => {
                 "has a gap, and may lack the last writes to"
+            }
+            None if self.record_of(database).await?.is_none()
+                && self.look_up(database).await?.lacks_record =>
+            {
+                "may lack the last writes to"
             }
             Some(false) | None => return Ok(()),
         };
@@ -262,7 +267,7 @@ impl PastStates {
         self.check_fetched(found.as_ref().map_or(first, |it| it.entry.id), uuid)
             .await?;
         let found = match found {
-            None => Some(self.look_up(first).await?.0).filter(is_meant),
+            None => Some(self.look_up(first).await?.deletion).filter(is_meant),
             found => found,
         };
         found.ok_or_else(|| Failure::no_database(uuid))
@@ -272,7 +277,7 @@ impl PastStates {
     async fn deleted(&self, database: LocalId) -> Result<Deletion, Failure> {
         match self.record_of(database).await? {
             Some(deletion) => Ok(deletion),
-            None => Ok(self.look_up(database).await?.0),
+            None => Ok(self.look_up(database).await?.deletion),
         }
     }
 

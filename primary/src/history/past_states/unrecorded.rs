@@ -16,6 +16,14 @@ use crate::catalogue::read_whole;
 /// A database that begins with content gets its name within this many writes to the catalogue, or is assumed to.
 const NAMING_WRITES_MAX: usize = 16;
 
+/// A deletion, as the catalogue's history shows it.
+pub(super) struct LookedUp {
+    pub(super) deletion: Deletion,
+    pub(super) was_named: bool,
+    /// A version that records deletions had led the cell by then. So its history was off, or the record has expired.
+    pub(super) lacks_record: bool,
+}
+
 impl PastStates {
     /// Looks up the deletions that the catalogue has no record of. Fails if a history cannot be read, unless it `may_skip` that.
     pub(super) async fn look_up_all(
@@ -31,9 +39,11 @@ impl PastStates {
                 continue;
             }
             match self.look_up(database).await {
-                Ok((deletion, was_named)) => {
-                    drop(cache.insert(database, was_named.then_some(deletion)))
-                }
+                Ok(LookedUp {
+                    deletion,
+                    was_named,
+                    ..
+                }) => drop(cache.insert(database, was_named.then_some(deletion))),
                 // Its last state or its name is not kept, so it cannot be undeleted.
                 Err(failure) if failure.kind == FailureKind::NoDatabase || may_skip => {}
                 Err(mut failure) => {
@@ -47,8 +57,8 @@ impl PastStates {
         Ok(cache.values().flatten().cloned().collect())
     }
 
-    /// Finds a database in the catalogue of the time of its last write. Also returns whether it ever got its name.
-    pub(super) async fn look_up(&self, database: LocalId) -> Result<(Deletion, bool), Failure> {
+    /// Finds a database in the catalogue of the time of its last write.
+    pub(super) async fn look_up(&self, database: LocalId) -> Result<LookedUp, Failure> {
         let unknown = || Failure::no_database(database.uuid_if_first());
         let written_ms = self
             .last_stretch(database)
@@ -60,7 +70,7 @@ impl PastStates {
                 history.states_from(then, NAMING_WRITES_MAX)
             })
         });
-        let (mut found, mut was_named) = (None, true);
+        let (mut found, mut was_named, mut lacks_record) = (None, true, false);
         let states = states.await.map_err(unreadable)?;
         // The empty catalogue has no tables.
         for state in states.into_iter().filter(|it| it.seq != Seq::ZERO) {
@@ -69,6 +79,8 @@ impl PastStates {
                 was_named = false;
                 break;
             };
+            // The same version began to record the regions of members.
+            lacks_record |= !catalogue.regions().is_empty();
             found = Some(Deletion {
                 entry: entry.clone(),
                 origin: catalogue.origin(database),
@@ -79,7 +91,11 @@ impl PastStates {
                 break;
             }
         }
-        Ok((found.ok_or_else(unknown)?, was_named))
+        Ok(LookedUp {
+            deletion: found.ok_or_else(unknown)?,
+            was_named,
+            lacks_record,
+        })
     }
 
     /// Returns `None` if the history lacks that state.
