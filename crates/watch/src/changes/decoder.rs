@@ -215,7 +215,14 @@ impl Decoder {
             running.used = Instant::now();
             return false;
         }
-        running.used.elapsed() >= self.context.config.linger && all.remove(&self.key()).is_some()
+        let (tables, config) = (&self.context.table_bytes, &self.context.config);
+        let is_in_the_way = tables.used() > tables.size() / 2;
+        let linger = if is_in_the_way {
+            config.poll
+        } else {
+            config.linger
+        };
+        running.used.elapsed() >= linger && all.remove(&self.key()).is_some()
     }
 
     /// Returns when the copy has been unreadable for a while.

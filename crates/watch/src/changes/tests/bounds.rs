@@ -177,6 +177,22 @@ async fn definitions_of_tables_keep_to_their_pool_and_replaced_ones_leave_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn decoder_without_consumers_ends_at_once_if_definitions_take_half_of_their_pool() {
+    let fixture = Fixture::with_table();
+    let columns = Vec::from_iter((0..100).map(|it| format!("c{it}"))).join(",");
+    fixture.write(&format!("CREATE TABLE wide({columns})"));
+    for (change_table_bytes, decoders) in [(1_000_000, 1), (30_000, 0)] {
+        let server = fixture.voter_within(Sizes {
+            change_table_bytes,
+            ..Sizes::default()
+        });
+        drop(server.open(json!({})).await);
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(server.metrics().decoders.used(), decoders);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn long_rows_keep_to_the_memory_of_statements_and_answers() {
     let fixture = Fixture::with_table();
     fixture.write("INSERT INTO t VALUES (1, printf('%.*c', 1000000, char(1)))");
