@@ -29,6 +29,8 @@ impl Sql {
         run: &mut Run<'_>,
         sink: &mut S,
     ) -> Result<(), RunError> {
+        // A cached statement may read views too, by `pragma_table_info`.
+        self.check_columns_of_views()?;
         sink.begin_text();
         let mut prepared = if run.describes {
             // A kept statement knows the columns of its last run, and a new one those of the schema in memory: either
@@ -82,9 +84,7 @@ impl Sql {
             let head = StatementKind::of(&text.sql[run.start..]);
             self.before_statement(run);
             let is_defining = head.verb == Verb::Define;
-            if head.verb == Verb::Other {
-                self.check_columns_of_views()?;
-            }
+            self.check_columns_of_views()?;
             // EXPLAIN does not run its statement, so SQLite would not notice a new schema.
             if is_defining || head.is_explained {
                 // libSQL's own statements must not find another schema than the one that it is compiling against.

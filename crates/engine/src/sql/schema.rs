@@ -44,14 +44,12 @@ impl Sql {
     /// statements, and the next transaction begins without them.
     pub(super) fn check_columns_of_views(&mut self) -> Result<(), RunError> {
         let loaded = self.loaded_schema_bytes.ok_or(AnswerLimit::Memory)?;
-        let limit = self.connection.schema_bytes_max();
-        if has_much_left_over()
-            && self
-                .connection
-                .measure_schema_now()
-                .saturating_sub(loaded.max(limit))
-                > limit / 2
-        {
+        let (connection, limit) = (&self.connection, self.connection.schema_bytes_max());
+        let is_too_much = |bytes: usize| bytes.saturating_sub(loaded.max(limit)) > limit / 2;
+        // The last measurement may be of a change that was rolled back.
+        let must_measure = is_too_much(connection.schema_bytes())
+            || connection.has_compiled() && has_much_left_over();
+        if must_measure && is_too_much(connection.measure_schema_now()) {
             self.loaded_schema_bytes = None;
             return Err(AnswerLimit::Memory.into());
         }

@@ -2,10 +2,11 @@
 
 use tidemark_engine::{Options, Pinned, ReadError};
 use tidemark_host::budget::{Budget, Holder, Sizes};
+use tidemark_protocol::Statement;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::render::{AnswerLimit, Discard};
 
-use crate::support::{Node, soon, statement};
+use crate::support::{Node, soon, statement, with};
 
 const MIB: usize = 1 << 20;
 
@@ -148,16 +149,28 @@ fn the_columns_of_views_that_were_read_are_forgotten_when_they_take_too_much() {
     node.commit(&String::from_iter(
         (0..300).map(|it| format!("CREATE VIEW v{it} AS SELECT * FROM t;")),
     ));
-    let mut refusals = 0;
-    for sql in (0..300).map(|it| format!("SELECT count(*) FROM v{it}")) {
-        if let Err(refusal) = node.try_read(&[statement(&sql)]) {
-            assert!(matches!(refusal, ReadError::Answer(AnswerLimit::Memory)));
-            refusals += 1;
-            node.read(&sql);
+    let reads: [fn(usize) -> Statement; 3] = [
+        |it| statement(&format!("SELECT count(*) FROM v{it}")),
+        |it| statement(&format!("PRAGMA table_info(v{it})")),
+        |it| {
+            with(
+                "SELECT count(*) FROM pragma_table_info(?)",
+                vec![format!("v{it}").into()],
+            )
+        },
+    ];
+    for read in reads {
+        let mut refusals = 0;
+        for request in (0..300).map(|it| [read(it)]) {
+            if let Err(refusal) = node.try_read(&request) {
+                assert!(matches!(refusal, ReadError::Answer(AnswerLimit::Memory)));
+                refusals += 1;
+                node.try_read(&request).unwrap();
+            }
+            assert!(options.budget.schema_bytes.used() < 5 * MIB);
         }
-        assert!(options.budget.schema_bytes.used() < 5 * MIB);
+        assert!(refusals > 0);
     }
-    assert!(refusals > 0);
 }
 
 #[test]

@@ -55,6 +55,11 @@ impl Connection {
         bytes
     }
 
+    /// Whether anything was compiled since the schema was measured. Nothing else makes it grow.
+    pub(crate) fn has_compiled(&self) -> bool {
+        self.context.has_compiled.get()
+    }
+
     /// Returns the size of the pool for all schemas.
     pub(crate) fn schema_bytes_max(&self) -> usize {
         self.charge
