@@ -146,6 +146,7 @@ impl PastStates {
         let went_beyond = self.databases.context.on_sql_thread(ask).await?;
         let reason = match went_beyond.map_err(unreadable)? {
             Some(true) => "lacks the last writes to",
+            None if self.is_left_by_restore(database, kept.last_ms).await? => return Ok(()),
             // Version 0.1.0 recorded no position, nor did 0.2.0 while its history was off. And a record may have expired.
             None if kept.last_ms < self.archive()?.since_ms() => {
                 "has a gap, and may lack the last writes to"

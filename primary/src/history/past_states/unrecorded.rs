@@ -98,6 +98,29 @@ impl PastStates {
         })
     }
 
+    /// Whether a database was never deleted: the catalogue listed it until its epoch ended, and a restore or recovery left it out.
+    pub(super) async fn is_left_by_restore(
+        &self,
+        database: LocalId,
+        written_ms: u64,
+    ) -> Result<bool, Failure> {
+        let end = self.archive()?.read(LocalId::CATALOGUE, move |history| {
+            let epoch = state_at(history, written_ms)?.map(|it| it.epoch);
+            let stretches = history.stretches();
+            let mut ended = stretches
+                .windows(2)
+                .filter(|it| it[0].last.epoch < it[1].last.epoch);
+            Ok(ended
+                .find(|it| Some(it[0].last.epoch) == epoch)
+                .map(|it| it[0].last))
+        });
+        let Some(end) = end.await.map_err(unreadable)? else {
+            return Ok(false);
+        };
+        let catalogue = self.past_catalogue(end).await?;
+        Ok(catalogue.is_some_and(|it| it.get(database).is_some()))
+    }
+
     /// Returns `None` if the history lacks that state.
     async fn past_catalogue(&self, state: Position) -> Result<Option<Catalogue>, Failure> {
         let options = self.config.databases.engine.clone();
