@@ -13,6 +13,7 @@ mod long;
 mod long_reads;
 mod members;
 mod memory;
+#[cfg(feature = "long")]
 mod overload;
 mod recover;
 mod reports;

@@ -18,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 pub(super) const NOISY: [&str; 3] = ["noisy-0", "noisy-1", "noisy-2"];
 pub(super) const QUIET: &str = "quiet";
@@ -309,8 +310,12 @@ impl Load<'_> {
             ),
         ];
         let exchange = async {
-            let (mut socket, _) =
-                connect_async(format!("ws://{}/db/{}/", self.address, self.database)).await?;
+            let url = format!("ws://{}/db/{}/", self.address, self.database);
+            let mut upgrade = url.into_client_request()?;
+            upgrade
+                .headers_mut()
+                .insert(DEADLINE.0, DEADLINE.1.parse()?);
+            let (mut socket, _) = connect_async(upgrade).await?;
             for message in messages {
                 socket.send(Message::text(message.to_string())).await?;
             }
