@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use self::memory_limit::AnswerMemory;
 use self::memory_limit::Reservation;
+pub use self::memory_limit::{AnswerMemory, counted};
 use self::meta::Meta;
 pub use self::rows::{Discard, RowCollector};
 pub use self::script::ScriptRenderer;

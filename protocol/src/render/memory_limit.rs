@@ -43,20 +43,23 @@ impl Reservation {
         if self.bytes == 0 {
             return Bytes::from(answer);
         }
-        Bytes::from_owner(Counted {
-            answer,
-            _reservation: self,
-        })
+        counted(answer, self)
     }
 }
 
-struct Counted {
-    answer: Vec<u8>,
-    _reservation: Reservation,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.answer
+/// Keeps the reservation of some bytes until the last reference to them is dropped.
+pub fn counted(bytes: Vec<u8>, reservation: impl Send + 'static) -> Bytes {
+    struct Counted<R> {
+        bytes: Vec<u8>,
+        _reservation: R,
     }
+    impl<R> AsRef<[u8]> for Counted<R> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+    Bytes::from_owner(Counted {
+        bytes,
+        _reservation: reservation,
+    })
 }

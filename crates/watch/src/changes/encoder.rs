@@ -13,7 +13,7 @@ use tidemark_rows::{Change, Decoder, Error, Options, Pages, Row, Sink, Table};
 use super::context::{Context, overloaded};
 use super::entry::{Entry, EntryBuilder, Header};
 use super::layouts::{CountedLayouts, NO_ROOM};
-use super::long_rows;
+use super::long_rows::LongRows;
 
 /// Turns the transactions after a state into entries.
 pub(super) struct Encoder {
@@ -162,9 +162,8 @@ fn encode(
 
 fn push(entry: &mut EntryBuilder<'_>, change: Change<'_>, format: Format) -> Result<(), Failure> {
     let mut push_row = |op, row: Row<'_>, before: Option<Row<'_>>, after: Option<Row<'_>>| {
-        let long_bytes =
-            before.map_or(0, long_rows::json_bytes) + after.map_or(0, long_rows::json_bytes);
-        entry.push(&row.table.name, long_bytes, |out| match format {
+        let long = LongRows::of([before, after]);
+        entry.push(&row.table.name, long, |out| match format {
             Format::Tidemark => tidemark(out, op, row, [before, after]),
             Format::Debezium => debezium(out, op, row, [before, after]),
         })
@@ -189,7 +188,7 @@ fn push(entry: &mut EntryBuilder<'_>, change: Change<'_>, format: Format) -> Res
             (to, wire::Change::Rename { table, from })
         }
     };
-    entry.push(&table.name, 0, |out| {
+    entry.push(&table.name, LongRows::default(), |out| {
         serde_json::to_writer(out, &change).expect("a Vec takes every write");
     })
 }

@@ -10,7 +10,7 @@ use tidemark_protocol::transaction::Backing as _;
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId};
 
 use super::context::{Context, overloaded, unwritable};
-use super::long_rows;
+use super::long_rows::{self, LongRows};
 
 /// A run is read and checked as a whole, so it has only this fraction of a part.
 const RUNS_PER_PART: usize = 16;
@@ -114,21 +114,23 @@ impl<'c> EntryBuilder<'c> {
         self.entry.renames.push((from.to_owned(), to.to_owned()));
     }
 
-    /// Adds the change that `write` appends. Long rows take `long_bytes` of it.
+    /// Adds the change that `write` appends.
     pub(super) fn push(
         &mut self,
         table: &str,
-        long_bytes: usize,
+        long: LongRows,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), Failure> {
         let part_bytes = self.context.config.part_bytes;
         let mut _memory = None;
-        if long_bytes > 0 {
+        if long.json_bytes > 0 {
+            let pool = &self.context.statement_bytes;
             _memory = Some(long_rows::reserve(
-                &self.context.statement_bytes,
-                long_bytes,
+                pool,
+                long.record_bytes,
+                long.json_bytes,
             )?);
-            self.lines.reserve_exact(long_bytes + part_bytes);
+            self.lines.reserve_exact(long.json_bytes + part_bytes);
         }
         let start = self.lines.len();
         write(&mut self.lines);

@@ -1,6 +1,5 @@
 //! Reserves the memory of long rows. A row may have 64 MiB, its JSON six times as much, and each consumer gets a copy of that.
 
-use bytes::Bytes;
 use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::render::json;
 use tidemark_protocol::{Failure, ValueRef};
@@ -8,9 +7,42 @@ use tidemark_rows::{LONG_RECORD_BYTES, Row};
 
 use super::context::overloaded;
 
-/// Fails with 429 if others have the memory, and with 413 if the pool is too small.
-pub(super) fn reserve(pool: &Pool, bytes: usize) -> Result<Reservation, Failure> {
-    pool.try_reserve(Holder::REQUEST, bytes).ok_or_else(|| match bytes > pool.size() {
+/// What the long rows of one change take.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LongRows {
+    /// Their records, which are reserved already.
+    pub(super) record_bytes: usize,
+    pub(super) json_bytes: usize,
+}
+
+impl LongRows {
+    pub(super) fn of(rows: [Option<Row<'_>>; 2]) -> Self {
+        let length = |value: &ValueRef<'_>| match value {
+            ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.len(),
+            ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
+        };
+        let as_json = |value: &ValueRef<'_>| match value {
+            ValueRef::Text(text) => json::text_bytes(text),
+            other => length(other) / 3 * 4,
+        };
+        let mut long = Self::default();
+        for row in rows.into_iter().flatten() {
+            let record_bytes: usize = row.values.iter().map(length).sum();
+            if record_bytes > LONG_RECORD_BYTES {
+                // The key stands a second time.
+                let key = row.key().map(|(_, value)| as_json(&value));
+                long.json_bytes += row.values.iter().map(as_json).chain(key).sum::<usize>();
+                long.record_bytes += record_bytes;
+            }
+        }
+        long
+    }
+}
+
+/// Reserves `more` for a row that has `held` of the pool. Fails with 429 if others have the memory, and with 413 if the pool is too small.
+pub(super) fn reserve(pool: &Pool, held: usize, more: usize) -> Result<Reservation, Failure> {
+    let bytes = held + more;
+    pool.try_reserve(Holder::REQUEST, more).ok_or_else(|| match bytes > pool.size() {
         true => Failure::too_large(format!(
             "a row takes {bytes} bytes in a stream of changes, and this node has {} for it: leave its table out, or give the node more memory",
             pool.size()
@@ -19,38 +51,19 @@ pub(super) fn reserve(pool: &Pool, bytes: usize) -> Result<Reservation, Failure>
     })
 }
 
-/// Returns what the values of a row take as JSON, or 0 if the row is short.
-pub(super) fn json_bytes(row: Row<'_>) -> usize {
-    let of_value = |value: &ValueRef<'_>| match value {
-        ValueRef::Text(text) => json::text_bytes(text),
-        ValueRef::Blob(blob) => blob.len() / 3 * 4,
-        ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
-    };
-    let length = |value: &ValueRef<'_>| match value {
-        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.len(),
-        ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
-    };
-    if row.values.iter().map(length).sum::<usize>() <= LONG_RECORD_BYTES {
-        return 0;
-    }
-    // The key stands a second time.
-    let key = row.key().map(|(_, value)| of_value(&value));
-    row.values.iter().map(of_value).chain(key).sum()
-}
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::FailureKind;
 
-/// Keeps the reservation of a message until its last copy is dropped.
-pub(super) fn counted(message: Vec<u8>, memory: Option<Reservation>) -> Bytes {
-    struct Counted {
-        message: Vec<u8>,
-        _memory: Reservation,
-    }
-    impl AsRef<[u8]> for Counted {
-        fn as_ref(&self) -> &[u8] {
-            &self.message
-        }
-    }
-    match memory {
-        Some(_memory) => Bytes::from_owner(Counted { message, _memory }),
-        None => message.into(),
+    use super::*;
+
+    #[test]
+    fn only_a_row_that_could_fit_is_told_to_try_again() {
+        let pool = Pool::new(100);
+        let _record_and_others = pool.try_reserve(Holder::REQUEST, 60);
+        let refusal = |more| reserve(&pool, 30, more).err().map(|it| it.kind);
+        assert_eq!(refusal(40), None);
+        assert_eq!(refusal(70), Some(FailureKind::Overloaded));
+        assert_eq!(refusal(71), Some(FailureKind::TooLarge));
     }
 }

@@ -37,7 +37,7 @@ impl<F: Fn(PageNo, &mut Page) -> io::Result<()>> Pages for State<'_, F> {
     }
 
     fn reserve(&self, bytes: usize) -> io::Result<Box<dyn Any>> {
-        let reserved = long_rows::reserve(&self.job.context.statement_bytes, bytes);
+        let reserved = long_rows::reserve(&self.job.context.statement_bytes, 0, bytes);
         Ok(Box::new(reserved.map_err(io::Error::other)?))
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidemark_host::budget::Pool;
 use tidemark_protocol::changes::{ChangesRequest, Cursor, Format, Inside, Item};
+use tidemark_protocol::render::counted;
 use tidemark_protocol::{Bookmark, BookmarkKey, DatabaseId, Failure, FailureKind, Position};
 use tidemark_rows::LONG_RECORD_BYTES;
 
@@ -115,7 +116,7 @@ impl Selection {
         let cursor = cursor_after(sent + count);
         let is_long = bytes > self.part_bytes.max(LONG_RECORD_BYTES);
         let memory = is_long
-            .then(|| long_rows::reserve(memory, bytes))
+            .then(|| long_rows::reserve(memory, 0, bytes))
             .transpose()?;
         let mut out = Vec::with_capacity(bytes);
         begin_message(
@@ -138,7 +139,11 @@ impl Selection {
         }
         out.pop_if(|last| *last == b',');
         out.extend_from_slice(b"]}");
-        Ok((cursor, count, long_rows::counted(out, memory)))
+        let out = match memory {
+            Some(memory) => counted(out, memory),
+            None => out.into(),
+        };
+        Ok((cursor, count, out))
     }
 
     /// Returns the changes of the next message, and a bound of its size. They depend only on the first of them and on the size

@@ -214,7 +214,7 @@ async fn long_rows_keep_to_the_memory_of_statements_and_answers() {
     snapshot(7_100_000, 6_100_000).await.unwrap();
     for (statements, answers, kind) in [
         (900_000, 6_100_000, FailureKind::TooLarge),
-        (6_100_000, 6_100_000, FailureKind::Overloaded),
+        (6_100_000, 6_100_000, FailureKind::TooLarge),
         (7_100_000, 5_900_000, FailureKind::TooLarge),
     ] {
         assert_eq!(snapshot(statements, answers).await.unwrap_err().kind, kind);
