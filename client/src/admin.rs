@@ -14,7 +14,7 @@ use tidemark_protocol::placement::CellId;
 
 use crate::client::{Client, path_segment};
 use crate::error::Error;
-use crate::transport::{Call, Effect};
+use crate::transport::{Call, Effect, Reply};
 
 /// Databases asked for per page of a list.
 const PAGE_LENGTH: u32 = 100;
@@ -207,9 +207,21 @@ impl Client {
         name_or_uuid: &str,
         new_name: Option<&str>,
     ) -> Result<DatabaseInfo, Error> {
+        let undeleted = self.undelete_database_with_warnings(name_or_uuid, new_name);
+        Ok(undeleted.await?.0)
+    }
+
+    /// Like [`Client::undelete_database`], and returns the node's warnings too. It has one if the database may lack its last
+    /// writes, because an earlier version deleted it without recording its position.
+    pub async fn undelete_database_with_warnings(
+        &self,
+        name_or_uuid: &str,
+        new_name: Option<&str>,
+    ) -> Result<(DatabaseInfo, Vec<String>), Error> {
         let path = self.database_path(name_or_uuid, Some("undelete"))?;
         let body = serde_json::json!({ "new_name": new_name });
-        self.make(path, &body, LONG_WORK_MAX).await
+        let reply = self.post(path, &body, LONG_WORK_MAX).await?;
+        Ok((reply.result()?, warnings(&reply)))
     }
 
     pub(crate) async fn make<T: DeserializeOwned>(
@@ -218,12 +230,21 @@ impl Client {
         body: &impl Serialize,
         deadline: Duration,
     ) -> Result<T, Error> {
+        self.post(path, body, deadline).await?.result()
+    }
+
+    async fn post(
+        &self,
+        path: String,
+        body: &impl Serialize,
+        deadline: Duration,
+    ) -> Result<Reply, Error> {
         let body = serde_json::to_vec(body)
             .map_err(|error| Error::config(format!("write request: {error}")))?;
         let mut call = self.plain(Method::POST, path, Effect::Possible);
         call.body = Some(body.into());
         call.deadline = deadline;
-        self.call(&call).await?.result()
+        self.call(&call).await
     }
 
     /// All databases.
@@ -293,10 +314,7 @@ impl Client {
     ) -> Result<Vec<String>, Error> {
         let path = self.database_path(name_or_uuid, None)?;
         let call = self.plain(Method::DELETE, path, Effect::Possible);
-        // The database is deleted, whatever the body is.
-        let answer = self.call(&call).await?.envelope::<Envelope<IgnoredAny>>();
-        let warnings = answer.into_iter().flat_map(|it| it.messages);
-        Ok(warnings.map(|it| it.message).collect())
+        Ok(warnings(&self.call(&call).await?))
     }
 
     /// Returns the status of the node that answers.
@@ -332,4 +350,11 @@ impl Client {
             enough: usize::MAX,
         }
     }
+}
+
+/// Returns the warnings of a request that has taken effect, whatever its body is.
+fn warnings(reply: &Reply) -> Vec<String> {
+    let answer = reply.envelope::<Envelope<IgnoredAny>>();
+    let warnings = answer.into_iter().flat_map(|it| it.messages);
+    warnings.map(|it| it.message).collect()
 }

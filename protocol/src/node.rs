@@ -183,6 +183,9 @@ pub struct DatabaseInfo {
     /// The cell that has it, in a cluster of several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cell: Option<CellId>,
+    /// Only in the answer to an undeletion: nothing proves that the history had the last state.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_lack_writes: bool,
 }
 
 /// Which databases to list.

@@ -360,6 +360,7 @@ async fn infos(
         num_tables,
         primary_region: far(entry.id).unwrap_or(&primary_region).clone(),
         first_region: far(entry.id).unwrap_or(&first_region).clone(),
+        may_lack_writes: false,
     };
     Ok(entries.into_iter().zip(sizes).map(info).collect())
 }

@@ -259,12 +259,10 @@ impl Databases {
     }
 
     async fn undelete(&self, database: &str, new_name: Option<&str>) -> anyhow::Result<()> {
-        let made = match during(
-            "undeleting",
-            self.client.undelete_database(database, new_name),
-        )
-        .await
-        {
+        let undeleting = self
+            .client
+            .undelete_database_with_warnings(database, new_name);
+        let (made, warnings) = match during("undeleting", undeleting).await {
             Err(error) if error.kind() == Some(FailureKind::DatabaseExists) => {
                 bail!("{error}: choose another name with --as NAME")
             }
@@ -275,6 +273,9 @@ impl Databases {
             }
             made => made?,
         };
+        for warning in warnings {
+            note!("warning: {} is undeleted, but {warning}", made.name);
+        }
         self.warn_without_backup(&made.name, made.cell).await;
         self.print(
             &made,

@@ -160,6 +160,7 @@ impl Cluster {
             primary_region: region.clone(),
             first_region: region,
             cell: Some(cell),
+            may_lack_writes: false,
         })
     }
 

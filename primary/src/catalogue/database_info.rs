@@ -34,6 +34,7 @@ pub(crate) fn describe(
         primary_region: leader_region.unwrap_or_else(|| catalogue.primary_region().clone()),
         cell: catalogue.cells().map(|cells| cells.own),
         first_region: catalogue.primary_region().clone(),
+        may_lack_writes: false,
     }
 }
 

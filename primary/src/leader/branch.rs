@@ -70,6 +70,7 @@ impl Leader<'_> {
             is_present: at.is_none(),
             content,
             former: None,
+            may_lack_writes: false,
             settings: Vec::new(),
         }))
     }

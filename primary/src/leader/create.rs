@@ -56,6 +56,8 @@ pub(crate) struct NewDatabase {
     pub(super) content: Option<PastPages>,
     /// What an undeleted database was before.
     pub(super) former: Option<Former>,
+    /// Whether nothing proves that an undeleted database gets its last state.
+    pub(super) may_lack_writes: bool,
     /// Further statements that are committed when the database gets its name.
     pub(super) settings: Vec<Statement>,
 }
@@ -104,7 +106,8 @@ impl<'a> Leader<'a> {
             return Ok(created);
         }
         let creation = self.list_unfinished(&create).await.map_err(not_created)?;
-        self.give_name(creation, &name, request, Vec::new()).await
+        self.give_name(creation, &name, request, Vec::new(), false)
+            .await
     }
 
     pub(super) fn new_database_id(&self) -> LocalId {
@@ -250,8 +253,14 @@ impl<'a> Leader<'a> {
                 .map(|former| set_setting(FORMER, database, former)),
         );
         statements.extend(new.settings);
-        self.give_name(creation, &new.create.name, new.request, statements)
-            .await
+        self.give_name(
+            creation,
+            &new.create.name,
+            new.request,
+            statements,
+            new.may_lack_writes,
+        )
+        .await
     }
 
     /// Step 3, with further statements. Returns another database if the home knows that an earlier try created it.
@@ -261,6 +270,7 @@ impl<'a> Leader<'a> {
         name: &str,
         request: Option<RequestId>,
         mut statements: Vec<Statement>,
+        may_lack_writes: bool,
     ) -> Result<DatabaseInfo, Failure> {
         let (database, now) = (creation.database, timestamp(self.now_ms()));
         let unfinished = self.catalogue.require()?.get(database).cloned();
@@ -269,7 +279,10 @@ impl<'a> Leader<'a> {
             created_at: now.clone(),
             ..unfinished.ok_or_else(not_leading)?
         };
-        let created = self.measured(&entry).await?;
+        let created = DatabaseInfo {
+            may_lack_writes,
+            ..self.measured(&entry).await?
+        };
         let alone = self.cluster.alone().await;
         if alone.is_none() {
             match self
@@ -278,7 +291,12 @@ impl<'a> Leader<'a> {
                 .await?
             {
                 Claimed::Granted(inherited) => statements.extend(inherited),
-                Claimed::Before(created) => return Ok(created),
+                Claimed::Before(created) => {
+                    return Ok(DatabaseInfo {
+                        may_lack_writes,
+                        ..created
+                    });
+                }
             }
         }
         let sql = "UPDATE databases SET name = ?, created_at = ? WHERE uuid = ?";

@@ -49,10 +49,11 @@ impl Leader<'_> {
         let create = with_settings_of(&entry, name);
         // A leader outside the jurisdiction may have no history of it.
         self.config.regions.check(&create, &self.config.region)?;
+        let mut may_lack_writes = false;
         let content = match self.history.last_stretch(database).await? {
             Some(kept) => {
                 let position = kept.last;
-                self.history.check_is_last(&entry, kept).await?;
+                may_lack_writes = !self.history.is_proved_last(&entry, kept).await?;
                 Some(Origin { database, position })
             }
             None if deleted.was_empty => None,
@@ -83,6 +84,7 @@ impl Leader<'_> {
             origin: content,
             content: None,
             former: Some(former),
+            may_lack_writes,
             settings,
         }))
     }

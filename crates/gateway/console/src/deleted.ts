@@ -1,6 +1,6 @@
 // Deletes databases, lists the deleted ones, and undeletes them.
 
-import { ask, databasePath, databasesPath, OPEN_ENDED, post } from "./api.js";
+import { ask, databasePath, databasesPath, OPEN_ENDED } from "./api.js";
 import { cluster } from "./cluster.js";
 import { confirmAction } from "./confirm.js";
 import { openCreated } from "./create.js";
@@ -31,11 +31,13 @@ $("database-list").addEventListener("click", ({ target }) => {
       const answer = await ask(databasePath(found.uuid), { method: "DELETE" });
       forgetSession(found.name);
       await list();
-      const [warning]: { message: string }[] = JSON.parse(answer.text).messages;
-      if (warning) say(notice, `${found.name} is deleted, but ${warning.message}.`);
+      const warning = warningOf(answer);
+      if (warning) say(notice, `${found.name} is deleted, but ${warning}.`);
     },
   });
 });
+
+const warningOf = ({ text }: { text: string }): string | undefined => JSON.parse(text).messages[0]?.message;
 
 async function list(): Promise<void> {
   try {
@@ -55,8 +57,12 @@ function item({ uuid, name, deleted_at = "" }: Deleted): HTMLElement {
   const onsubmit = (event: Event) => {
     event.preventDefault();
     void attempt(button, notice, async () => {
-      const body = { new_name: field.value.trim() || undefined };
-      openCreated((await post<Deleted>(databasePath(uuid, "/undelete"), body, OPEN_ENDED)).name);
+      const body = JSON.stringify({ new_name: field.value.trim() || undefined });
+      const headers = { ...OPEN_ENDED.headers, "content-type": "application/json" };
+      const answer = await ask(databasePath(uuid, "/undelete"), { ...OPEN_ENDED, method: "POST", headers, body });
+      const warning = warningOf(answer);
+      if (warning) say(notice, `${answer.result.name} is undeleted, but ${warning}.`);
+      else openCreated(answer.result.name);
     });
   };
   const when = el("span.detail", { title: uuid }, `deleted ${localTime(new Date(deleted_at))}`);

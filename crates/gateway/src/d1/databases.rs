@@ -35,6 +35,8 @@ use crate::metrics::Route;
 
 /// The code of the warning that a deletion may be final.
 const WITHOUT_HISTORY: u32 = 7910;
+/// The code of the warning that an undeleted database may lack its last writes.
+const MAY_LACK_WRITES: u32 = 7911;
 
 /// The page sizes are D1's.
 const PER_PAGE_DEFAULT: u64 = 1000;
@@ -75,7 +77,16 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
 
 /// Returns the answer that describes a database.
 pub(super) fn described(info: DatabaseInfo) -> Response {
-    envelope::success(&Database::from(info), None)
+    if !info.may_lack_writes {
+        return envelope::success(&Database::from(info), None);
+    }
+    let message = "it may lack its last writes. It has the last state that the history has, but the position at which the database \
+                   ended is not on record. Check its newest rows";
+    let warning = ErrorItem {
+        code: MAY_LACK_WRITES,
+        message: message.to_owned(),
+    };
+    envelope::warning(&Database::from(info), warning)
 }
 
 /// Chooses the cell of a new database. `cell` is the one that the request names.
@@ -181,10 +192,11 @@ pub(super) fn deleted(lacks_last_state: bool) -> Response {
     }
     let message = "the deletion may be final, because the leader's history lacks the last state. The history is off, or its \
                    disk was full or has failed. Another voter or a backup may have that state";
-    envelope::warning(ErrorItem {
+    let warning = ErrorItem {
         code: WITHOUT_HISTORY,
         message: message.to_owned(),
-    })
+    };
+    envelope::warning(&(), warning)
 }
 
 /// Handles `PUT`, whose body has all properties that can be changed.

@@ -238,6 +238,7 @@ fn info(uuid: &str, name: &str) -> DatabaseInfo {
         primary_region: region(),
         first_region: region(),
         cell: None,
+        may_lack_writes: false,
     }
 }
 

@@ -100,10 +100,10 @@ pub fn success(result: &impl Serialize, info: Option<&ResultInfo>) -> Response {
     json(StatusCode::OK, Body::from(write_success(&result, info)))
 }
 
-/// Builds the response for a success that has no result, but something that the caller should know.
-pub fn warning(message: ErrorItem) -> Response {
-    let envelope = Envelope::<()> {
-        result: None,
+/// Builds the response for a success with something that the caller should know.
+pub fn warning(result: &impl Serialize, message: ErrorItem) -> Response {
+    let envelope = Envelope {
+        result: Some(result),
         success: true,
         errors: Vec::new(),
         messages: vec![message],

@@ -134,29 +134,24 @@ impl PastStates {
         }
     }
 
-    /// Fails if a deleted database had, or may have had, a later state than the one with which `kept`, its history here, ends.
-    pub(crate) async fn check_is_last(
+    /// Whether a deleted database ended with the same state as `kept`, its history here. Only its recorded position proves that.
+    /// Fails if it went further, or if it has no such record and the history has a gap since.
+    pub(crate) async fn is_proved_last(
         &self,
         entry: &CatalogueEntry,
         kept: Stretch,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let (database, uuid, end) = (entry.id, entry.uuid, kept.last);
         let handle = self.databases.handle(LocalId::CATALOGUE).await?;
         let ask = move || last_positions::went_beyond(handle.database(), database, end);
         let went_beyond = self.databases.context.on_sql_thread(ask).await?;
         let reason = match went_beyond.map_err(unreadable)? {
             Some(true) => "lacks the last writes to",
-            None if self.is_left_by_restore(database, kept.last_ms).await? => return Ok(()),
+            Some(false) => return Ok(true),
             // Version 0.1.0 recorded no position, nor did 0.2.0 while its history was off. And a record may have expired.
-            None if kept.last_ms < self.archive()?.since_ms() => {
-                "has a gap, and may lack the last writes to"
-            }
-            None if self.record_of(database).await?.is_none()
-                && self.look_up(database).await?.lacks_record =>
-            {
-                "may lack the last writes to"
-            }
-            Some(false) | None => return Ok(()),
+            None if kept.last_ms >= self.archive()?.since_ms() => return Ok(false),
+            None if self.is_left_by_restore(database, kept.last_ms).await? => return Ok(false),
+            None => "has a gap, and may lack the last writes to",
         };
         let text = format!(
             "the leader's history {reason} database {uuid}: it ends at {end}. If there are other \

@@ -20,8 +20,6 @@ const NAMING_WRITES_MAX: usize = 16;
 pub(super) struct LookedUp {
     pub(super) deletion: Deletion,
     pub(super) was_named: bool,
-    /// A version that records deletions had led the cell by then. So its history was off, or the record has expired.
-    pub(super) lacks_record: bool,
 }
 
 impl PastStates {
@@ -42,7 +40,6 @@ impl PastStates {
                 Ok(LookedUp {
                     deletion,
                     was_named,
-                    ..
                 }) => drop(cache.insert(database, was_named.then_some(deletion))),
                 // Its last state or its name is not kept, so it cannot be undeleted.
                 Err(failure) if failure.kind == FailureKind::NoDatabase || may_skip => {}
@@ -70,7 +67,7 @@ impl PastStates {
                 history.states_from(then, NAMING_WRITES_MAX)
             })
         });
-        let (mut found, mut was_named, mut lacks_record) = (None, true, false);
+        let (mut found, mut was_named) = (None, true);
         let states = states.await.map_err(unreadable)?;
         // The empty catalogue has no tables.
         for state in states.into_iter().filter(|it| it.seq != Seq::ZERO) {
@@ -79,8 +76,6 @@ impl PastStates {
                 was_named = false;
                 break;
             };
-            // The same version began to record the regions of members.
-            lacks_record |= !catalogue.regions().is_empty();
             found = Some(Deletion {
                 entry: entry.clone(),
                 origin: catalogue.origin(database),
@@ -94,11 +89,10 @@ impl PastStates {
         Ok(LookedUp {
             deletion: found.ok_or_else(unknown)?,
             was_named,
-            lacks_record,
         })
     }
 
-    /// Whether a database was never deleted: the catalogue listed it until its epoch ended, and a restore or recovery left it out.
+    /// Whether the catalogue's history lists a database until the end of its epoch, as it does if a restore or recovery left it out.
     pub(super) async fn is_left_by_restore(
         &self,
         database: LocalId,

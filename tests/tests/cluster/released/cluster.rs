@@ -128,9 +128,8 @@ async fn primary_answers(examiner: &Examiner, expected: &Value) {
 /// Undeletes a database, branches from a past state and undoes a restore.
 async fn history_is_usable(examiner: &Examiner, expected: &Value) {
     let deleted = &expected["deleted"];
-    // That release did not record its deletions.
-    let undelete = format!("{}/undelete", word(&deleted["database"]));
-    examiner.post(&undelete, &json!({})).await;
+    // That release did not record its deletions, so the answer warns.
+    examiner.undelete(word(&deleted["database"]), &[7911]).await;
     examiner.query(deleted, &[]).await;
     examiner.past(&deleted["earlier"], "bookmark").await;
 

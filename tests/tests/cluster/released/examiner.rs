@@ -142,6 +142,22 @@ impl Examiner {
             .await;
     }
 
+    /// Undeletes a database, retries that, and checks the codes of the warnings in both answers.
+    pub(super) async fn undelete(&self, database: &str, warnings: &[u64]) {
+        let path = Api::path(&format!("{database}/undelete"));
+        let id = uuid::Uuid::new_v4().to_string();
+        let id = [("tidemark-request-id", id.as_str())];
+        for _ in 0..2 {
+            let reply = self
+                .send(Method::POST, &path, TOKEN, &id, "{}".to_owned())
+                .await;
+            assert_eq!(reply.status, 200, "{}, {path}: {}", self.node, reply.text);
+            let messages = reply.json["messages"].as_array().unwrap().iter();
+            let codes: Vec<_> = messages.map(|it| it["code"].as_u64().unwrap()).collect();
+            assert_eq!(codes, warnings, "{}", reply.text);
+        }
+    }
+
     async fn call(&self, method: Method, path: &str, body: String) -> Value {
         let reply = self.send(method, path, TOKEN, &[], body).await;
         assert_eq!(reply.status, 200, "{}, {path}: {}", self.node, reply.text);
