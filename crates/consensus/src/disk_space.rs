@@ -51,6 +51,11 @@ impl Consensus {
         inner.space.look().after(owed)
     }
 
+    /// Returns the space that is left now.
+    pub fn present_disk_space(&self) -> Space {
+        self.inner.space.look()
+    }
+
     /// Whether this follower can store and apply these entries.
     pub(crate) fn has_room_for(&self, entries: &[CellEntry]) -> bool {
         let guard = &self.inner.space;

@@ -42,7 +42,7 @@ impl Membership {
                 .tracker
                 .serves()
                 .then(|| room.better_leader(&self.consensus, own));
-            let is_urgent = DiskRoom::is_filled_by_another(own);
+            let is_urgent = DiskRoom::is_filled_by_another(&self.consensus);
             let wait = if is_urgent {
                 URGENT_WAIT
             } else {

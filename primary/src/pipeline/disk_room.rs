@@ -142,18 +142,28 @@ impl DiskRoom {
         (followers, majority)
     }
 
-    /// Whether another program must have filled the disk. This node's own temporary files stop well before.
-    pub(crate) fn is_filled_by_another(own: Space) -> bool {
+    /// Whether another program must have filled the disk. This node's own temporary files stop well before. Transactions that are
+    /// not written yet do not count, because they would take as much from the next leader.
+    pub(crate) fn is_filled_by_another(consensus: &Consensus) -> bool {
+        let own = consensus.present_disk_space();
         own.free < own.kept_from_temporary_files() / 4
     }
 
     /// Returns a follower that should lead, because this node's disk is nearly full and a majority of others has plenty.
     pub(crate) fn better_leader(&self, consensus: &Consensus, own: Space) -> Option<NodeId> {
-        let (mut followers, majority) = self.followers(consensus, true);
-        followers.retain(|it| it.room != room_of(Space::UNKNOWN));
-        let theirs = followers.get(majority - 1)?.room.for_growth;
-        let is_better = own.for_growth() < own.margin() && theirs > 2 * own.margin();
-        is_better.then_some(followers[0].node)
+        let (followers, majority) = self.followers(consensus, true);
+        let with_plenty = self.with_plenty(followers, own);
+        let is_better = own.for_growth() < own.margin() && with_plenty.len() >= majority;
+        is_better.then(|| with_plenty[0].node)
+    }
+
+    /// Keeps the followers that can grow by two margins, once they have all that is admitted.
+    fn with_plenty(&self, mut followers: Vec<Report>, own: Space) -> Vec<Report> {
+        let admitted = self.admitted.load(Relaxed);
+        followers.retain(|it| {
+            it.room != room_of(Space::UNKNOWN) && it.left(true, admitted) > Some(2 * own.margin())
+        });
+        followers
     }
 
     /// Returns the reports of this node and of the followers that complete a majority, and what this node has measured.
@@ -193,7 +203,7 @@ impl DiskRoom {
         let admitted = self.admitted.load(Relaxed);
         if let Some(full) = needed.iter().find(|it| it.room(grows) < COPIES * bytes) {
             if full.node == self.node
-                && Self::is_filled_by_another(space)
+                && Self::is_filled_by_another(consensus)
                 && self.better_leader(consensus, space).is_some()
             {
                 let text =
@@ -304,4 +314,29 @@ fn full_disk(node: NodeId, room: u64, needed: u64) -> Failure {
         "the disk of voter {node} has room for {room} bytes, and this write needs {needed}. Enlarge the disk, or delete or \
          move databases. Their history frees its space after an hour"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// At stake: the leadership goes to a voter that the same transactions are about to fill.
+    #[test]
+    fn a_follower_has_plenty_only_after_the_transactions_that_are_on_their_way() {
+        let space = Space {
+            free: 140 << 20,
+            reserved: 10 << 20,
+            all: 400 << 20,
+        };
+        let room = DiskRoom::new(NodeId(1), Counter::default());
+        let have_plenty = || {
+            let reports = room.reports.lock().values().copied().collect();
+            room.with_plenty(reports, space).len()
+        };
+        room.begin_probe(NodeId(2))(Some(room_of(space)));
+        room.begin_probe(NodeId(3))(None);
+        assert_eq!(have_plenty(), 1);
+        room.admitted.store(30 << 20, Relaxed);
+        assert_eq!(have_plenty(), 0);
+    }
 }
