@@ -42,5 +42,6 @@ pub struct DumpOptions {
     pub keeps_rowids: bool,
 }
 
-/// Takes the text piece by piece, and may block. It returns `false` when the reader has gone.
+/// Takes the text piece by piece, and may block. It returns `false` when the reader has gone. A piece of an export ends with a line
+/// feed if it ends a statement. Only a long row takes several pieces, and no later row begins in the last of them.
 pub type DumpOutput = Box<dyn FnMut(Bytes) -> bool + Send>;

@@ -177,13 +177,16 @@ fn the_columns_of_views_that_were_read_are_forgotten_when_they_take_too_much() {
 fn an_export_hands_over_a_long_value_in_small_pieces() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t AS SELECT zeroblob(3000000), printf('%.*c', 3000000, 'x')");
-    let (pieces, lengths) = std::sync::mpsc::channel();
-    let output: DumpOutput = Box::new(move |piece| pieces.send(piece.len()).is_ok());
+    node.commit("INSERT INTO t SELECT * FROM t");
+    let (sender, pieces) = std::sync::mpsc::channel();
+    let output: DumpOutput = Box::new(move |piece| sender.send(piece).is_ok());
     node.database
         .export(&DumpOptions::default(), soon().deadline, output)
         .unwrap();
-    let lengths = Vec::from_iter(lengths);
-    assert!(lengths.iter().sum::<usize>() > 9_000_000 && lengths.iter().all(|it| *it < MIB / 8));
+    let pieces = Vec::from_iter(pieces);
+    assert!(pieces.concat().len() > 18_000_000 && pieces.iter().all(|it| it.len() < MIB / 8));
+    let rows = pieces.iter().filter(|it| it.ends_with(b"x');\n"));
+    assert_eq!(rows.count(), 2, "each row ends a piece");
 }
 
 #[test]

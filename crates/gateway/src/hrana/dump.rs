@@ -32,7 +32,8 @@ use tidemark_protocol::{
 };
 use tidemark_router::forwarder::{Effect, is_outage};
 use tokio::sync::watch;
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::address::{addressed, database};
@@ -55,6 +56,8 @@ const HELD_BYTES_MAX: u64 = 1 << 20;
 const PIECE_BYTES: u64 = 256 << 10;
 /// The time that the export may take. The client may take longer to fetch it.
 const EXPORT_MAX: Duration = Duration::from_secs(600);
+/// The time for the last line of a failed dump to leave the buffers, before its connection is dropped.
+const LAST_LINE_WAIT: Duration = Duration::from_secs(1);
 
 const SQL: HeaderValue = HeaderValue::from_static("application/sql");
 const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
@@ -62,7 +65,7 @@ const NEVER: HeaderValue = HeaderValue::from_static("private, no-store");
 /// How far an export has come.
 #[derive(Default)]
 struct Progress {
-    /// The bytes in its file. They are whole statements.
+    /// The bytes of whole statements in its file. Only these are sent, so that the reason of a failure can follow them.
     bytes: u64,
     end: Option<Result<(), Failure>>,
     /// Keeps the file within the spool's bounds from the end of the export to the end of the answer.
@@ -294,8 +297,10 @@ impl Writer {
             self.end(Err(error.into()));
             return false;
         }
-        let bytes = file.bytes();
-        self.progress.send_modify(|progress| progress.bytes = bytes);
+        if piece.ends_with(b"\n") {
+            let bytes = file.bytes();
+            self.progress.send_modify(|progress| progress.bytes = bytes);
+        }
         true
     }
 
@@ -303,6 +308,9 @@ impl Writer {
     fn end(&mut self, end: Result<(), Failure>) {
         if let Some(file) = self.file.take() {
             self.progress.send_modify(|progress| {
+                if end.is_ok() {
+                    progress.bytes = file.bytes();
+                }
                 (progress.end, progress._file) = (Some(end), Some(file.finish()));
             });
         }
@@ -365,8 +373,7 @@ impl Reader {
         let pieces = first.chain(rest.flat_map(stream::iter));
         Body::from_stream(pieces.then(async |piece| {
             if piece.is_err() {
-                // Lets the server send what it has before it drops the connection.
-                yield_now().await;
+                sleep(LAST_LINE_WAIT).await;
             }
             piece
         }))
@@ -382,8 +389,7 @@ impl Reader {
         let piece = spool::read(&self.file, self.sent_bytes, length).await;
         let piece = piece.map_err(|error| unreadable(&error))?;
         self.sent_bytes += length;
-        // The export hands over a long value in parts, which have no line ends.
-        self.is_between_statements = self.sent_bytes == bytes && piece.ends_with(b"\n");
+        self.is_between_statements = self.sent_bytes == bytes;
         Ok(Some(piece.into()))
     }
 

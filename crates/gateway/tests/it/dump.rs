@@ -90,8 +90,8 @@ async fn a_late_failure_breaks_the_connection_and_commits_nothing() {
     let behind = Double::following(&leader.base);
     behind.forward_all();
     let behind = Server::start(behind).await;
-    // The double writes seven bytes at a time.
-    let text = Bytes::from("BEGIN;\n".repeat(200_000));
+    // The double writes seven bytes at a time, so the spool fills within a statement.
+    let text = Bytes::from(format!("SELECT '{}';\n", "x".repeat(689)).repeat(2000));
     leader.node.script_exports(vec![Reply::Answer(text); 2]);
     let client = reqwest::Client::builder().no_proxy().timeout(WAIT_MAX * 6);
     let client = client.build().unwrap();
@@ -108,7 +108,9 @@ async fn a_late_failure_breaks_the_connection_and_commits_nothing() {
             }
         };
         assert!(!error.is_timeout(), "{error}");
-        assert!(!String::from_utf8(text).unwrap().contains("COMMIT"));
+        let text = String::from_utf8(text).unwrap();
+        assert!(!text.contains("COMMIT"));
+        assert!(text.contains("';\nROLLBACK; -- this dump is incomplete: "));
     }
 }
 

@@ -34,7 +34,7 @@ use super::plan::{self, Plan};
 
 /// Text is handed over in pieces of about this.
 const PIECE_BYTES: usize = 64 << 10;
-/// With room for the row that makes it full.
+/// With room for the row that makes it full. Only a row that does not fit is split.
 const PIECE_CAPACITY: usize = PIECE_BYTES + PIECE_BYTES / 4;
 
 /// The sink that writes the text. `F` says which double SQLite makes of a literal.
@@ -49,6 +49,8 @@ pub(super) struct Dump<F> {
     statement: usize,
     /// Whether the one that runs has yielded a row.
     has_rows: bool,
+    /// Whether a part of the present row was handed over.
+    is_row_split: bool,
     text: Vec<u8>,
 }
 
@@ -61,6 +63,7 @@ impl<F> Dump<F> {
             unwanted: false,
             statement: 0,
             has_rows: false,
+            is_row_split: false,
             text: Vec::with_capacity(PIECE_CAPACITY),
         }
     }
@@ -116,7 +119,8 @@ impl<F: FnMut(&str) -> Option<f64>> ResultSink for Dump<F> {
         }
         // A value may take 128 MiB as text.
         write_value_in_parts(&mut self.text, value, &mut self.reads, |text| {
-            if text.len() >= PIECE_BYTES {
+            if text.len() >= PIECE_CAPACITY {
+                self.is_row_split = true;
                 hand_over(text, &mut self.output, &mut self.unwanted);
             }
         });
@@ -124,7 +128,7 @@ impl<F: FnMut(&str) -> Option<f64>> ResultSink for Dump<F> {
 
     fn end_row(&mut self) -> Result<(), AnswerLimit> {
         self.text.extend_from_slice(b");\n");
-        if self.text.len() >= PIECE_BYTES {
+        if std::mem::take(&mut self.is_row_split) || self.text.len() >= PIECE_BYTES {
             self.flush();
         }
         if self.unwanted {
