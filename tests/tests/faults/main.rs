@@ -13,7 +13,6 @@ mod long;
 mod long_reads;
 mod members;
 mod memory;
-#[cfg(feature = "long")]
 mod overload;
 mod recover;
 mod reports;

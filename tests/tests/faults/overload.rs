@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidemark_tests::{
-    Bound, Cell, Confined, Layout, LongTimeouts, ROUNDS, Seed, SmallDisks, rounds,
+    Bound, Cell, Confined, Layout, LongTimeouts, Node, ROUNDS, Seed, SmallDisks, rounds,
 };
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -25,6 +25,8 @@ const CLIENTS: u64 = 6;
 /// The real program makes its allocator return freed memory. That of the tests has glibc's, which must be told to.
 const RETURN_FREED_MEMORY: &str = "export MALLOC_MMAP_THRESHOLD_=131072 MALLOC_ARENA_MAX=4";
 const DISK_MIB: u32 = 400;
+/// A node logs this if it has no room for the rest of a dump.
+const REFUSED_DUMP: &str = r#"a dump broke off kind="overloaded""#;
 const PATIENCE: Duration = Duration::from_secs(180);
 
 fn by_hand() -> String {
@@ -88,19 +90,29 @@ async fn no_legal_load_ends_a_node_or_fails_a_quiet_tenant() {
     for node in cell.nodes_mut() {
         assert_eq!(node.ended(), None, "{} has ended", node.name());
     }
-    let wrong = noise.wrong_answers();
-    assert!(wrong.is_empty(), "{wrong:#?}");
-    assert_eq!(api.status().await.expect("the status").term, term);
+    let mut unacknowledged = 0;
     for name in NOISY.into_iter().chain([QUIET]) {
         let marks = api.query(name, "SELECT n FROM marks").ok().await;
         let marks = marks
             .rows()
             .iter()
             .map(|row| row["n"].as_u64().expect("a number"));
-        let acknowledged = noise.acknowledged(name);
-        assert_eq!(BTreeSet::from_iter(marks), acknowledged, "{name}");
+        let (marks, acknowledged) = (BTreeSet::from_iter(marks), noise.acknowledged(name));
+        assert!(marks.is_superset(&acknowledged), "{name} has lost a write");
         assert!(name != QUIET || !acknowledged.is_empty());
+        unacknowledged += marks.len() - acknowledged.len();
     }
     cell.verified(PATIENCE).await;
+    let wrong = noise.wrong_answers();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert_eq!(unacknowledged, 0, "refused writes have taken effect");
+    assert_eq!(api.status().await.expect("the status").term, term);
+    let refused_dumps = |node: &Node| node.log().matches(REFUSED_DUMP).count();
+    let refused_dumps: usize = cell.nodes().map(refused_dumps).sum();
+    let broken = noise.broken_dumps();
+    assert!(
+        broken <= refused_dumps,
+        "{broken} dumps broke, {refused_dumps} were refused"
+    );
     cell.stop().await;
 }

@@ -42,6 +42,8 @@ struct Record {
     /// One answer that is not allowed, for each load and beginning of its text.
     wrong: BTreeMap<(&'static str, String), String>,
     acknowledged: BTreeMap<String, BTreeSet<u64>>,
+    /// The dumps whose connection broke after the status 200.
+    broken_dumps: usize,
 }
 
 /// One load on one database at one node.
@@ -179,6 +181,10 @@ impl Noise {
     pub(super) fn wrong_answers(&self) -> Vec<String> {
         let line = |((load, _), text): (&(&str, String), _)| format!("{load}: {text}");
         self.record().wrong.iter().map(line).collect()
+    }
+
+    pub(super) fn broken_dumps(&self) -> usize {
+        self.record().broken_dumps
     }
 
     pub(super) fn acknowledged(&self, database: &str) -> BTreeSet<u64> {
@@ -382,14 +388,20 @@ impl Load<'_> {
             }
         };
         let mut end = Vec::new();
-        while let Ok(Some(piece)) = answer.chunk().await {
-            end.extend(piece);
+        let is_broken = loop {
+            match answer.chunk().await {
+                Ok(Some(piece)) => end.extend_from_slice(&piece),
+                last => break last.is_err(),
+            }
             end.drain(..end.len().saturating_sub(1000));
-        }
+        };
+        self.noise.record().broken_dumps += usize::from(is_broken);
         let end = String::from_utf8_lossy(&end);
-        // A dump that fails after its first bytes gives the reason in its last line.
+        // A dump that fails after its first bytes gives the reason in its last line, and in the node's log. A client that reads
+        // slowly may lose that line with the connection.
         match (answer.status().as_u16(), end.split_once("\nROLLBACK; -- ")) {
             (200, Some((_, reason))) => self.note_text(400, reason),
+            (200, None) if is_broken => false,
             (200, None) if !end.ends_with("COMMIT;\n") => self.note_text(0, &end),
             (status, _) => self.note_text(status, &end),
         };
