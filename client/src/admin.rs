@@ -212,7 +212,7 @@ impl Client {
     }
 
     /// Like [`Client::undelete_database`], and returns the node's warnings too. It has one if the database may lack its last
-    /// writes, because an earlier version deleted it without recording its position.
+    /// writes, as when it was lost with its cell.
     pub async fn undelete_database_with_warnings(
         &self,
         name_or_uuid: &str,

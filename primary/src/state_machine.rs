@@ -7,7 +7,7 @@
 //! replayed transaction gets the same verdict as the first time. The writer skips those that its files already have. The
 //! same holds after a peer's state was installed, whose files may be newer than its manifest.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,8 +49,6 @@ pub(crate) struct StateMachine {
     archive: Option<Arc<Archive>>,
     installer: Installer,
     committed: Manifest,
-    /// The databases that were deleted between the last persist and the start, and the ends of their histories once they are read.
-    deleted: HashMap<LocalId, Option<Position>>,
     /// The last persist has not succeeded.
     is_unpersisted: Arc<AtomicBool>,
 }
@@ -83,12 +81,10 @@ impl StateMachine {
         archive: Option<Arc<Archive>>,
         installer: Installer,
     ) -> Self {
-        let mut deleted = HashMap::new();
         for database in committed.positions.keys() {
             // It was deleted after the last persist, so the replay can skip it.
             if !databases.has(*database) {
                 databases.mark_gone(*database);
-                deleted.insert(*database, None);
             }
         }
         databases.begin_at(&committed);
@@ -98,7 +94,6 @@ impl StateMachine {
             archive,
             installer,
             committed,
-            deleted,
             is_unpersisted: Arc::default(),
         }
     }
@@ -110,7 +105,6 @@ impl StateMachine {
         if committed != header.base {
             if self.databases.is_gone(header.database) {
                 // Its earlier transactions were skipped too.
-                Box::pin(self.skip_deleted(header.database, header.next)).await;
                 return Ok(());
             }
             tracing::warn!(
@@ -127,7 +121,6 @@ impl StateMachine {
             Ok(handle) => handle,
             Err(DatabasesError::Gone { .. }) => {
                 self.committed.positions.remove(&header.database);
-                Box::pin(self.skip_deleted(header.database, header.next)).await;
                 return Ok(());
             }
             Err(error) => return Err(MachineError::new("open a database", error)),
@@ -148,28 +141,6 @@ impl StateMachine {
         handle.enqueue_committed(transaction.clone()).await;
         self.databases.context.feed.push(transaction);
         Ok(())
-    }
-
-    /// Notes a gap if the replay skips a transaction that the history lacks, as when it was off before the start.
-    async fn skip_deleted(&mut self, database: LocalId, next: Position) {
-        let (Some(archive), Some(end)) = (&self.archive, self.deleted.get_mut(&database)) else {
-            return;
-        };
-        if end.is_none() {
-            // Nothing is undeleted from a history that is missing or cannot be read.
-            *end = archive
-                .end_on_disk(database)
-                .await
-                .ok()
-                .flatten()
-                .map(|it| it.last);
-        }
-        if end.is_some_and(|end| end.reached(&next)) {
-            return;
-        }
-        if self.deleted.remove(&database).flatten().is_some() {
-            archive.note_missed(database);
-        }
     }
 
     /// Commits the first state of a database, which each voter was to copy by itself. One that has not must fetch it.

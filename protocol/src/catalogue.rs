@@ -16,7 +16,7 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 
-pub use self::deletions::{Deletion, DeletionReader};
+pub use self::deletions::{Deletion, DeletionReader, LAST_POSITIONS};
 use self::epoch_ends::Ends;
 pub use self::epoch_ends::{AncestryQuery, EpochEnd, Fate, lost_bookmark};
 use self::hidden::HIDDEN;

@@ -274,7 +274,7 @@ impl Databases {
             made => made?,
         };
         for warning in warnings {
-            note!("warning: {} is undeleted, but {warning}", made.name);
+            note!("warning: {warning}");
         }
         self.warn_without_backup(&made.name, made.cell).await;
         self.print(

@@ -7,7 +7,6 @@ mod epochs;
 mod given;
 mod window;
 
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -212,14 +211,14 @@ async fn backup_learns_the_jurisdiction_of_listed_and_deleted_databases() {
 
 /// At stake: an undeletion succeeds without the writes that came while the history was off.
 #[tokio::test(flavor = "multi_thread")]
-async fn deletion_without_a_history_leaves_a_gap_and_is_not_undone_once_its_record_has_expired() {
-    let [home, killed] = [(); 2].map(|()| TempDir::new().unwrap());
+async fn deletion_without_a_history_is_not_undone_once_its_record_has_expired() {
+    let home = TempDir::new().unwrap();
     let clock = Arc::<Ticking>::default();
     let primary = start_by(home.path(), Arc::clone(&clock)).await;
     let term = serving_after(&primary, Default::default()).await;
     let other = database_in(&primary, "other", None).await.id();
     let handle = database_in(&primary, "shop", None).await;
-    let (shop, since_ms) = (handle.id(), archive(&primary).since_ms());
+    let shop = handle.id();
     write(&handle, TABLE, term).await.unwrap();
     drop(handle);
     primary.stop().await;
@@ -231,14 +230,10 @@ async fn deletion_without_a_history_leaves_a_gap_and_is_not_undone_once_its_reco
     let handle = primary.databases.handle(shop).await.unwrap();
     write(&handle, INSERT, term).await.unwrap();
     drop(handle);
-    // The node is as if it were killed after the deletion: its log is not purged, and the database has no files.
-    let copied = Command::new("cp")
-        .arg("-R")
-        .args([home.path().join(".").as_os_str(), killed.path().as_os_str()])
-        .status();
-    assert!(copied.unwrap().success());
-    std::fs::remove_dir_all(killed.path().join("databases").join(shop.to_string())).unwrap();
     primary.delete(shop.uuid_if_first(), None).await.unwrap();
+    // Otherwise the name could mean an earlier database in another cell.
+    let named = primary.deleted(call(Duration::from_secs(20)), Some("shop"));
+    assert_eq!(named.await.unwrap().len(), 1);
     // The next deletion removes the record.
     clock.pass(Duration::from_secs(40 * 24 * 3600));
     primary.delete(other.uuid_if_first(), None).await.unwrap();
@@ -251,10 +246,6 @@ async fn deletion_without_a_history_leaves_a_gap_and_is_not_undone_once_its_reco
         refusal.message.contains("may lack the last writes"),
         "{refusal}"
     );
-    primary.stop().await;
-
-    let primary = start_by(killed.path(), clock).await;
-    assert!(archive(&primary).since_ms() > since_ms);
     primary.stop().await;
 }
 

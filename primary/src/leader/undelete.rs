@@ -49,13 +49,10 @@ impl Leader<'_> {
         let create = with_settings_of(&entry, name);
         // A leader outside the jurisdiction may have no history of it.
         self.config.regions.check(&create, &self.config.region)?;
-        let mut may_lack_writes = false;
-        let content = match self.history.last_stretch(database).await? {
-            Some(kept) => {
-                let position = kept.last;
-                may_lack_writes = !self.history.is_proved_last(&entry, kept).await?;
-                Some(Origin { database, position })
-            }
+        let last = self.history.last_state(&entry).await?;
+        let may_lack_writes = last.as_ref().is_some_and(|it| !it.is_proved);
+        let content = match last.map(|it| it.position) {
+            Some(position) => Some(Origin { database, position }),
             None if deleted.was_empty => None,
             None if deleted.deleted_ms <= self.history.archive()?.horizon_ms() => {
                 return Err(Failure::no_database(uuid));
@@ -131,6 +128,7 @@ mod tests {
 
     use std::time::Duration;
 
+    use tidemark_cells::{Voter, statement, text};
     use tidemark_host::TempDir;
     use tidemark_protocol::{LocalId, Term};
 
@@ -164,6 +162,30 @@ mod tests {
             .unwrap_err()
             .message;
         assert!(refused.contains("lacks the last writes"), "{refused}");
+        primary.stop().await;
+    }
+
+    /// At stake: the name of a database that 0.2.0 deleted without a record leads to its state at an earlier undeletion.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn second_undeletion_warns_if_the_first_one_has_vanished() {
+        let home = TempDir::new().unwrap();
+        let primary = start_by(home.path(), Arc::new(Ticking::default())).await;
+        let handle = database(&primary).await;
+        let term = serving_after(&primary, Term(0)).await;
+        write(&handle, TABLE, term).await.unwrap();
+        let uuid = handle.uuid();
+        drop(handle);
+        primary.delete(uuid, None).await.unwrap();
+        for _ in 0..2 {
+            let back = primary.undelete(uuid).await.unwrap();
+            assert!(!back.may_lack_writes);
+            primary.delete(back.uuid, None).await.unwrap();
+        }
+        let forget = statement("DELETE FROM deletions WHERE uuid <> ?", [text(uuid)]);
+        let catalogue = LocalId::CATALOGUE;
+        let written = Voter::write(&*primary.catalogue, term, catalogue, vec![forget], None);
+        written.await.unwrap();
+        assert!(primary.undelete(uuid).await.unwrap().may_lack_writes);
         primary.stop().await;
     }
 

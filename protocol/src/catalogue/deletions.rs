@@ -20,6 +20,16 @@ CREATE TABLE IF NOT EXISTS deletions(
   PRIMARY KEY(deleted_ms, uuid)
 ) STRICT, WITHOUT ROWID";
 
+/// Creates the table of the positions at which databases were deleted.
+pub const LAST_POSITIONS: &str = "\
+CREATE TABLE IF NOT EXISTS last_positions(
+  deleted_ms INTEGER NOT NULL,
+  uuid TEXT NOT NULL,
+  epoch INTEGER NOT NULL,
+  seq INTEGER NOT NULL,
+  PRIMARY KEY(deleted_ms, uuid)
+) STRICT, WITHOUT ROWID";
+
 const ENTRY: &str = "uuid, name, created_at, primary_location_hint, jurisdiction, replicated";
 
 /// A database as it was listed when it was deleted.
@@ -63,13 +73,18 @@ impl Deletion {
         ]
     }
 
-    /// Returns the statements that let clients undelete a copy that was given to another cell, which has lost it.
-    pub fn reveal(local: LocalId) -> [Statement; 2] {
+    /// Returns the statements that let clients undelete a copy that was given to another cell, which has lost it. The database
+    /// did not end with that copy, so its position goes off the record.
+    pub fn reveal(local: LocalId) -> [Statement; 4] {
         let sql = "UPDATE deletions SET name = substr(name, instr(name, uuid) + length(uuid) + 1) \
                    WHERE uuid = ? AND name LIKE '!given-%'";
+        let forget = "DELETE FROM last_positions WHERE uuid = ?";
+        let id = vec![Value::Text(local.to_string())];
         [
             statement(SCHEMA, Vec::new()),
-            statement(sql, vec![Value::Text(local.to_string())]),
+            statement(sql, id.clone()),
+            statement(LAST_POSITIONS, Vec::new()),
+            statement(forget, id),
         ]
     }
 

@@ -61,7 +61,7 @@ function item({ uuid, name, deleted_at = "" }: Deleted): HTMLElement {
       const headers = { ...OPEN_ENDED.headers, "content-type": "application/json" };
       const answer = await ask(databasePath(uuid, "/undelete"), { ...OPEN_ENDED, method: "POST", headers, body });
       const warning = warningOf(answer);
-      if (warning) say(notice, `${answer.result.name} is undeleted, but ${warning}.`);
+      if (warning) say(notice, `The undeletion is done, but ${warning}.`);
       else openCreated(answer.result.name);
     });
   };

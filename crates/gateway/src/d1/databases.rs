@@ -80,11 +80,14 @@ pub(super) fn described(info: DatabaseInfo) -> Response {
     if !info.may_lack_writes {
         return envelope::success(&Database::from(info), None);
     }
-    let message = "it may lack its last writes. It has the last state that the history has, but the position at which the database \
-                   ended is not on record. Check its newest rows";
+    let message = format!(
+        "database '{}' may lack its last writes. It has all that the history has, but nothing shows that it was not written to afterwards. \
+         Check its newest rows",
+        info.name
+    );
     let warning = ErrorItem {
         code: MAY_LACK_WRITES,
-        message: message.to_owned(),
+        message,
     };
     envelope::warning(&Database::from(info), warning)
 }

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use tidemark_archive::{History, Stretch};
+use tidemark_archive::History;
 use tidemark_protocol::{LocalId, Position, Seq};
 
 use super::base_image::{Continuity, continuity};
@@ -79,15 +79,10 @@ impl Archive {
         if !self.is_paused() && self.shared.recording.lock().contains(&database) {
             return Ok(true);
         }
-        let end = self.end_on_disk(database).await?;
-        Ok(end.is_some_and(|it| it.restorable.is_some() && it.last.reached(&last)))
-    }
-
-    /// Returns the newest stretch in the files of a history. Unlike other readers, it does not wait for a sweep.
-    pub async fn end_on_disk(&self, database: LocalId) -> Result<Option<Stretch>, HistoryError> {
+        // Unlike other readers, this one does not wait for the sweep of another database.
         let directory = self.directory(database);
         let end = self.on_thread(move || History::open(&directory).map(|it| it.stretches().pop()));
-        Ok(end.await??)
+        Ok((end.await??).is_some_and(|it| it.restorable.is_some() && it.last.reached(&last)))
     }
 
     /// Whether the history on disk leads to this state.

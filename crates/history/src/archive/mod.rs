@@ -308,11 +308,6 @@ impl Archive {
         let _ = forgotten.await;
     }
 
-    /// Notes a gap: a committed transaction will never be recorded.
-    pub fn note_missed(&self, database: LocalId) {
-        self.shared.record_gap(database, self.now_ms());
-    }
-
     /// Runs `read` on the history of a database, which then has all transactions that were recorded before the call.
     pub async fn read<T: Send + 'static>(
         &self,

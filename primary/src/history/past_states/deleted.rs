@@ -13,7 +13,9 @@ use tidemark_history::HistoryError;
 use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::{Deletion, Origin};
 use tidemark_protocol::node::{DeletedDatabase, Outcome};
-use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, LocalId, RequestId, Seq, Statement};
+use tidemark_protocol::{
+    CatalogueEntry, DatabaseId, Failure, LocalId, Position, RequestId, Seq, Statement,
+};
 use tokio::time::{sleep, timeout};
 
 use super::{PastStates, still_fetching};
@@ -34,6 +36,14 @@ const RECORDS_MARGIN_MAX: Duration = Duration::from_secs(24 * 3600);
 const IMAGE_WAIT: Duration = Duration::from_secs(5);
 /// The pause that a client should make after that.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// The last state that the history has of a deleted database.
+pub(crate) struct LastState {
+    pub(crate) position: Position,
+    /// Whether the deletion has recorded that the database ended there. Version 0.1.0 recorded nothing, nor did 0.2.0 while its
+    /// history was off. And a record may have expired.
+    pub(crate) is_proved: bool,
+}
 
 impl PastStates {
     /// Gives the history the last state of a database whose files are about to go. Returns `false` if there is no history, or if its
@@ -134,30 +144,56 @@ impl PastStates {
         }
     }
 
-    /// Whether a deleted database ended with the same state as `kept`, its history here. Only its recorded position proves that.
-    /// Fails if it went further, or if it has no such record and the history has a gap since.
-    pub(crate) async fn is_proved_last(
+    /// Returns the state in which a deleted database comes back, unless the history has nothing of it. Fails if the history lacks
+    /// its last writes, or has a gap in which it was deleted.
+    pub(crate) async fn last_state(
         &self,
         entry: &CatalogueEntry,
-        kept: Stretch,
-    ) -> Result<bool, Failure> {
-        let (database, uuid, end) = (entry.id, entry.uuid, kept.last);
+    ) -> Result<Option<LastState>, Failure> {
+        let (database, uuid) = (entry.id, entry.uuid);
         let handle = self.databases.handle(LocalId::CATALOGUE).await?;
-        let ask = move || last_positions::went_beyond(handle.database(), database, end);
-        let went_beyond = self.databases.context.on_sql_thread(ask).await?;
-        let reason = match went_beyond.map_err(unreadable)? {
-            Some(true) => "lacks the last writes to",
-            Some(false) => return Ok(true),
-            // Version 0.1.0 recorded no position, nor did 0.2.0 while its history was off. And a record may have expired.
-            None if kept.last_ms >= self.archive()?.since_ms() => return Ok(false),
-            None if self.is_left_by_restore(database, kept.last_ms).await? => return Ok(false),
-            None => "has a gap, and may lack the last writes to",
+        let ask = move || last_positions::read(handle.database(), database);
+        let recorded = self.databases.context.on_sql_thread(ask).await?;
+        let recorded = recorded.map_err(unreadable)?;
+        let kept = self.archive()?.read(database, move |history| {
+            // Later epochs are those of a restored cell that was given up again.
+            let is_meant = |it: &Stretch| recorded.is_none_or(|(epoch, _)| it.last.epoch <= epoch);
+            Ok(history.stretches().into_iter().rfind(is_meant))
+        });
+        let Some(kept) = kept.await.map_err(unreadable)? else {
+            return Ok(None);
+        };
+        let position = kept.last;
+        let reason = match recorded {
+            Some(end) if end > (position.epoch, position.seq) => "lacks the last writes to",
+            None if self.is_deleted_in_gap(database, kept.last_ms).await? => {
+                "has a gap, and may lack the last writes to"
+            }
+            Some(_) | None => {
+                let is_proved = recorded.is_some() && !self.has_lost_successor(database).await?;
+                return Ok(Some(LastState {
+                    position,
+                    is_proved,
+                }));
+            }
         };
         let text = format!(
-            "the leader's history {reason} database {uuid}: it ends at {end}. If there are other \
+            "the leader's history {reason} database {uuid}: it ends at {position}. If there are other \
              voters, try again when one of them leads. Or get what is kept as a file with `tidemark restore --from ARCHIVE --database {uuid} --data FOLDER`"
         );
         Err(Failure::bad_request(text))
+    }
+
+    /// Whether a database was undeleted before, and what became of it is gone without a record. Its name then leads here.
+    async fn has_lost_successor(&self, database: LocalId) -> Result<bool, Failure> {
+        let catalogue = self.catalogue.require()?;
+        let successors = catalogue.undeleted().filter(|(_, it)| it.id == database);
+        for successor in Vec::from_iter(successors.map(|(id, _)| id)) {
+            if catalogue.get(successor).is_none() && self.record_of(successor).await?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether this voter is outside a database's jurisdiction. It may have joined after the database was deleted or moved away.
@@ -214,17 +250,22 @@ impl PastStates {
         &self,
         name: Option<&str>,
     ) -> Result<Vec<DeletedDatabase>, Failure> {
-        let Some(archive) = &self.archive else {
-            return Ok(Vec::new());
-        };
         // In this order, a database that is created or deleted meanwhile does not pass for an unrecorded deletion.
-        let histories = archive.histories().await.map_err(unreadable)?;
+        let (histories, horizon_ms) = match &self.archive {
+            Some(archive) => {
+                let histories = archive.histories().await.map_err(unreadable)?;
+                (histories, archive.horizon_ms())
+            }
+            // Another cell may have an earlier database of the name.
+            None if name.is_some() => (Vec::new(), self.records_horizon_ms()),
+            None => return Ok(Vec::new()),
+        };
         let catalogue = self.catalogue.require()?;
         let mut deletions = self.recorded(None).await?;
 
         let is_gone = |id: &LocalId| *id != LocalId::CATALOGUE && catalogue.get(*id).is_none();
         let mut others: BTreeSet<_> = histories.into_iter().filter(is_gone).collect();
-        let (is_fetching, horizon_ms) = (self.is_fetching(), archive.horizon_ms());
+        let is_fetching = self.is_fetching();
         // A name must not pass to an earlier database because the history lacks the last one.
         deletions.retain(|it| {
             others.remove(&it.entry.id)

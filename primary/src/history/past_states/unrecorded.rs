@@ -92,21 +92,19 @@ impl PastStates {
         })
     }
 
-    /// Whether the catalogue's history lists a database until the end of its epoch, as it does if a restore or recovery left it out.
-    pub(super) async fn is_left_by_restore(
+    /// Whether the catalogue still lists a database where its history breaks off after the database's last write. The end of an epoch
+    /// is no gap: a restore or recovery has left the database out.
+    pub(super) async fn is_deleted_in_gap(
         &self,
         database: LocalId,
         written_ms: u64,
     ) -> Result<bool, Failure> {
         let end = self.archive()?.read(LocalId::CATALOGUE, move |history| {
-            let epoch = state_at(history, written_ms)?.map(|it| it.epoch);
-            let stretches = history.stretches();
-            let mut ended = stretches
-                .windows(2)
-                .filter(|it| it[0].last.epoch < it[1].last.epoch);
-            Ok(ended
-                .find(|it| Some(it[0].last.epoch) == epoch)
-                .map(|it| it[0].last))
+            let then = state_at(history, written_ms)?;
+            let ends = history.stretches().into_iter().map(|it| it.last);
+            let mut ends = ends.skip_while(|end| then.is_some_and(|it| !end.reached(&it)));
+            let (end, next) = (ends.next(), ends.next());
+            Ok(end.filter(|end| next.is_none_or(|it| it.epoch == end.epoch)))
         });
         let Some(end) = end.await.map_err(unreadable)? else {
             return Ok(false);

@@ -68,7 +68,8 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
         primary.deleted(call(DEADLINE), None).await.unwrap().len(),
         1
     );
-    assert_eq!(undelete().await.unwrap().name, "shop");
+    let back = undelete().await.unwrap();
+    assert!(back.name == "shop" && back.may_lack_writes, "{back:?}");
 
     archive(&primary).pins.forget_requests();
     archive(&primary).sweep_older(history, Duration::ZERO).await;

@@ -142,6 +142,27 @@ async fn past_outlives_two_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn undeletion_ignores_a_restore_that_was_given_up() {
+    let home = tempfile::tempdir().expect("a directory");
+    let mut node = voter(home.path(), "first");
+    let api = start(&mut node).await;
+    let uuid = api.create("shop").await;
+    let too_early = set(&api, 1).await.time;
+    set(&api, 2).await;
+    ask(&api, Method::DELETE, &uuid, String::new()).await;
+    for (name, at) in [("second", too_early), ("third", now().await)] {
+        node.stop().await;
+        let archive = node.data().join("archive");
+        node = voter(home.path(), name);
+        restore_out_of(&archive, &node.data(), &["--at", &at]).expect("a restore");
+        start(&mut node).await;
+    }
+    let path = format!("{uuid}/undelete");
+    ask(&node.api(), Method::POST, &path, String::new()).await;
+    check_present(&node.api(), "shop", 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn embedded_replica_of_another_database_or_of_a_lost_cell_is_refused() {
     let home = tempfile::tempdir().expect("a directory");
     let mut old = voter(home.path(), "old");
