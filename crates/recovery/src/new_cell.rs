@@ -16,7 +16,7 @@ use tidemark_host::{DiskPath, SystemClock};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq};
 
-use super::evidence::{Goal, age, begins_with};
+use super::evidence::{Evidence, Goal, age, begins_with};
 use super::moves::Moves;
 use super::surviving_copies::install;
 use super::{Found, Options, Output, Remains, Source, Workspace, cells};
@@ -156,6 +156,9 @@ fn fill(remains: &Remains<'_>, recovery: Recovery<'_>, data: &DiskPath) -> anyho
     }
     let mut histories = complete_histories(remains)?;
     histories.push(target.replayed);
+    if recovery.goal != Goal::Newest {
+        histories.push(keep_abandoned(remains)?);
+    }
     let left_out =
         tidemark_primary::inherit_history(data, &histories, &positions, SystemClock.unix_ms());
     for reason in left_out.context("carry the history over")? {
@@ -319,7 +322,8 @@ fn find<'s>(
         directory.remove_dir_all()?;
     } else {
         requests(remains, &found, moves).save(&directory)?;
-        keep_replayed(&found, &target.replayed.join(database.to_string()))?;
+        let history = target.replayed.join(database.to_string());
+        keep_logged(&found.evidence, found.proved.position, &history)?;
     }
     Ok(found)
 }
@@ -409,14 +413,25 @@ fn requests(remains: &Remains<'_>, found: &Found<'_>, moves: &Moves) -> Restored
     requests
 }
 
-/// Writes the transactions of the logs that lead to the state as a history. The voters' own histories lack the last ones.
-fn keep_replayed(found: &Found<'_>, directory: &DiskPath) -> anyhow::Result<()> {
-    let by_end: HashMap<_, _> = found
-        .evidence
-        .logged()
-        .map(|it| (it.header.next, it))
-        .collect();
-    let last = by_end.get(&found.proved.position);
+/// Returns a folder of histories with all transactions of the logs, so that a restore to an earlier time can be undone.
+fn keep_abandoned(remains: &Remains<'_>) -> anyhow::Result<DiskPath> {
+    let folder = remains.workspace.new_path();
+    folder.create_dir().context("make a scratch folder")?;
+    let logged = (remains.logs.iter()).flat_map(|it| it.replay.transactions.keys().copied());
+    for database in BTreeSet::from_iter(logged) {
+        let evidence = remains.evidence(database, Goal::Newest)?;
+        let ends = evidence.logged().map(|logged| logged.header.next);
+        if let Some(end) = ends.max_by_key(|position| age(*position)) {
+            keep_logged(&evidence, end, &folder.join(database.to_string()))?;
+        }
+    }
+    Ok(folder)
+}
+
+/// Writes the transactions of the logs that lead to `end` as a history. The voters' own histories lack the last ones.
+fn keep_logged(evidence: &Evidence<'_>, end: Position, directory: &DiskPath) -> anyhow::Result<()> {
+    let by_end: HashMap<_, _> = evidence.logged().map(|it| (it.header.next, it)).collect();
+    let last = by_end.get(&end);
     let way = std::iter::successors(last, |logged| by_end.get(&logged.header.base));
     let mut way: Vec<_> = way.collect();
     // The first record of a copied branch has no pages, so no history may begin with it.
@@ -425,7 +440,7 @@ fn keep_replayed(found: &Found<'_>, directory: &DiskPath) -> anyhow::Result<()> 
         return Ok(());
     };
     let start = Start {
-        database: found.evidence.database,
+        database: evidence.database,
         base: first.header.base,
         clock_ms: first.header.proposed_at_ms,
     };

@@ -263,7 +263,7 @@ impl<'s> Remains<'s> {
         }
     }
 
-    fn evidence(&self, database: LocalId, goal: Goal) -> anyhow::Result<Evidence<'_>> {
+    pub(super) fn evidence(&self, database: LocalId, goal: Goal) -> anyhow::Result<Evidence<'_>> {
         let mut evidence = Evidence::gather(database, &self.sources, &self.logs)?;
         for (source, history) in &evidence.histories {
             let torn = history.torn_end.iter().map(|end| &end.text);

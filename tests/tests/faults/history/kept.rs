@@ -151,10 +151,11 @@ async fn undeletion_ignores_a_restore_that_was_given_up() {
     set(&api, 2).await;
     ask(&api, Method::DELETE, &uuid, String::new()).await;
     for (name, at) in [("second", too_early), ("third", now().await)] {
-        node.stop().await;
-        let archive = node.data().join("archive");
+        // Only the log has the last transactions then.
+        node.kill();
+        let (from, flags) = (node.data(), ["--at", &at, "--accept-loss"]);
         node = voter(home.path(), name);
-        restore_out_of(&archive, &node.data(), &["--at", &at]).expect("a restore");
+        restore_out_of(&from, &node.data(), &flags).expect("a restore");
         start(&mut node).await;
     }
     let path = format!("{uuid}/undelete");
