@@ -81,7 +81,7 @@ pub(super) fn described(info: DatabaseInfo) -> Response {
         return envelope::success(&Database::from(info), None);
     }
     let message = format!(
-        "database '{}' may lack its last writes. It has all that the history has, but nothing shows that it was not written to afterwards. \
+        "database '{}' may lack its last writes. It has the last state that this cell's history has, and any later writes are missing. \
          Check its newest rows",
         info.name
     );

@@ -184,12 +184,16 @@ impl PastStates {
         Err(Failure::bad_request(text))
     }
 
-    /// Whether a database was undeleted before, and what became of it is gone without a record. Its name then leads here.
+    /// Whether a database was undeleted before, and what became of it has left this cell without a deletion on record. If it is
+    /// lost, its name leads here.
     async fn has_lost_successor(&self, database: LocalId) -> Result<bool, Failure> {
         let catalogue = self.catalogue.require()?;
         let successors = catalogue.undeleted().filter(|(_, it)| it.id == database);
         for successor in Vec::from_iter(successors.map(|(id, _)| id)) {
-            if catalogue.get(successor).is_none() && self.record_of(successor).await?.is_none() {
+            let is_moved = |it: Deletion| it.entry.hidden().is_some();
+            if catalogue.owned(successor).is_none()
+                && self.record_of(successor).await?.is_none_or(is_moved)
+            {
                 return Ok(true);
             }
         }
