@@ -57,21 +57,21 @@ impl TableSnapshot {
         self.iter().rev().map(|it| it.map(|it| (it.0, it.1.at_ms)))
     }
 
-    /// Makes it durable.
+    /// Makes it durable. On a full disk that fails, and the log must then keep these requests.
     pub fn save(self, directory: &DiskPath) -> io::Result<Saved> {
-        self.write(&directory.join(FILE))?;
+        let path = directory.join(FILE);
+        path.try_replace_with(|file| self.write(file))?;
         Ok(Saved(self.order.numbers().end))
     }
 
     /// Stores it durably beside the table in a database's directory, until [`adopt_fetched`](super::adopt_fetched).
     pub fn keep_fetched(&self, directory: &DiskPath) -> io::Result<()> {
-        self.write(&directory.join(FETCHED))
+        let path = directory.join(FETCHED);
+        path.replace_with(|file| self.write(file))
     }
 
-    fn write(&self, path: &DiskPath) -> io::Result<()> {
-        path.replace_with(|file| {
-            encode(BufWriter::with_capacity(WRITE_BYTES, file), || self.iter())
-        })
+    fn write(&self, file: &mut dyn io::Write) -> io::Result<()> {
+        encode(BufWriter::with_capacity(WRITE_BYTES, file), || self.iter())
     }
 
     /// Encodes the requests that a table lacks whose [newest](super::RequestTable::newest) one led to `known`. If none of these

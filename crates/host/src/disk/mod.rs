@@ -203,6 +203,8 @@ pub struct Mode {
     pub truncates: bool,
     /// Only its owner may read a file that is made.
     pub is_private: bool,
+    /// On a full disk its writes fail. Otherwise a voter waits for room ([`ReserveDisk`]).
+    pub may_fail: bool,
 }
 
 impl Mode {
@@ -213,6 +215,7 @@ impl Mode {
         must_be_new: false,
         truncates: false,
         is_private: false,
+        may_fail: false,
     };
     pub const WRITE: Self = Self {
         writes: true,

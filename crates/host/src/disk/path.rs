@@ -216,6 +216,27 @@ impl DiskPath {
         &self,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
+        self.replace_in_mode(Mode::CREATE, write)
+    }
+
+    /// Like [`Self::replace_with`], but never waits for room. This is for large files whose old content still serves: several that
+    /// waited half written would keep the room from each other for ever.
+    pub fn try_replace_with(
+        &self,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mode = Mode {
+            may_fail: true,
+            ..Mode::CREATE
+        };
+        self.replace_in_mode(mode, write)
+    }
+
+    fn replace_in_mode(
+        &self,
+        mode: Mode,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
         let Some(name) = self.file_name() else {
             let text = format!("'{}' names no file", self.display());
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
@@ -224,10 +245,11 @@ impl DiskPath {
         name.push(".new");
         let temporary = self.with_file_name(name);
         let mut steps = Steps {
-            file: temporary.create()?,
+            file: temporary.open_with(mode)?,
             unsynced: 0,
         };
-        write(&mut steps)?;
+        // If it stays, the next try empties it.
+        write(&mut steps).inspect_err(|_| _ = temporary.remove_file())?;
         temporary.sync_and_rename(&steps.file, self)
     }
 

@@ -56,12 +56,14 @@ struct Guarded {
     written: AtomicU64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum Kind {
     /// The voter cannot go on without it, so it may use the reserve, and waits for room.
     Essential,
     /// It becomes a database's file. Until it has grown large it may be that of a new database, and then it is essential.
     Image,
+    /// It is to replace an essential file. It may use the reserve, but does not wait.
+    Replacement,
     /// It never uses the reserve: another program would get that space once the file is closed.
     Temporary,
 }
@@ -210,14 +212,12 @@ impl Disk for ReserveDisk {
         }
         let file = self.0.repeat(0, || SystemDisk.open(path, mode))?;
         let is_image = path.ends_with(IMAGE_PART) || path.ends_with(IMAGE_NEW);
-        Ok(self.guard(
-            file,
-            if is_image {
-                Kind::Image
-            } else {
-                Kind::Essential
-            },
-        ))
+        let kind = match (is_image, mode.may_fail) {
+            (true, _) => Kind::Image,
+            (false, true) => Kind::Replacement,
+            (false, false) => Kind::Essential,
+        };
+        Ok(self.guard(file, kind))
     }
 
     /// A file in the log's directory holds a transaction that the log has accepted, and must not fail.
@@ -269,14 +269,14 @@ impl Guarded {
             Kind::Image if self.written.load(Relaxed) < LOOK_EVERY_BYTES => {
                 self.reserve.repeat(bytes, write)
             }
-            Kind::Image => self.reserve.with_reserve(bytes, write),
+            Kind::Image | Kind::Replacement => self.reserve.with_reserve(bytes, write),
             Kind::Temporary => write(),
         }
     }
 
     /// Refuses to let other files take the space that the log and the databases need.
     fn admit(&self, bytes: usize) -> io::Result<()> {
-        if self.kind == Kind::Essential {
+        if matches!(self.kind, Kind::Essential | Kind::Replacement) {
             return Ok(());
         }
         let (written, bytes) = (&self.written, bytes as u64);
