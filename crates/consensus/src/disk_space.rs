@@ -24,6 +24,8 @@ pub(crate) struct SpaceGuard {
     /// The bytes that entries may take before the next look.
     credit: AtomicU64,
     is_refusing: AtomicBool,
+    /// The end of the log at the last refusal.
+    refused_at: AtomicU64,
 }
 
 impl SpaceGuard {
@@ -32,6 +34,7 @@ impl SpaceGuard {
             directory,
             credit: AtomicU64::new(0),
             is_refusing: AtomicBool::new(false),
+            refused_at: AtomicU64::new(0),
         }
     }
 
@@ -56,6 +59,20 @@ impl Consensus {
         self.inner.space.look()
     }
 
+    /// Returns the space that a leader may count on. A follower that has refused entries has none until its log moves on: it cannot
+    /// store a small write before them, or before the leader's state that replaces them.
+    pub fn disk_space_for_leader(&self) -> Space {
+        let (space, guard) = (self.disk_space(), &self.inner.space);
+        match guard.is_refusing.load(Relaxed) && guard.refused_at.load(Relaxed) == self.log_end() {
+            true => space.after(u64::MAX),
+            false => space,
+        }
+    }
+
+    fn log_end(&self) -> u64 {
+        self.inner.metrics().last_log_index.unwrap_or(0)
+    }
+
     /// Whether this follower can store and apply these entries.
     pub(crate) fn has_room_for(&self, entries: &[CellEntry]) -> bool {
         let guard = &self.inner.space;
@@ -78,6 +95,9 @@ impl Consensus {
         let left = fits(room);
         let credit = left.map_or(0, |left| left.min(LOOK_EVERY_BYTES));
         guard.credit.store(credit, Relaxed);
+        if left.is_none() {
+            guard.refused_at.store(self.log_end(), Relaxed);
+        }
         match (guard.is_refusing.swap(left.is_none(), Relaxed), left) {
             (false, None) => tracing::error!(
                 room,

@@ -43,7 +43,7 @@ impl Membership {
             location: Some(self.location()),
             backup: self.has_backup(self.config.node),
             knows_cells: true,
-            room: Some(room_of(self.consensus.disk_space())),
+            room: Some(room_of(self.consensus.disk_space_for_leader())),
         }
     }
 

@@ -1,8 +1,11 @@
 //! A full disk ends no voter and loses nothing. Writes that need room are refused, and all else goes on.
 
+use std::io::ErrorKind;
+use std::sync::Arc;
 use std::time::Duration;
 
 use reqwest::Method;
+use tidemark_host::{DiskPath, ReserveDisk};
 use tidemark_tests::{
     Api, Cell, Cells, Layout, Load, Reply, Seed, SmallDiskCell, SmallDisks, Workload, wait,
 };
@@ -271,6 +274,30 @@ async fn a_voter_without_a_reserve_waits_for_room_and_still_reads_and_stops() {
     cell.stop().await;
 }
 
+/// At stake: half-written tables of requests take the last room, and wait for each other for ever.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_that_does_not_fit_gives_its_room_back() {
+    if !SmallDiskCell::available() {
+        return;
+    }
+    let alone = Layout {
+        voters: 1,
+        ..VOTERS
+    };
+    let mut small = SmallDiskCell::start(PROGRAM, alone, 64).await;
+    small.cell.stop().await;
+    let data = small.cell.voters[0].data();
+    let disk = ReserveDisk::open(&data, || panic!("a write waits for room")).expect("a reserve");
+    let table = DiskPath::new(Arc::new(disk), data.join("table"));
+    let write = |bytes| table.try_replace_with(|file| file.write_all(&vec![1; bytes]));
+    write(20 << 20).expect("it fits");
+    let refusal = write(50 << 20).expect_err("both do not fit");
+    assert_eq!(refusal.kind(), ErrorKind::StorageFull);
+    assert_eq!(table.read().expect("the old content").len(), 20 << 20);
+    let other = table.with_file_name("other");
+    other.replace(&vec![1; 30 << 20]).expect("the room is back");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_into_a_full_cell_is_refused_and_one_out_of_it_goes_on() {
     if !SmallDiskCell::available() {
@@ -325,6 +352,41 @@ async fn a_large_write_that_only_the_leader_has_room_for_holds_up_no_other() {
     assert_eq!(write(&api, "shop", MEGABYTE).await.status, 200);
     assert_eq!(count(&api, "shop").await, 2);
     assert_all_run(cell);
+    cell.stop().await;
+}
+
+/// At stake: the leader fills the only follower that can commit, because the other one has room for small writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_room_of_a_follower_that_has_fallen_behind_does_not_count() {
+    if !SmallDiskCell::available() {
+        return;
+    }
+    let mut small = SmallDiskCell::start(PROGRAM, VOTERS, 400).await;
+    let cell = &mut small.cell;
+    let api = with_tables(cell, &["noisy"]).await;
+    let leader = cell.leader().await;
+    let [behind, needed] = [1, 2].map(|step| &cell.voters[(leader + step) % 3]);
+    SmallDiskCell::leave(behind, 26);
+    SmallDiskCell::leave(needed, 120);
+    let large = "INSERT INTO t VALUES (randomblob(20000000))";
+    assert_eq!(write(&api, "noisy", large).await.status, 200);
+    wait::soon("the follower falls behind", async || {
+        behind
+            .log()
+            .contains("this voter falls behind")
+            .then_some(())
+    })
+    .await;
+    assert!(grow(&api, 100).await < 100);
+    assert_eq!(
+        write(&api, "noisy", "UPDATE t SET v = 2 WHERE rowid = 1")
+            .await
+            .status,
+        200
+    );
+    [behind, needed].into_iter().for_each(SmallDiskCell::free);
+    grows_again(&api, "noisy").await;
+    cell.verified(PATIENCE).await;
     cell.stop().await;
 }
 
