@@ -234,11 +234,13 @@ async fn a_voter_without_a_reserve_waits_for_room_and_still_reads_and_stops() {
     let mut acknowledged = 1;
     for round in 1..=2 {
         let voter = &cell.voters[0];
+        // Each write that waits logs this, and several may begin to at once.
+        let waiting = || voter.log().matches("until there is room").count();
+        let before = waiting();
         // The voter believes that it has the reserve until it needs it.
         std::fs::File::create(voter.data().join("reserve")).expect("empty the reserve");
         SmallDiskCell::fill(voter);
-        let waits =
-            async || (voter.log().matches("until there is room").count() == round).then_some(());
+        let waits = async || (waiting() > before).then_some(());
         // The log has room for some writes in the files that it has.
         let writes = async {
             for _ in 0.. {
