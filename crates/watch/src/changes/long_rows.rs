@@ -23,7 +23,8 @@ impl LongRows {
         };
         let as_json = |value: &ValueRef<'_>| match value {
             ValueRef::Text(text) => json::text_bytes(text),
-            other => length(other) / 3 * 4,
+            ValueRef::Blob(blob) => blob.len() / 3 * 4,
+            ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
         };
         let mut long = Self::default();
         for row in rows.into_iter().flatten() {

@@ -152,8 +152,8 @@ impl Examiner {
                 .send(Method::POST, &path, TOKEN, &id, "{}".to_owned())
                 .await;
             assert_eq!(reply.status, 200, "{}, {path}: {}", self.node, reply.text);
-            let messages = reply.json["messages"].as_array().unwrap().iter();
-            let codes: Vec<_> = messages.map(|it| it["code"].as_u64().unwrap()).collect();
+            let messages = list(&reply.json["messages"]).iter();
+            let codes: Vec<_> = messages.map(|it| it["code"].clone()).collect();
             assert_eq!(codes, warnings, "{}", reply.text);
         }
     }
