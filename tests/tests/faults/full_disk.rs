@@ -234,8 +234,8 @@ async fn a_voter_without_a_reserve_waits_for_room_and_still_reads_and_stops() {
     let mut acknowledged = 1;
     for round in 1..=2 {
         let voter = &cell.voters[0];
-        // Each write that waits logs this, and several may begin to at once.
-        let waiting = || voter.log().matches("until there is room").count();
+        // Each write that waits logs that once, but one of the last round may still be waiting. So this counts what it finds.
+        let waiting = || voter.log().matches("uses its reserve left=0").count();
         let before = waiting();
         // The voter believes that it has the reserve until it needs it.
         std::fs::File::create(voter.data().join("reserve")).expect("empty the reserve");
@@ -271,6 +271,7 @@ async fn a_voter_without_a_reserve_waits_for_room_and_still_reads_and_stops() {
         acknowledged += 1;
         assert_all_run(cell);
     }
+    assert!(cell.voters[0].log().contains("until there is room"));
     assert_eq!(count(&api, "other").await, acknowledged);
     cell.verified(PATIENCE).await;
     cell.stop().await;
