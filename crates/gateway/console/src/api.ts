@@ -152,10 +152,15 @@ export async function ask(path: string, options?: Sent): Promise<Reply & { resul
   return { ...reply, result: opened(reply, options?.exact) };
 }
 
+/** Posts JSON, and returns the whole answer. */
+export function postForAnswer(path: string, body: object, time: Sent): ReturnType<typeof ask> {
+  const headers = { ...time.headers, "content-type": "application/json" };
+  return ask(path, { ...time, method: "POST", headers, body: JSON.stringify(body) });
+}
+
 /** Posts JSON, and returns the result of the answer. */
 export async function post<Result>(path: string, body: object = {}, time: Sent = PATIENT): Promise<Result> {
-  const headers = { ...time.headers, "content-type": "application/json" };
-  return (await ask(path, { ...time, method: "POST", headers, body: JSON.stringify(body) })).result;
+  return (await postForAnswer(path, body, time)).result;
 }
 
 function opened({ status, headers, text }: Reply, exact = false): unknown {

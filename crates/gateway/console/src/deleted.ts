@@ -1,6 +1,6 @@
 // Deletes databases, lists the deleted ones, and undeletes them.
 
-import { ask, databasePath, databasesPath, OPEN_ENDED } from "./api.js";
+import { ask, databasePath, databasesPath, OPEN_ENDED, postForAnswer } from "./api.js";
 import { cluster } from "./cluster.js";
 import { confirmAction } from "./confirm.js";
 import { openCreated } from "./create.js";
@@ -57,9 +57,8 @@ function item({ uuid, name, deleted_at = "" }: Deleted): HTMLElement {
   const onsubmit = (event: Event) => {
     event.preventDefault();
     void attempt(button, notice, async () => {
-      const body = JSON.stringify({ new_name: field.value.trim() || undefined });
-      const headers = { ...OPEN_ENDED.headers, "content-type": "application/json" };
-      const answer = await ask(databasePath(uuid, "/undelete"), { ...OPEN_ENDED, method: "POST", headers, body });
+      const body = { new_name: field.value.trim() || undefined };
+      const answer = await postForAnswer(databasePath(uuid, "/undelete"), body, OPEN_ENDED);
       const warning = warningOf(answer);
       if (warning) say(notice, `The undeletion is done, but ${warning}.`);
       else openCreated(answer.result.name);
