@@ -50,8 +50,7 @@ impl Leader<'_> {
         // A leader outside the jurisdiction may have no history of it.
         self.config.regions.check(&create, &self.config.region)?;
         let last = self.history.last_state(&entry).await?;
-        let may_lack_writes = last.as_ref().is_some_and(|it| !it.is_proved);
-        let content = match last.map(|it| it.position) {
+        let content = match last.position {
             Some(position) => Some(Origin { database, position }),
             None if deleted.was_empty => None,
             None if deleted.deleted_ms <= self.history.archive()?.horizon_ms() => {
@@ -81,7 +80,7 @@ impl Leader<'_> {
             origin: content,
             content: None,
             former: Some(former),
-            may_lack_writes,
+            may_lack_writes: !last.is_proved,
             settings,
         }))
     }
@@ -130,6 +129,7 @@ mod tests {
 
     use tidemark_cells::{Voter, statement, text};
     use tidemark_host::TempDir;
+    use tidemark_protocol::catalogue::Deletion;
     use tidemark_protocol::{LocalId, Term};
 
     use super::*;
@@ -186,6 +186,38 @@ mod tests {
         let written = Voter::write(&*primary.catalogue, term, catalogue, vec![forget], None);
         written.await.unwrap();
         assert!(primary.undelete(uuid).await.unwrap().may_lack_writes);
+        primary.stop().await;
+    }
+
+    /// At stake: the writes were made elsewhere, and an empty database passes for all that there was.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unwritten_database_comes_back_with_a_warning_if_it_did_not_end_here() {
+        let home = TempDir::new().unwrap();
+        let primary = start_by(home.path(), Arc::new(Ticking::default())).await;
+        let uuid = database(&primary).await.uuid();
+        let term = serving_after(&primary, Term(0)).await;
+        let commit = async |statements| {
+            let catalogue = LocalId::CATALOGUE;
+            let written = Voter::write(&*primary.catalogue, term, catalogue, statements, None);
+            written.await.unwrap();
+        };
+        // This undeletes a database, deletes it again, and returns its new UUID and whether there was a warning.
+        let undelete = async |uuid| {
+            let back = primary.undelete(uuid).await.unwrap();
+            primary.delete(back.uuid, None).await.unwrap();
+            (back.uuid, back.may_lack_writes)
+        };
+        primary.delete(uuid, None).await.unwrap();
+        let (second, warns) = undelete(uuid).await;
+        assert!(!warns);
+        let (third, warns) = undelete(second).await;
+        assert!(!warns);
+
+        commit(Deletion::reveal(LocalId::first(third)).into()).await;
+        assert!(undelete(third).await.1, "it was given to a lost cell");
+        let forget = statement("DELETE FROM deletions WHERE uuid = ?", [text(second)]);
+        commit(vec![forget]).await;
+        assert!(undelete(uuid).await.1, "its successor has vanished");
         primary.stop().await;
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tidemark_archive::Stretch;
 use tidemark_cells::answers::AnswerRow;
 use tidemark_cells::{moves_table, text};
+use tidemark_engine::genesis_position;
 use tidemark_history::HistoryError;
 use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::{Deletion, Origin};
@@ -39,9 +40,10 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The last state that the history has of a deleted database.
 pub(crate) struct LastState {
-    pub(crate) position: Position,
-    /// Whether the deletion has recorded that the database ended there. Version 0.1.0 recorded nothing, nor did 0.2.0 while its
-    /// history was off. And a record may have expired.
+    /// It is `None` if the history has nothing of the database.
+    pub(crate) position: Option<Position>,
+    /// Whether the deletion has recorded where the database ended. Version 0.1.0 recorded nothing, nor did 0.2.0 while its
+    /// history was off or for a database without files. And a record may have expired.
     pub(crate) is_proved: bool,
 }
 
@@ -112,7 +114,7 @@ impl PastStates {
         };
         let horizon_ms = self.records_horizon_ms();
         let mut statements = Vec::from(deletion.record(horizon_ms));
-        if let Some(last) = last {
+        if let Some(last) = last.or_else(|| deletion.was_empty.then(genesis_position)) {
             statements.extend(last_positions::record(
                 database, last, deleted_ms, horizon_ms,
             ));
@@ -144,12 +146,9 @@ impl PastStates {
         }
     }
 
-    /// Returns the state in which a deleted database comes back, unless the history has nothing of it. Fails if the history lacks
-    /// its last writes, or has a gap in which it was deleted.
-    pub(crate) async fn last_state(
-        &self,
-        entry: &CatalogueEntry,
-    ) -> Result<Option<LastState>, Failure> {
+    /// Returns the state in which a deleted database comes back. Fails if the history lacks its last writes, or has a gap in
+    /// which it was deleted.
+    pub(crate) async fn last_state(&self, entry: &CatalogueEntry) -> Result<LastState, Failure> {
         let (database, uuid) = (entry.id, entry.uuid);
         let handle = self.databases.handle(LocalId::CATALOGUE).await?;
         let ask = move || last_positions::read(handle.database(), database);
@@ -160,8 +159,13 @@ impl PastStates {
             let is_meant = |it: &Stretch| recorded.is_none_or(|(epoch, _)| it.last.epoch <= epoch);
             Ok(history.stretches().into_iter().rfind(is_meant))
         });
+        let is_proved = recorded.is_some() && !self.has_lost_successor(database).await?;
+        let ending_at = |position| LastState {
+            position,
+            is_proved,
+        };
         let Some(kept) = kept.await.map_err(unreadable)? else {
-            return Ok(None);
+            return Ok(ending_at(None));
         };
         let position = kept.last;
         let reason = match recorded {
@@ -169,13 +173,7 @@ impl PastStates {
             None if self.is_deleted_in_gap(database, kept.last_ms).await? => {
                 "has a gap, and may lack the last writes to"
             }
-            Some(_) | None => {
-                let is_proved = recorded.is_some() && !self.has_lost_successor(database).await?;
-                return Ok(Some(LastState {
-                    position,
-                    is_proved,
-                }));
-            }
+            Some(_) | None => return Ok(ending_at(Some(position))),
         };
         let text = format!(
             "the leader's history {reason} database {uuid}: it ends at {position}. If there are other \
