@@ -4,9 +4,10 @@
 //! store and to apply them. Otherwise it ends the leader's connection as if it were away, and falls behind. It still answers
 //! heartbeats and votes, and the leader keeps offering the entries.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use openraft::EntryPayload;
+use parking_lot::Mutex;
 use tidemark_host::{DiskPath, Space};
 
 use crate::Consensus;
@@ -23,9 +24,8 @@ pub(crate) struct SpaceGuard {
     directory: DiskPath,
     /// The bytes that entries may take before the next look.
     credit: AtomicU64,
-    is_refusing: AtomicBool,
-    /// The end of the log at the last refusal.
-    refused_at: AtomicU64,
+    /// The end of the log, if the last look led to a refusal.
+    refused_at: Mutex<Option<u64>>,
 }
 
 impl SpaceGuard {
@@ -33,8 +33,7 @@ impl SpaceGuard {
         Self {
             directory,
             credit: AtomicU64::new(0),
-            is_refusing: AtomicBool::new(false),
-            refused_at: AtomicU64::new(0),
+            refused_at: Mutex::default(),
         }
     }
 
@@ -62,11 +61,13 @@ impl Consensus {
     /// Returns the space that a leader may count on. A follower that has refused entries has none until its log moves on: it cannot
     /// store a small write before them, or before the leader's state that replaces them.
     pub fn disk_space_for_leader(&self) -> Space {
-        let (space, guard) = (self.disk_space(), &self.inner.space);
-        match guard.is_refusing.load(Relaxed) && guard.refused_at.load(Relaxed) == self.log_end() {
-            true => space.after(u64::MAX),
-            false => space,
+        let (space, log_end) = (self.disk_space(), self.log_end());
+        if *self.inner.space.refused_at.lock() == Some(log_end) {
+            return space.after(u64::MAX);
         }
+        // The history may write its queue before the leader's next entries arrive. It leaves the margin free.
+        let queued = self.inner.budget.history_queue_bytes.used() as u64;
+        space.after(queued.min(space.for_growth()))
     }
 
     fn log_end(&self) -> u64 {
@@ -95,10 +96,9 @@ impl Consensus {
         let left = fits(room);
         let credit = left.map_or(0, |left| left.min(LOOK_EVERY_BYTES));
         guard.credit.store(credit, Relaxed);
-        if left.is_none() {
-            guard.refused_at.store(self.log_end(), Relaxed);
-        }
-        match (guard.is_refusing.swap(left.is_none(), Relaxed), left) {
+        let refused_at = left.is_none().then(|| self.log_end());
+        let has_refused = std::mem::replace(&mut *guard.refused_at.lock(), refused_at).is_some();
+        match (has_refused, left) {
             (false, None) => tracing::error!(
                 room,
                 needed = own + later,

@@ -7,6 +7,7 @@
 //! Each follower reports its room when it is probed. The leader subtracts all that it has admitted and had not applied before
 //! that probe. It treats its own disk alike.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
-use tidemark_consensus::Consensus;
+use tidemark_consensus::{Consensus, LogIndex, MemberStatus};
 use tidemark_engine::{Admission, Growth};
 use tidemark_host::Space;
 use tidemark_protocol::cell::VoterRoom;
@@ -33,6 +34,11 @@ const LOOK_EVERY_BYTES: u64 = 256 << 10;
 const SILENT_MAX: Duration = Duration::from_secs(2);
 /// The time for a probe that is under way, and for the next one.
 const PROBES_WAIT: Duration = Duration::from_secs(3);
+/// The followers must be able to grow by so many margins for a leader to hand over. Voters with equal disks differ by less, through
+/// their histories and temporary files, and the successor would soon be as full.
+const PLENTY_MARGINS: u64 = 5;
+/// The same, if another program has filled the leader's disk.
+const URGENT_MARGINS: u64 = 2;
 /// The pause that a client should make until the leader has new reports.
 const SOON: Duration = Duration::from_millis(100);
 
@@ -123,12 +129,24 @@ impl DiskRoom {
         *self.probes_wanted.borrow()
     }
 
-    /// Returns the reports of the other voters that answer, the one with most room first, and the size of a majority.
+    /// Returns the reports of the other voters that answer, the best one first, and the size of a majority.
     fn followers(&self, consensus: &Consensus, grows: bool) -> (Vec<Report>, usize) {
         let mut voters = consensus.members().members;
         voters.retain(|member| member.voter);
         let majority = voters.len() / 2 + 1;
         voters.retain(|it| it.node != self.node && it.silent.is_some_and(|it| it < SILENT_MAX));
+        let purged = consensus.metrics().purged;
+        (self.ranked(voters, purged, grows), majority)
+    }
+
+    /// Orders followers by their room. Those that the log no longer reaches come last: they help to commit only after they have
+    /// fetched the databases, for which their room may not suffice.
+    fn ranked(
+        &self,
+        mut voters: Vec<MemberStatus>,
+        purged: Option<LogIndex>,
+        grows: bool,
+    ) -> Vec<Report> {
         let reports = self.reports.lock();
         let report = |node| {
             reports.get(&node).copied().unwrap_or(Report {
@@ -137,9 +155,8 @@ impl DiskRoom {
                 settled: 0,
             })
         };
-        let mut followers = Vec::from_iter(voters.iter().map(|it| report(it.node)));
-        followers.sort_by_key(|it| std::cmp::Reverse(it.room(grows)));
-        (followers, majority)
+        voters.sort_by_key(|it| (it.matched < purged, Reverse(report(it.node).room(grows))));
+        Vec::from_iter(voters.iter().map(|it| report(it.node)))
     }
 
     /// Whether another program must have filled the disk. This node's own temporary files stop well before. Transactions that are
@@ -152,16 +169,20 @@ impl DiskRoom {
     /// Returns a follower that should lead, because this node's disk is nearly full and a majority of others has plenty.
     pub(crate) fn better_leader(&self, consensus: &Consensus, own: Space) -> Option<NodeId> {
         let (followers, majority) = self.followers(consensus, true);
-        let with_plenty = self.with_plenty(followers, own);
+        let margins = match Self::is_filled_by_another(consensus) {
+            true => URGENT_MARGINS,
+            false => PLENTY_MARGINS,
+        };
+        let with_plenty = self.with_plenty(followers, margins * own.margin());
         let is_better = own.for_growth() < own.margin() && with_plenty.len() >= majority;
         is_better.then(|| with_plenty[0].node)
     }
 
-    /// Keeps the followers that can grow by two margins, once they have all that is admitted.
-    fn with_plenty(&self, mut followers: Vec<Report>, own: Space) -> Vec<Report> {
+    /// Keeps the followers that can grow by so many bytes, once they have all that is admitted.
+    fn with_plenty(&self, mut followers: Vec<Report>, bytes: u64) -> Vec<Report> {
         let admitted = self.admitted.load(Relaxed);
         followers.retain(|it| {
-            it.room != room_of(Space::UNKNOWN) && it.left(true, admitted) > Some(2 * own.margin())
+            it.room != room_of(Space::UNKNOWN) && it.left(true, admitted) > Some(bytes)
         });
         followers
     }
@@ -318,6 +339,8 @@ fn full_disk(node: NodeId, room: u64, needed: u64) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_protocol::Incarnation;
+
     use super::*;
 
     /// At stake: the leadership goes to a voter that the same transactions are about to fill.
@@ -331,12 +354,35 @@ mod tests {
         let room = DiskRoom::new(NodeId(1), Counter::default());
         let have_plenty = || {
             let reports = room.reports.lock().values().copied().collect();
-            room.with_plenty(reports, space).len()
+            room.with_plenty(reports, PLENTY_MARGINS * space.margin())
+                .len()
         };
         room.begin_probe(NodeId(2))(Some(room_of(space)));
         room.begin_probe(NodeId(3))(None);
         assert_eq!(have_plenty(), 1);
         room.admitted.store(30 << 20, Relaxed);
         assert_eq!(have_plenty(), 0);
+    }
+
+    /// At stake: the leader fills the only follower that can commit, because the other one has room, but too little to catch up.
+    #[test]
+    fn a_follower_that_the_log_no_longer_reaches_comes_last() {
+        let room = DiskRoom::new(NodeId(1), Counter::default());
+        let followers = [(2, 10, 50), (3, 90, 20)].map(|(node, matched, bytes)| {
+            room.begin_probe(NodeId(node))(Some(VoterRoom {
+                for_growth: bytes,
+                for_changes: bytes,
+            }));
+            MemberStatus {
+                node: NodeId(node),
+                address: String::new(),
+                incarnation: Incarnation(1),
+                voter: true,
+                matched: Some(LogIndex(matched)),
+                silent: Some(Duration::ZERO),
+            }
+        });
+        let best = |purged| room.ranked(followers.to_vec(), Some(LogIndex(purged)), true)[0].node;
+        assert_eq!([10, 11].map(best), [NodeId(2), NodeId(3)]);
     }
 }
