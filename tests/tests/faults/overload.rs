@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidemark_tests::{
-    Bound, Cell, Confined, Layout, LongTimeouts, Node, ROUNDS, Seed, SmallDisks, rounds,
+    Bound, Cell, Confined, Layout, LongTimeouts, Node, ROUNDS, Seed, SmallDiskCell, SmallDisks,
+    rounds,
 };
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -24,7 +25,9 @@ use crate::PROGRAM;
 const CLIENTS: u64 = 6;
 /// The real program makes its allocator return freed memory. That of the tests has glibc's, which must be told to.
 const RETURN_FREED_MEMORY: &str = "export MALLOC_MMAP_THRESHOLD_=131072 MALLOC_ARENA_MAX=4";
-const DISK_MIB: u32 = 400;
+const DISK_MIB: u32 = 640;
+/// The nodes have this much of their disks. They get the rest at the end, so that a follower that was short can catch up.
+const FREE_MIB: u64 = 350;
 /// A node logs this if it has no room for the rest of a dump.
 const REFUSED_DUMP: &str = r#"a dump broke off kind="overloaded""#;
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -57,6 +60,9 @@ async fn no_legal_load_ends_a_node_or_fails_a_quiet_tenant() {
     };
     let mut cell = Cell::of(&disks.program(), layout).await;
     let _disks = disks;
+    for node in cell.nodes() {
+        SmallDiskCell::leave(node, FREE_MIB);
+    }
     let api = cell.voters[cell.leader().await].api();
     let term = api.status().await.expect("the status").term;
     for name in NOISY.into_iter().chain([QUIET]) {
@@ -102,6 +108,7 @@ async fn no_legal_load_ends_a_node_or_fails_a_quiet_tenant() {
         assert!(name != QUIET || !acknowledged.is_empty());
         unacknowledged += marks.len() - acknowledged.len();
     }
+    cell.nodes().for_each(SmallDiskCell::free);
     cell.verified(PATIENCE).await;
     let wrong = noise.wrong_answers();
     assert!(wrong.is_empty(), "{wrong:#?}");
