@@ -31,11 +31,11 @@ pub enum SecretFileError {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("line {line} of '{path}': {source}")]
+    #[error("line {line} of '{path}': {reason}")]
     Line {
         path: PathBuf,
         line: usize,
-        source: SecretError,
+        reason: SecretError,
     },
     #[error("'{path}' holds no secret")]
     Empty { path: PathBuf },
@@ -68,10 +68,10 @@ impl Secret {
             .map(|(index, line)| (index + 1, line.trim()))
             .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
             .map(|(line, text)| {
-                text.parse().map_err(|source| SecretFileError::Line {
+                text.parse().map_err(|reason| SecretFileError::Line {
                     path: path.to_owned(),
                     line,
-                    source,
+                    reason,
                 })
             })
             .collect::<Result<Vec<_>, _>>()?;
@@ -127,6 +127,8 @@ mod tests {
         let error = read("good-enough\nshort\n").unwrap_err().to_string();
         assert!(error.starts_with("line 2 of "), "{error}");
         assert!(!error.contains("'short'"), "{error}");
+        let error = tidemark_protocol::with_causes(&read("with a space\n").unwrap_err());
+        assert_eq!(error.matches("HTTP header").count(), 1, "{error}");
         assert!(matches!(
             read("# nothing\n"),
             Err(SecretFileError::Empty { .. })
