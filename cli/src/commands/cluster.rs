@@ -2,6 +2,7 @@
 
 mod authority;
 mod folder;
+mod monitoring;
 mod site;
 
 use std::collections::BTreeSet;
@@ -13,10 +14,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 use tidemark_server::config::REGION_DEFAULT;
-use tidemark_server::config::credentials::CERTIFICATE;
+use tidemark_server::config::credentials::{BACKUP_KEY, CERTIFICATE};
 
 use self::authority::VALID_MAX;
-use self::folder::{CONFIGURATION, ExistingNode, Folder, NODES, Node, Peers};
+use self::folder::{CONFIGURATION, ExistingNode, Folder, HOME, MONITORING, NODES, Node, Peers};
 use self::site::Site;
 use crate::terminal;
 
@@ -29,8 +30,14 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Make the keys, the certificates, the first token and each node's configuration of a new cluster with TLS
-    Init(NodesArgs),
+    /// Make the keys, the certificates, the first token, each node's configuration and Prometheus's files for a new cluster with TLS
+    Init {
+        #[command(flatten)]
+        nodes: NodesArgs,
+        /// Where the voters keep an encrypted backup: `s3://BUCKET/PREFIX` or `file:///FOLDER` [default: no backup]
+        #[arg(long, value_name = "URL", value_parser = backup_url)]
+        backup: Option<String>,
+    },
     /// Make the same for nodes that the cluster gets later
     Add {
         /// The voters begin a further cell, and the replicas follow it [default: they belong to the first cell]
@@ -82,6 +89,17 @@ fn validity(text: &str) -> Result<Duration, String> {
     Ok(valid)
 }
 
+fn backup_url(text: &str) -> Result<String, String> {
+    let has_place = |start| {
+        text.strip_prefix(start)
+            .is_some_and(|rest: &str| !rest.is_empty())
+    };
+    match ["s3://", "file:///"].into_iter().any(has_place) {
+        true => Ok(text.to_owned()),
+        false => Err("expected s3://BUCKET/PREFIX or file:///FOLDER".to_owned()),
+    }
+}
+
 /// A name or an address without a port.
 fn host(text: &str) -> Result<String, String> {
     if text.parse::<IpAddr>().is_ok() {
@@ -97,7 +115,7 @@ fn host(text: &str) -> Result<String, String> {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let output = match &args.command {
-        Command::Init(args) => init(args)?,
+        Command::Init { nodes, backup } => init(nodes, backup.as_deref())?,
         Command::Add { new_cell, nodes } => add(nodes, *new_cell)?,
         Command::Renew(args) => renew(args)?,
     };
@@ -105,17 +123,31 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn init(args: &NodesArgs) -> anyhow::Result<String> {
+fn init(args: &NodesArgs, backup: Option<&str>) -> anyhow::Result<String> {
     let (primary, replica) = (&args.primary, &args.replica);
     let FolderArgs { dir, names, valid } = &args.folder;
     let nodes = new_cell(args, 1, None)?;
-    Folder::create(dir, &nodes, names, *valid)?;
+    Folder::create(dir, &nodes, names, backup, *valid)?;
 
     let shown = dir.display();
     let mut output = format!(
         "'{shown}' has the keys of the whole cluster: keep a copy, and keep it off the nodes. Each gets its own folder of it:\n\n"
     );
     output += &next(dir, primary, replica);
+    let _ = match backup {
+        Some(store) => writeln!(
+            output,
+            "\nThe voters back up to {store}. Without {shown}/{BACKUP_KEY}, nobody can read that backup."
+        ),
+        None => writeln!(
+            output,
+            "\nThe cluster has no backup: --backup URL sets one up."
+        ),
+    };
+    let _ = writeln!(
+        output,
+        "The folder {shown}/{MONITORING} is for Prometheus, and holds no secret."
+    );
     let url = primary[0].url();
     let _ = write!(
         output,
@@ -172,7 +204,9 @@ fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
     let made = folder.nodes()?;
     let known = made.iter().map(|node| &node.site);
     check_names(known.chain(primary).chain(replica))?;
-    let voters = made.iter().filter(|node| node.is_home_voter);
+    let voters = made
+        .iter()
+        .filter(|node| node.cell.as_deref() == Some(HOME));
     let upstream: Vec<_> = voters.map(|node| node.site.url()).collect();
     let Some(first) = upstream.first() else {
         bail!(
@@ -187,7 +221,11 @@ fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
         for (site, node) in new_cell(args, first_id, Some(first))? {
             folder.add(&site, &node, *valid)?;
         }
-        return Ok(next(dir, primary, replica));
+        folder.write_monitoring()?;
+        let advice = folder.backup.map(|_| {
+            "The new cell has no backup yet. In its voters' files, set `archive` to a prefix that no other cell uses.\n\n"
+        });
+        return Ok(advice.unwrap_or_default().to_owned() + &next(dir, primary, replica));
     }
     for site in primary {
         let join = first.clone();
@@ -197,6 +235,7 @@ fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
         let upstream = upstream.clone();
         folder.add(site, &Node::new(site, Peers::Upstream { upstream }), *valid)?;
     }
+    folder.write_monitoring()?;
     Ok(next(dir, primary, replica))
 }
 

@@ -9,11 +9,13 @@
 //! replica-secret        of the owner alone
 //! administrator.token   opens everything              of the owner alone
 //! names                 by which clients reach all nodes, beside each one's own; one a line
+//! backup, backup.key    the URL and the key of the backup, if there is one
+//! monitoring/           for Prometheus; without secrets
 //! nodes/HOST/           what that node needs, and no more; copied there
 //!     tidemark.toml     where it is and whom it knows
 //!     certificate.pem   and its key
 //!     authorities.pem, token-keys.pem, replica-secret
-//!     cluster-secret    on voters only
+//!     cluster-secret, backup.key    on voters only
 //! ```
 //!
 //! The folders of the nodes are also the list of them.
@@ -32,11 +34,12 @@ use tidemark_host::SystemClock;
 use tidemark_protocol::Right;
 use tidemark_protocol::env::Clock as _;
 use tidemark_server::config::credentials::{
-    AUTHORITIES, CERTIFICATE, CLUSTER_SECRET, REPLICA_SECRET, TOKEN_KEYS,
+    AUTHORITIES, BACKUP_KEY, CERTIFICATE, CLUSTER_SECRET, REPLICA_SECRET, TOKEN_KEYS,
 };
 use tidemark_server::config::{self, REGION_DEFAULT};
 
 use super::authority::Authority;
+use super::monitoring;
 use super::site::Site;
 use crate::commands::{private_file, token};
 
@@ -44,6 +47,10 @@ const AUTHORITY_KEY: &str = "authority-key.pem";
 const TOKEN_KEY: &str = "token-key.pem";
 const ADMINISTRATOR: &str = "administrator.token";
 const NAMES: &str = "names";
+const BACKUP: &str = "backup";
+pub(super) const MONITORING: &str = "monitoring";
+/// The number of the first cell.
+pub(super) const HOME: &str = "0";
 pub(super) const NODES: &str = "nodes";
 pub(super) const CONFIGURATION: &str = "tidemark.toml";
 const CONFIGURATION_COMMENT: &str = "\
@@ -58,6 +65,8 @@ pub(super) struct Folder {
     authority: Authority,
     /// The names for which all certificates are valid, besides each node's own.
     names: Vec<String>,
+    /// The URL of the voters' backup.
+    pub(super) backup: Option<String>,
 }
 
 /// The configuration of one node.
@@ -106,7 +115,9 @@ impl Node {
 pub(super) struct ExistingNode {
     pub(super) folder: PathBuf,
     pub(super) site: Site,
-    pub(super) is_home_voter: bool,
+    /// What tells a voter's cell from the others. A later cell learns its number only when it starts, so its first voter's id
+    /// stands for it. A replica has none.
+    pub(super) cell: Option<String>,
 }
 
 impl Folder {
@@ -115,6 +126,7 @@ impl Folder {
         path: &Path,
         nodes: &[(Site, Node)],
         names: &[String],
+        backup: Option<&str>,
         valid: Duration,
     ) -> anyhow::Result<()> {
         let shown = path.display();
@@ -130,6 +142,7 @@ impl Folder {
             path: staging.path().to_owned(),
             authority: Authority::generate()?,
             names: Vec::new(),
+            backup: backup.map(str::to_owned),
         };
         folder.fill()?;
         folder.add_names(names)?;
@@ -137,6 +150,7 @@ impl Folder {
         for (site, node) in nodes {
             folder.add(site, node, valid)?;
         }
+        folder.write_monitoring()?;
         put(staging, path)
     }
 
@@ -147,19 +161,11 @@ impl Folder {
         let key = std::fs::read_to_string(&file)
             .with_context(|| format!("read '{shown}', which `tidemark cluster init` makes"))?;
         let authority = Authority::read(&key).with_context(|| format!("understand '{shown}'"))?;
-        let names = match std::fs::read_to_string(path.join(NAMES)) {
-            Ok(names) => names.lines().map(str::to_owned).collect(),
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            Err(error) => {
-                let shown = path.join(NAMES);
-                return Err(error).with_context(|| format!("read '{}'", shown.display()));
-            }
-        };
-        let path = path.to_owned();
         Ok(Self {
-            path,
+            path: path.to_owned(),
             authority,
-            names,
+            names: lines_if_present(&path.join(NAMES))?,
+            backup: lines_if_present(&path.join(BACKUP))?.into_iter().next(),
         })
     }
 
@@ -201,6 +207,10 @@ impl Folder {
         ] {
             private_file::create(&self.path.join(name), &content)?;
         }
+        if let Some(url) = &self.backup {
+            private_file::create(&self.path.join(BACKUP), &format!("{url}\n"))?;
+            private_file::create(&self.path.join(BACKUP_KEY), &secret())?;
+        }
         Ok(())
     }
 
@@ -208,15 +218,22 @@ impl Folder {
     pub(super) fn add(&self, site: &Site, node: &Node, valid: Duration) -> anyhow::Result<()> {
         let nodes = self.path.join(NODES);
         let staging = staging(&nodes)?;
+        let is_replica = matches!(node.peers, Peers::Upstream { .. });
+        let backup = self.backup.as_deref().filter(|_| !is_replica);
         // The voters of a cluster that an earlier version made know no replica secret.
         let secrets: &[&str] = if !self.path.join(REPLICA_SECRET).try_exists()? {
             &[CLUSTER_SECRET]
-        } else if matches!(node.peers, Peers::Upstream { .. }) {
+        } else if is_replica {
             &[REPLICA_SECRET]
         } else {
             &[CLUSTER_SECRET, REPLICA_SECRET]
         };
-        for name in [AUTHORITIES, TOKEN_KEYS].iter().chain(secrets) {
+        let backup_key = backup.map(|_| &BACKUP_KEY);
+        for name in [AUTHORITIES, TOKEN_KEYS]
+            .iter()
+            .chain(secrets)
+            .chain(backup_key)
+        {
             let from = self.path.join(name);
             let content = std::fs::read_to_string(&from);
             let content = content.with_context(|| format!("read '{}'", from.display()))?;
@@ -224,9 +241,21 @@ impl Folder {
         }
         let certificate = self.certificate(site, valid)?;
         private_file::create(&staging.path().join(CERTIFICATE), &certificate)?;
-        let configuration = CONFIGURATION_COMMENT.to_owned() + &toml::to_string(node)?;
+        let mut configuration = CONFIGURATION_COMMENT.to_owned() + &toml::to_string(node)?;
+        // Two cells cannot share a prefix.
+        let is_of_new_cell = matches!(node.peers, Peers::Voters { home: Some(_), .. });
+        if let Some(url) = backup.filter(|_| !is_of_new_cell) {
+            configuration += &toml::to_string(&BTreeMap::from([("archive", url)]))?;
+        }
         private_file::create(&staging.path().join(CONFIGURATION), &configuration)?;
         put(staging, &nodes.join(site.name()))
+    }
+
+    /// Brings Prometheus's files up to date with the nodes that have a folder.
+    pub(super) fn write_monitoring(&self) -> anyhow::Result<()> {
+        let (folder, authorities) = (self.path.join(MONITORING), self.path.join(AUTHORITIES));
+        let written = monitoring::write(&folder, &authorities, &self.nodes()?);
+        written.with_context(|| format!("write '{}'", folder.display()))
     }
 
     /// Puts a new certificate in the place of a node's.
@@ -276,11 +305,24 @@ impl ExistingNode {
                 file.display()
             )
         })?;
-        Ok(Self {
-            folder,
-            site,
-            is_home_voter: settings.upstream.is_none() && settings.home.is_none(),
-        })
+        let first_voter = settings.voter.into_iter().flatten().next();
+        let cell = match (settings.upstream, settings.home) {
+            (Some(_), _) => None,
+            (None, None) => Some(HOME.to_owned()),
+            (None, Some(_)) => {
+                Some(first_voter.map_or_else(|| site.name(), |it| format!("{:x}", it.node.0)))
+            }
+        };
+        Ok(Self { folder, site, cell })
+    }
+}
+
+/// Returns the lines of a file that need not exist.
+fn lines_if_present(path: &Path) -> anyhow::Result<Vec<String>> {
+    match std::fs::read_to_string(path) {
+        Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error).with_context(|| format!("read '{}'", path.display())),
     }
 }
 

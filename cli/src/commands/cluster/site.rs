@@ -13,7 +13,7 @@ use tidemark_server::config::{PORT_DEFAULT, is_base_url};
 pub(super) struct Site {
     pub(super) region: Region,
     /// Name or address by which other nodes and clients reach it, and the port.
-    address: Address,
+    pub(super) address: Address,
 }
 
 impl FromStr for Site {

@@ -22,7 +22,7 @@ fn output(dir: &Path, words: &[&str]) -> anyhow::Result<String> {
     let dir = dir.to_str().unwrap();
     let line = [&["cluster", words[0], "--dir", dir], &words[1..]].concat();
     match Line::try_parse_from(line)?.args.command {
-        Command::Init(args) => init(&args),
+        Command::Init { nodes, backup } => init(&nodes, backup.as_deref()),
         Command::Add { new_cell, nodes } => add(&nodes, new_cell),
         Command::Renew(args) => renew(&args),
     }
@@ -88,7 +88,8 @@ fn each_node_gets_what_it_needs_and_no_more() {
     assert!(!dir.join("nodes/d.example/cluster-secret").exists());
 
     let all = files(&dir);
-    for path in all.keys() {
+    let is_public = |path: &PathBuf| path.starts_with(dir.join(MONITORING));
+    for path in all.keys().filter(|path| !is_public(path)) {
         let mode = path.metadata().unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{}", path.display());
     }
@@ -96,7 +97,7 @@ fn each_node_gets_what_it_needs_and_no_more() {
     let private = ["authority-key.pem", "token-key.pem", "administrator.token"].map(secret);
     let nodes = all
         .iter()
-        .filter(|(path, _)| path.starts_with(dir.join("nodes")));
+        .filter(|(path, _)| path.starts_with(dir.join("nodes")) || is_public(path));
     for (path, text) in nodes {
         assert!(
             private.iter().all(|secret| !text.contains(secret)),
@@ -104,6 +105,35 @@ fn each_node_gets_what_it_needs_and_no_more() {
             path.display()
         );
     }
+}
+
+#[test]
+fn later_voters_get_the_backup_and_later_nodes_are_monitored() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("cluster");
+    let run = |line: &str| output(&dir, &Vec::from_iter(line.split(' ')));
+    run("init --primary ENAM=a.example --backup /mnt/backup").unwrap_err();
+    run("init --primary ENAM=a.example --backup file:///mnt/backup").unwrap();
+    run("add --primary ENAM=b.example --replica OC=c.example").unwrap();
+    let advice = run("add --new-cell --primary WEUR=d.example:9").unwrap();
+    assert!(advice.contains("has no backup yet"), "{advice}");
+    let settings = &files(&dir)[&dir.join("nodes/d.example-9/tidemark.toml")];
+    assert!(!settings.contains("archive"), "{settings}");
+    for node in ["a.example", "b.example"] {
+        let voter = config(&dir, node, Role::Primary);
+        assert_eq!(voter.archive.unwrap(), Path::new("file:///mnt/backup"));
+        let read = |path: PathBuf| std::fs::read_to_string(path).unwrap();
+        assert_eq!(read(voter.archive_key.unwrap()), read(dir.join(BACKUP_KEY)));
+    }
+    assert_eq!(config(&dir, "c.example", Role::Replica).archive, None);
+    assert!(!dir.join("nodes/c.example").join(BACKUP_KEY).exists());
+
+    let targets = &files(&dir)[&dir.join(MONITORING).join("targets.json")];
+    let targets: Vec<serde_json::Value> = serde_json::from_str(targets).unwrap();
+    let cells = Vec::from_iter(targets.iter().map(|it| it["labels"]["cell"].as_str()));
+    assert_eq!(cells[..3], [Some(HOME), Some(HOME), None]);
+    assert!(cells[3].is_some_and(|cell| cell != HOME));
+    assert_eq!(targets[3]["targets"][0], "d.example:9");
 }
 
 #[test]
@@ -185,7 +215,9 @@ fn nothing_is_overwritten_and_later_nodes_belong_to_the_same_cluster() {
     let joining = config(&dir, "c.example", Role::Primary);
     assert_eq!(joining.join.as_deref(), Some(url));
     let grown = files(&dir);
-    assert!(first.iter().all(|(path, text)| grown[path] == *text));
+    for (path, text) in &first {
+        assert_eq!(grown[path] != *text, path.ends_with("targets.json"));
+    }
 
     let copies = output(&dir, &["renew"]).unwrap();
     assert_eq!(copies.matches("scp ").count(), 3, "{copies}");

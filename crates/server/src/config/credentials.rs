@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use tidemark_history::backup::BackupStore;
+
 use super::Config;
 
 /// The node's certificate and its key. They share a file so that both change at once.
@@ -14,6 +16,8 @@ pub const TOKEN_KEYS: &str = "token-keys.pem";
 pub const CLUSTER_SECRET: &str = "cluster-secret";
 /// The secret that replicas present. Folders of earlier versions lack it.
 pub const REPLICA_SECRET: &str = "replica-secret";
+/// The key that encrypts the backup. Only the voters of a cluster with a backup have it.
+pub const BACKUP_KEY: &str = "backup.key";
 
 /// Uses the files of this folder for the settings that are not set individually.
 #[allow(
@@ -31,6 +35,9 @@ pub(super) fn fill_in(config: &mut Config, folder: &Path) {
     }
     if config.token_key_file.is_none() {
         config.token_key_file = file(TOKEN_KEYS);
+    }
+    if config.archive_key.is_none() && config.archive.as_deref().is_some_and(BackupStore::is_url) {
+        config.archive_key = file(BACKUP_KEY).filter(|file| file.exists());
     }
     if !config.has_replica_secret() {
         config.replica_secret_file = file(REPLICA_SECRET).filter(|file| file.exists());
