@@ -61,6 +61,10 @@ pub(crate) struct Args {
     #[arg(value_name = "DATABASE")]
     name: Option<String>,
 
+    /// Run this SQL or command and leave, as --command does
+    #[arg(value_name = "SQL", conflicts_with = "commands")]
+    sql: Vec<String>,
+
     #[command(flatten)]
     target: Target,
 
@@ -97,7 +101,15 @@ pub(crate) struct Args {
 
 /// Runs the shell.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let interactive = args.commands.is_empty() && io::stdin().is_terminal();
+    // No name has a space or begins with a dot, so this is SQL or a command for the default database.
+    let (name, sql) = match args.name {
+        Some(text) if text.contains(char::is_whitespace) || text.starts_with('.') => {
+            (None, vec![text])
+        }
+        name => (name, Vec::new()),
+    };
+    let commands = [sql, args.sql, args.commands].concat();
+    let interactive = commands.is_empty() && io::stdin().is_terminal();
     let form = match (args.json, interactive) {
         (true, _) => Form::Json,
         (false, true) => Form::Interactive,
@@ -110,12 +122,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     if io::stdin().is_terminal() && io::stdout().is_terminal() {
         interpreter.use_pager();
     }
-    let database = args.name.as_deref().or(args.target.database());
+    let database = name.as_deref().or(args.target.database());
     let outcome = if interactive {
         run_interactive(&mut interpreter, database).await
     } else {
         progress::during("connecting", interpreter.start(database)).await?;
-        run_script(&mut interpreter, &args.commands).await
+        run_script(&mut interpreter, &commands).await
     };
     let outcome = match outcome {
         Err(error) => Err(interpreter.give_up(error).await),

@@ -33,8 +33,12 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", value_parser = since_ms)]
     since: Option<u64>,
 
-    /// Only what is about this database: its name, or its UUID
-    #[arg(long, value_name = "DATABASE")]
+    /// Show only the entries about this database, by name or UUID
+    #[arg(value_name = "DATABASE")]
+    name: Option<String>,
+
+    /// The same as DATABASE
+    #[arg(long, value_name = "DATABASE", conflicts_with = "name")]
     database: Option<String>,
 
     /// Lines at most, the newest ones; 1000 at most
@@ -58,7 +62,7 @@ struct Line<'a> {
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let query = AuditQuery {
         limit: args.limit,
-        database: args.database,
+        database: args.name.or(args.database),
         since_ms: args.since,
     };
     let Nodes { urls, access } = args.access.nodes(&args.urls)?;

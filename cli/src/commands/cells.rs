@@ -185,6 +185,7 @@ async fn list(voters: &Voters, json: bool) -> anyhow::Result<()> {
     {
         let state = match entry.state {
             CellState::Open => "open",
+            CellState::Draining if (*databases, *moves) == (Some(0), Some(0)) => "drained",
             CellState::Draining => "draining",
             CellState::Removed => "removed",
         };

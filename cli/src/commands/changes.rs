@@ -41,6 +41,9 @@ type RawChange = Box<RawValue>;
 /// The arguments of `tidemark changes`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
+    /// Database, by name or UUID; wins over --database
+    #[arg(value_name = "DATABASE")]
+    name: Option<String>,
     #[command(flatten)]
     target: Target,
     /// Where to begin: now, snapshot (all rows first), a cursor, a bookmark, or a moment such as '5m ago'
@@ -80,7 +83,8 @@ fn parse_since(text: &str) -> anyhow::Result<Since> {
     })
 }
 
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
+    args.target.prefer(args.name.take());
     let names = args.tables.iter().flat_map(Tables::names);
     let tables = (!args.tables.is_empty()).then(|| Tables::new(names));
     let tables = tables.transpose().context("--tables")?;

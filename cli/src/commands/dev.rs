@@ -331,7 +331,7 @@ fn lines_to_try(sites: &[Site], data: &Path, took: Duration) -> String {
          Take a region away, and bring it back:\n\n\
          \x20 {program} dev stop {far} --data '{data}'\n\
          \x20 {program} dev start {far} --data '{data}'\n\n\
-         Files are in {data} and stay there. Ctrl-C stops.\n",
+         The files stay in {data}, apart from the databases of `dev --cells`. Ctrl-C stops.\n",
         near = near.region,
         far = far.region,
         near_url = url(near),

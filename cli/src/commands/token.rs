@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
+use clap::Parser;
 use tidemark_gateway::{Claims, QueryClaim, SigningKey};
 use tidemark_host::{SystemClock, SystemRandom};
 use tidemark_protocol::env::{Clock as _, Random as _};
@@ -16,6 +17,9 @@ use tidemark_protocol::{DatabaseId, Right};
 use self::revocation::{NodeArgs, RevokeArgs};
 use super::private_file;
 use crate::terminal::{self, note};
+
+/// How long a node may take to find a database by its name.
+const LOOKUP_WAIT: Duration = Duration::from_secs(10);
 
 /// What to make.
 #[derive(clap::Args, Debug)]
@@ -89,9 +93,9 @@ struct QueryArgs {
     #[arg(long, value_name = "SQL", requires = "database", conflicts_with_all = WIDER)]
     query: Option<String>,
 
-    /// The UUID of the query's database
-    #[arg(long, value_name = "UUID", requires = "query", conflicts_with_all = WIDER)]
-    database: Option<DatabaseId>,
+    /// The query's database, by name or UUID. A name is looked up at TIDEMARK_URL or the saved connection
+    #[arg(long, value_name = "DATABASE", requires = "query", conflicts_with_all = WIDER)]
+    database: Option<String>,
 
     /// Fixed values of the first parameters, such as '["lobby", 7]'. The caller chooses the others
     #[arg(long, value_name = "JSON", requires = "query", conflicts_with_all = WIDER)]
@@ -110,6 +114,26 @@ struct QueryArgs {
 const WIDER: [&str; 4] = ["read", "write", "schema", "administer"];
 
 impl QueryArgs {
+    /// Replaces the name of the database by its UUID, which the token holds.
+    async fn look_up_database(&mut self) -> anyhow::Result<()> {
+        // The connection is read only now, so that a wrong TIDEMARK_TOKEN does not keep anybody from making a new token.
+        #[derive(Parser)]
+        struct Connection {
+            #[command(flatten)]
+            nodes: crate::access::NodeArgs,
+        }
+
+        let is_name = |text: &&mut String| text.parse::<DatabaseId>().is_err();
+        if let Some(name) = self.database.as_mut().filter(is_name) {
+            let nodes = Connection::try_parse_from(["tidemark"])?.nodes;
+            let found = nodes.client(LOOKUP_WAIT)?.describe_database(&*name).await;
+            *name = found
+                .with_context(|| format!("look up the database {name}"))?
+                .uuid;
+        }
+        Ok(())
+    }
+
     fn claim(self) -> anyhow::Result<Option<QueryClaim>> {
         let Some((sql, database)) = self.query.zip(self.database) else {
             return Ok(None);
@@ -119,7 +143,7 @@ impl QueryArgs {
             params: params.context("--params is not a JSON array")?,
             max_age: self.max_age.unwrap_or_default().as_secs(),
             stale_while_revalidate: self.stale_while_revalidate.unwrap_or_default().as_secs(),
-            ..QueryClaim::new(database, &sql)
+            ..QueryClaim::new(database.parse()?, &sql)
         };
         claim
             .values()
@@ -132,7 +156,8 @@ impl QueryArgs {
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let made = match args.command {
         Command::Key(args) => key(&args)?,
-        Command::Create(args) => {
+        Command::Create(mut args) => {
+            args.query.look_up_database().await?;
             let Created { token, id } = create(args)?;
             // This goes to standard error, so that standard output has only the token.
             note!("`tidemark token revoke` knows this token as {id}");
@@ -203,8 +228,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use std::os::unix::fs::PermissionsExt as _;
-
-    use clap::Parser;
 
     use super::*;
 

@@ -46,6 +46,11 @@ impl Target {
         &self.nodes
     }
 
+    /// Takes the database that was given by position. It wins over the flag and the variable.
+    pub(crate) fn prefer(&mut self, database: Option<String>) {
+        self.database = database.or(self.database.take());
+    }
+
     /// The database that was named.
     pub(crate) fn database(&self) -> Option<&str> {
         self.database.as_deref()
@@ -96,7 +101,7 @@ impl Target {
             }
             (None, [only]) => only.name.clone(),
             (None, []) => {
-                bail!("there is no database yet: import --database NAME --create makes one")
+                bail!("there is no database yet: `tidemark import NAME FILE --create` makes one")
             }
             (None, several) => bail!("say which database with --database: {}", named(several)),
         };

@@ -92,7 +92,7 @@ pub(super) async fn demonstrate(sites: &[Site], data: &Path) -> anyhow::Result<(
          \x20 {program} db move {SAMPLE} --to {region} --url {url}\n\
          \x20 {program} db list --url {url}\n\n\
          Or open the console in a browser: {url}/\n\n\
-         Files are in {data} and stay there. Ctrl-C stops.\n",
+         The files stay in {data}/cell_*, apart from the databases of a plain `dev`. Ctrl-C stops.\n",
         program = program(),
         region = abroad.region.as_str().to_ascii_lowercase(),
         url = format_args!("http://{}", home.address),

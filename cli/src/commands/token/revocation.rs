@@ -10,6 +10,7 @@ use tidemark_protocol::node::RevokedToken;
 
 use crate::access::{TokenArgs, explain};
 use crate::output::{blank_table, fitted};
+use crate::terminal::note;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct RevokeArgs {
@@ -61,6 +62,9 @@ pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
         .revoked_tokens()
         .await
         .map_err(|error| explain(&node, error))?;
+    note!(
+        "These are the revoked tokens. Nodes do not store the valid ones, so those cannot be listed."
+    );
     let mut table = blank_table();
     table.set_header(["revoked", "expires"]);
     for RevokedToken { id, expires } in tokens {

@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail};
 use clap::Parser;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use indicatif::HumanBytes;
 use tempfile::{NamedTempFile, TempDir};
 use tidemark_convert::{Format, from_sql};
 use tidemark_protocol::Moment;
@@ -35,6 +36,10 @@ const OTHER_PACKINGS: [&str; 10] = [
 /// What to export.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
+    /// Database, by name or UUID; wins over --database
+    #[arg(value_name = "DATABASE")]
+    name: Option<String>,
+
     #[command(flatten)]
     target: Target,
 
@@ -146,7 +151,8 @@ impl Destination {
 }
 
 /// Exports what is asked for.
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
+    args.target.prefer(args.name);
     let endpoint = args.target.connect(false).await?;
     export_to(args.destination, &endpoint).await
 }
@@ -192,6 +198,7 @@ pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow:
         Wanted::Any
     };
     fetch(endpoint, &options, wanted, &sql).await?;
+    let (database, is_file) = (endpoint.database.clone(), file.is_some());
     spawn_blocking(move || {
         let output = OutputFile {
             format,
@@ -202,9 +209,13 @@ pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow:
         let (made, notes) = from_sql(&sql, &output, work.path(), usize::MAX)?;
         drop(writing);
         let made = compress(made, args.output.as_deref()).context("compress the export")?;
+        let size = HumanBytes(made.metadata()?.len());
         deliver(&made, args.output.as_deref())?;
         for note in notes {
             note!("{note}");
+        }
+        if let Some(file) = args.output.filter(|_| is_file) {
+            note!("exported {database} to {} ({size})", file.display());
         }
         Ok(())
     })

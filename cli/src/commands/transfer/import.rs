@@ -1,8 +1,8 @@
 //! `tidemark import`: a file goes in as one transaction, or not at all.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use tidemark_convert::{Source, Table, to_sql};
 use tidemark_protocol::FailureKind;
 use tidemark_protocol::convert::{Allowed, COLUMNS, ColumnRow};
@@ -18,20 +18,39 @@ const STRICT: &str = "SELECT 1 FROM pragma_table_list(?1) WHERE \"strict\"";
 
 /// What to import, and where to.
 #[derive(clap::Args, Debug)]
+#[command(override_usage = "tidemark import [OPTIONS] [DATABASE] <FILE>")]
 pub(crate) struct Args {
     #[command(flatten)]
     source: Source,
+
+    /// With two words, this is the file, and the first one is the database. clap's own optional first argument would fail if a
+    /// flag stood between the two.
+    #[arg(hide = true, value_name = "FILE")]
+    second: Option<PathBuf>,
 
     #[command(flatten)]
     target: Target,
 
     /// Make the database if there is none of this name
-    #[arg(long, requires = "database")]
+    #[arg(long)]
     create: bool,
 }
 
 /// Imports the file.
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
+    if let Some(file) = args.second {
+        let first = std::mem::replace(&mut args.source.file, file);
+        let name = first.to_string_lossy().into_owned();
+        ensure!(
+            !name.contains(['.', '/']),
+            "'{name}' is not the name of a database. An import takes one file: tidemark import DATABASE FILE"
+        );
+        args.target.prefer(Some(name));
+    }
+    ensure!(
+        !args.create || args.target.database().is_some(),
+        "--create needs the name of the database: tidemark import DATABASE FILE --create"
+    );
     let endpoint = args.target.connect(args.create).await?;
     let outcome = import_file(&args.source, &endpoint).await;
     if let Err(error) = &outcome
