@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod references;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -39,10 +41,12 @@ fn commands(program: &str) -> Vec<Vec<String>> {
         let text = fs::read_to_string(page).unwrap().replace("\\\n", "");
         let examples = text.split("```console\n").skip(1);
         let lines = examples.flat_map(|rest| rest.split_once("\n```").unwrap().0.lines());
+        // Only a shell knows the value of a variable.
+        let lines = lines.filter(|line| !line.contains("$PWD") && !line.contains("$BEFORE"));
         for arguments in lines.filter_map(|line| line.strip_prefix(program)) {
             // `shlex` drops comments, but knows no redirection.
             let words = shlex::split(arguments).unwrap().into_iter();
-            let words = words.take_while(|word| word != ">");
+            let words = words.take_while(|word| !word.ends_with('>'));
             commands.push(words.filter(|word| word != "…").collect());
         }
     }
@@ -87,6 +91,15 @@ fn commands_of_the_manual_exist() {
         let line = std::iter::once("tidemark").chain(words.iter().map(String::as_str));
         CommandLine::try_parse_from(line).unwrap_or_else(|error| panic!("{words:?}: {error}"));
     }
+}
+
+#[test]
+fn site_has_every_page() {
+    let docs = repository().join("docs");
+    let listed = links(&docs.join("SUMMARY.md"));
+    let mut missing = pages(&docs);
+    missing.retain(|page| !listed.iter().any(|link| docs.join(link) == *page));
+    assert_eq!(missing, [docs.join("SUMMARY.md")]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod caches;
 mod containers;
+mod manual;
 mod operator;
 mod packages;
 mod proxies;

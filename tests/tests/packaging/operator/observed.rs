@@ -1,6 +1,6 @@
 //! Alerts and dashboard against nodes that run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidemark_tests::{Cluster, Place, wait};
@@ -33,11 +33,14 @@ async fn alerts_and_dashboard_name_metrics_that_nodes_show() {
         .expect("a read");
 
     let mut shown = BTreeSet::from([OF_PROMETHEUS.to_owned()]);
+    let mut texts = String::new();
     for node in cluster.nodes() {
         // The replica's confirmation may still be on its way: what is shown does not depend on it.
         let reply = node.api().get("/metrics").await.expect("the node answers");
         shown.extend(exposition::samples(&reply.text));
+        texts += &reply.text;
     }
+    check_list_of_metrics(&texts);
     let mut asked = BTreeSet::new();
     for query in queries::all() {
         let missing: Vec<_> = query.metrics().difference(&shown).cloned().collect();
@@ -49,6 +52,33 @@ async fn alerts_and_dashboard_name_metrics_that_nodes_show() {
         asked.extend(query.metrics());
     }
     assert!(asked.len() > 30, "{asked:?}");
+}
+
+/// Fails unless the manual lists each metric as the nodes describe it. `TIDEMARK_BLESS=1` writes those rows anew. Other rows
+/// stay, because a node shows some metrics only after their first event.
+fn check_list_of_metrics(texts: &str) {
+    const HEAD: &str = "| metric | type | meaning |\n|---|---|---|\n";
+
+    let comments = |kind: &'static str| {
+        let lines = texts.lines().filter_map(|line| line.strip_prefix(kind));
+        BTreeMap::from_iter(lines.filter_map(|rest| rest.split_once(' ')))
+    };
+    let path = super::path("../docs/reference/metrics.md");
+    let page = std::fs::read_to_string(&path).expect("the list of metrics");
+    let (introduction, listed) = page.split_once(HEAD).expect("a table");
+    let name = |row: &str| row.split('`').nth(1).expect("a name").to_owned();
+    let mut rows = BTreeMap::from_iter(listed.lines().map(|row| (name(row), format!("{row}\n"))));
+    let types = comments("# TYPE ");
+    for (name, help) in comments("# HELP ") {
+        let row = format!("| `{name}` | {} | {help} |\n", types[name]);
+        rows.insert(name.to_owned(), row);
+    }
+    let rows = String::from_iter(rows.into_values());
+    if std::env::var_os("TIDEMARK_BLESS").is_some() {
+        std::fs::write(path, [introduction, HEAD, &rows].concat()).expect("write the list");
+    } else {
+        assert_eq!(listed, rows, "run this test with TIDEMARK_BLESS=1");
+    }
 }
 
 /// An alert wakes somebody: it must say what it means and what to do, and wait out what mends itself.
