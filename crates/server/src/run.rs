@@ -14,7 +14,7 @@ use tidemark_host::os::resident_bytes;
 use tidemark_host::{Environment, SystemClock, SystemRandom, ThreadPool};
 use tidemark_net::{TlsConnector, TlsListener};
 use tidemark_protocol::node::Role;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, NodeCertificates};
@@ -26,9 +26,20 @@ use crate::tls::Tls;
 
 /// Binds a listener. The error names the address.
 pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address)
-        .await
-        .with_context(|| format!("listen on {address}"))
+    // With Tokio's backlog of 128, one client's burst makes the kernel drop the connections of other clients and of nodes. Each
+    // then waits a second to try again, which is longer than a heartbeat or a forwarded write may wait.
+    const BACKLOG: u32 = 4096;
+
+    let listen = || {
+        let socket = match address {
+            SocketAddr::V4(_) => TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => TcpSocket::new_v6()?,
+        };
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    listen().with_context(|| format!("listen on {address}"))
 }
 
 /// Runs a node until `stop` is cancelled or the node fails.
@@ -119,4 +130,24 @@ async fn serve(
     let authorities = required.then(|| tls.trust.clone());
     let listener = TlsListener::new(listener, certificate, config.plain_http.into(), authorities);
     server.serve(listener, stop).await
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::disallowed_methods)] // Tests reach sockets directly.
+    #![allow(clippy::unwrap_used)]
+
+    use std::net::{Ipv4Addr, TcpStream};
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn burst_of_connections_waits_for_a_busy_node_instead_of_being_dropped() {
+        let listener = bind((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let connect = |_| TcpStream::connect_timeout(&address, Duration::from_secs(10));
+        let connected = (0..300).map(connect).take_while(Result::is_ok);
+        assert_eq!(connected.count(), 300);
+    }
 }

@@ -398,9 +398,9 @@ impl Load<'_> {
         self.noise.record().broken_dumps += usize::from(is_broken);
         let end = String::from_utf8_lossy(&end);
         // A dump that fails after its first bytes gives the reason in its last line, and in the node's log. A client that reads
-        // slowly may lose that line with the connection.
+        // slowly may lose that line with the connection. The test checks in the logs that each such dump was refused for overload.
         match (answer.status().as_u16(), end.split_once("\nROLLBACK; -- ")) {
-            (200, Some((_, reason))) => self.note_text(400, reason),
+            (200, Some((_, reason))) => self.note_text(429, reason),
             (200, None) if is_broken => false,
             (200, None) if !end.ends_with("COMMIT;\n") => self.note_text(0, &end),
             (status, _) => self.note_text(status, &end),
