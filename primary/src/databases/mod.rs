@@ -192,7 +192,7 @@ impl Databases {
     }
 
     /// As [`Databases::get`], without counting as a use.
-    fn peek(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
+    pub(crate) fn peek(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         match self.slots.read().get(&database)? {
             Slot::Open(handle) => Some(Arc::clone(handle)),
             Slot::Asleep(_) => None,

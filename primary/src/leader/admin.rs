@@ -44,12 +44,18 @@ impl Leader<'_> {
         let is_named = entry.as_ref().is_some_and(|it| !it.is_unfinished());
         let lacks_last_state = is_named && !self.history.keep_last_state(database).await?;
         let _no_writes = self.context.departures.stop_for_deletion(database);
+        let has_ended = match self.databases.peek(database) {
+            Some(handle) => handle.wait_for_last_writes().await,
+            None => true,
+        };
         let writes = self.databases.last_writes(database).await?;
         let delete = statement("DELETE FROM databases WHERE uuid = ?", [text(database)]);
         // An undeletion by name takes the latest deletion. So they keep their order, even if the clocks disagree.
         let now_ms = self.now_ms();
         let deleted_ms = last_deletion_ms.map_or(now_ms, |last| now_ms.max(last + 1));
-        let recorded = self.history.record_deletion(database, deleted_ms);
+        let recorded = self
+            .history
+            .record_deletion(database, deleted_ms, has_ended);
         // Only an undeletion needs the size limit.
         let forget_limit = || Vec::from_iter(listed.then(|| set_size_limit(database, None)));
         let mut statements = recorded.unwrap_or_else(forget_limit);

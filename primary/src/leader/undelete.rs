@@ -215,6 +215,7 @@ mod tests {
 
         commit(Deletion::reveal(LocalId::first(third)).into()).await;
         assert!(undelete(third).await.1, "it was given to a lost cell");
+        assert!(undelete(second).await.1, "its successor was");
         let forget = statement("DELETE FROM deletions WHERE uuid = ?", [text(second)]);
         commit(vec![forget]).await;
         assert!(undelete(uuid).await.1, "its successor has vanished");

@@ -10,16 +10,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_moves::{Held, Hold};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, Position, Term};
 use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
 
 use super::handle::DatabaseHandle;
 use super::writer::Writer;
 use crate::failures::{not_leading, shut_down};
 use crate::sabotage;
+
+/// A deletion waits this long for the writes that have begun. A long statement must not hold it up.
+const LAST_WRITES_WAIT: Duration = Duration::from_secs(2);
+/// The time between two looks at those writes.
+const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// The databases of this node that are given to another cell or may be, and those that are being deleted.
 #[derive(Debug, Default)]
@@ -124,8 +131,7 @@ type State = (Position, Vec<u64>);
 impl HoldRequest {
     /// Grants the hold once no proposal is in flight. Returns whether it keeps the lock.
     pub(super) fn advance(&mut self, writer: &mut Writer) -> bool {
-        writer.propose_batch();
-        let is_settled = !writer.stalled && writer.in_flight.is_empty();
+        let is_settled = settle(writer);
         if let Some(granted) = self.granted.take_if(|_| is_settled) {
             let position = writer.owner.position().ok_or_else(not_leading);
             let held = writer.may_run(self.term).and(position);
@@ -134,6 +140,12 @@ impl HoldRequest {
         }
         !self.wanted.is_closed()
     }
+}
+
+/// Proposes what the writer has executed, and returns whether no proposal is in flight.
+fn settle(writer: &mut Writer) -> bool {
+    writer.propose_batch();
+    !writer.stalled && writer.in_flight.is_empty()
 }
 
 /// Keeps writes waiting until it is dropped. It has no time limit of its own.
@@ -192,6 +204,24 @@ impl Drop for WriterHold {
 }
 
 impl DatabaseHandle {
+    /// Returns whether all writes and transactions that began before [`Departures::stop_for_deletion`] have ended. Only then is
+    /// the present position the last one.
+    pub(crate) async fn wait_for_last_writes(&self) -> bool {
+        let ended = async {
+            loop {
+                let (done, answer) = oneshot::channel();
+                // The caller may be gone.
+                let job = move |writer: &mut Writer| _ = done.send(settle(writer));
+                self.post(move |writer| writer.write_lock().when_free(job));
+                match answer.await {
+                    Ok(false) => sleep(LOOK_EVERY).await,
+                    answer => return answer.is_ok(),
+                }
+            }
+        };
+        timeout(LAST_WRITES_WAIT, ended).await.unwrap_or(false)
+    }
+
     /// Ends what clients have open on a database that was given away, and wakes the reads that wait for a newer state.
     pub(crate) fn dismiss_readers(&self) {
         self.read_transactions.end_all();

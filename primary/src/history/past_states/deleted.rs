@@ -15,7 +15,7 @@ use tidemark_host::timestamp;
 use tidemark_protocol::catalogue::{Deletion, Origin};
 use tidemark_protocol::node::{DeletedDatabase, Outcome};
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, LocalId, Position, RequestId, Seq, Statement,
+    CatalogueEntry, DatabaseId, Epoch, Failure, LocalId, Position, RequestId, Seq, Statement,
 };
 use tokio::time::{sleep, timeout};
 
@@ -78,7 +78,7 @@ impl PastStates {
         let writes = self.databases.last_writes(database).await?;
         let environment = &self.databases.context.environment;
         let now_ms = environment.clock.unix_ms();
-        let Some(mut statements) = self.record_deletion(database, now_ms) else {
+        let Some(mut statements) = self.record_deletion(database, now_ms, true) else {
             return Ok(vec![crate::catalogue::set_size_limit(database, None)]);
         };
         // If the target is lost, this copy can be undeleted, and a retry must not repeat one of its writes.
@@ -93,11 +93,12 @@ impl PastStates {
     }
 
     /// Returns the statements that record a deletion, if the database is listed. Without them, a history that is turned on again
-    /// later would pass its old end for the last state.
+    /// later would pass its old end for the last state. The position is recorded only if the last write `has_ended`.
     pub(crate) fn record_deletion(
         &self,
         database: LocalId,
         deleted_ms: u64,
+        has_ended: bool,
     ) -> Option<Vec<Statement>> {
         let catalogue = self.catalogue.get()?;
         let origin = catalogue.origin(database);
@@ -114,7 +115,8 @@ impl PastStates {
         };
         let horizon_ms = self.records_horizon_ms();
         let mut statements = Vec::from(deletion.record(horizon_ms));
-        if let Some(last) = last.or_else(|| deletion.was_empty.then(genesis_position)) {
+        let last = last.or_else(|| deletion.was_empty.then(genesis_position));
+        if let Some(last) = last.filter(|_| has_ended) {
             statements.extend(last_positions::record(
                 database, last, deleted_ms, horizon_ms,
             ));
@@ -150,10 +152,7 @@ impl PastStates {
     /// which it was deleted.
     pub(crate) async fn last_state(&self, entry: &CatalogueEntry) -> Result<LastState, Failure> {
         let (database, uuid) = (entry.id, entry.uuid);
-        let handle = self.databases.handle(LocalId::CATALOGUE).await?;
-        let ask = move || last_positions::read(handle.database(), database);
-        let recorded = self.databases.context.on_sql_thread(ask).await?;
-        let recorded = recorded.map_err(unreadable)?;
+        let recorded = self.last_position(database).await?;
         let kept = self.archive()?.read(database, move |history| {
             // Later epochs are those of a restored cell that was given up again.
             let is_meant = |it: &Stretch| recorded.is_none_or(|(epoch, _)| it.last.epoch <= epoch);
@@ -182,7 +181,18 @@ impl PastStates {
         Err(Failure::bad_request(text))
     }
 
-    /// Whether a database was undeleted before, and what became of it has left this cell without a deletion on record. If it is
+    /// Returns where a deleted database ended, if that is on record.
+    pub(crate) async fn last_position(
+        &self,
+        database: LocalId,
+    ) -> Result<Option<(Epoch, Seq)>, Failure> {
+        let handle = self.databases.handle(LocalId::CATALOGUE).await?;
+        let ask = move || last_positions::read(handle.database(), database);
+        let recorded = self.databases.context.on_sql_thread(ask).await?;
+        recorded.map_err(unreadable)
+    }
+
+    /// Whether a database was undeleted before, and what became of it has left this cell without its end on record. If it is
     /// lost, its name leads here.
     async fn has_lost_successor(&self, database: LocalId) -> Result<bool, Failure> {
         let catalogue = self.catalogue.require()?;
@@ -190,7 +200,8 @@ impl PastStates {
         for successor in Vec::from_iter(successors.map(|(id, _)| id)) {
             let is_moved = |it: Deletion| it.entry.hidden().is_some();
             if catalogue.owned(successor).is_none()
-                && self.record_of(successor).await?.is_none_or(is_moved)
+                && (self.record_of(successor).await?.is_none_or(is_moved)
+                    || self.last_position(successor).await?.is_none())
             {
                 return Ok(true);
             }

@@ -39,7 +39,7 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
         written.await.unwrap();
     };
     let late_deletion = history
-        .record_deletion(id, history.archive().unwrap().now_ms())
+        .record_deletion(id, history.archive().unwrap().now_ms(), true)
         .unwrap();
     let hidden = text(Hidden::Given(CellId(1)).name(id, "shop"));
     commit(vec![statement("UPDATE databases SET name = ?", [hidden])]).await;

@@ -154,6 +154,8 @@ async fn deletion_records_a_write_in_flight_while_the_writer_is_busy() {
         .unwrap();
     let recorded = answers::earlier_writes(&*primary.catalogue, "orders").await;
     assert_eq!(recorded.unwrap().ids, [id]);
+    // The position before that write must not pass for the last one.
+    assert_eq!(primary.history.last_position(handle.id()).await, Ok(None));
 }
 
 #[tokio::test(flavor = "multi_thread")]
