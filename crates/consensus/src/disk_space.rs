@@ -78,7 +78,9 @@ impl Consensus {
     pub(crate) fn has_room_for(&self, entries: &[CellEntry]) -> bool {
         let guard = &self.inner.space;
         let (mut own, mut later) = (0, 0);
-        for entry in entries {
+        // A new leader sends entries again until it has found where the logs agree. Those take no further room.
+        let is_held = |entry: &&CellEntry| self.inner.log.has(&entry.log_id);
+        for entry in entries.iter().skip_while(is_held) {
             if let EntryPayload::Normal(proposal) = &entry.payload {
                 own += ENTRY_BYTES + 2 * proposal.bytes() as u64;
                 later = later.max(proposal.later_disk_bytes());

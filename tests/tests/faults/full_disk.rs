@@ -358,6 +358,29 @@ async fn a_large_write_that_only_the_leader_has_room_for_holds_up_no_other() {
     cell.stop().await;
 }
 
+/// At stake: the followers refuse entries that they have already, so the new leader never commits and the cell answers nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_serves_though_the_last_large_write_would_not_fit_again() {
+    if !SmallDiskCell::available() {
+        return;
+    }
+    let mut small = SmallDiskCell::start(PROGRAM, VOTERS, 300).await;
+    let cell = &mut small.cell;
+    let api = with_tables(cell, &["shop"]).await;
+    let large = "INSERT INTO t VALUES (randomblob(22000000))";
+    assert_eq!(write(&api, "shop", large).await.status, 200);
+    cell.verified(PATIENCE).await;
+    for voter in &cell.voters {
+        SmallDiskCell::leave(voter, 30);
+    }
+    let leader = cell.leader().await;
+    cell.voters[leader].kill_and_restart().await;
+    assert_eq!(count(&api, "shop").await, 2);
+    delete(&api, "shop").await;
+    assert_all_run(cell);
+    cell.stop().await;
+}
+
 /// At stake: the leader fills the only follower that can commit, because the other one has room for small writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_room_of_a_follower_that_has_fallen_behind_does_not_count() {

@@ -183,6 +183,13 @@ impl LogStore {
         self.shared.state.lock().log.state().purged.map(LogId::from)
     }
 
+    /// Whether this entry is in the log, or was purged from it.
+    pub(crate) fn has(&self, id: &LogId) -> bool {
+        let log = &self.shared.state.lock().log;
+        let is_purged = log.state().purged.is_some_and(|it| id.index <= it.index);
+        is_purged || log.id_at(id.index) == Some(StoredLogId::from(id))
+    }
+
     /// Cuts off a tail that contradicts `durable`. That happens when a snapshot replaced the tail, and the node crashed
     /// before the log recorded it.
     ///
