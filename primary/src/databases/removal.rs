@@ -16,7 +16,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use tidemark_cells::answers::{KEPT_MS, LastWrites, WRITES_MAX};
+use tidemark_cells::answers::{KEPT_MS, LastWrites};
 use tidemark_consensus::{Manifest, unreadable_requests};
 use tidemark_engine::{genesis_position, is_open};
 use tidemark_host::{DiskPath, if_there, poll_until};
@@ -29,6 +29,10 @@ use super::{Databases, READERS_WAIT, Slot};
 
 /// A deletion records so many writes whatever their age, in case the clock has jumped.
 const WRITES_MIN: usize = 100;
+/// It records so many ids however full the disk is. They fit into the smallest reserve.
+const IDS_MIN: usize = 4096;
+/// What one id takes in the catalogue's pages, with a margin for the rest of the deletion.
+const ID_BYTES_MAX: u64 = 64;
 /// The extension of the directory that marks a deletion.
 const DELETED: &str = "deleted";
 
@@ -76,11 +80,17 @@ impl Databases {
             .map_err(|error| Failure::unavailable(error.to_string()))?;
         let mut ids = read.map_err(unreadable_requests)?;
         // A deletion must fit on a full disk, because it is what makes room.
-        let fits = |consensus| context.disk_room.fits(consensus, size_of_val(&*ids) as u64);
-        let is_cut = ids.len() > WRITES_MAX && context.consensus.get().is_some_and(|it| !fits(it));
-        if is_cut {
-            ids.truncate(WRITES_MAX);
+        let fits = |count: usize| {
+            let bytes = count as u64 * ID_BYTES_MAX;
+            let consensus = context.consensus.get();
+            count <= IDS_MIN || consensus.is_none_or(|it| context.disk_room.fits(it, bytes))
+        };
+        let mut count = ids.len();
+        while !fits(count) {
+            count = (count / 2).max(IDS_MIN);
         }
+        let is_cut = count < ids.len();
+        ids.truncate(count);
         Ok(LastWrites { ids, is_cut })
     }
 

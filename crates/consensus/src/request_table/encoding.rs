@@ -12,6 +12,11 @@ use super::{ANSWERS_BYTES_MAX, COUNT_MAX, CommittedRequest, MAGIC, Request};
 /// Bytes of a record before its answer.
 pub(super) const RECORD_BYTES: usize = 16 + 20 + 8 + 4;
 
+/// Returns the size of a request's record, with its answer.
+pub(super) fn record_bytes(request: &Request) -> usize {
+    RECORD_BYTES + request.1.answer.as_ref().map_or(0, Bytes::len)
+}
+
 /// The bytes of a table that another node has sent. Decoded as a whole, they would take three times the memory.
 #[derive(Debug)]
 pub struct EncodedTable(Bytes);

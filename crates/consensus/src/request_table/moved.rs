@@ -6,10 +6,9 @@
 use std::borrow::Cow;
 use std::io;
 
-use bytes::Bytes;
 use tidemark_protocol::{Position, RequestId, Transaction};
 
-use super::encoding::{RECORD_BYTES, encode};
+use super::encoding::{encode, record_bytes};
 use super::{EncodedTable, Request, TableSnapshot};
 use crate::entry::command::is_moved;
 
@@ -23,8 +22,7 @@ impl TableSnapshot {
 
     /// Returns the size of the requests that led from `base` to `next`.
     pub fn bytes_between(&self, base: Position, next: Position) -> io::Result<usize> {
-        let bytes =
-            |it: Cow<'_, Request>| RECORD_BYTES + it.1.answer.as_ref().map_or(0, Bytes::len);
+        let bytes = |it: Cow<'_, Request>| record_bytes(&it);
         self.between(base, next).map(|it| it.map(bytes)).sum()
     }
 

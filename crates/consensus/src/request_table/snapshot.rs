@@ -8,13 +8,15 @@ use std::sync::Arc;
 use tidemark_host::DiskPath;
 use tidemark_protocol::{Failure, Position, RequestId};
 
-use super::encoding::encode;
+use super::encoding::{encode, record_bytes};
 use super::shared_queue::SharedQueue;
 use super::spill::Part;
 use super::{FETCHED, FILE, Request, Saved};
 
 /// The file is written in pieces of this size.
 const WRITE_BYTES: usize = 64 << 10;
+/// A smaller table is written without a look at the free space.
+const CHECKED_FROM_BYTES: usize = 1 << 20;
 
 /// Returns the failure of an operation that could not read a [`TableSnapshot`].
 pub fn unreadable_requests(error: impl std::fmt::Display) -> Failure {
@@ -59,9 +61,21 @@ impl TableSnapshot {
 
     /// Makes it durable. On a full disk that fails, and the log must then keep these requests.
     pub fn save(self, directory: &DiskPath) -> io::Result<Saved> {
+        self.check_room(directory)?;
         let path = directory.join(FILE);
         path.try_replace_with(|file| self.write(file))?;
         Ok(Saved(self.order.numbers().end))
+    }
+
+    /// Fails if a large table does not fit. Trying would free the whole reserve, which another program could then take.
+    fn check_room(&self, directory: &DiskPath) -> io::Result<()> {
+        let bytes = self.iter().map(|it| Ok(record_bytes(&*it?)));
+        let bytes = bytes.sum::<io::Result<usize>>()?;
+        if bytes > CHECKED_FROM_BYTES && bytes as u64 > directory.space()?.for_changes() {
+            let text = format!("the disk has no room for the table's {bytes} bytes");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
+        Ok(())
     }
 
     /// Stores it durably beside the table in a database's directory, until [`adopt_fetched`](super::adopt_fetched).
