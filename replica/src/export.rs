@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemark_engine::ReadError;
+use tidemark_engine::{ExportError, ReadError};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::{Bookmark, Call, DatabaseId, Exported, Failure, FailureKind};
 use tidemark_replication::read::{export_failure, export_permit};
@@ -56,14 +56,20 @@ pub(crate) async fn export(
     let of_read = |error| match error {
         ReadError::Deadline => late(),
         error @ ReadError::Sql(_) => Failure::new(FailureKind::Sql, error.to_string()),
+        ReadError::Answer(limit) => limit.into(),
+        error @ ReadError::Busy { .. } => Failure::overloaded(error.to_string()),
         error @ (ReadError::NotReadOnly { .. }
-        | ReadError::Answer(_)
         | ReadError::Budget { .. }
-        | ReadError::Busy { .. }
         | ReadError::Damaged { .. }
         | ReadError::Storage(_)
         | _) => Failure::new(FailureKind::Damaged, error.to_string()),
     };
+    if matches!(exported, Err(ExportError::Unwanted)) {
+        // If the output has stopped the export instead, nobody reads this.
+        let text =
+            "this replica had to close its copy of the database during the export; try again";
+        return Err(Failure::overloaded(text));
+    }
     let position = exported.map_err(|error| export_failure(error, of_read))?;
     Ok(Exported {
         bookmark: Bookmark::issue(catalogue.bookmark_key(), database, position),

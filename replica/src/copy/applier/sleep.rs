@@ -21,9 +21,9 @@ impl Applier {
         }
         let quiet = matches!(self.phase, Phase::Idle | Phase::Following);
         // Closing would hold up all reads and transactions until a long read ends. The slot has the second reference.
-        let is_read = copy.peek().is_some_and(|open| Arc::strong_count(&open) > 2);
+        let is_read = || copy.peek().is_some_and(|open| Arc::strong_count(&open) > 2);
         if !quiet
-            || is_read
+            || is_read()
             || self.damaged.is_some()
             || copy.used_at() == self.resources.idle_ticks.load(Ordering::Relaxed)
         {
@@ -32,12 +32,16 @@ impl Applier {
         // A WAL would have to be recovered at the next opening.
         if owner.wal_frames() > 0 {
             match owner.checkpoint(CheckpointMode::Truncate) {
-                Ok(report) if report.durable.is_some() => {}
+                Ok(report) if report.durable.is_some() => self.frames_checkpointed = 0,
                 // A reader keeps the WAL from being emptied. A later tick tries again.
                 Ok(_) => return,
                 Err(EngineError::Damaged { .. }) => return self.on_verify(copy),
                 Err(error) => return self.storage_failed(copy, error),
             }
+        }
+        // A read may have begun during the checkpoint.
+        if is_read() {
+            return;
         }
         let following = matches!(self.phase, Phase::Following);
         let position = owner.position();
