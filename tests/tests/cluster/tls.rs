@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use reqwest::Method;
-use tidemark_tests::{Api, Authority, Cell, Layout, Node, wait};
+use tidemark_tests::{Api, Authority, Cell, Layout, Node, free_ports, wait};
 
 use crate::PROGRAM;
 use crate::steady::Steady;
@@ -138,9 +138,11 @@ async fn commands_speak_tls_and_nobody_is_served_without() {
     }
     let refused = ask(&url, &["health"]);
     assert!(!refused.status.success(), "nobody vouches for the node");
+    let gone = format!("https://127.0.0.1:{}", free_ports(1));
     for words in [
-        &["login", &url, "--tls-ca", &roots][..],
+        &["login", &gone, &url, "--tls-ca", &roots][..],
         &["health", "--url", &url],
+        &["token", "revoke", "0123"],
     ] {
         let mut command = Command::new(PROGRAM);
         command.env(

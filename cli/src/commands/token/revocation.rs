@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use tidemark_client::{NodeClient, NodeError};
 use tidemark_gateway::Claims;
 use tidemark_protocol::node::RevokedToken;
 
@@ -38,30 +39,35 @@ pub(super) struct NodeArgs {
 }
 
 impl NodeArgs {
-    fn connect(&self) -> anyhow::Result<tidemark_client::NodeClient> {
+    /// Asks the saved nodes in turn, until one answers.
+    async fn ask<A>(
+        &self,
+        question: impl AsyncFn(&NodeClient) -> Result<A, NodeError>,
+    ) -> anyhow::Result<A> {
         let nodes = self.access.nodes(self.url.as_slice())?;
-        nodes.access.node(&nodes.urls[0])
+        let mut urls = nodes.urls.iter().peekable();
+        while let Some(url) = urls.next() {
+            let node = nodes.access.node(url)?;
+            match question(&node).await {
+                Err(NodeError::Unanswered(_)) if urls.peek().is_some() => {}
+                answer => return answer.map_err(|error| explain(&node, error)),
+            }
+        }
+        bail!("name a node with --url")
     }
 }
 
 /// Revokes a token on all nodes. Returns the text to print.
 pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
     let token = identify(&args.revoked)?;
-    let node = args.node.connect()?;
-    let RevokedToken { id, .. } = node
-        .revoke_token(&token)
-        .await
-        .map_err(|error| explain(&node, error))?;
+    let revoke = async |node: &NodeClient| node.revoke_token(&token).await;
+    let RevokedToken { id, .. } = args.node.ask(revoke).await?;
     Ok(format!("token {id} is revoked\n"))
 }
 
 /// Lists the revoked tokens that have not expired.
 pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
-    let node = args.connect()?;
-    let tokens = node
-        .revoked_tokens()
-        .await
-        .map_err(|error| explain(&node, error))?;
+    let tokens = args.ask(async |node| node.revoked_tokens().await).await?;
     note!(
         "These are the revoked tokens. Nodes do not store the valid ones, so those cannot be listed."
     );

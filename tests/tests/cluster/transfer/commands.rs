@@ -26,6 +26,39 @@ pub(super) async fn rows(api: &Api, database: &str, sql: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn commands_take_the_name_of_a_database_by_position() {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let (node, api) = (&cluster.primary, cluster.primary.api());
+    let folder = tempfile::tempdir().expect("make a directory");
+    let folder = folder.path();
+    std::fs::write(folder.join("towns.csv"), "name,size\nBern,1\n").expect("write");
+    api.create("other").await;
+
+    let refused = fails(node, folder, &["import", "a.csv", "towns.csv", "--create"]).await;
+    assert!(refused.contains("takes one file"), "{refused}");
+    works(node, folder, &["import", "atlas", "--create", "towns.csv"]).await;
+    for words in [
+        &["export", "atlas"][..],
+        &["shell", "atlas", "SELECT name FROM towns"],
+        &["shell", "SELECT name FROM towns", "--database", "atlas"],
+        &["changes", "atlas", "--since", "snapshot", "--until", "now"],
+    ] {
+        let printed = works(node, folder, words).await;
+        assert!(printed.contains("Bern"), "{words:?}: {printed}");
+    }
+    let audited = works(node, folder, &["audit", "atlas"]).await;
+    assert!(
+        audited.contains("atlas") && !audited.contains("other"),
+        "{audited}"
+    );
+    let exported = node
+        .command(folder, &["export", "atlas", "-o", "atlas.sql"])
+        .await;
+    let said = String::from_utf8_lossy(&exported.stderr);
+    assert!(said.contains("exported atlas to atlas.sql"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn files_of_each_kind_go_in_and_come_out() {
     let cluster = Cluster::start(PROGRAM, &[Place::near("WEUR")]).await;
     // What it does not have itself it hands on.
