@@ -44,6 +44,8 @@ async fn each_package_installs_a_program_that_runs_a_cluster() {
     assert_links_resolve(&home);
     assert_completions(&home);
 
+    script_installs_only_a_sound_archive(place, &below("script")).await;
+
     let home = below("deb");
     run(Command::new("dpkg-deb").args(["-x", deb]).arg(&home)).await;
     serves(&home.join("usr/bin/tidemark"), place).await;
@@ -113,6 +115,31 @@ async fn program_is_packed_only_if_it_was_built_for_the_old_glibc() {
         !refused.success() && refused.err.contains("must run on 2.28"),
         "{refused:?}"
     );
+}
+
+/// `release` has the packages, and gets their checksums as a release does.
+async fn script_installs_only_a_sound_archive(release: &Path, home: &Path) {
+    let shell =
+        async |line: &str| run(Command::new("sh").args(["-c", line]).current_dir(release)).await;
+    let install = async |from: &str| {
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/install");
+        let ran = program::run(Command::new(script).arg(from).arg(home), WORK_WAIT).await;
+        ran.expect("start the script")
+    };
+    let folder = release.to_str().expect("a path of text");
+    shell("sha256sum *.tar.gz *.deb > SHA256SUMS").await;
+    shell("for archive in *.tar.gz; do echo >> $archive; done").await;
+    let refused = install(folder).await;
+    assert!(
+        refused.err.contains("does not have the checksum"),
+        "{refused:?}"
+    );
+    assert!(!refused.success() && !home.join("tidemark").exists());
+
+    shell("truncate --size=-1 *.tar.gz").await;
+    let installed = install(&format!("file://{folder}")).await;
+    assert!(installed.success(), "{installed:?}");
+    serves(&home.join("tidemark"), release).await;
 }
 
 fn assert_completions(prefix: &Path) {
