@@ -100,13 +100,14 @@ impl PastStates {
         deleted_ms: u64,
         has_ended: bool,
     ) -> Option<Vec<Statement>> {
-        let catalogue = self.catalogue.get()?;
-        let origin = catalogue.origin(database);
         let last = self.databases.position(database);
         let is_unwritten = match last {
             Some(position) => position.seq == Seq::ZERO,
             None => !self.databases.has(database),
         };
+        // In this order, a database whose files another deletion has just removed does not pass for unwritten.
+        let catalogue = self.catalogue.get()?;
+        let origin = catalogue.origin(database);
         let deletion = Deletion {
             entry: catalogue.get(database)?.clone(),
             origin,
