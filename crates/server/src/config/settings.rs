@@ -96,8 +96,8 @@ settings! {
 
     /// This node's folder from `tidemark cluster`
     ///
-    /// Its files are the defaults of --tls-cert, --tls-key, --tls-ca, --token-key-file, --cluster-secret-file and
-    /// --archive-key. In a configuration file, the path is relative to that file.
+    /// Its files are the defaults of --tls-cert, --tls-key, --tls-ca, --token-key-file and --cluster-secret-file. In a
+    /// configuration file, the path is relative to that file. The folder's backup.key, if it has one, encrypts the backup.
     #[arg(long, env = "TIDEMARK_CREDENTIALS", value_name = "DIR")]
     credentials: PathBuf => credentials: Option<PathBuf> = None;
 
