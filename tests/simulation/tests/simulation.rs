@@ -129,20 +129,14 @@ fn check_found_with(options: &[&str], point: &str, words: &[&str]) {
 
 #[test]
 fn clusters_that_answer_before_they_commit_are_found() {
-    // With this seed the checkers see a read that lacks an acknowledged write. Many others fail before that,
-    // because their clients cannot go on.
-    let args = [
-        "--once",
-        "--seed",
-        "13",
-        "--work",
-        "15",
-        "--break",
-        "sabotage::gate",
-    ];
-    let (succeeded, text) = sim(&args);
-    assert!(!succeeded, "{text}");
-    assert!(text.contains("had been acknowledged"), "{text}");
+    // Most seeds fail earlier, because their clients cannot go on. Every change of the timing changes which seeds get as far as
+    // a read that lacks an acknowledged write.
+    let shows_lost_write = |seed: u32| {
+        let args = format!("--once --seed {seed} --work 15 --break sabotage::gate");
+        let (succeeded, text) = sim(&Vec::from_iter(args.split(' ')));
+        !succeeded && text.contains("had been acknowledged")
+    };
+    assert!((1..=40).any(shows_lost_write));
 }
 
 #[test]

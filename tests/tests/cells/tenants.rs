@@ -119,6 +119,13 @@ async fn top_names_a_moved_database_while_its_statement_still_runs() {
     }
     cells.add_replica("WEUR", 1, &[]).await;
     let (leader, replica) = (&cells.voters[1][0], &cells.replicas[0]);
+    // A new replica forwards requests for a database that it does not have yet.
+    wait::soon("the replica has its copy", async || {
+        let read = replica.api().query("report", "SELECT v FROM t");
+        let read = read.bookmark("first-unconstrained").ok().await;
+        (read.meta()["served_by_primary"] == false).then_some(())
+    })
+    .await;
     let endless =
         "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n) SELECT count(*) FROM n";
     let report = replica
