@@ -131,7 +131,7 @@ type State = (Position, Vec<u64>);
 impl HoldRequest {
     /// Grants the hold once no proposal is in flight. Returns whether it keeps the lock.
     pub(super) fn advance(&mut self, writer: &mut Writer) -> bool {
-        let is_settled = settle(writer);
+        let is_settled = writer.propose_and_check_settled();
         if let Some(granted) = self.granted.take_if(|_| is_settled) {
             let position = writer.owner.position().ok_or_else(not_leading);
             let held = writer.may_run(self.term).and(position);
@@ -140,12 +140,6 @@ impl HoldRequest {
         }
         !self.wanted.is_closed()
     }
-}
-
-/// Proposes what the writer has executed, and returns whether no proposal is in flight.
-fn settle(writer: &mut Writer) -> bool {
-    writer.propose_batch();
-    !writer.stalled && writer.in_flight.is_empty()
 }
 
 /// Keeps writes waiting until it is dropped. It has no time limit of its own.
@@ -211,7 +205,8 @@ impl DatabaseHandle {
             loop {
                 let (done, answer) = oneshot::channel();
                 // The caller may be gone.
-                let job = move |writer: &mut Writer| _ = done.send(settle(writer));
+                let job =
+                    move |writer: &mut Writer| _ = done.send(writer.propose_and_check_settled());
                 self.post(move |writer| writer.write_lock().when_free(job));
                 match answer.await {
                     Ok(false) => sleep(LOOK_EVERY).await,

@@ -434,6 +434,12 @@ impl Writer {
         });
     }
 
+    /// Proposes what was executed, and returns whether no proposal is in flight.
+    pub(super) fn propose_and_check_settled(&mut self) -> bool {
+        self.propose_batch();
+        !self.stalled && self.in_flight.is_empty()
+    }
+
     /// Step 5. Applies all transactions that were committed meanwhile at once.
     pub(crate) fn apply_committed(&mut self) {
         let Some(handle) = self.handle.upgrade() else {

@@ -242,8 +242,7 @@ impl WriteLock<'_> {
         if request.granted.is_closed() {
             return None;
         }
-        self.writer.propose_batch();
-        if self.writer.stalled || !self.writer.in_flight.is_empty() {
+        if !self.writer.propose_and_check_settled() {
             return Some(request);
         }
         if !request.claim.begin() {
