@@ -1,27 +1,18 @@
 //! The tutorial and the page to production run from top to bottom as they are printed, but on free ports.
 
 use std::fs::File;
-use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use tidemark_tests::program::Group;
 use tidemark_tests::{free_ports, wait};
 
 use crate::PROGRAM;
 
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// A shell with all that it has started in the background.
-struct Session(Child);
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        // The page may have stopped everything itself.
-        let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
-        let _ = self.0.wait();
-    }
-}
+/// Stops what a page has left in the background when one of its commands fails.
+const CLEAN_UP: &str = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT";
 
 /// Runs all commands of a page in one shell, and returns what they print. The first of `ports` is the default one.
 async fn run(page: &str, ports: &[u16]) -> String {
@@ -47,20 +38,18 @@ async fn run(page: &str, ports: &[u16]) -> String {
     let output = File::create(&printed).expect("make a file for the output");
     let mut shell = Command::new("bash");
     shell
-        .args(["-euc", &format!("{script}\nwait")])
+        .args(["-euc", &format!("{CLEAN_UP}\n{script}\nwait")])
         .current_dir(&work)
         .env("PATH", format!("{}:{path}", programs.display()))
         .env("TIDEMARK_CONNECTION_FILE", home.path().join("connection"))
-        .stdin(Stdio::null())
         .stderr(output.try_clone().expect("a second handle"))
-        .stdout(output)
-        .process_group(0);
+        .stdout(output);
     if !script.contains("tidemark login") {
         shell.env("TIDEMARK_URL", format!("http://127.0.0.1:{first}"));
     }
-    let mut session = Session(shell.spawn().expect("run bash"));
+    let mut session = Group::start(&mut shell).expect("run bash");
     let status = wait::until("the page's commands end", PATIENCE, async || {
-        session.0.try_wait().expect("look at the shell")
+        session.ended()
     })
     .await;
     let printed = std::fs::read_to_string(printed).expect("read the output");
