@@ -37,7 +37,7 @@ pub(crate) struct Args {
     #[arg(value_name = "DATABASE")]
     name: Option<String>,
 
-    /// The same as DATABASE
+    /// Name the database with a flag instead of by position
     #[arg(long, value_name = "DATABASE", conflicts_with = "name")]
     database: Option<String>,
 
