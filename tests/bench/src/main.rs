@@ -12,6 +12,7 @@
 mod agreed;
 mod all;
 mod append;
+mod bank;
 mod branch;
 mod catch_up;
 mod cell;
@@ -42,6 +43,7 @@ mod read_your_writes;
 mod secured;
 mod server;
 mod sizes;
+mod spread;
 mod steady;
 mod table;
 mod tenants;
@@ -189,6 +191,10 @@ enum What {
     OnDemand(on_demand::Args),
     /// Random one-row updates beside PostgreSQL's: rate, and bytes in the log, to the disk and between voters.
     Updates(updates::Args),
+    /// Point reads and updates that are spread evenly over many small databases, beside PostgreSQL with a schema for each.
+    Spread(spread::Args),
+    /// The transaction of `pgbench` that is like TPC-B, beside PostgreSQL with as many copies.
+    Bank(bank::Args),
     /// Two cells far apart: a near write, a far write, and what writers wait during moves.
     Placement(placement::Args),
     /// Streams of changes, live queries and reads by GET, each beside its aim.
@@ -383,6 +389,8 @@ async fn main() -> anyhow::Result<()> {
         What::OnDemand(args) => on_demand::run(args).await,
         What::Parents(args) => parents::run(args).await,
         What::Updates(args) => updates::run(args).await,
+        What::Spread(args) => spread::run(args).await,
+        What::Bank(args) => bank::run(args).await,
         What::Placement(args) => placement::run(args).await,
         What::Changes(args) => changes::run(args).await,
         What::Neighbours(args) => neighbours::run(args).await,

@@ -40,15 +40,26 @@ pub(crate) struct Postgres {
     process: Child,
     /// Of the server, whose children do the work.
     pid: u32,
+    /// How `pgbench` sends statements.
+    protocol: &'static str,
 }
 
 impl Postgres {
     /// Starts one with the table of [`crate::cell::fill`]. `None`: it is not installed.
     pub(crate) fn start(rows: u64) -> anyhow::Result<Option<Self>> {
-        let tables = format!(
+        let Some(server) = Self::empty(&[])? else {
+            return Ok(None);
+        };
+        server.run(&format!(
             "CREATE TABLE item(id INTEGER PRIMARY KEY, value INTEGER NOT NULL, note TEXT);
-             INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM generate_series(1, {rows}) AS i"
-        );
+             INSERT INTO item SELECT i, i * 7, 'a note of some length on item ' || i FROM generate_series(1, {rows}) AS i;
+             VACUUM ANALYZE"
+        ))?;
+        Ok(Some(server))
+    }
+
+    /// Starts one without tables. Each of the `settings` is `name=value`. `None`: it is not installed.
+    pub(crate) fn empty(settings: &[&str]) -> anyhow::Result<Option<Self>> {
         let versions = std::fs::read_dir(VERSIONS).into_iter().flatten();
         let versions = versions.filter_map(|version| Some(version.ok()?.path().join("bin")));
         let Some(programs) = versions.filter(|path| path.join("pgbench").exists()).max() else {
@@ -57,27 +68,34 @@ impl Postgres {
             );
             return Ok(None);
         };
+        let initdb = as_user(&programs.join("initdb"));
+        Self::made_by(initdb, programs, settings).map(Some)
+    }
+
+    /// Starts a streaming standby of this server.
+    pub(crate) fn standby(&self, settings: &[&str]) -> anyhow::Result<Self> {
+        let mut backup = self.client("pg_basebackup", By::Tcp);
+        backup.args(["--write-recovery-conf", "--checkpoint=fast"]);
+        Self::made_by(backup, self.programs.clone(), settings)
+    }
+
+    /// Starts a server on the data directory that `command` makes.
+    fn made_by(mut command: Command, programs: PathBuf, settings: &[&str]) -> anyhow::Result<Self> {
         let home = tempfile::tempdir()?;
         std::fs::set_permissions(home.path(), PermissionsExt::from_mode(0o777))?;
         let data = home.path().join("data");
-        done(as_user(&programs.join("initdb")).arg("-D").arg(&data))?;
+        done(command.arg("-D").arg(&data))?;
         let port = TcpListener::bind(("127.0.0.1", 0))?
             .local_addr()?
             .port()
             .to_string();
+        let settings = ["max_connections=300"].iter().chain(settings);
         let process = as_user(&programs.join("postgres"))
             .arg("-D")
             .arg(&data)
-            .args([
-                "-h",
-                "127.0.0.1",
-                "-p",
-                &port,
-                "-c",
-                "max_connections=300",
-                "-k",
-            ])
+            .args(["-h", "127.0.0.1", "-p", &port, "-k"])
             .arg(home.path())
+            .args(settings.flat_map(|setting| ["-c", setting]))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
@@ -87,6 +105,7 @@ impl Postgres {
             port,
             process,
             pid: 0,
+            protocol: "prepared",
         };
         let begun = Instant::now();
         while !server.is_ready()? {
@@ -95,12 +114,27 @@ impl Postgres {
         }
         let pid = std::fs::read_to_string(data.join("postmaster.pid"))?;
         server.pid = pid.lines().next().unwrap_or("").parse()?;
-        done(
-            server
-                .client("psql", By::Socket)
-                .args(["-qc", &tables, "-c", "VACUUM ANALYZE"]),
-        )?;
-        Ok(Some(server))
+        Ok(server)
+    }
+
+    /// Lets `pgbench` send statements as text. Only then can a variable be part of a name.
+    pub(crate) fn unprepared(mut self) -> Self {
+        self.protocol = "simple";
+        self
+    }
+
+    /// Runs a script of `psql`. Each statement is a transaction.
+    pub(crate) fn run(&self, script: &str) -> anyhow::Result<()> {
+        let file = self.home.path().join("script.sql");
+        std::fs::write(&file, script)?;
+        let mut psql = self.client("psql", By::Socket);
+        done(psql.args(["-q", "-v", "ON_ERROR_STOP=1", "-f"]).arg(file)).map(drop)
+    }
+
+    /// Makes the tables of `pgbench`'s own transaction.
+    pub(crate) fn fill_bank(&self, branches: u64) -> anyhow::Result<()> {
+        let mut pgbench = self.client("pgbench", By::Socket);
+        done(pgbench.args(["-iq", "-s", &branches.to_string()])).map(drop)
     }
 
     /// Runs a query that returns one number.
@@ -150,7 +184,7 @@ impl Postgres {
         let cpu = cpu_of_all(self.pid)?;
         let output = self
             .client("pgbench", by)
-            .args(["-n", "-M", "prepared", "-T", &seconds, "-f"])
+            .args(["-n", "-M", self.protocol, "-T", &seconds, "-f"])
             .arg(&script)
             .args(["-c", &connections.to_string()])
             .args(["-j", &connections.min(2).to_string()])
