@@ -106,7 +106,7 @@ impl TransactionBuilder {
     }
 
     /// Keeps of each page its last image, by ascending page number, dropping pages beyond
-    /// `pages_after`. Call before hashing pages or finishing. In memory it never fails.
+    /// `pages_after`. Call before hashing pages or finishing. In memory it takes no more of it, and never fails.
     pub fn compact(&mut self, pages_after: u32) -> io::Result<()> {
         let count = self.image_count();
         let ascending = (1..count).all(|i| self.image(i - 1).0 < self.image(i).0);
@@ -119,17 +119,38 @@ impl TransactionBuilder {
             .filter(|(page, _)| page.0 <= pages_after)
             .collect();
         order.sort_unstable();
+        let same_pages = order.chunk_by(|(page, _), (next, _)| page == next);
+        let last = same_pages.filter_map(|same| Some(same.last()?.1));
+        if self.is_in_memory() {
+            self.rearrange(last);
+            return Ok(());
+        }
         let mut kept = Self {
             buffer: self.buffer.another()?,
         };
         kept.buffer.extend(&[0; HEADER_BYTES])?;
-        for same in order.chunk_by(|(page, _), (next, _)| page == next) {
-            if let Some((page, last)) = same.last() {
-                kept.try_push(*page, self.image(*last).1)?;
-            }
+        for (page, image) in last.map(|index| self.image(index)) {
+            kept.try_push(page, image)?;
         }
         *self = kept;
         Ok(())
+    }
+
+    /// Keeps the images with these numbers, in this order. It works in place, because a node reserves the memory of a record once.
+    fn rearrange(&mut self, wanted: impl Iterator<Item = usize>) {
+        // Where each image is now, and which image each place has.
+        let mut places = Vec::from_iter(0..self.image_count());
+        let mut images = places.clone();
+        let (entries, _) = self.buffer.bytes_mut()[HEADER_BYTES..].as_chunks_mut::<ENTRY_BYTES>();
+        let mut count = 0;
+        for image in wanted {
+            let from = places[image];
+            entries.swap(count, from);
+            images.swap(count, from);
+            places[images[from]] = from;
+            count += 1;
+        }
+        self.truncate(count);
     }
 
     /// Seals the record. `answer` is recorded if it is within [`ANSWER_BYTES_MAX`].
@@ -178,5 +199,31 @@ impl TransactionBuilder {
         order.follow(record);
         let is_in_memory = self.is_in_memory();
         Transaction::read(self.buffer.freeze(), &order, is_in_memory)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// At stake: a second copy of a large transaction, for which no memory is reserved.
+    #[test]
+    fn compacting_in_memory_keeps_the_last_image_of_each_page_in_the_same_buffer() {
+        for step in 1..40 {
+            let (mut builder, mut expected) = (TransactionBuilder::new(), BTreeMap::new());
+            for fill in 0..60 {
+                let page = PageNo(1 + u32::from(fill) * step % 41);
+                builder.push(page, &[fill; PAGE_SIZE]);
+                expected.insert(page, [fill; PAGE_SIZE]);
+            }
+            let buffer = builder.buffer.bytes().as_ptr();
+            builder.compact(35).expect("it is in memory");
+            let kept = (0..builder.image_count()).map(|index| builder.image(index));
+            let expected = expected.range(..=PageNo(35));
+            assert!(kept.eq(expected.map(|(page, image)| (*page, image))));
+            assert_eq!(builder.buffer.bytes().as_ptr(), buffer);
+        }
     }
 }
