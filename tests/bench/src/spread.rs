@@ -76,7 +76,9 @@ impl Work {
     fn sql(self, table: &str, row: &str) -> String {
         match self {
             Self::Update => format!("UPDATE {table} SET value = value + 1 WHERE id = {row}"),
-            _ => format!("SELECT id, value, note FROM {table} WHERE id = {row}"),
+            Self::Read | Self::ReadAtReplica => {
+                format!("SELECT id, value, note FROM {table} WHERE id = {row}")
+            }
         }
     }
 }
@@ -208,7 +210,7 @@ impl Bench {
     ) -> anyhow::Result<String> {
         let node = match work {
             Work::ReadAtReplica => &self.cell.replicas[0],
-            _ => &self.cell.voters[0],
+            Work::Read | Work::Update => &self.cell.voters[0],
         };
         let postgres = self.postgres.as_ref();
         let postgres = postgres.filter(|_| work != Work::ReadAtReplica);
@@ -243,7 +245,7 @@ impl Bench {
         let sql = work.sql("item", "?");
         let headers = match work {
             Work::ReadAtReplica => "x-d1-bookmark: first-unconstrained\r\n",
-            _ => "",
+            Work::Read | Work::Update => "",
         };
         let request: Request = Arc::new(move |_| {
             let (number, row) = (fastrand::u64(..databases), fastrand::u64(1..=ROWS));
