@@ -96,6 +96,9 @@ impl Owner {
                 return Err(engine_error(&connection, code, "open"));
             }
         }
+        // The connection has cached page 1. In the middle of an apply that lacks the transactions which have left the overlay, and
+        // SQLite does not notice the frames that are then written past it.
+        self.lock()?.invalidate();
         self.use_connection(connection);
         Ok(())
     }

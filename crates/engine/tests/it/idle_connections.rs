@@ -41,6 +41,21 @@ fn pending_transactions_outlast_the_connection_and_an_open_one_keeps_it() {
     assert_eq!(node.reopen().owner.position(), Some(tip));
 }
 
+/// At stake: a writer that knows an old page 1, and so gives out pages that are in use.
+#[test]
+fn a_connection_that_an_apply_opens_sees_what_was_applied() {
+    let mut node = Node::new();
+    let insert = "INSERT INTO t VALUES (randomblob(9000))";
+    for sql in ["CREATE TABLE t(a)", insert, insert] {
+        node.execute(sql);
+        node.owner.disconnect();
+        let tip = node.owner.tip().unwrap();
+        node.owner.apply_pending(tip.seq).unwrap();
+    }
+    assert_eq!(node.read("PRAGMA integrity_check").1.text(), "ok");
+    assert_eq!(node.read(COUNT).1.integer(), 2);
+}
+
 #[test]
 fn a_scan_closes_the_connections_that_were_not_used_since_the_last() {
     let options = within(Sizes::default());

@@ -38,7 +38,7 @@ fn random_mix_with_a_fresh_seed() {
 }
 
 #[test]
-fn random_mix_that_closes_each_connection_and_file_after_its_use() {
+fn random_mix_that_closes_connections_and_files_between_their_uses() {
     let sizes = Sizes {
         sql_connection_bytes: 0,
         file_handles: 1,
@@ -109,7 +109,9 @@ fn mix(seed: u64, dirty_bytes: usize, sizes: Sizes) {
                 versions.lock().unwrap().insert(seq, version);
                 pending.push(transaction);
             }
-            primary.owner.disconnect_if_short();
+            if random.below(2) == 0 {
+                primary.owner.disconnect_if_short();
+            }
             let acknowledged = random.below(3).min(pending.len() as u64) as usize;
             if let Some(last) = acknowledged.checked_sub(1).map(|last| &pending[last]) {
                 primary.owner.apply_pending(last.header().next.seq).unwrap();
@@ -139,8 +141,11 @@ fn mix(seed: u64, dirty_bytes: usize, sizes: Sizes) {
                 5..10 => primary.owner.write_dirty_pages().unwrap(),
                 _ => {}
             }
-            primary.owner.disconnect_if_short();
-            follower.owner.disconnect_if_short();
+            for node in [&mut primary, &mut follower] {
+                if random.below(2) == 0 {
+                    node.owner.disconnect_if_short();
+                }
+            }
         }
         if let Some(last) = pending.last() {
             primary.owner.apply_pending(last.header().next.seq).unwrap();
