@@ -11,8 +11,7 @@
 //! | pauses between tries | [`Backoff`] |
 //! | a file | [`DiskPath`], whose [`replace`](DiskPath::replace) survives a crash |
 //! | a bound of the whole node | [`budget`] |
-//! | a connection that stays open | [`budget::FileHandles`] |
-//! | a file that stays open | [`budget::CachedFile`] |
+//! | a connection or a file that stays open | [`budget::FileHandles`] |
 //! | what each database costs right now | [`Meter`] |
 //! | metrics that are read at a scrape | [`Scrape`] |
 //! | what only Linux has | [`os`] |

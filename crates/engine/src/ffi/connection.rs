@@ -133,9 +133,8 @@ pub(crate) struct Connection {
 #[derive(Debug)]
 struct Charge {
     budget: Arc<Budget>,
-    holder: Holder,
-    /// What the connection itself takes, once it has been allowed to stay open.
-    memory: RefCell<Reservation>,
+    /// The handles of the database and its WAL.
+    files: Reservation,
     /// The page cache, as it was after the last transaction.
     cache: RefCell<Reservation>,
     schema: RefCell<schema_memory::SchemaMemory>,
@@ -181,7 +180,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Counts from now on the memory of this connection's statements, answers and patterns.
+    /// Counts this connection's files, and from now on the memory of its statements, answers and patterns.
     pub(crate) fn charged_to(
         mut self,
         budget: &Arc<Budget>,
@@ -190,17 +189,13 @@ impl Connection {
     ) -> Self {
         // SAFETY: the connection is open, and this owns it.
         unsafe { function_call::attach(self.raw, (patterns, Arc::clone(budget))) };
-        let memory = RefCell::new(Reservation::empty(
-            budget.sql_connection_bytes.clone(),
-            holder,
-        ));
+        let files = budget.file_handles.databases.reserve_anyway(holder, 2);
         let cache = RefCell::new(Reservation::empty(budget.page_cache_bytes.clone(), holder));
         let schema = RefCell::new(schema_memory::SchemaMemory::new(budget, holder));
         let budget = Arc::clone(budget);
         self.charge = Some(Charge {
             budget,
-            holder,
-            memory,
+            files,
             cache,
             schema,
         });

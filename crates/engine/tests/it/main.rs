@@ -21,7 +21,6 @@ mod dump;
 mod functions;
 mod guards;
 mod hash_file;
-mod idle_connections;
 mod index_advice;
 mod inspect;
 mod interactive;
