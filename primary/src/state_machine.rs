@@ -9,14 +9,14 @@
 
 use std::collections::HashSet;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tidemark_consensus::{
     Command, Committed, LogIndex, Machine, MachineError, Manifest, ManifestFile, Persisting,
     is_copy,
@@ -32,10 +32,11 @@ use crate::pipeline::DatabaseHandle;
 /// Before a purge, at least this many databases checkpoint together. If all did, they would take the disk from the log,
 /// and each writer would wait for all others.
 const AT_ONCE_MIN: usize = 2;
+/// At most this many do, because each takes a SQL thread and file handles.
+const AT_ONCE_MAX: usize = 32;
 /// More databases checkpoint together if it would otherwise take more rounds than this.
 const ROUNDS_MAX: usize = 100;
-/// After this time all remaining databases checkpoint together. One may wait for a write lock, while the log grows and the
-/// others keep their files open.
+/// After this time as many as possible checkpoint together. One may wait for a write lock, while the log grows.
 const ROUNDS_WITHIN: Duration = Duration::from_secs(5);
 /// The action that the error names if a database does not become durable.
 const PERSIST: &str = "persist a database";
@@ -49,8 +50,6 @@ pub(crate) struct StateMachine {
     archive: Option<Arc<Archive>>,
     installer: Installer,
     committed: Manifest,
-    /// The last persist has not succeeded.
-    is_unpersisted: Arc<AtomicBool>,
 }
 
 /// A database has no writer at the moment, so its durable position is unknown.
@@ -94,7 +93,6 @@ impl StateMachine {
             archive,
             installer,
             committed,
-            is_unpersisted: Arc::default(),
         }
     }
 
@@ -160,46 +158,58 @@ impl StateMachine {
 }
 
 /// Makes a database durable in its own files, at least up to `committed`.
+///
+/// One that was deleted meanwhile must be removed instead. A start skips the databases of the manifest that have no files.
 async fn persist_database(
-    handle: Arc<DatabaseHandle>,
+    databases: &Databases,
+    database: LocalId,
     committed: Option<Position>,
 ) -> Result<(), MachineError> {
-    let (database, durable) = (handle.id(), handle.persist());
-    // A held handle would keep the files from closing.
-    drop(handle);
-    let durable = durable.await;
-    let durable = durable.map_err(|error| MachineError::new(PERSIST, error))?;
-    match committed.filter(|committed| !durable.reached(committed)) {
-        None => Ok(()),
-        Some(committed) => {
+    let failure = match (databases.persist(database).await, committed) {
+        (Err(error), _) => MachineError::new(PERSIST, error),
+        (Ok(_), None) => return Ok(()),
+        (Ok(Some(durable)), Some(committed)) if durable.reached(&committed) => return Ok(()),
+        (Ok(Some(durable)), Some(committed)) => {
             let behind = NotDurable {
                 database,
                 durable,
                 committed,
             };
-            Err(MachineError::new(PERSIST, behind))
+            MachineError::new(PERSIST, behind)
         }
+        (Ok(None), Some(committed)) => MachineError::new(
+            PERSIST,
+            NotOpen {
+                database,
+                committed,
+            },
+        ),
+    };
+    match databases.is_removed(database).await {
+        true => Ok(()),
+        false => Err(failure),
     }
 }
 
-/// Runs the futures, `at_once` at a time. After [`ROUNDS_WITHIN`] it starts all that remain.
+/// Runs the futures, `at_once` at a time, and [`AT_ONCE_MAX`] after [`ROUNDS_WITHIN`].
 async fn in_rounds<F: Future>(
     mut waiting: impl Iterator<Item = F>,
     at_once: usize,
 ) -> Vec<F::Output> {
     let mut running: FuturesUnordered<_> = waiting.by_ref().take(at_once).collect();
     let mut answers = Vec::new();
-    let rounds = async {
-        while let Some(answer) = running.next().await {
-            answers.push(answer);
-            running.extend(waiting.next());
+    let mut late = pin!(tokio::time::sleep(ROUNDS_WITHIN).fuse());
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut late => running.extend(waiting.by_ref().take(AT_ONCE_MAX - at_once)),
+            answer = running.next() => {
+                let Some(answer) = answer else { return answers };
+                answers.push(answer);
+                running.extend(waiting.next());
+            }
         }
-    };
-    if tokio::time::timeout(ROUNDS_WITHIN, rounds).await.is_err() {
-        running.extend(waiting);
-        answers.extend(running.collect::<Vec<_>>().await);
     }
-    answers
 }
 
 /// Makes a manifest durable on a SQL thread. A slow disk takes seconds, and the runtime must answer heartbeats.
@@ -260,27 +270,27 @@ impl Machine for StateMachine {
         let file = Arc::clone(&self.file);
         let threads = Arc::clone(&self.databases.context.environment.threads);
         let (handles, asleep) = self.databases.all_and_asleep();
-        let open: HashSet<_> = handles.iter().map(|handle| handle.id()).collect();
+        let open = Vec::from_iter(handles.iter().map(|handle| handle.id()));
+        let is_open: HashSet<_> = open.iter().collect();
         let durable = |id: &LocalId, at: &Position| asleep.get(id).is_some_and(|d| d.reached(at));
         // A database that is being replaced, or whose replacement failed, may still need its part of the log.
         let missing = committed
             .positions
             .iter()
-            .find(|(id, at)| !open.contains(id) && !durable(id, at));
+            .find(|(id, at)| !is_open.contains(id) && !durable(id, at));
         let missing = missing.map(|(database, committed)| NotOpen {
             database: *database,
             committed: *committed,
         });
-        // Rounds are slower, and fail if a database is deleted meanwhile. So a retry runs all at once.
-        let is_retry = self.is_unpersisted.swap(true, Ordering::AcqRel);
-        let rounds = if is_retry { 1 } else { ROUNDS_MAX };
-        let at_once = handles.len().div_ceil(rounds).max(AT_ONCE_MIN);
-        let is_unpersisted = Arc::clone(&self.is_unpersisted);
-        let archive = self.archive.clone();
+        let at_once = open
+            .len()
+            .div_ceil(ROUNDS_MAX)
+            .clamp(AT_ONCE_MIN, AT_ONCE_MAX);
+        let (databases, archive) = (Arc::clone(databases), self.archive.clone());
         Box::pin(async move {
-            let each = handles.into_iter().map(|handle| {
-                let committed = committed.positions.get(&handle.id()).copied();
-                persist_database(handle, committed)
+            let each = open.into_iter().map(|database| {
+                let committed = committed.positions.get(&database).copied();
+                persist_database(&databases, database, committed)
             });
             let answers = in_rounds(each, at_once).await;
             // This comes after the databases, because it may sync the whole disk. It runs even if one failed, since the
@@ -295,7 +305,6 @@ impl Machine for StateMachine {
             let manifest = Bytes::from(committed.encode());
             fail::fail_point!("primary::before_cut");
             save(file, threads, committed.index, manifest.clone()).await?;
-            is_unpersisted.store(false, Ordering::Release);
             Ok(manifest)
         })
     }

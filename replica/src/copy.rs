@@ -107,6 +107,8 @@ pub(crate) enum Command {
     Retry(u64),
     /// Close the files if they are idle.
     Sleep,
+    /// Close the owner's connection until it is needed again.
+    CloseConnection,
     /// Open the files of a copy that sleeps.
     Wake,
     /// Check the files, because a read found something wrong.
@@ -323,6 +325,7 @@ impl DatabaseCopy {
             | Command::Pages(..)
             | Command::Retry(_)
             | Command::Sleep
+            | Command::CloseConnection
             | Command::Wake
             | Command::Verify
             | Command::SetAside(_)
@@ -471,7 +474,7 @@ impl DatabaseCopy {
         for _ in 0..BATCHES_PER_JOB_MAX {
             match self.take(applier.intake()) {
                 Some(work) => applier.handle(self, work),
-                None => return,
+                None => return applier.pause(),
             }
             applier.check(self);
         }

@@ -295,7 +295,7 @@ impl ReplicaCopy<'_> {
         let mut answers = probes.answers();
         let mut status = self.copy.watch_status();
         let budget = Arc::clone(&self.state.environment.budget);
-        let (handles, holder) = (&budget.file_handles, Holder::REQUEST.of(self.copy.id()));
+        let holder = Holder::REQUEST.of(self.copy.id());
         let (mut files, mut lacks_handles) = (None, false);
         loop {
             let is_asleep = status.borrow_and_update().asleep();
@@ -304,7 +304,7 @@ impl ReplicaCopy<'_> {
             if on_miss == OnMiss::Stale {
                 self.copy.touch();
                 if is_asleep {
-                    files = files.or_else(|| handles.try_reserve_last(holder));
+                    files = files.or_else(|| budget.try_reserve_last_to_open(holder));
                     lacks_handles = files.is_none();
                     if files.is_some() {
                         self.copy.send(Command::Wake);
@@ -315,10 +315,10 @@ impl ReplicaCopy<'_> {
             match decision {
                 Decision::Wait => {}
                 Decision::Wake => {
-                    // While file handles are short, a read that the leader may answer opens no further copy.
+                    // While file handles or memory are short, a read that the leader may answer opens no further copy.
                     files = files.or_else(|| match on_miss == OnMiss::Forward {
-                        true => handles.try_reserve(holder),
-                        false => handles.try_reserve_last(holder),
+                        true => budget.try_reserve_to_open(holder),
+                        false => budget.try_reserve_last_to_open(holder),
                     });
                     lacks_handles = files.is_none();
                     if files.is_some() {

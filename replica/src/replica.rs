@@ -8,7 +8,8 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_directory::Directory;
-use tidemark_engine::Options;
+use tidemark_engine::{Options, close_idle_connections};
+use tidemark_host::budget::{Excess, Scan};
 use tidemark_host::data_directory::DATABASES;
 use tidemark_host::{DiskPath, Environment, TaskFailure, Tasks, if_there, on_thread};
 use tidemark_protocol::LocalId;
@@ -218,23 +219,45 @@ impl Replica {
 async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
     let tick = IDLE_TICK.min(state.config.databases.idle_wait);
     let rule = state.config.databases.idle_rule(tick);
-    let handles = &state.environment.budget.file_handles;
+    let budget = &state.environment.budget;
     loop {
         tokio::select! {
             () = tokio::time::sleep(tick) => {}
-            () = handles.shortage() => {}
+            () = budget.shortage() => {}
             () = stop.cancelled() => return,
         }
         let now = state.resources.idle_ticks.fetch_add(1, Ordering::Relaxed) + 1;
+        let scan = budget.begin_scan();
+        if scan.connections > Excess(0) {
+            close_connections(&state, scan).await;
+        }
         state.copy_set.tidy();
         let copies = state.copies().into_iter();
         let awake = copies
             .filter(|copy| copy.id() != LocalId::CATALOGUE && copy.with_status(Status::readable));
         let awake: Vec<_> = awake.map(|copy| (copy.used_at(), copy)).collect();
-        for copy in rule.pick(now, awake, handles.to_keep()) {
+        for copy in rule.pick(now, awake, scan.databases) {
             copy.send(Command::Sleep);
         }
     }
+}
+
+async fn close_connections(state: &ReplicaState, scan: Scan) {
+    // The slot's reference tells the applier that the files are still read.
+    let copies = state.copies().into_iter();
+    let (held, open): (Vec<_>, Vec<_>) = copies
+        .filter_map(|copy| {
+            copy.peek()
+                .map(|open| (Arc::clone(&open), (Arc::clone(&open.database), copy)))
+        })
+        .unzip();
+    let close = move || {
+        for copy in close_idle_connections(scan, &open) {
+            copy.send(Command::CloseConnection);
+        }
+        drop((open, held));
+    };
+    on_thread(&*state.resources.threads, close).await;
 }
 
 /// Dropping a replica only stops its tasks. For its files that is like a crash.

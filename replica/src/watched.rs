@@ -67,9 +67,9 @@ impl Copies for Replica {
         let serving = self.state.serving(database)?;
         let copy = &serving.copy;
         let is_open = || !copy.with_status(Status::asleep);
-        let handles = &self.state.environment.budget.file_handles;
-        let files = handles
-            .reserve(Holder::REQUEST.of(copy.id()), is_open)
+        let budget = &self.state.environment.budget;
+        let files = budget
+            .reserve_to_open(Holder::REQUEST.of(copy.id()), is_open)
             .await;
         if files.is_none() && !is_open() {
             return None;
@@ -79,7 +79,7 @@ impl Copies for Replica {
         copy.report_damage(&open.database);
         let is_whole = open.database.damage().is_none()
             && copy.lacks_first_state(&serving.catalogue).is_none();
-        is_whole.then(|| OpenCopy::new(Arc::clone(&open.database), Arc::new((open, files))))
+        is_whole.then(|| OpenCopy::new(Arc::clone(&open.database), open))
     }
 
     async fn read(&self, request: Execute) -> Result<Executed, Failure> {

@@ -11,6 +11,7 @@ pub(crate) mod sql_file;
 pub(crate) mod sqlite_files;
 pub(crate) mod stored_position;
 pub(crate) mod wal_format;
+pub(crate) mod wal_index;
 
 use std::{io, thread};
 

@@ -70,7 +70,7 @@ pub use read::view::{Tracked, View};
 pub use sql::cache_metrics::{CacheFigures, cache_figures};
 pub use sql::regexp::pattern::Patterns;
 pub use sql::run_control::{Control, Stamp};
-pub use state::idle::IdleRule;
+pub use state::idle::{IdleRule, close_idle_connections};
 pub use state::listeners::{Batch, Listener, Listeners, Listening};
 pub use tools::export::{FileError, SqliteFile};
 pub use tools::inspect::{Depth, Inspection, Stored, inspect};

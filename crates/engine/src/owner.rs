@@ -38,6 +38,7 @@ mod apply;
 mod backfill;
 mod batch;
 mod checkpoint;
+mod connection;
 pub(crate) mod copier;
 mod interactive;
 mod invariants;
@@ -66,6 +67,7 @@ use tidemark_protocol::{
 pub use self::admission::{Admission, Growth};
 use self::backfill::BackfillState;
 pub use self::checkpoint::{CheckpointMode, CheckpointReport};
+use self::connection::OwnerConnection;
 use self::interactive::Interactive;
 use self::open::{Hashed, find_hashes, identify};
 use self::script::{Input, Script};
@@ -79,17 +81,23 @@ use crate::files::{self, at};
 use crate::owner::overlay::Overlay;
 use crate::read::turns::Turns;
 use crate::sql::run_control::{Control, Stamp};
-use crate::sql::{Access, Ran, RunError, RunOptions, Sql, Texts};
+use crate::sql::{Access, Ran, RunError, RunOptions, Texts};
 use crate::state::known_hashes::Version;
 use crate::state::shared::Shared;
 
 /// The tip's hashes are not swept until this many pages differ from the applied state.
 const TIP_PAGES_SWEPT: usize = 4096;
+/// The memory of a small open database without its connections, with what a node keeps beside it.
+const OPEN_BYTES: usize = 16 << 10;
+/// Each frame of the WAL has entries in its index, among the snapshots and among the replaced hashes.
+const FRAME_BYTES: usize = 100;
+/// A database reserves no more than this. A few large ones must not make all others close.
+const RESERVED_BYTES_MAX: usize = 1 << 20;
 
 /// The only writer of a database. It is `Send` but not `Sync`.
 #[derive(Debug)]
 pub struct Owner {
-    sql: Sql,
+    sql: OwnerConnection,
     wal: Arc<Mutex<Overlay>>,
     shared: Arc<Shared>,
     journal: Journal,
@@ -116,6 +124,8 @@ pub struct Owner {
     is_marked: bool,
     poison: Option<String>,
     interactive: Option<Interactive>,
+    /// What the open database takes without its connections.
+    memory: Reservation,
     _not_sync: PhantomData<Cell<()>>,
 }
 
@@ -194,9 +204,10 @@ impl Owner {
             .expect("nobody else has this lock yet")
             .compare_with(Arc::clone(&shared.known));
         shared.record(key, acknowledged, pages);
-        let sql = Sql::new(connection, options.statements_cached, options.cache_kib);
-        Ok(Self {
-            sql,
+        let pool = options.budget.open_database_bytes.clone();
+        let mut owner = Self {
+            sql: OwnerConnection::default(),
+            memory: Reservation::empty(pool, Holder::REQUEST.of(shared.id)),
             wal,
             journal,
             hash_file,
@@ -215,7 +226,19 @@ impl Owner {
             interactive: None,
             shared,
             _not_sync: PhantomData,
-        })
+        };
+        owner.note_memory();
+        owner.use_connection(connection);
+        owner.disconnect_if_short();
+        Ok(owner)
+    }
+
+    fn note_memory(&mut self) {
+        let hashes = self.tip.page_count() as usize * size_of::<u64>();
+        let bytes = OPEN_BYTES + hashes + self.wal_frames() as usize * FRAME_BYTES;
+        // Rounded, it seldom changes.
+        let bytes = bytes.next_multiple_of(1 << 10);
+        self.memory.resize(bytes.min(RESERVED_BYTES_MAX));
     }
 
     /// Returns the applied position, which readers see. It is `None` while the database is unidentified.
@@ -233,12 +256,6 @@ impl Owner {
             .back()
             .map(|last| last.header().next);
         pending.or(self.acknowledged)
-    }
-
-    /// Sets a callback for work that cannot wait until a statement ends. The thread that runs the statement calls it every few
-    /// hundred steps of SQLite. It can be set once.
-    pub fn set_pulse(&self, pulse: impl Fn() + Send + 'static) {
-        self.sql.connection().set_pulse(Box::new(pulse));
     }
 
     /// Has each later transaction admitted before it gets its record.
@@ -317,8 +334,9 @@ impl Owner {
     }
 
     /// Checks that a transaction may begin, gives it the size limit of a request, and returns its base position.
-    fn ready_to_write(&self) -> Result<Position, ExecuteError> {
+    fn ready_to_write(&mut self) -> Result<Position, ExecuteError> {
         self.check_poison()?;
+        self.connect()?;
         self.check_sound()?;
         let base = self.tip().ok_or(ExecuteError::Damaged {
             database: self.shared.id,
@@ -334,7 +352,7 @@ impl Owner {
     /// Rolls back the interactive transaction, or the one that a request left open when it panicked, perhaps in its sink.
     fn roll_back_open(&mut self) -> Result<(), EngineError> {
         self.interactive = None;
-        if self.sql.is_at_rest() {
+        if !self.sql.is_in_use() {
             return Ok(());
         }
         let ended = self
@@ -610,6 +628,7 @@ impl Owner {
     /// Reads an applied page, without pending transactions, even while the database is unidentified.
     pub fn page(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
         self.check_poison()?;
+        self.connect()?;
         let within = self.is_interactive();
         let mut wal = self.lock()?;
         let read = if within {

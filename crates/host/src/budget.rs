@@ -13,9 +13,11 @@
 //!
 //! A large reservation of memory is also refused if the process as a whole has no room for it ([`Budget::keep_within`]).
 
+mod cached_file;
 mod file_handles;
 mod holder;
 mod memory;
+mod open_databases;
 mod pool;
 mod shares;
 mod waiting_pool;
@@ -25,10 +27,13 @@ use std::sync::Arc;
 use tidemark_protocol::LocalId;
 use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 
+pub use self::cached_file::{CachedFile, FileHandle};
 pub use self::file_handles::FileHandles;
 pub use self::holder::{Class, Holder};
 use self::memory::Memory;
 pub use self::memory::release_memory_with;
+use self::open_databases::Scans;
+pub use self::open_databases::{Excess, Scan};
 pub use self::pool::{Pool, Reservation};
 pub use self::waiting_pool::{Permit, WaitingPool};
 use crate::{Meter, Space};
@@ -57,6 +62,7 @@ macro_rules! pools {
             $($(#[$doc])+ pub $name: $kind,)+
             /// Measures the processor time and the rows of each database's statements.
             pub sql_load: Meter<LocalId>,
+            scans: Scans,
         }
 
         impl Budget {
@@ -73,7 +79,7 @@ macro_rules! pools {
 
         impl From<Sizes> for Budget {
             fn from(sizes: Sizes) -> Self {
-                Self { $($name: $kind::new(sizes.$name)$(.$fair())?,)+ sql_load: Meter::default() }
+                Self { $($name: $kind::new(sizes.$name)$(.$fair())?,)+ sql_load: Meter::default(), scans: Scans::default() }
             }
         }
     };
@@ -90,7 +96,11 @@ pools! {
     pattern_bytes: Pool = (memory / 32).min(64 * MIB),
     /// The pages that connections keep between their transactions. One that finds no room empties its cache.
     page_cache_bytes: Pool = memory / 8,
-    /// The parsed schemas of all connections. Beyond this, databases close. One schema stops growing at this size.
+    /// What open databases take without their connections. Beyond this, the least recently used ones close.
+    open_database_bytes: Pool = memory / 8,
+    /// The SQLite connections that stay open between their transactions. One that finds no room closes.
+    sql_connection_bytes: Pool = (memory.saturating_sub(384 * MIB) / 8 * 3).max(memory / 16),
+    /// The parsed schemas of all connections. Beyond this, connections close. One schema stops growing at this size.
     schema_bytes: Pool = memory / 8,
     /// Large transactions that run or await their commit. One that finds no room moves to a file.
     transaction_bytes: Pool = memory / 8,
@@ -240,7 +250,7 @@ impl Budget {
         Arc::new(sizes.into())
     }
 
-    /// Bounds open databases and the sum of all pools by the memory of the process, which `resident` measures. Call it once.
+    /// Bounds the sum of all pools by the memory of the process, which `resident` measures. Call it once.
     pub fn keep_within(&self, memory_bytes: usize, resident: fn() -> Option<u64>) {
         let of_requests = [
             &self.statement_bytes,
@@ -249,12 +259,10 @@ impl Budget {
             &self.parsed_bytes,
             &self.transaction_bytes,
         ];
-        let shortage = self
-            .file_handles
-            .keep_within(memory_bytes / 4, self.schema_bytes.clone());
+        let shortage = Arc::clone(&self.scans.shortage);
         let weak = of_requests.map(Pool::downgrade).into();
         let memory = Arc::new(Memory::new(memory_bytes, resident, weak, shortage));
-        self.file_handles.memory.get_or_init(|| Arc::clone(&memory));
+        self.scans.memory.get_or_init(|| Arc::clone(&memory));
         self.statement_bytes.share(Arc::clone(&memory), true);
         for pool in of_requests[1..]
             .iter()

@@ -11,7 +11,8 @@
 //! | pauses between tries | [`Backoff`] |
 //! | a file | [`DiskPath`], whose [`replace`](DiskPath::replace) survives a crash |
 //! | a bound of the whole node | [`budget`] |
-//! | a connection or a file that stays open | [`budget::FileHandles`] |
+//! | a connection that stays open | [`budget::FileHandles`] |
+//! | a file that stays open | [`budget::CachedFile`] |
 //! | what each database costs right now | [`Meter`] |
 //! | metrics that are read at a scrape | [`Scrape`] |
 //! | what only Linux has | [`os`] |

@@ -28,7 +28,7 @@ impl Default for DatabaseConfig {
             engine: Options::default(),
             answer: AnswerBounds::default(),
             idle_wait: Duration::from_secs(30),
-            open_max: 1024,
+            open_max: 100_000,
             audit_every: crate::scrub::AUDIT_EVERY,
             audit_rate: crate::scrub::AUDIT_RATE,
         }

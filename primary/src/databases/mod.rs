@@ -16,13 +16,13 @@ mod tests;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::RwLock;
 use tidemark_engine::{
-    Database, ImageReceiver, Listeners, Options, genesis_position, is_marked, is_open,
+    Database, EngineError, ImageReceiver, Listeners, Options, genesis_position, is_marked, is_open,
     mark_damaged, opens_quickly,
 };
 use tidemark_history::Archive;
@@ -79,8 +79,6 @@ pub(crate) struct Databases {
     /// This is set before the log is replayed, if the voter keeps a history.
     pub(crate) archive: OnceLock<Arc<Archive>>,
     slots: RwLock<Slots>,
-    /// The number of idle scans so far. Handles record their last use by it.
-    scans: AtomicU64,
     /// Databases that were deleted since this process started, or whose removal it finished.
     gone: RwLock<HashSet<LocalId>>,
     /// Databases whose files are being replaced.
@@ -115,7 +113,6 @@ impl Databases {
             context,
             archive: OnceLock::new(),
             slots: RwLock::default(),
-            scans: AtomicU64::new(0),
             gone: RwLock::new(gone),
             replacing: RwLock::default(),
             reserved: parking_lot::Mutex::default(),
@@ -187,7 +184,7 @@ impl Databases {
     /// Returns the handle of an open database. This counts as a use.
     pub(crate) fn get(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         let handle = self.peek(database)?;
-        handle.note_use(self.scans.load(Ordering::Relaxed));
+        handle.note_use(self.budget().scans());
         Some(handle)
     }
 
@@ -282,8 +279,8 @@ impl Databases {
             Some(handle) => handle,
             None => {
                 let files = self.reserve_files(database).await.or_else(|| {
-                    self.file_handles()
-                        .try_reserve_last(Holder::REQUEST.of(database))
+                    self.budget()
+                        .try_reserve_last_to_open(Holder::REQUEST.of(database))
                 });
                 if files.is_none() && self.peek(database).is_none() {
                     let text = "this node has no file handles or no memory to open the database: try again, or raise its limit of open files";
@@ -386,8 +383,19 @@ impl Databases {
             })
         });
         let handle = opened.await??;
-        handle.note_use(self.scans.load(Ordering::Relaxed));
+        handle.note_use(self.budget().scans());
         Ok(handle)
+    }
+
+    /// Makes a database durable in its own files. Returns that position, or `None` if the database is not here.
+    pub(crate) async fn persist(&self, database: LocalId) -> Result<Option<Position>, EngineError> {
+        // A held handle would keep the files from closing.
+        let persisted = match self.slots.read().get(&database) {
+            Some(Slot::Open(handle)) => handle.persist(),
+            Some(Slot::Asleep(asleep)) => return Ok(Some(asleep.durable)),
+            None => return Ok(None),
+        };
+        persisted.await.map(Some)
     }
 
     fn asleep(&self, database: LocalId) -> Option<Asleep> {

@@ -15,6 +15,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidemark_cells::answers::{KEPT_MS, LastWrites};
 use tidemark_consensus::{Manifest, unreadable_requests};
@@ -33,6 +34,8 @@ const WRITES_MIN: usize = 100;
 const IDS_MIN: usize = 4096;
 /// What one id takes in the catalogue's pages, with a margin for the rest of the deletion.
 const ID_BYTES_MAX: u64 = 64;
+/// How long a purge of the log waits for a removal.
+const REMOVED_WAIT: Duration = Duration::from_secs(5);
 /// The extension of the directory that marks a deletion.
 const DELETED: &str = "deleted";
 
@@ -98,6 +101,7 @@ impl Databases {
     pub(crate) fn remove(self: &Arc<Self>, database: LocalId) -> JoinHandle<()> {
         tracing::info!(%database, "database deleted");
         self.context.feed.announce_deletion(database);
+        let is_first = self.removing.lock().insert(database);
         self.mark_gone(database);
         let slot = self.slots.write().remove(&database);
         if let Some(Slot::Open(handle)) = slot {
@@ -106,7 +110,6 @@ impl Databases {
         }
         self.context.feed.forget(database);
         let databases = Arc::clone(self);
-        let is_first = self.removing.lock().insert(database);
         tokio::spawn(async move {
             if !is_first {
                 return;
@@ -116,6 +119,12 @@ impl Databases {
             }
             databases.removing.lock().remove(&database);
         })
+    }
+
+    /// Waits some seconds until the files of a deleted database are gone. Returns false at once if it was not deleted.
+    pub(crate) async fn is_removed(&self, database: LocalId) -> bool {
+        let is_done = || !self.removing.lock().contains(&database);
+        self.is_gone(database) && poll_until(REMOVED_WAIT, is_done).await
     }
 
     /// Closes the databases to clients that the catalogue shows as given to another cell. Their files stay.

@@ -1,7 +1,8 @@
 //! Idle databases close their files, and open them again for the next request or transaction.
 //!
-//! An open database costs connections, page caches, file handles and page hashes. A sleeping one costs an entry in a map.
-//! One scan per [`SCAN_EVERY`] covers all of them, so no database has a timer. Scans come sooner while handles or memory are short.
+//! An open database costs its page hashes and its request table, and connections and file handles as far as the node has room for
+//! them. A sleeping one costs an entry in a map.
+//! One scan per [`SCAN_EVERY`] covers all of them, so no database has a timer. Scans come sooner while memory is short.
 //!
 //! A handle is dropped only under the write lock of the map, while the map has the only reference and the writer is idle.
 //! So no request or committed transaction is on its way to it, and all that was committed is durable in its files.
@@ -10,12 +11,11 @@
 //! same [`HighestProposed`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tidemark_engine::{IdleRule, is_open};
-use tidemark_host::budget::{FileHandles, Holder, Reservation};
+use tidemark_engine::{IdleRule, close_idle_connections, is_open};
+use tidemark_host::budget::{Budget, Excess, Holder, Reservation, Scan};
 use tidemark_host::poll_until;
 use tidemark_protocol::{LocalId, Position};
 use tidemark_replication::DatabaseConfig;
@@ -47,11 +47,26 @@ impl Databases {
         loop {
             tokio::select! {
                 _ = scan.tick() => self.all().iter().for_each(|handle| handle.write_if_quiet()),
-                () = self.file_handles().shortage() => {}
+                () = self.budget().shortage() => {}
                 () = stop.cancelled() => return,
             }
-            self.put_all_to_sleep(self.idle(&rule)).await;
+            let scan = self.budget().begin_scan();
+            if scan.connections > Excess(0) {
+                self.close_connections(scan).await;
+            }
+            self.put_all_to_sleep(self.idle(&rule, scan)).await;
         }
+    }
+
+    async fn close_connections(&self, scan: Scan) {
+        let open = self.all().into_iter();
+        let open = Vec::from_iter(open.map(|handle| (Arc::clone(handle.database()), handle)));
+        let close = move || {
+            let owners = close_idle_connections(scan, &open);
+            owners.into_iter().for_each(|handle| handle.disconnect());
+        };
+        // The node may be stopping.
+        drop(self.on_thread(close).await);
     }
 
     async fn put_all_to_sleep(&self, databases: Vec<LocalId>) {
@@ -70,17 +85,14 @@ impl Databases {
         if is_open() {
             return None;
         }
-        Box::pin(
-            self.file_handles()
-                .reserve(Holder::REQUEST.of(database), is_open),
-        )
-        .await
+        let holder = Holder::REQUEST.of(database);
+        Box::pin(self.budget().reserve_to_open(holder, is_open)).await
     }
 
-    /// Closes the least recently used databases if the log lacks the file handles to open this one. It cannot wait for a scan,
+    /// Closes the least recently used databases if the log lacks the memory to open this one. It cannot wait for a scan,
     /// because none runs while a starting voter replays its log.
     pub(super) async fn make_room_for(&self, database: LocalId) {
-        if !self.file_handles().are_short_for_commits() || self.peek(database).is_some() {
+        if !self.budget().is_short_for_commits() || self.peek(database).is_some() {
             return;
         }
         let open = self.all().into_iter();
@@ -88,21 +100,21 @@ impl Databases {
             open.filter(|it| self.may_sleep(it.id()) && is_unused(it) && it.damage().is_none());
         let mut unused: Vec<_> = open.map(|it| (it.used_at(), it.id())).collect();
         unused.sort_unstable();
-        let oldest = unused.into_iter().map(|(_, id)| id).take(2 * AT_ONCE);
+        let count = (unused.len() / 64).max(2 * AT_ONCE);
+        let oldest = unused.into_iter().map(|(_, id)| id).take(count);
         Box::pin(self.put_all_to_sleep(oldest.collect())).await;
     }
 
-    pub(super) fn file_handles(&self) -> &FileHandles {
-        &self.context.environment.budget.file_handles
+    pub(super) fn budget(&self) -> &Budget {
+        &self.context.environment.budget
     }
 
     fn may_sleep(&self, database: LocalId) -> bool {
         database != LocalId::CATALOGUE && !self.context.open.has(database)
     }
 
-    /// Begins the next scan, and returns the databases to close.
-    fn idle(&self, rule: &IdleRule) -> Vec<LocalId> {
-        let now = self.scans.fetch_add(1, Ordering::Relaxed) + 1;
+    /// Returns the databases that a scan closes.
+    fn idle(&self, rule: &IdleRule, scan: Scan) -> Vec<LocalId> {
         let open: Vec<_> = self
             .all()
             .into_iter()
@@ -112,7 +124,7 @@ impl Databases {
         let count = i64::try_from(open.len() + 1).unwrap_or(i64::MAX);
         self.context.metrics.open_databases.set(count);
         // An export or an import may outlast `idle_wait`. Each scan would then wait for a checkpoint in vain.
-        let idle = rule.pick(now, open, self.file_handles().to_keep());
+        let idle = rule.pick(scan.number, open, scan.databases);
         idle.filter(|id| self.peek(*id).is_some_and(|handle| is_unused(&handle)))
             .collect()
     }
@@ -138,7 +150,7 @@ impl Databases {
             return Ok(false);
         };
         let directory = self.directory(database);
-        self.release(handle);
+        self.on_thread(move || drop(handle)).await?;
         if !poll_until(READERS_WAIT, || !is_open(&directory)).await {
             tracing::error!(%database, "an idle database does not close");
         }

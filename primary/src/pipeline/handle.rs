@@ -157,7 +157,7 @@ impl DatabaseHandle {
                 database,
                 durable,
                 undecided: writer.undecided.clone(),
-                strand: Strand::with_on_idle(writer, threads, writes_max, Writer::propose_batch),
+                strand: Strand::with_on_idle(writer, threads, writes_max, Writer::pause),
                 inbox: Mutex::default(),
                 newest: CommittedPosition::default(),
                 advice: Mutex::default(),
@@ -554,6 +554,11 @@ impl DatabaseHandle {
         }
     }
 
+    /// Lets the writer close its connection until it is needed again.
+    pub(crate) fn disconnect(&self) {
+        self.post(|writer| writer.owner.disconnect());
+    }
+
     /// Makes all committed transactions durable in the database's own files. The work begins before the future is polled.
     pub(crate) fn persist(
         &self,
@@ -582,7 +587,8 @@ impl DatabaseHandle {
 
     /// Waits until the writer has applied all that was committed before. Returns false if it has stopped.
     pub(crate) async fn drained(&self) -> bool {
-        self.ask(|_| ()).await.is_ok()
+        // A new leader asks this of thousands of idle databases.
+        self.is_at_rest() || self.ask(|_| ()).await.is_ok()
     }
 
     /// Whether the files have failed or have wrong content. No request may be answered from them.

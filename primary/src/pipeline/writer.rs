@@ -434,6 +434,12 @@ impl Writer {
         });
     }
 
+    /// Runs whenever its thread leaves the writer.
+    pub(crate) fn pause(&mut self) {
+        self.propose_batch();
+        self.owner.disconnect_if_short();
+    }
+
     /// Proposes what was executed, and returns whether no proposal is in flight.
     pub(super) fn propose_and_check_settled(&mut self) -> bool {
         self.propose_batch();

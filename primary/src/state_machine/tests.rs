@@ -11,7 +11,7 @@ use tidemark_host::TempDir;
 use tidemark_protocol::Term;
 use tokio::time::Instant;
 
-use super::{AT_ONCE_MIN, ROUNDS_WITHIN, in_rounds};
+use super::{AT_ONCE_MAX, AT_ONCE_MIN, ROUNDS_WITHIN, in_rounds};
 use crate::pipeline::DatabaseHandle;
 use crate::testing::{TABLE, database_in, serving_after, start, write};
 
@@ -53,7 +53,7 @@ async fn asked(handles: &[Arc<DatabaseHandle>], at_least: usize) -> usize {
 }
 
 #[tokio::test]
-async fn databases_checkpoint_in_rounds_and_all_at_once_after_a_deletion_made_that_fail() {
+async fn databases_checkpoint_in_rounds_and_a_deletion_meanwhile_does_not_keep_the_log() {
     let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let term = serving_after(&primary, Term(0)).await;
@@ -75,21 +75,15 @@ async fn databases_checkpoint_in_rounds_and_all_at_once_after_a_deletion_made_th
     let deleted = handles.remove(waiting).id();
     let removed = primary.databases.remove(deleted);
     drop(held);
-    let refused = first.await.unwrap().unwrap_err().to_string();
-    assert!(refused.contains(&deleted.to_string()), "{refused}");
+    assert!(first.await.unwrap().unwrap().is_some());
+    assert!(!primary.databases.directory(deleted).exists());
     removed.await.unwrap();
-
-    let held = hold(&handles).await;
-    let second = cut();
-    assert_eq!(asked(&handles, handles.len()).await, handles.len());
-    drop(held);
-    assert!(second.await.unwrap().unwrap().is_some());
     drop(handles);
     primary.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_rounds_end_and_no_database_is_left_out() {
+async fn slow_rounds_grow_to_their_bound_and_no_database_is_left_out() {
     let (begun, each) = (Instant::now(), ROUNDS_WITHIN.mul_f64(0.4));
     let rounds = (0..100).map(|_| async {
         let began = begun.elapsed();
@@ -97,6 +91,14 @@ async fn slow_rounds_end_and_no_database_is_left_out() {
         began
     });
     let mut expected = [[Duration::ZERO; 2], [each; 2], [2 * each; 2]].concat();
-    expected.resize(100, ROUNDS_WITHIN);
-    assert_eq!(in_rounds(rounds, 2).await, expected);
+    expected.resize(expected.len() + AT_ONCE_MAX - 2, ROUNDS_WITHIN);
+    let began = in_rounds(rounds, 2).await;
+    assert_eq!((&began[..expected.len()], began.len()), (&*expected, 100));
+    let at_once = |first: &Duration| {
+        began
+            .iter()
+            .filter(|it| (*first..*first + each).contains(it))
+            .count()
+    };
+    assert_eq!(began.iter().map(at_once).max(), Some(AT_ONCE_MAX));
 }

@@ -1,12 +1,12 @@
-//! Two voters in one process have separate budgets.
+//! A voter keeps within its own budget.
 
 #![allow(clippy::unwrap_used)]
 
 use std::time::Instant;
 
 use tidemark_engine::Control;
-use tidemark_host::TempDir;
 use tidemark_host::budget::{Budget, Sizes};
+use tidemark_host::{TempDir, poll_until};
 use tidemark_protocol::Term;
 use tidemark_protocol::render::{AnswerBounds, Rendered, Renderer, RowShape, ValueForm};
 
@@ -77,4 +77,40 @@ async fn two_nodes_in_one_process_have_separate_budgets() {
     assert!((0..3).all(|pool| used(&small)[pool] <= before[0][pool]));
     assert!((0..3).all(|pool| used(&large)[pool] > before[1][pool]));
     large.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn more_databases_than_handles_connections_and_memory_allow_keep_their_writes() {
+    let folder = TempDir::new().unwrap();
+    let sizes = Sizes {
+        open_database_bytes: 200 << 10,
+        sql_connection_bytes: 200 << 10,
+        file_handles: 32,
+        ..Sizes::default()
+    };
+    let primary = start_within(folder.path(), sizes).await;
+    let (term, budget) = (serving_after(&primary, Term(0)).await, budget(&primary));
+    let mut written = Vec::new();
+    for number in 0..50 {
+        let handle = database_in(&primary, &format!("d{number}"), None).await;
+        written.push((handle.id(), write(&handle, TABLE, term).await.unwrap()));
+    }
+    for (id, position) in &mut written {
+        let handle = primary.databases.handle(*id).await.unwrap();
+        assert_eq!(handle.database().position(), Some(*position));
+        *position = write(&handle, "CREATE TABLE u(a)", term).await.unwrap();
+        assert!(budget.sql_connection_bytes.used() <= sizes.sql_connection_bytes);
+        assert!(budget.file_handles.databases.used() < sizes.file_handles);
+    }
+    let fits = || budget.open_database_bytes.used() <= sizes.open_database_bytes;
+    assert!(poll_until(DEADLINE, fits).await);
+    assert!((2..30).contains(&primary.databases.all().len()));
+    primary.stop().await;
+
+    let primary = start(folder.path()).await;
+    for (id, position) in written {
+        let handle = primary.databases.handle(id).await.unwrap();
+        assert_eq!(handle.database().position(), Some(position));
+    }
+    primary.stop().await;
 }

@@ -192,6 +192,11 @@ impl Applier {
             Command::NotYet => self.on_not_yet(copy),
             Command::Retry(number) => self.on_retry(copy, number),
             Command::Sleep => self.on_sleep(copy),
+            Command::CloseConnection => {
+                if let Some((owner, _)) = &mut self.files {
+                    owner.disconnect();
+                }
+            }
             Command::Wake => {
                 self.wake(copy);
             }
@@ -200,6 +205,13 @@ impl Applier {
             Command::Delete => self.on_delete(copy),
             Command::Close(done) => self.on_close(copy, done),
             Command::Released => self.on_released(copy),
+        }
+    }
+
+    /// Runs when the inbox has no more work.
+    pub(crate) fn pause(&mut self) {
+        if let Some((owner, _)) = &mut self.files {
+            owner.disconnect_if_short();
         }
     }
 

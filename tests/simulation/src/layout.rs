@@ -53,6 +53,8 @@ pub struct Tuning {
     pub far: Duration,
     /// What a client rests between two requests, on average.
     pub rest: Duration,
+    /// SQLite's connections and the handles of databases' files close after each use.
+    pub is_crowded: bool,
 }
 
 impl Layout {
@@ -142,7 +144,7 @@ impl Layout {
 
 impl Tuning {
     /// Of a seed.
-    pub fn drawn(random: &mut fastrand::Rng) -> Self {
+    pub fn drawn(seed: u64, random: &mut fastrand::Rng) -> Self {
         let mut one_of = |choice: &[u64]| choice[random.usize(..choice.len())];
         Self {
             persist_every_bytes: one_of(&[64 << 10, 512 << 10, 256 << 20]),
@@ -155,6 +157,7 @@ impl Tuning {
             near_max: Duration::from_millis(one_of(&[5, 10, 40])),
             far: Duration::from_millis(one_of(&[10, 50, 150])),
             rest: Duration::from_millis(one_of(&[200, 400])),
+            is_crowded: seed.is_multiple_of(3),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tidemark_host::budget::{Budget, Sizes};
+use tidemark_host::budget::{Budget, Holder, Sizes};
 use tidemark_host::{DiskPath, Environment};
 use tidemark_net::Listen;
 use tidemark_primary::Primary;
@@ -193,15 +193,29 @@ impl Site {
         Ok(config)
     }
 
+    fn budget(&self) -> Arc<Budget> {
+        let mut sizes = Sizes {
+            feed_bytes: self.tuning.recent_bytes_max,
+            ..Sizes::default()
+        };
+        if !self.tuning.is_crowded {
+            return Budget::new(sizes);
+        }
+        (sizes.sql_connection_bytes, sizes.file_handles) = (0, 100_000);
+        let budget = Budget::new(sizes);
+        // Other databases seem to hold their whole share of the handles for good.
+        let handles = &budget.file_handles;
+        let share = handles.share_of_databases();
+        std::mem::forget(handles.databases.reserve_anyway(Holder::COMMIT, share));
+        budget
+    }
+
     fn environment(&self) -> std::io::Result<Environment> {
         let threads = SimThreads::new(Arc::clone(&self.scheduler), self.draw(), self.pause_max);
         let random = SeededRandom(Mutex::new(self.draw()));
         let flushes = (self.role == Role::Primary).then(|| self.draw());
         Ok(Environment {
-            budget: Budget::new(Sizes {
-                feed_bytes: self.tuning.recent_bytes_max,
-                ..Sizes::default()
-            }),
+            budget: self.budget(),
             threads: Arc::new(threads),
             clock: Arc::new(SkewedClock {
                 time: Arc::clone(&self.time),

@@ -98,7 +98,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         true => Layout::drawn_with_cells(&mut random),
         false => Layout::drawn(&mut random),
     };
-    let tuning = Tuning::drawn(&mut random);
+    let tuning = Tuning::drawn(seed, &mut random);
     let drawn = Duration::from_millis(random.u64(WORK_MS));
     let work = options.work.unwrap_or(drawn);
     let root = root();

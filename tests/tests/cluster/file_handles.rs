@@ -26,7 +26,7 @@ fn assert_has_had_handles(node: &Node) {
     }
 }
 
-/// Each open database takes five handles.
+/// Each database that is written to has three files open.
 #[tokio::test]
 async fn writes_to_more_databases_than_can_be_open_succeed_and_outlast_a_crash() {
     let directory = tempfile::tempdir().expect("make a directory");

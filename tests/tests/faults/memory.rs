@@ -301,7 +301,7 @@ async fn live_queries_of_one_database_leave_room_for_those_of_another() {
 
 /// All of them fit into the file handles, and are used faster than they become idle.
 #[tokio::test(flavor = "multi_thread")]
-async fn more_databases_than_the_memory_can_keep_open() {
+async fn more_databases_than_the_memory_has_connections_for() {
     let Some(small) = Small::start().await else {
         return;
     };
@@ -313,10 +313,14 @@ async fn more_databases_than_the_memory_can_keep_open() {
         api.query(&name, table).ok().await;
         api.query(&name, "SELECT count(*) FROM t").ok().await;
     };
-    stream::iter(0..600).for_each_concurrent(8, tenant).await;
+    stream::iter(0..1000).for_each_concurrent(8, tenant).await;
     wait::soon("the least recently used ones are closed", async || {
-        let open = api.metric("tidemark_primary_open_databases").await.ok()??;
-        (open > 1.0 && open < 450.0).then_some(())
+        let of_pool = async |name| {
+            let metric = format!(r#"tidemark_budget_{name}{{pool="sql_connection_bytes"}}"#);
+            api.metric(&metric).await.ok()?
+        };
+        let (used, size) = (of_pool("used").await?, of_pool("size").await?);
+        (used > 0.0 && used < 0.95 * size).then_some(())
     })
     .await;
     small.lives().await;

@@ -140,6 +140,8 @@ pub struct RequestTable {
 struct Memory {
     answers: Reservation,
     requests: Reservation,
+    /// What it keeps without asking. It counts among the open databases, which close if they take too much.
+    unasked: Reservation,
     spill: Spill,
     /// After a failure to spill, the next try waits for the request of this number.
     spill_again_at: usize,
@@ -167,6 +169,7 @@ impl RequestTable {
             memory: Some(Memory {
                 answers: Reservation::empty(budget.kept_answer_bytes.clone(), holder),
                 requests: Reservation::empty(budget.request_id_bytes.clone(), holder),
+                unasked: Reservation::empty(budget.open_database_bytes.clone(), holder),
                 spill: Spill::new(
                     directory.clone(),
                     budget.file_handles.databases.clone(),
@@ -344,6 +347,10 @@ impl RequestTable {
             if let Err(error) = self.spill_oldest() {
                 tracing::warn!(%error, "cannot move request ids to a temporary file, so they stay in memory");
             }
+        }
+        if let Some(memory) = &mut self.memory {
+            let ids = self.order.len().min(COUNT_FREE) * REQUEST_BYTES;
+            (memory.unasked).resize(ids + self.answers_bytes.min(ANSWERS_BYTES_FREE));
         }
     }
 

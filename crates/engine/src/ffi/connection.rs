@@ -133,8 +133,9 @@ pub(crate) struct Connection {
 #[derive(Debug)]
 struct Charge {
     budget: Arc<Budget>,
-    /// The handles of the database and its WAL.
-    files: Reservation,
+    holder: Holder,
+    /// What the connection itself takes, once it has been allowed to stay open.
+    memory: RefCell<Reservation>,
     /// The page cache, as it was after the last transaction.
     cache: RefCell<Reservation>,
     schema: RefCell<schema_memory::SchemaMemory>,
@@ -180,7 +181,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Counts this connection's files, and from now on the memory of its statements, answers and patterns.
+    /// Counts from now on the memory of this connection's statements, answers and patterns.
     pub(crate) fn charged_to(
         mut self,
         budget: &Arc<Budget>,
@@ -189,13 +190,17 @@ impl Connection {
     ) -> Self {
         // SAFETY: the connection is open, and this owns it.
         unsafe { function_call::attach(self.raw, (patterns, Arc::clone(budget))) };
-        let files = budget.file_handles.databases.reserve_anyway(holder, 2);
+        let memory = RefCell::new(Reservation::empty(
+            budget.sql_connection_bytes.clone(),
+            holder,
+        ));
         let cache = RefCell::new(Reservation::empty(budget.page_cache_bytes.clone(), holder));
         let schema = RefCell::new(schema_memory::SchemaMemory::new(budget, holder));
         let budget = Arc::clone(budget);
         self.charge = Some(Charge {
             budget,
-            files,
+            holder,
+            memory,
             cache,
             schema,
         });

@@ -17,8 +17,8 @@ use libsql_ffi as c;
 use rustix::io::Errno;
 use tidemark_host::{DiskPath, Mode};
 
-use self::file::VfsFile;
 pub(super) use self::file::open_again;
+use self::file::{Kind, VfsFile};
 use super::connection::initialize;
 use super::result_code::Code;
 use crate::files::sqlite_files::SqliteFiles;
@@ -139,9 +139,10 @@ unsafe extern "C" fn x_open(
         let files = (*vfs).pAppData.cast::<SqliteFiles>().cast_const();
         let path = (!name.is_null()).then(|| path(vfs, name));
         let opened = match &path {
-            None => (*files).temporary_file(),
-            Some(_) if has(c::SQLITE_OPEN_MAIN_DB) => (*files).main_file(mode),
-            Some(path) => path.open_with(mode),
+            None => (*files).temporary_file().map(Kind::Other),
+            Some(_) if has(c::SQLITE_OPEN_MAIN_DB) => (*files).main_file(mode).map(Kind::Main),
+            Some(path) if has(c::SQLITE_OPEN_WAL) => (*files).wal_file(path, mode).map(Kind::Wal),
+            Some(path) => path.open_with(mode).map(Kind::Other),
         };
         let opened = opened.map_err(|error| match Errno::from_io_error(&error) {
             // SQLite's text for CANTOPEN does not say that the disk is the cause.
@@ -149,7 +150,7 @@ unsafe extern "C" fn x_open(
             Some(Errno::IO) => c::SQLITE_IOERR,
             _ => c::SQLITE_CANTOPEN,
         })?;
-        (file.cast::<VfsFile>()).write(VfsFile::new(files, opened, path, mode.creates));
+        (file.cast::<VfsFile>()).write(VfsFile::new(files, opened));
         if !flags_out.is_null() {
             *flags_out = flags;
         }

@@ -9,6 +9,7 @@
 //! are therefore collected first and the callback runs without the lock.
 
 use std::ffi::{c_char, c_int, c_longlong, c_uchar, c_uint, c_void};
+use std::io::ErrorKind;
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
@@ -158,7 +159,10 @@ impl CheckpointCall {
             }
         };
         // Without it the first sync of the checkpoint does it all.
-        let _ = inner.open_again().map(|wal| write_back(&wal));
+        let written = inner.open_again().map(|wal| write_back(&wal));
+        if matches!(written, Some(Err(error)) if error.kind() != ErrorKind::Unsupported) {
+            return Err(Code(c::SQLITE_IOERR_FSYNC));
+        }
         let file = inner.file();
         let wal = inner.raw();
         let method = wal.methods.xCheckpoint.expect(FILLED);

@@ -24,9 +24,11 @@
 //!
 //! Little-endian. A torn or damaged entry ends the list; what follows it is cut off.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
+use std::sync::Arc;
 
-use tidemark_host::{DiskFile, DiskPath, Mode};
+use tidemark_host::budget::{Budget, CachedFile};
+use tidemark_host::{DiskPath, Mode};
 use tidemark_protocol::{Epoch, LocalId, Position, Seq, StateChecksum};
 
 use crate::error::{EngineError, OpenError};
@@ -43,7 +45,8 @@ pub(crate) struct Journal {
     directory: DiskPath,
     path: DiskPath,
     id: LocalId,
-    file: DiskFile,
+    /// The first append opens it.
+    file: Option<CachedFile>,
     durable: Position,
     last: Position,
 }
@@ -64,12 +67,11 @@ impl Journal {
     ) -> Result<Self, EngineError> {
         files::replace(directory, POSITIONS, &encode(id, &durable))?;
         let path = directory.join(POSITIONS);
-        let file = path.open_with(Mode::APPEND).map_err(at("open", &path))?;
         Ok(Self {
             directory: directory.to_owned(),
             path,
             id,
-            file,
+            file: None,
             durable,
             last: durable,
         })
@@ -104,7 +106,7 @@ impl Journal {
                 directory,
                 path,
                 id,
-                file,
+                file: None,
                 durable,
                 last,
             },
@@ -118,13 +120,23 @@ impl Journal {
     }
 
     /// Notes the position that the next injection leads to.
-    pub(crate) fn append(&mut self, position: &Position) -> Result<(), EngineError> {
+    pub(crate) fn append(
+        &mut self,
+        position: &Position,
+        budget: &Arc<Budget>,
+    ) -> Result<(), EngineError> {
         if self.last == *position {
             return Ok(());
         }
-        self.file
-            .write_all(&encode_entry(position))
-            .map_err(at("append to", &self.path))?;
+        let mut append = || {
+            let open = || CachedFile::open(self.path.clone(), Mode::APPEND.or_create(), budget);
+            let file = self.file.take().map_or_else(open, Ok)?;
+            self.file
+                .insert(file)
+                .handle()?
+                .append(&encode_entry(position))
+        };
+        append().map_err(at("append to", &self.path))?;
         self.last = *position;
         Ok(())
     }
@@ -132,7 +144,8 @@ impl Journal {
     /// Makes every later append fail.
     #[cfg(test)]
     pub(crate) fn sabotage(&mut self) {
-        self.file = self.path.open().expect("the journal is there");
+        let file = CachedFile::open(self.path.clone(), Mode::READ, &Arc::default());
+        self.file = Some(file.expect("the journal is there"));
     }
 
     /// Notes that the database file holds `durable` and is synced: all older entries go.
@@ -308,11 +321,11 @@ mod tests {
         let directory = TempDir::new().expect("a directory");
         let mut journal = Journal::create(directory.path(), id(), at(5)).expect("created");
         for seq in [6, 7, 7, 9] {
-            journal.append(&at(seq)).expect("appended");
+            journal.append(&at(seq), &Arc::default()).expect("appended");
         }
         assert_eq!(reopened(directory.path()), [at(5), at(6), at(7), at(9)]);
         journal.rewrite(at(9)).expect("rewritten");
-        journal.append(&at(10)).expect("appended");
+        journal.append(&at(10), &Arc::default()).expect("appended");
         assert_eq!(reopened(directory.path()), [at(9), at(10)]);
     }
 
@@ -325,7 +338,7 @@ mod tests {
         let path = directory.path().join(POSITIONS);
         let mut journal = Journal::create(directory.path(), id(), at(5)).expect("created");
         for seq in [6, 0x0102_0304_0506] {
-            journal.append(&at(seq)).expect("appended");
+            journal.append(&at(seq), &Arc::default()).expect("appended");
         }
         let written = std::fs::read(&path).expect("written");
         assert!(written == golden, "the journal is written differently");
@@ -342,7 +355,7 @@ mod tests {
         let mut journal = Journal::create(directory.path(), id(), at(1)).expect("created");
         let all: Vec<Position> = (1..6).map(at).collect();
         for position in &all[1..] {
-            journal.append(position).expect("appended");
+            journal.append(position, &Arc::default()).expect("appended");
         }
         let bytes = std::fs::read(&path).expect("readable");
         for length in HEADER_BYTES + ENTRY_BYTES..bytes.len() {

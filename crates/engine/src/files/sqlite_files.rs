@@ -1,15 +1,17 @@
-//! What SQLite's connections to one database have in common: the database file, its locks, and the index of the WAL.
+//! What SQLite's connections to one database have in common: its two files, their locks, and the index of the WAL.
 //!
 //! Only this process may use the files, so the locks and the index are in memory, and taking a lock is no system call.
 
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use rustix::fs::{FlockOperation, fcntl_lock};
+use tidemark_host::budget::{Budget, CachedFile};
 use tidemark_host::{DiskFile, DiskPath, Mode};
+
+use super::wal_index::WalIndex;
 
 /// The locks of the WAL's index, as SQLite numbers them.
 pub(crate) const INDEX_LOCKS: Range<usize> = 0..8;
@@ -21,33 +23,53 @@ const TEMPORARY_VARIABLE: &str = "SQLITE_TMPDIR";
 #[derive(Debug)]
 pub(crate) struct SqliteFiles {
     pub(crate) main: DiskPath,
-    main_file: Mutex<Option<DiskFile>>,
+    budget: Arc<Budget>,
+    main_file: Mutex<Option<Arc<CachedFile>>>,
+    wal_file: Mutex<Option<Arc<CachedFile>>>,
+    /// Opening may have made the WAL, so its first sync includes its name.
+    pub(crate) wal_may_be_new: AtomicBool,
     pub(crate) locks: Mutex<Locks>,
-    index: Mutex<Vec<Vec<AtomicU64>>>,
+    pub(crate) index: Mutex<WalIndex>,
 }
 
 impl SqliteFiles {
+    /// Makes the files of a database that no node has open.
     pub(crate) fn new(main: DiskPath) -> Arc<Self> {
+        Self::within(main, Arc::default())
+    }
+
+    /// Makes the files of a database whose handles count in `budget`.
+    pub(crate) fn within(main: DiskPath, budget: Arc<Budget>) -> Arc<Self> {
         Arc::new(Self {
             main,
+            budget,
             main_file: Mutex::default(),
+            wal_file: Mutex::default(),
+            wal_may_be_new: AtomicBool::new(true),
             locks: Mutex::default(),
             index: Mutex::default(),
         })
     }
 
     /// Returns the database file. Closing any handle of it would let other processes in, so only the first call opens it.
-    pub(crate) fn main_file(&self, mode: Mode) -> io::Result<DiskFile> {
-        let mut kept = self.main_file.lock();
-        let file = kept.take().map_or_else(|| self.main.open_with(mode), Ok)?;
-        Ok(kept.insert(file).clone())
+    pub(crate) fn main_file(&self, mode: Mode) -> io::Result<Arc<CachedFile>> {
+        self.open_once(&self.main_file, &self.main, mode)
     }
 
-    /// Takes the kind of lock that SQLite in another process respects. It lasts until the file is closed.
-    pub(crate) fn keep_other_processes_out(&self) -> io::Result<()> {
-        let file = self.main_file(Mode::WRITE)?;
-        let operation = FlockOperation::NonBlockingLockExclusive;
-        Ok(fcntl_lock(file.system_file(), operation)?)
+    pub(crate) fn wal_file(&self, path: &DiskPath, mode: Mode) -> io::Result<Arc<CachedFile>> {
+        self.open_once(&self.wal_file, path, mode)
+    }
+
+    fn open_once(
+        &self,
+        kept: &Mutex<Option<Arc<CachedFile>>>,
+        path: &DiskPath,
+        mode: Mode,
+    ) -> io::Result<Arc<CachedFile>> {
+        let mut kept = kept.lock();
+        let open = || CachedFile::open(path.clone(), mode, &self.budget).map(Arc::new);
+        let file = kept.take().map_or_else(open, Ok)?;
+        Ok(Arc::clone(kept.insert(file)))
     }
 
     /// Makes a file for what SQLite cannot keep in memory, such as a large sort.
@@ -58,15 +80,6 @@ impl SqliteFiles {
         let directory = named.filter(DiskPath::is_dir);
         let directory = directory.or_else(|| self.main.parent()?.parent());
         directory.ok_or(io::ErrorKind::NotFound)?.temporary_file()
-    }
-
-    /// Returns a region of the WAL's index. It begins as zeros, and stays in place as long as this lives.
-    pub(crate) fn index_region(&self, number: usize, bytes: usize) -> *const AtomicU64 {
-        let mut index = self.index.lock();
-        while index.len() <= number {
-            index.push((0..bytes.div_ceil(8)).map(|_| AtomicU64::new(0)).collect());
-        }
-        index[number].as_ptr()
     }
 }
 

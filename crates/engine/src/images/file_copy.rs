@@ -25,7 +25,8 @@ impl Database {
         mut read: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> io::Result<()>,
         mut step: impl FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
-        let main = &self.shared().files.main_file(Mode::WRITE)?;
+        let main = self.shared().files.main_file(Mode::WRITE)?.handle()?;
+        let main = &**main;
         let file = path.create()?;
         let is_shared = file.try_share_blocks(&**main);
         file.set_len((hashes.len() * PAGE_SIZE) as u64)?;

@@ -220,7 +220,7 @@ impl Owner {
 
     fn journal_before(&mut self, next: &Position) -> Result<(), EngineError> {
         fail_point!("engine-before-journal");
-        if let Err(error) = self.journal.append(next) {
+        if let Err(error) = self.journal.append(next, &self.shared.options.budget) {
             return Err(self.poison(error));
         }
         fail_point!("engine-before-inject");
@@ -234,6 +234,8 @@ impl Owner {
         transactions: &[Transaction],
         changes: &[Change],
     ) -> Result<(), EngineError> {
+        // The transactions may have left the overlay already.
+        self.connect().map_err(|error| self.poison(error))?;
         self.shared.known.advance(changes);
         let before = std::mem::replace(&mut self.written, self.shared.known.version());
         let pages_after = self.shared.known.read().newest.page_count();
@@ -254,6 +256,7 @@ impl Owner {
             self.shared.known.forget_before(before);
         }
         self.wal_key = key;
+        self.note_memory();
         fail_point!("engine-after-inject");
         Ok(())
     }

@@ -52,6 +52,7 @@ impl Owner {
                 durable: None,
             });
         }
+        self.connect()?;
         let header = self.hash_file.before_copy(self.wal_key);
         if let Err(error) = header.and_then(|header| header.sync()) {
             return Err(self.poison(error));
@@ -91,6 +92,7 @@ impl Owner {
             self.shared.known.forget_before(self.shared.known.version());
         }
         self.wal_key = key;
+        self.note_memory();
         let frames = u32::try_from(counts.frames).ok();
         let backfilled = u32::try_from(counts.backfilled).ok();
         self.backfill.copied = backfilled.unwrap_or(self.backfill.copied);
@@ -123,7 +125,7 @@ impl Owner {
     fn take_room_to_copy(&self) -> bool {
         let take = || -> io::Result<bool> {
             let wanted = u64::from(self.shared.known.read().newest.page_count()) * PAGE_SIZE as u64;
-            let file = self.shared.files.main_file(Mode::WRITE)?;
+            let file = self.shared.files.main_file(Mode::WRITE)?.handle()?;
             let Metadata {
                 size, allocated, ..
             } = file.metadata()?;

@@ -388,6 +388,8 @@ fn write_frames(
 }
 
 impl VirtualWal for Overlay {
+    const ALWAYS_EXISTS: bool = true;
+
     fn inner_slot(&mut self) -> &mut Option<InnerWal> {
         &mut self.inner
     }

@@ -153,8 +153,7 @@ impl Drop for Pinned {
         let sql = &mut reader.sql;
         // A reader that cannot be reset is closed.
         if sql.roll_back().and_then(|()| sql.reset_settings()).is_ok() && !sql.has_other_like() {
-            let readers_max = self.database.shared().options.readers_max;
-            self.database.readers.attach(reader, readers_max);
+            self.database.readers.attach(reader, self.database.shared());
         }
     }
 }

@@ -8,11 +8,11 @@ use parking_lot::{Condvar, Mutex};
 use tidemark_protocol::Position;
 
 use crate::error::EngineError;
-use crate::ffi::VirtualWal;
 use crate::options::Options;
 use crate::read::reader_wal::ReaderWal;
 use crate::sql::run_control::Control;
 use crate::sql::{Sql, engine_error};
+use crate::state::idle::LastUse;
 use crate::state::shared::{Located, Shared};
 
 /// A read-only connection, and the virtual WAL that knows the position of its snapshot.
@@ -40,17 +40,18 @@ impl Reader {
         let read = sql.connection().run_internal(c"PRAGMA user_version");
         read.map_err(|code| engine_error(sql.connection(), code, "open a reader"))?;
         sql.set_read_only()?;
-        if wal.lock().is_ok_and(|mut wal| wal.inner().is_err()) {
-            // SQLite takes a file without bytes for a new database, which has no WAL.
-            let code = shared.known.found("main.db is empty");
-            return Err(engine_error(sql.connection(), code, "open a reader"));
-        }
         Ok(Self { sql, wal })
     }
 
     /// Returns the current snapshot, or else the last one.
     pub(crate) fn located(&self) -> Option<Located> {
         self.wal.lock().ok().and_then(|wal| wal.located())
+    }
+
+    /// Reserves the memory that it keeps while it is idle, and returns whether there is room.
+    fn may_stay_open(&self) -> bool {
+        self.sql.connection().reserve_or_empty_cache();
+        self.sql.connection().may_stay_open()
     }
 
     pub(crate) fn forget(&self) {
@@ -64,15 +65,11 @@ impl Reader {
     }
 }
 
-/// Returns how many readers a database may have now. When file handles are short, a short read opens only the first. A long
-/// read is limited by its permit (see `read_queue`), and must leave a reader for short ones. Each reader has its own schema.
+/// Returns how many readers a database may have now. Each has its own schema. A long read is limited by its permit (see
+/// `read_queue`), and must leave a reader for short ones.
 fn readers_max(options: &Options, control: &Control) -> usize {
-    let handles = &options.budget.file_handles;
-    if handles.are_schemas_too_large() {
+    if options.budget.are_schemas_too_large() {
         return 1 + usize::from(control.steps_max.is_none() && options.readers_max > 1);
-    }
-    if control.steps_max.is_some() && handles.databases.used() > handles.share_of_databases() {
-        return 1;
     }
     options.readers_max.max(1)
 }
@@ -81,6 +78,7 @@ fn readers_max(options: &Options, control: &Control) -> usize {
 pub(crate) struct Readers {
     state: Mutex<State>,
     freed: Condvar,
+    pub(crate) last_use: LastUse,
 }
 
 #[derive(Debug, Default)]
@@ -93,7 +91,7 @@ struct State {
     open: usize,
 }
 
-/// A borrowed reader. It returns to the pool when it is dropped, unless it was closed.
+/// A borrowed reader. It returns to the pool when it is dropped, unless it was closed or the node has no memory for it.
 #[derive(Debug)]
 pub(crate) struct PooledReader<'pool> {
     readers: &'pool Readers,
@@ -124,14 +122,12 @@ impl DerefMut for PooledReader<'_> {
 impl Drop for PooledReader<'_> {
     fn drop(&mut self) {
         let reader = self.reader.take().filter(|_| !std::thread::panicking());
-        if let Some(reader) = &reader {
-            reader.sql.connection().reserve_or_empty_cache();
-        }
+        let reader = reader.filter(|reader| reader.may_stay_open());
         let mut state = self.readers.state.lock();
         // A broken reader was closed above, outside the lock.
         match reader {
             Some(reader) => state.idle.push(reader),
-            None => state.open -= 1,
+            None => self.readers.note_closed(&mut state, 1),
         }
         drop(state);
         // This makes no system call unless a thread waits.
@@ -148,6 +144,7 @@ impl Readers {
     ) -> Result<Option<PooledReader<'_>>, EngineError> {
         let mut state = self.state.lock();
         loop {
+            self.last_use.note(&shared.options.budget);
             // The reader that was used last has the warmest cache.
             if let Some(reader) = state.idle.pop() {
                 return Ok(Some(PooledReader {
@@ -188,16 +185,33 @@ impl Readers {
         }
     }
 
-    /// Adds a reader without a transaction to the pool, or closes it if the pool is full.
-    pub(crate) fn attach(&self, reader: Reader, readers_max: usize) {
-        reader.sql.connection().reserve_or_empty_cache();
+    fn note_closed(&self, state: &mut State, count: usize) {
+        state.open -= count;
+        if state.open == 0 {
+            self.last_use.clear();
+        }
+    }
+
+    /// Closes the readers that nobody uses.
+    pub(crate) fn close_idle(&self) {
         let mut state = self.state.lock();
-        if state.open >= readers_max {
+        let idle = std::mem::take(&mut state.idle);
+        self.note_closed(&mut state, idle.len());
+        // They close outside the lock.
+        drop(state);
+    }
+
+    /// Adds a reader without a transaction to the pool, or closes it if the pool is full.
+    pub(crate) fn attach(&self, reader: Reader, shared: &Shared) {
+        let may_stay = reader.may_stay_open();
+        let mut state = self.state.lock();
+        if !may_stay || state.open >= shared.options.readers_max {
             // Closing does I/O, so it happens outside the lock.
             drop(state);
             drop(reader);
             return;
         }
+        self.last_use.note(&shared.options.budget);
         state.open += 1;
         state.idle.push(Box::new(reader));
         drop(state);

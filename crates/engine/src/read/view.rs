@@ -191,8 +191,9 @@ impl Drop for View {
         let borrowed = self.borrowed.get_mut().take();
         let is_sound = |it: &Borrowed| !it.is_broken && !it.reader.sql.has_other_like();
         if let Some(borrowed) = borrowed.filter(|it| is_sound(it) && !std::thread::panicking()) {
-            let readers_max = self.database.shared().options.readers_max;
-            self.database.readers.attach(borrowed.reader, readers_max);
+            self.database
+                .readers
+                .attach(borrowed.reader, self.database.shared());
         }
     }
 }

@@ -1,4 +1,14 @@
-//! Decides which idle databases are closed.
+//! Decides which idle databases and which of their connections close.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use tidemark_host::budget::{Budget, Excess, Scan};
+
+use crate::Database;
+
+/// One scan closes at most this many databases. Each may sync several files, and the next scan waits for that.
+const CLOSED_MAX: usize = 1024;
 
 /// The rule for closing idle databases. Time is counted in *looks*, which are the calls of [`IdleRule::pick`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -10,21 +20,19 @@ pub struct IdleRule {
 }
 
 impl IdleRule {
-    /// Picks the databases to close. `open` has the look before which each was last used, and `files` counts their file
-    /// handles, of which they may keep `files_max`.
+    /// Picks the databases to close. `open` has the look before which each was last used, and `excess` is the part of them that
+    /// the node has no memory for.
     ///
     /// A database that was used since the last look stays open, because it would be reopened at once.
     pub fn pick<T>(
         &self,
         now: u64,
         mut open: Vec<(u64, T)>,
-        (files, files_max): (usize, usize),
-    ) -> impl Iterator<Item = T> {
+        excess: Excess,
+    ) -> impl Iterator<Item = T> + use<T> {
         open.sort_unstable_by_key(|(used_at, _)| *used_at);
         let many = open.len().saturating_sub(self.open_max);
-        let files_each = (files / open.len().max(1)).max(1);
-        let wide = files.saturating_sub(files_max).div_ceil(files_each);
-        let (excess, looks_max) = (many.max(wide), self.looks_max);
+        let (excess, looks_max) = (many.max(excess.of(open.len())), self.looks_max);
         let due = open
             .into_iter()
             .enumerate()
@@ -32,8 +40,55 @@ impl IdleRule {
                 let looks = now.saturating_sub(*used_at);
                 looks > looks_max || (*at < excess && looks > 1)
             });
-        due.map(|(_, (_, one))| one)
+        due.map(|(_, (_, one))| one).take(CLOSED_MAX)
     }
+}
+
+/// When the owner's connection, or one of the readers, was last used.
+#[derive(Debug, Default)]
+pub(crate) struct LastUse(
+    /// The number of the scan that followed, or 0 if there is no such connection.
+    AtomicU64,
+);
+
+impl LastUse {
+    #[inline]
+    pub(crate) fn note(&self, budget: &Budget) {
+        let next = budget.scans() + 1;
+        // The value rarely changes. Without a store, other cores keep their cache line.
+        if self.0.load(Relaxed) != next {
+            self.0.store(next, Relaxed);
+        }
+    }
+
+    pub(crate) fn clear(&self) {
+        self.0.store(0, Relaxed);
+    }
+
+    fn get(&self) -> Option<u64> {
+        Some(self.0.load(Relaxed)).filter(|scan| *scan > 0)
+    }
+}
+
+/// Closes the least recently used readers, as far as the scan asks. Returns the databases whose owner should
+/// [disconnect](crate::Owner::disconnect) too. A connection that was used since the last scan stays.
+pub fn close_idle_connections<T>(scan: Scan, open: &[(Arc<Database>, T)]) -> Vec<&T> {
+    let mut connections = Vec::new();
+    for one in open {
+        connections.extend(one.0.shared().owner_use.get().map(|at| (at, true, one)));
+        connections.extend(one.0.readers.last_use.get().map(|at| (at, false, one)));
+    }
+    connections.sort_by_key(|(used_at, ..)| *used_at);
+    connections.truncate(scan.connections.of(connections.len()));
+    let mut owners = Vec::new();
+    for (used_at, is_owner, (database, key)) in connections {
+        match (used_at < scan.number, is_owner) {
+            (false, _) => break,
+            (true, true) => owners.push(key),
+            (true, false) => database.readers.close_idle(),
+        }
+    }
+    owners
 }
 
 #[cfg(test)]
@@ -46,33 +101,32 @@ mod tests {
     };
 
     #[track_caller]
-    fn check(used_at: &[u64], files: usize, expected: &[usize]) {
+    fn check(used_at: &[u64], excess: u16, expected: &[usize]) {
         let open = used_at.iter().enumerate().map(|(n, used_at)| (*used_at, n));
-        let mut picked: Vec<_> = RULE.pick(100, open.collect(), (files, 40)).collect();
+        let mut picked: Vec<_> = RULE.pick(100, open.collect(), Excess(excess)).collect();
         picked.sort_unstable();
         assert_eq!(picked, expected);
     }
 
     #[test]
     fn long_unused_ones_are_closed_however_few_there_are() {
-        check(&[69, 70, 100], 9, &[0]);
+        check(&[69, 70, 100], 0, &[0]);
         check(&[], 0, &[]);
     }
 
     #[test]
     fn least_recently_used_ones_beyond_the_bound_are_closed() {
-        check(&[90, 80, 95, 85, 97, 98], 18, &[1, 3]);
+        check(&[90, 80, 95, 85, 97, 98], 0, &[1, 3]);
     }
 
     #[test]
     fn ones_in_use_stay_open_beyond_the_bound() {
-        check(&[99, 99, 100, 100, 98, 100], 18, &[4]);
+        check(&[99, 99, 100, 100, 98, 100], 0, &[4]);
     }
 
     #[test]
-    fn file_handles_beyond_their_bound_close_as_many_as_hold_them() {
-        // Four with 15 each, 20 too many.
-        check(&[95, 96, 97, 98], 60, &[0, 1]);
-        check(&[95, 96, 97, 98], 40, &[]);
+    fn as_many_close_as_the_node_has_no_memory_for() {
+        check(&[95, 96, 97, 98], 334, &[0, 1]);
+        check(&[95, 96, 97, 98], 0, &[]);
     }
 }

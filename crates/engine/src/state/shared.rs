@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use tidemark_host::DiskPath;
-use tidemark_host::budget::{Holder, Reservation};
+use tidemark_host::budget::Holder;
 use tidemark_protocol::{LocalId, Position, Seq};
 
 use crate::error::{EngineError, ReadError};
@@ -34,6 +34,7 @@ use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Options;
 use crate::read::branch_view::BranchView;
 use crate::state::dirty_pages::DirtyPages;
+use crate::state::idle::LastUse;
 use crate::state::known_hashes::{KnownHashes, Version};
 use crate::state::listeners::Listeners;
 
@@ -52,7 +53,7 @@ pub(crate) struct Shared {
     pub(crate) listeners: OnceLock<Arc<Listeners>>,
     /// The owner holds this while it applies, from before it looks for listeners.
     pub(crate) applying: Mutex<()>,
-    _journal: Reservation,
+    pub(crate) owner_use: LastUse,
     /// Keeps the directory marked as open until the last user of the files is gone.
     _directory: OpenDirectory,
 }
@@ -95,19 +96,17 @@ impl Shared {
         options: Options,
         directory: OpenDirectory,
     ) -> Self {
-        let handles = &options.budget.file_handles.databases;
-        let _journal = handles.reserve_anyway(Holder::COMMIT.of(id), 1);
         Self {
             id,
             known: Arc::new(KnownHashes::new(id, path.clone())),
-            files: SqliteFiles::new(files::main_path(&path)),
+            files: SqliteFiles::within(files::main_path(&path), Arc::clone(&options.budget)),
             path,
             options,
             visible: Mutex::default(),
             recorded: Condvar::new(),
             listeners: OnceLock::new(),
             applying: Mutex::default(),
-            _journal,
+            owner_use: LastUse::default(),
             _directory: directory,
         }
     }

@@ -21,6 +21,7 @@ mod dump;
 mod functions;
 mod guards;
 mod hash_file;
+mod idle_connections;
 mod index_advice;
 mod inspect;
 mod interactive;

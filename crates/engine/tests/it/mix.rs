@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tidemark_engine::{CheckpointMode, Database, Options};
-use tidemark_host::budget::Pool;
+use tidemark_host::budget::{Budget, Pool, Sizes};
 use tidemark_protocol::{Seq, Statement, Transaction, Value};
 
 use crate::support::{Node, Random, Rows, soon, stamp, statement, with};
@@ -23,26 +23,38 @@ type Versions = Arc<Mutex<HashMap<Seq, i64>>>;
 
 #[test]
 fn random_mix_that_writes_each_apply() {
-    mix(1, 0);
+    mix(1, 0, Sizes::default());
 }
 
 #[test]
 fn random_mix_that_keeps_dirty_pages() {
-    mix(2, 64 << 20);
+    mix(2, 64 << 20, Sizes::default());
 }
 
 #[test]
 fn random_mix_with_a_fresh_seed() {
     let seed = u64::from(std::process::id()) ^ u64::from(uuid::Uuid::new_v4().as_fields().0);
-    mix(seed, 512 << 10);
+    mix(seed, 512 << 10, Sizes::default());
 }
 
-fn mix(seed: u64, dirty_bytes: usize) {
+#[test]
+fn random_mix_that_closes_connections_and_files_between_their_uses() {
+    let sizes = Sizes {
+        sql_connection_bytes: 0,
+        file_handles: 1,
+        ..Sizes::default()
+    };
+    mix(3, 0, sizes);
+    mix(4, 512 << 10, sizes);
+}
+
+fn mix(seed: u64, dirty_bytes: usize, sizes: Sizes) {
     println!("seed {seed}");
     let mut random = Random(seed);
     // A cache of a few pages: larger transactions spill.
     let options = Options {
         cache_kib: 64,
+        budget: Budget::new(sizes),
         ..Options::default()
     };
     let mut primary = Node::with(&options);
@@ -97,6 +109,9 @@ fn mix(seed: u64, dirty_bytes: usize) {
                 versions.lock().unwrap().insert(seq, version);
                 pending.push(transaction);
             }
+            if random.below(2) == 0 {
+                primary.owner.disconnect_if_short();
+            }
             let acknowledged = random.below(3).min(pending.len() as u64) as usize;
             if let Some(last) = acknowledged.checked_sub(1).map(|last| &pending[last]) {
                 primary.owner.apply_pending(last.header().next.seq).unwrap();
@@ -125,6 +140,11 @@ fn mix(seed: u64, dirty_bytes: usize) {
                 4 => drop(follower.owner.checkpoint(CheckpointMode::Truncate).unwrap()),
                 5..10 => primary.owner.write_dirty_pages().unwrap(),
                 _ => {}
+            }
+            for node in [&mut primary, &mut follower] {
+                if random.below(2) == 0 {
+                    node.owner.disconnect_if_short();
+                }
             }
         }
         if let Some(last) = pending.last() {

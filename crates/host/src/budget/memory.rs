@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use super::file_handles::Shortage;
+use super::open_databases::Shortage;
 use super::pool::WeakPool;
 
 /// Requests that have reserved less than this together are no burst.
@@ -107,20 +107,20 @@ mod tests {
     fn pools_share_the_memory_that_the_process_has_left_and_small_requests_pass() {
         let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
         budget.keep_within(500 * MIB, || Some(100 << 20));
-        let handles = &budget.file_handles;
-        let _open = handles.databases.reserve_anyway(Holder::REQUEST, 1000);
+        let _open = (budget.open_database_bytes).reserve_anyway(Holder::REQUEST, 60 * MIB);
+        let closed = || budget.begin_scan().databases.of(1000);
         let statement = budget
             .statement_bytes
             .try_reserve(Holder::REQUEST, 240 * MIB);
         let answer = |bytes| budget.answer_bytes.try_reserve(Holder::REQUEST, bytes);
         let first = answer(60 * MIB);
         assert!(statement.is_some() && first.is_some());
-        assert_eq!(handles.to_keep(), (1000, 1280));
+        assert_eq!(closed(), 0);
 
         assert!(answer(7 * MIB).is_none(), "its own pool has room");
         assert!(answer(6 * MIB).is_some());
-        assert_eq!(handles.to_keep(), (1000, 500), "databases make room");
-        assert_eq!(handles.to_keep(), (1000, 1280));
+        assert_eq!(closed(), 500, "databases make room");
+        assert_eq!(closed(), 0);
         drop(statement);
         assert!(answer(60 * MIB).is_some());
     }
@@ -129,9 +129,8 @@ mod tests {
     fn databases_close_when_memory_is_short_though_no_request_is_large() {
         let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
         budget.keep_within(500 * MIB, || Some(401 << 20));
-        let handles = &budget.file_handles;
-        let _open = handles.databases.reserve_anyway(Holder::REQUEST, 1000);
-        assert_eq!(handles.to_keep(), (1000, 500));
+        let _open = (budget.open_database_bytes).reserve_anyway(Holder::REQUEST, 60 * MIB);
+        assert_eq!(budget.begin_scan().databases.of(1000), 500);
     }
 
     /// A statement copies a value when that grows, and into its answer.

@@ -213,6 +213,16 @@ impl<P: Borrow<Pool>> Reservation<P> {
         }
     }
 
+    /// Makes it this large, even beyond the pool's size.
+    #[inline]
+    pub fn resize(&mut self, amount: usize) {
+        match amount.cmp(&self.amount) {
+            std::cmp::Ordering::Greater => self.grow(amount - self.amount),
+            std::cmp::Ordering::Less => self.shrink(self.amount - amount),
+            std::cmp::Ordering::Equal => {}
+        }
+    }
+
     /// Releases everything.
     pub fn clear(&mut self) {
         self.shrink(self.amount);

@@ -6,11 +6,18 @@ use std::hash::{Hash, Hasher};
 use std::io::{self, BufReader, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
 
 use super::{Disk, DiskFile, Metadata, Mode, Space, SystemDisk};
+use crate::block_until;
 
 /// A large file is synced after each step of this size. One sync of it all would keep the log waiting for the disk.
 const STEP_BYTES: usize = 1 << 20;
+/// How often, and after what pause, a file is opened again while the process has no handle left.
+const TRIES_MAX: u32 = 2500;
+const TRY_EVERY: Duration = Duration::from_millis(2);
 
 /// A path on a [`Disk`]. A method means what its namesake in [`std::fs`] or of [`Path`] means.
 ///
@@ -75,7 +82,7 @@ impl DiskPath {
 
     /// Returns the paths in this directory, in any order.
     pub fn list(&self) -> io::Result<Vec<Self>> {
-        let paths = self.disk.list(self)?.into_iter();
+        let paths = when_a_handle_is_free(|| self.disk.list(self))?.into_iter();
         Ok(paths.map(|path| self.with_path(path)).collect())
     }
 }
@@ -119,7 +126,8 @@ impl DiskPath {
 /// The content of files.
 impl DiskPath {
     pub fn open_with(&self, mode: Mode) -> io::Result<DiskFile> {
-        Ok(DiskFile::new(self.disk.open(self, mode)?, mode.appends))
+        let file = when_a_handle_is_free(|| self.disk.open(self, mode))?;
+        Ok(DiskFile::new(file, mode.appends))
     }
 
     pub fn open(&self) -> io::Result<DiskFile> {
@@ -136,7 +144,8 @@ impl DiskPath {
 
     /// Makes a file without a name in this directory.
     pub fn temporary_file(&self) -> io::Result<DiskFile> {
-        Ok(DiskFile::new(self.disk.temporary_file(self)?, false))
+        let file = when_a_handle_is_free(|| self.disk.temporary_file(self))?;
+        Ok(DiskFile::new(file, false))
     }
 
     pub fn read(&self) -> io::Result<Vec<u8>> {
@@ -250,18 +259,36 @@ impl DiskPath {
         };
         // If it stays, the next try empties it.
         write(&mut steps).inspect_err(|_| _ = temporary.remove_file())?;
-        temporary.sync_and_rename(&steps.file, self)
+        temporary.sync_and_rename(steps.file, self)
     }
 
     /// Syncs a file or directory that is complete, and gives it its final name durably.
     pub fn rename_durably(&self, to: &Self) -> io::Result<()> {
-        self.sync_and_rename(&self.open()?, to)
+        self.sync_and_rename(self.open()?, to)
     }
 
-    fn sync_and_rename(&self, file: &DiskFile, to: &Self) -> io::Result<()> {
+    fn sync_and_rename(&self, file: DiskFile, to: &Self) -> io::Result<()> {
         file.sync_all()?;
+        // The directory may need its handle.
+        drop(file);
         self.rename(to)?;
         to.parent().map_or(Ok(()), |directory| directory.sync())
+    }
+}
+
+/// Runs `open` again for a while if the process has no handle left. Hundreds of threads may each hold one while they sync a file.
+fn when_a_handle_is_free<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let mut tries = 1;
+    loop {
+        match open() {
+            Err(error)
+                if tries < TRIES_MAX && Errno::from_io_error(&error) == Some(Errno::MFILE) =>
+            {
+                tries += 1;
+                block_until(Instant::now() + TRY_EVERY, std::future::pending::<()>());
+            }
+            opened => return opened,
+        }
     }
 }
 
@@ -343,6 +370,18 @@ mod tests {
             assert_eq!(path.read_to_string().expect("read"), content);
         }
         assert_eq!(home.path().list().expect("listed"), [path]);
+    }
+
+    #[test]
+    fn opening_waits_for_a_free_handle_and_for_nothing_else() {
+        for (errno, expected) in [(Errno::MFILE, Some(3)), (Errno::NOENT, None)] {
+            let tries = std::cell::Cell::new(0);
+            let open = || match tries.replace(tries.get() + 1) {
+                0..3 => Err(errno.into()),
+                failed => Ok(failed),
+            };
+            assert_eq!(when_a_handle_is_free(open).ok(), expected);
+        }
     }
 
     #[test]

@@ -338,7 +338,7 @@ settings! {
     #[arg(long, env = "TIDEMARK_IDLE_WAIT", value_name = "TIME")]
     idle_wait: Period => idle_wait: Duration = DatabaseConfig::default().idle_wait, seconds in 1..=86_400;
 
-    /// Idle databases that may stay open [default: 1024]
+    /// Idle databases that may stay open [default: 100000]
     #[arg(long, env = "TIDEMARK_OPEN_DATABASES", value_name = "COUNT")]
     open_databases: usize => open_databases: usize = DatabaseConfig::default().open_max, number in 1..=1 << 20;
 

@@ -234,8 +234,7 @@ impl ReadTransactions {
             ))
         })?;
         // The first one always passes, so that even the largest schema can be read in a transaction.
-        let has_large_schemas =
-            database.budget().file_handles.are_schemas_too_large() && pool.used() > 1;
+        let has_large_schemas = database.budget().are_schemas_too_large() && pool.used() > 1;
         let pinned =
             Pinned::begin(database).map_err(|error| read_failure(error, uuid, deadline.limit))?;
         if pinned.schema_bytes() > SMALL_SCHEMA_BYTES_MAX && has_large_schemas {

@@ -68,14 +68,14 @@ impl Applier {
         copy: &Arc<DatabaseCopy>,
         transactions: &[Transaction],
     ) {
-        let handles = &self.resources.budget().file_handles;
-        if self.asleep.is_some() && handles.are_short_for_commits() {
+        let budget = self.resources.budget();
+        if self.asleep.is_some() && budget.is_short_for_commits() {
             // Transactions can open copies faster than idle ones close.
             copy.send(Command::Sleep);
         } else {
             copy.touch();
         }
-        let reserve = |_| handles.reserve_for_commit(Holder::COMMIT.of(self.id));
+        let reserve = |_| budget.reserve_to_open_for_commit(Holder::COMMIT.of(self.id));
         let files = self.asleep.and_then(reserve);
         if !self.wake(copy) {
             return;

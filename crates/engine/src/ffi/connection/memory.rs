@@ -18,6 +18,10 @@ const SPARE: c_int = 16;
 /// of 1 bit, so a client would read there what another database left behind.
 const CLEARED: usize = 32;
 
+/// A connection keeps this much for small allocations. It is enough for a short statement that is compiled already.
+const LOOKASIDE_SLOT_BYTES: c_int = 1200;
+const LOOKASIDE_SLOTS: c_int = 5;
+
 /// What SQLite allocates with by itself.
 struct Own {
     malloc: unsafe extern "C" fn(c_int) -> *mut c_void,
@@ -62,6 +66,14 @@ pub(in crate::ffi) fn initialize() -> Result<(), Code> {
         }
         // Should it be refused, allocations cost more.
         let _ = c::sqlite3_config(c::SQLITE_CONFIG_MEMSTATUS, 0 as c_int);
+        // By default each connection takes 130 KiB in advance. Should these be refused, connections cost more.
+        let (no_buffer, none) = (ptr::null_mut::<c_void>(), 0 as c_int);
+        let _ = c::sqlite3_config(c::SQLITE_CONFIG_PAGECACHE, no_buffer, none, none);
+        let _ = c::sqlite3_config(
+            c::SQLITE_CONFIG_LOOKASIDE,
+            LOOKASIDE_SLOT_BYTES,
+            LOOKASIDE_SLOTS,
+        );
         let log = x_log as unsafe extern "C" fn(_, _, _);
         let set = c::sqlite3_config(c::SQLITE_CONFIG_LOG, log, ptr::null_mut::<c_void>());
         if set != c::SQLITE_OK {

@@ -72,7 +72,7 @@ impl Connection {
             here.reservation.set(self.charge.as_ref().map(|charge| {
                 // SAFETY: the account borrows the connection, which keeps the pool, and drops the reservation when it closes.
                 let pool = unsafe { &*ptr::from_ref(&charge.budget.statement_bytes) };
-                Reservation::empty(pool, charge.files.holder())
+                Reservation::empty(pool, charge.holder)
             }));
             Some(MemoryAccount(PhantomData))
         })
@@ -99,7 +99,7 @@ impl Connection {
             return Ok(Box::new(()));
         };
         let pool = &charge.budget.answer_bytes;
-        match pool.try_reserve(charge.files.holder(), bytes) {
+        match pool.try_reserve(charge.holder, bytes) {
             Some(reservation) => Ok(Box::new(reservation)),
             None => Err(AnswerLimit::Together { max: pool.size() }),
         }

@@ -1,4 +1,4 @@
-//! Reserves the pages that a connection keeps between its transactions from the node's budget.
+//! Reserves what a connection keeps between its transactions from the node's budget.
 //!
 //! Each cache is small, but a node may have thousands. While a statement runs, what its cache gains counts as the statement's
 //! memory. Afterwards the connection keeps it only if the pool has room. Otherwise the next transaction reads its pages again,
@@ -10,7 +10,27 @@ use libsql_ffi as c;
 
 use super::Connection;
 
+/// The memory of a connection with a small schema and a few statements, and of the index of its WAL.
+const CONNECTION_BYTES: usize = 64 << 10;
+/// A schema up to this size never makes its connection close.
+const SMALL_SCHEMA_BYTES_MAX: usize = 16 << 10;
+/// A database in use needs so many connections, whatever its schema takes.
+const NEEDED_CONNECTIONS: usize = 3;
+
 impl Connection {
+    /// Whether the node has memory for this connection while it is idle. If so, it is reserved until the connection closes.
+    #[inline]
+    pub(crate) fn may_stay_open(&self) -> bool {
+        let Some(charge) = &self.charge else {
+            return true;
+        };
+        let (own, all) = (self.schema_bytes(), &charge.budget.schema_bytes);
+        let others = || all.used().saturating_sub(NEEDED_CONNECTIONS * own);
+        let mut memory = charge.memory.borrow_mut();
+        (own <= SMALL_SCHEMA_BYTES_MAX || others() <= all.size())
+            && (memory.amount() > 0 || memory.try_grow(CONNECTION_BYTES))
+    }
+
     /// To be called when a transaction has ended, or waits for its client.
     pub(crate) fn reserve_or_empty_cache(&self) {
         if self.context.has_compiled.get() {

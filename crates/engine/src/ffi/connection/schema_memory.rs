@@ -1,7 +1,7 @@
 //! Counts the parsed schema of a connection in the node's budget.
 //!
 //! Each connection has its own, and thousands of tables take tens of megabytes. While it is read, it counts as a statement's memory,
-//! and may be refused. Afterwards the sum of all schemas decides how many databases stay open.
+//! and may be refused. Afterwards the sum of all schemas decides how many connections stay open.
 //!
 //! Measuring walks the whole schema, so it is done only after a statement was compiled, and not too often.
 
@@ -50,7 +50,7 @@ impl Connection {
         self.context.has_compiled.set(false);
         let bytes = self.status_bytes(c::SQLITE_DBSTATUS_SCHEMA_USED);
         let pool = &charge.budget.schema_bytes;
-        memory.reserved = pool.reserve_anyway(charge.files.holder(), bytes);
+        memory.reserved = pool.reserve_anyway(charge.holder, bytes);
         memory.next_measurement = began + began.elapsed() * REST;
         bytes
     }

@@ -3,12 +3,14 @@
 use std::ffi::{c_int, c_void};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 use std::{mem, ptr, slice};
 
 use libsql_ffi as c;
 use rustix::io::Errno;
-use tidemark_host::{DiskFile, DiskPath};
+use tidemark_host::DiskFile;
+use tidemark_host::budget::CachedFile;
 
 use super::answer;
 use crate::files::sqlite_files::{FILE_LOCK, Held, INDEX_LOCKS, SqliteFiles};
@@ -44,30 +46,42 @@ pub(super) struct VfsFile {
     base: c::sqlite3_file,
     /// Those of its VFS, which outlives it.
     files: *const SqliteFiles,
-    file: DiskFile,
-    /// A temporary file has none.
-    path: Option<DiskPath>,
-    /// Opening may have made the file, so its first sync includes its name.
-    may_be_new: bool,
+    kind: Kind,
+    /// Whether it has mapped the index of the WAL.
+    is_mapped: bool,
     held: Held,
 }
 
+pub(super) enum Kind {
+    Main(Arc<CachedFile>),
+    Wal(Arc<CachedFile>),
+    /// A temporary file, or a journal that another program has left.
+    Other(DiskFile),
+}
+
 impl VfsFile {
-    pub(super) fn new(
-        files: *const SqliteFiles,
-        file: DiskFile,
-        path: Option<DiskPath>,
-        may_be_new: bool,
-    ) -> Self {
+    pub(super) fn new(files: *const SqliteFiles, kind: Kind) -> Self {
         Self {
             base: c::sqlite3_file {
                 pMethods: &raw const METHODS,
             },
             files,
-            file,
-            path,
-            may_be_new,
+            kind,
+            is_mapped: false,
             held: Held::default(),
+        }
+    }
+
+    fn on_disk<T>(&self, work: impl FnOnce(&DiskFile) -> io::Result<T>) -> io::Result<T> {
+        match &self.kind {
+            Kind::Main(file) | Kind::Wal(file) => work(&**file.handle()?),
+            Kind::Other(file) => work(file),
+        }
+    }
+
+    fn unmap(&mut self) {
+        if mem::take(&mut self.is_mapped) {
+            self.files().index.lock().unmap();
         }
     }
 
@@ -88,7 +102,7 @@ impl VfsFile {
     }
 }
 
-/// Opens a file of SQLite's once more. A failure of the disk that this handle hears of is still reported to SQLite's.
+/// Opens a WAL once more. SQLite's own sync may not report a failure of the disk that this handle has heard of.
 ///
 /// # Safety
 /// `file` is open, and nobody else uses it.
@@ -96,7 +110,10 @@ pub(in crate::ffi) unsafe fn open_again(file: *mut c::sqlite3_file) -> Option<Di
     // SAFETY: by this function's contract. Only our files have these methods.
     unsafe {
         let ours = ptr::eq((*file).pMethods, &raw const METHODS).then(|| &*file.cast::<VfsFile>());
-        ours?.path.as_ref()?.open().ok()
+        match &ours?.kind {
+            Kind::Wal(file) => file.path().open().ok(),
+            Kind::Main(_) | Kind::Other(_) => None,
+        }
     }
 }
 
@@ -124,6 +141,7 @@ unsafe extern "C" fn x_close(file: *mut c::sqlite3_file) -> c_int {
     answer(|| {
         // SAFETY: the file is ours, and SQLite does not use it again.
         let mut file = unsafe { file.cast::<VfsFile>().read() };
+        file.unmap();
         file.release(INDEX_LOCKS.start..FILE_LOCK.end)
     })
 }
@@ -138,7 +156,7 @@ unsafe extern "C" fn x_read(
     unsafe {
         with(file, |it| {
             let into = slice::from_raw_parts_mut(into.cast::<u8>(), count(length)?);
-            match it.file.fill_at(into, offset.cast_unsigned()) {
+            match it.on_disk(|file| file.fill_at(into, offset.cast_unsigned())) {
                 Ok(read) if read == into.len() => Ok(()),
                 Ok(read) => {
                     into[read..].fill(0);
@@ -163,7 +181,7 @@ unsafe extern "C" fn x_write(
     unsafe {
         with(file, |it| {
             let bytes = slice::from_raw_parts(from.cast(), count(length)?);
-            match it.file.write_all_at(bytes, offset.cast_unsigned()) {
+            match it.on_disk(|file| file.write_all_at(bytes, offset.cast_unsigned())) {
                 Err(error) if error.kind() == ErrorKind::StorageFull => Err(c::SQLITE_FULL),
                 written => written.map_err(|_| c::SQLITE_IOERR_WRITE),
             }
@@ -172,7 +190,7 @@ unsafe extern "C" fn x_write(
 }
 
 unsafe extern "C" fn x_truncate(file: *mut c::sqlite3_file, size: i64) -> c_int {
-    let truncate = |it: &mut VfsFile| it.file.set_len(size.cast_unsigned());
+    let truncate = |it: &mut VfsFile| it.on_disk(|file| file.set_len(size.cast_unsigned()));
     // SAFETY: see `with`.
     unsafe {
         with(file, |it| {
@@ -183,9 +201,11 @@ unsafe extern "C" fn x_truncate(file: *mut c::sqlite3_file, size: i64) -> c_int 
 
 unsafe extern "C" fn x_sync(file: *mut c::sqlite3_file, _flags: c_int) -> c_int {
     let sync = |it: &mut VfsFile| {
-        it.file.sync_all().map_err(|_| c::SQLITE_IOERR_FSYNC)?;
-        if mem::take(&mut it.may_be_new)
-            && let Some(directory) = it.path.as_ref().and_then(DiskPath::parent)
+        it.on_disk(|file| file.sync_all())
+            .map_err(|_| c::SQLITE_IOERR_FSYNC)?;
+        if let Kind::Wal(file) = &it.kind
+            && it.files().wal_may_be_new.swap(false, Ordering::Relaxed)
+            && let Some(directory) = file.path().parent()
         {
             // SQLite's own VFS ignores this failure too.
             let _ = directory.sync();
@@ -200,8 +220,10 @@ unsafe extern "C" fn x_file_size(file: *mut c::sqlite3_file, size: *mut i64) -> 
     // SAFETY: see `with`. SQLite passes a place for the answer.
     unsafe {
         with(file, |it| {
-            let bytes = it.file.size().map_err(|_| c::SQLITE_IOERR_FSTAT)?;
-            *size = bytes.cast_signed();
+            let bytes = (it.on_disk(DiskFile::size)).map_err(|_| c::SQLITE_IOERR_FSTAT)?;
+            // SQLite takes a file without bytes for a new database, and deletes its WAL. Ours can only be damaged.
+            let least = u64::from(matches!(it.kind, Kind::Main(_)));
+            *size = bytes.max(least).cast_signed();
             Ok(())
         })
     }
@@ -210,10 +232,10 @@ unsafe extern "C" fn x_file_size(file: *mut c::sqlite3_file, size: *mut i64) -> 
 /// With a WAL, a connection takes the shared lock once and keeps it. So every higher level may as well be exclusive.
 unsafe extern "C" fn x_lock(file: *mut c::sqlite3_file, level: c_int) -> c_int {
     let lock = |it: &mut VfsFile| {
-        if it.path.is_none() {
+        let Kind::Main(file) = &it.kind else {
             return Ok(());
-        }
-        match it.files().keep_other_processes_out() {
+        };
+        match file.lock() {
             Ok(()) => it.take(FILE_LOCK, level > c::SQLITE_LOCK_SHARED),
             Err(error) if is(&error, &[Errno::AGAIN, Errno::ACCESS]) => Err(c::SQLITE_BUSY),
             Err(_) => Err(c::SQLITE_IOERR_LOCK),
@@ -227,7 +249,7 @@ unsafe extern "C" fn x_unlock(file: *mut c::sqlite3_file, level: c_int) -> c_int
     let unlock = |it: &mut VfsFile| {
         let mut all = it.files().locks.lock();
         all.release(&mut it.held, FILE_LOCK);
-        if level == c::SQLITE_LOCK_SHARED && it.path.is_some() {
+        if level == c::SQLITE_LOCK_SHARED && matches!(it.kind, Kind::Main(_)) {
             all.take(&mut it.held, FILE_LOCK, false);
         }
         Ok(())
@@ -265,7 +287,11 @@ unsafe extern "C" fn x_shm_map(
     // SAFETY: see `with`. SQLite passes a place for the answer. The region consists of atomics, so SQLite may write to it.
     unsafe {
         with(file, |it| {
-            let found = it.files().index_region(count(number)?, count(bytes)?);
+            let mut index = it.files().index.lock();
+            if !mem::replace(&mut it.is_mapped, true) {
+                index.map();
+            }
+            let found = index.region(count(number)?, count(bytes)?);
             *region = found.cast_mut().cast();
             Ok(())
         })
@@ -295,5 +321,10 @@ extern "C" fn x_shm_barrier(_: *mut c::sqlite3_file) {
 
 unsafe extern "C" fn x_shm_unmap(file: *mut c::sqlite3_file, _delete: c_int) -> c_int {
     // SAFETY: see `with`.
-    unsafe { with(file, |it| it.release(INDEX_LOCKS)) }
+    unsafe {
+        with(file, |it| {
+            it.unmap();
+            it.release(INDEX_LOCKS)
+        })
+    }
 }

@@ -1,0 +1,113 @@
+//! The owner's connection, which may close between two transactions.
+//!
+//! A node has more open databases than it has memory for connections. All that must last is outside the connection: pending
+//! transactions and dirty pages are in the overlay, and the index of the WAL is among the database's files. Closing writes and
+//! syncs nothing. So the next connection sees exactly what the last one saw.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+use super::Owner;
+use crate::error::EngineError;
+use crate::ffi::{Code, Connection, VirtualWal};
+use crate::sql::{Sql, engine_error};
+
+/// Gives the connection to code that has called [`Owner::connect`].
+#[derive(Debug, Default)]
+pub(super) struct OwnerConnection {
+    sql: Option<Box<Sql>>,
+    pulse: Option<Pulse>,
+}
+
+#[derive(Clone, derive_more::Debug)]
+#[debug("Pulse")]
+struct Pulse(Arc<dyn Fn() + Send + Sync>);
+
+impl OwnerConnection {
+    /// Whether a transaction, or a setting of one, is left on the connection.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.sql.as_ref().is_some_and(|sql| !sql.is_at_rest())
+    }
+
+    fn pass_pulse(&self) {
+        if let (Some(sql), Some(Pulse(pulse))) = (&self.sql, self.pulse.clone()) {
+            sql.connection().set_pulse(Box::new(move || pulse()));
+        }
+    }
+}
+
+impl Deref for OwnerConnection {
+    type Target = Sql;
+
+    fn deref(&self) -> &Sql {
+        self.sql.as_ref().expect("the owner has connected")
+    }
+}
+
+impl DerefMut for OwnerConnection {
+    fn deref_mut(&mut self) -> &mut Sql {
+        self.sql.as_mut().expect("the owner has connected")
+    }
+}
+
+impl Owner {
+    /// Sets a callback for work that cannot wait until a statement ends. The thread that runs the statement calls it every few
+    /// hundred steps of SQLite. It can be set once.
+    pub fn set_pulse(&mut self, pulse: impl Fn() + Send + Sync + 'static) {
+        self.sql.pulse.get_or_insert(Pulse(Arc::new(pulse)));
+        self.sql.pass_pulse();
+    }
+
+    /// Closes the connection until it is needed again, unless an interactive transaction uses it.
+    pub fn disconnect(&mut self) {
+        if self.interactive.is_none() && !self.sql.is_in_use() {
+            self.sql.sql = None;
+            self.shared.owner_use.clear();
+        }
+    }
+
+    /// Disconnects unless the node has memory for the connection. Call it whenever the owner has no more work.
+    pub fn disconnect_if_short(&mut self) {
+        if (self.sql.sql.as_ref()).is_some_and(|sql| !sql.connection().may_stay_open()) {
+            self.disconnect();
+        }
+    }
+
+    /// Opens the connection if it is closed. A failure changes nothing.
+    #[inline]
+    pub(super) fn connect(&mut self) -> Result<(), EngineError> {
+        self.shared.owner_use.note(&self.shared.options.budget);
+        match self.sql.sql {
+            Some(_) => Ok(()),
+            None => self.connect_again(),
+        }
+    }
+
+    #[cold]
+    fn connect_again(&mut self) -> Result<(), EngineError> {
+        let wait = self.shared.options.checkpoint_wait;
+        let connection = self.shared.connect(self.wal.clone(), wait);
+        let connection = connection.map_err(|code| EngineError::of_code("open", code))?;
+        // The first transaction opens the WAL. Transactions must also be applied to content that SQLite cannot read, because it
+        // is damaged or in the middle of a replay.
+        if let Err(code) = connection.run_internal(c"PRAGMA user_version") {
+            let is_of_content = matches!(code.primary(), Code::CORRUPT | Code::NOTADB);
+            if self.lock()?.inner().is_err() || !(is_of_content || self.shared.is_damaged()) {
+                return Err(engine_error(&connection, code, "open"));
+            }
+        }
+        // The connection has cached page 1. In the middle of an apply that lacks the transactions which have left the overlay, and
+        // SQLite does not notice the frames that are then written past it.
+        self.lock()?.invalidate();
+        self.use_connection(connection);
+        Ok(())
+    }
+
+    pub(super) fn use_connection(&mut self, connection: Connection) {
+        let options = &self.shared.options;
+        let sql = Sql::new(connection, options.statements_cached, options.cache_kib);
+        self.sql.sql = Some(Box::new(sql));
+        self.sql.pass_pulse();
+        self.shared.owner_use.note(&options.budget);
+    }
+}

@@ -1,0 +1,220 @@
+//! Keeps the open databases of a node within their memory.
+//!
+//! An open database takes little by itself. Its SQLite connections take more, and each closes after its use if their pool is full.
+//! A node *scans* its open databases once a second, and closes what was not used lately.
+//!
+//! | when | then |
+//! |---|---|
+//! | connections or their schemas nearly fill their pool | a scan closes the least recently used connections |
+//! | databases fill their pool | a scan closes the least recently used databases |
+//! | they exceed it by a quarter, or a request finds no memory | the next scan begins at once |
+//! | a scan finds that the process has four fifths of its memory | it closes half of both |
+//! | they exceed it by half, or many are opening | a request waits before it opens another |
+//! | they exceed it by three quarters | a voter's log closes others before it opens one; a replica closes a copy right after its transactions |
+
+use std::future::pending;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::file_handles::CHECK_INTERVAL;
+use super::memory::Memory;
+use super::{Budget, Holder, Pool, Reservation};
+use crate::{Deadline, block_until};
+
+/// The handles that a database may have while it opens.
+const FILES_TO_OPEN: usize = 4;
+/// How long a request waits for other databases to close.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// What the scans of a node share with the rest of it.
+#[derive(Debug, Default)]
+pub(super) struct Scans {
+    begun: AtomicU64,
+    pub(super) shortage: Arc<Shortage>,
+    /// A database may take far more memory than it has reserved, for example for its page hashes.
+    pub(super) memory: OnceLock<Arc<Memory>>,
+}
+
+/// Tells the task that closes databases that others wait for it.
+#[derive(Debug, Default)]
+pub(super) struct Shortage {
+    began: Notify,
+    is_of_memory: AtomicBool,
+}
+
+impl Shortage {
+    pub(super) fn of_memory(&self) {
+        self.is_of_memory.store(true, Relaxed);
+        self.began.notify_one();
+    }
+}
+
+/// What one scan should close.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Scan {
+    /// The first scan has the number 1.
+    pub number: u64,
+    pub databases: Excess,
+    pub connections: Excess,
+}
+
+/// A part of a whole, in thousandths.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Excess(pub u16);
+
+impl Excess {
+    /// The part of what a pool's users have that is beyond `kept`.
+    fn beyond(pool: &Pool, kept: usize) -> Self {
+        let used = pool.used();
+        let part = (used.saturating_sub(kept) as u128 * 1000).div_ceil(used.max(1) as u128);
+        Self(u16::try_from(part).expect("it is at most 1000"))
+    }
+
+    /// Returns this part of `count`, rounded up.
+    pub fn of(self, count: usize) -> usize {
+        (count * usize::from(self.0)).div_ceil(1000)
+    }
+}
+
+impl Budget {
+    /// Begins a scan of the open databases.
+    pub fn begin_scan(&self) -> Scan {
+        self.file_handles.close_excess();
+        let was_short = self.scans.shortage.is_of_memory.swap(false, Relaxed);
+        let is_short = was_short || self.scans.memory.get().is_some_and(|it| it.is_short());
+        let excess = |pool: &Pool, kept: usize| match is_short {
+            true => Excess::beyond(pool, (pool.used() / 2).clamp(kept / 8, kept)),
+            false => Excess::beyond(pool, kept),
+        };
+        // The room that is left lets a database keep its connections when it becomes busy.
+        let with_room = |pool: &Pool| excess(pool, pool.size() - pool.size() / 16);
+        Scan {
+            number: self.scans.begun.fetch_add(1, Relaxed) + 1,
+            databases: excess(&self.open_database_bytes, self.open_database_bytes.size()),
+            connections: with_room(&self.sql_connection_bytes).max(with_room(&self.schema_bytes)),
+        }
+    }
+
+    /// Returns how many scans have begun.
+    #[inline]
+    pub fn scans(&self) -> u64 {
+        self.scans.begun.load(Relaxed)
+    }
+
+    /// Resolves when databases should close before the next scan is due. Scans thus follow each other after a short pause at least.
+    pub async fn shortage(&self) {
+        self.scans.shortage.began.notified().await;
+        sleep(CHECK_INTERVAL).await;
+    }
+
+    /// Whether schemas take more memory than they should.
+    pub fn are_schemas_too_large(&self) -> bool {
+        self.schema_bytes.used() > self.schema_bytes.size()
+    }
+
+    /// Whether open databases exceed their pool by so many quarters of it.
+    fn databases_exceed(&self, quarters: usize) -> bool {
+        self.open_database_bytes.used() / (4 + quarters) > self.open_database_bytes.size() / 4
+    }
+
+    /// Whether even a committed transaction must not leave one more database open.
+    pub fn is_short_for_commits(&self) -> bool {
+        self.databases_exceed(3)
+    }
+
+    /// Reserves the handles with which a request opens a database. Returns `None` if it must wait.
+    pub fn try_reserve_to_open(&self, holder: Holder) -> Option<Reservation> {
+        let (reserved, handles) = (self.try_reserve_last_to_open(holder)?, &self.file_handles);
+        let is_crowded = handles.opening.used() > handles.share_of_databases().max(FILES_TO_OPEN);
+        (!is_crowded && !self.databases_exceed(2)).then_some(reserved)
+    }
+
+    /// Like [`Self::try_reserve_to_open`], but waits some seconds. Returns `None` after that, or once the database is open.
+    pub async fn reserve_to_open(
+        &self,
+        holder: Holder,
+        is_open: impl Fn() -> bool,
+    ) -> Option<Reservation> {
+        let deadline = Deadline::after(WAIT_MAX);
+        while !is_open() && !deadline.has_passed() {
+            if let Some(reserved) = self.try_reserve_to_open(holder) {
+                return Some(reserved);
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        None
+    }
+
+    /// Blocks for some seconds until a database can be opened for a committed transaction.
+    pub fn reserve_to_open_for_commit(&self, holder: Holder) -> Option<Reservation> {
+        let deadline = Instant::now() + WAIT_MAX;
+        loop {
+            let reserved = self.try_reserve_last_to_open(holder);
+            if reserved.is_some() || Instant::now() >= deadline {
+                return reserved;
+            }
+            block_until(Instant::now() + CHECK_INTERVAL, pending::<()>());
+        }
+    }
+
+    /// Reserves even the last handles, for a request that cannot wait any longer. Returns `None` if none are left.
+    pub fn try_reserve_last_to_open(&self, holder: Holder) -> Option<Reservation> {
+        let handles = &self.file_handles;
+        handles.close_excess();
+        let reserved = handles.opening.reserve_anyway(holder, FILES_TO_OPEN);
+        if self.databases_exceed(1) {
+            self.scans.shortage.began.notify_one();
+        }
+        (handles.left() > 0).then_some(reserved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::budget::Sizes;
+
+    #[test]
+    fn databases_beyond_their_pool_close_and_then_make_others_wait() {
+        let budget = Budget::new(Sizes {
+            open_database_bytes: 1000,
+            ..Sizes::default()
+        });
+        let state = |bytes| {
+            let _open = (budget.open_database_bytes).reserve_anyway(Holder::REQUEST, bytes);
+            let may_open = budget.try_reserve_to_open(Holder::REQUEST).is_some();
+            let closed = budget.begin_scan().databases.of(bytes);
+            (closed, may_open, budget.is_short_for_commits())
+        };
+        assert_eq!(state(1000), (0, true, false));
+        assert_eq!(state(1250), (250, true, false));
+        assert_eq!(state(1600), (600, false, false));
+        assert_eq!(state(2000), (1000, false, true));
+    }
+
+    #[test]
+    fn large_schemas_make_connections_close_and_leave_databases_open() {
+        let budget = Budget::new(Sizes {
+            schema_bytes: 1600,
+            ..Sizes::default()
+        });
+        let _schemas = budget.schema_bytes.reserve_anyway(Holder::REQUEST, 3000);
+        let scan = budget.begin_scan();
+        assert_eq!((scan.databases, scan.connections), (Excess(0), Excess(500)));
+    }
+
+    #[test]
+    fn few_handles_let_few_databases_open_at_once() {
+        let budget = Budget::new(Sizes {
+            file_handles: 256,
+            ..Sizes::default()
+        });
+        let _clients = (budget.file_handles.connections).reserve_anyway(Holder::REQUEST, 200);
+        let opening = std::iter::from_fn(|| budget.try_reserve_to_open(Holder::REQUEST));
+        assert_eq!(Vec::from_iter(opening).len(), 3);
+    }
+}
