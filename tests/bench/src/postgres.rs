@@ -125,10 +125,22 @@ impl Postgres {
 
     /// Runs a script of `psql`. Each statement is a transaction.
     pub(crate) fn run(&self, script: &str) -> anyhow::Result<()> {
-        let file = self.home.path().join("script.sql");
-        std::fs::write(&file, script)?;
-        let mut psql = self.client("psql", By::Socket);
-        done(psql.args(["-q", "-v", "ON_ERROR_STOP=1", "-f"]).arg(file)).map(drop)
+        self.run_together(&[script.to_owned()])
+    }
+
+    /// Runs each script on a connection of its own, all at once.
+    pub(crate) fn run_together(&self, scripts: &[String]) -> anyhow::Result<()> {
+        let run = |number: usize| {
+            let file = self.home.path().join(format!("script-{number}.sql"));
+            std::fs::write(&file, &scripts[number])?;
+            let mut psql = self.client("psql", By::Socket);
+            done(psql.args(["-q", "-v", "ON_ERROR_STOP=1", "-f"]).arg(file)).map(drop)
+        };
+        std::thread::scope(|threads| {
+            let all = (0..scripts.len()).map(|number| threads.spawn(move || run(number)));
+            let mut all = Vec::from_iter(all).into_iter();
+            all.try_for_each(|thread| thread.join().expect("it does not panic"))
+        })
     }
 
     /// Makes the tables of `pgbench`'s own transaction.

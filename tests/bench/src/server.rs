@@ -132,3 +132,8 @@ pub(crate) fn status_figure(pid: u32, name: &str) -> anyhow::Result<f64> {
     let figure = figure.ok_or_else(|| anyhow::anyhow!("process {pid} has ended"))?;
     Ok(figure.parse()?)
 }
+
+/// Returns the most resident memory that a process has had, in MiB.
+pub(crate) fn peak_mib(pid: u32) -> anyhow::Result<f64> {
+    Ok(status_figure(pid, "VmHWM")? / 1024.0)
+}

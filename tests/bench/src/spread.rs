@@ -17,7 +17,7 @@ use crate::load::{self, Request, post};
 use crate::median::median;
 use crate::plot::{self, Series};
 use crate::postgres::{By, Postgres};
-use crate::server::{cpu_seconds, node_program, status_figure};
+use crate::server::{cpu_seconds, node_program, peak_mib};
 use crate::table::Table;
 
 const ROWS: u64 = 200;
@@ -176,12 +176,15 @@ impl Bench {
                      INSERT INTO tenant_{number}.item SELECT {VALUES} FROM generate_series(1, {ROWS}) AS i; COMMIT;\n"
                 )
             };
+            let connections = usize::try_from(self.args.connections)?;
+            let script = |first| (from..to).skip(first).step_by(connections).map(schema);
+            let scripts = Vec::from_iter((0..connections).map(script).map(String::from_iter));
             let begun = Instant::now();
-            postgres.run(&String::from_iter((from..to).map(schema)))?;
+            postgres.run_together(&scripts)?;
             theirs = format!("{:.0}", count / begun.elapsed().as_secs_f64());
             postgres.run("CHECKPOINT")?;
         }
-        let memory = peak_mib(voter)?;
+        let memory = peak_mib(voter.pid())?;
         Ok(format!(
             "{rate:.0} | | | | {cpu:.0} | {theirs} | {memory:.0}"
         ))
@@ -237,7 +240,7 @@ impl Bench {
             p99 / 1000.0,
             p99 / p99_in_one,
             theirs.unwrap_or_default(),
-            peak_mib(node)?
+            peak_mib(node.pid())?
         ))
     }
 
@@ -273,8 +276,4 @@ async fn has_rows(client: &Client, name: &str) -> anyhow::Result<()> {
     let count = count.on_miss(OnMiss::Error).first::<u64>().await?;
     ensure!(count == Some(ROWS), "{name} has {count:?} rows");
     Ok(())
-}
-
-fn peak_mib(node: &Node) -> anyhow::Result<f64> {
-    Ok(status_figure(node.pid(), "VmHWM")? / 1024.0)
 }

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_client::Client;
 use tidemark_tests::{Bound, Cell, Confined, Layout, Node};
 
-use crate::server::{node_program, status_figure};
+use crate::server::{node_program, peak_mib};
 use crate::table::Table;
 
 const AT_ONCE: usize = 16;
@@ -43,11 +43,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         let all = stream::iter(0..args.tenants).map(work);
         all.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
         let rate = args.tenants as f64 / began.elapsed().as_secs_f64();
-        let peak = |node: &Node| status_figure(node.pid(), "VmHWM").map(|kib| kib / 1024.0);
         Ok(format!(
             "{rate:.0} | {:.0} | {:.0}",
-            peak(voter)?,
-            peak(replica)?
+            peak_mib(voter.pid())?,
+            peak_mib(replica.pid())?
         ))
     };
     let client = |node: &Node| Client::builder(node.url()).deadline(PATIENCE).build();
