@@ -53,8 +53,8 @@ pub struct Tuning {
     pub far: Duration,
     /// What a client rests between two requests, on average.
     pub rest: Duration,
-    /// SQLite's connections and the handles of databases' files close after each use.
-    pub is_crowded: bool,
+    /// If it is set, SQLite's connections have only this much memory, and the handles of databases' files close after each use.
+    pub crowded_connection_bytes: Option<usize>,
 }
 
 impl Layout {
@@ -157,7 +157,13 @@ impl Tuning {
             near_max: Duration::from_millis(one_of(&[5, 10, 40])),
             far: Duration::from_millis(one_of(&[10, 50, 150])),
             rest: Duration::from_millis(one_of(&[200, 400])),
-            is_crowded: seed.is_multiple_of(3),
+            // With room for a few, a connection may close during a commit, and stay open after it.
+            crowded_connection_bytes: match seed % 9 {
+                0 => Some(0),
+                3 => Some(100 << 10),
+                6 => Some(250 << 10),
+                _ => None,
+            },
         }
     }
 }

@@ -198,10 +198,10 @@ impl Site {
             feed_bytes: self.tuning.recent_bytes_max,
             ..Sizes::default()
         };
-        if !self.tuning.is_crowded {
+        let Some(connection_bytes) = self.tuning.crowded_connection_bytes else {
             return Budget::new(sizes);
-        }
-        (sizes.sql_connection_bytes, sizes.file_handles) = (0, 100_000);
+        };
+        (sizes.sql_connection_bytes, sizes.file_handles) = (connection_bytes, 100_000);
         let budget = Budget::new(sizes);
         // Other databases seem to hold their whole share of the handles for good.
         let handles = &budget.file_handles;
