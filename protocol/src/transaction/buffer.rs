@@ -83,13 +83,6 @@ impl Buffer {
         }
     }
 
-    pub(super) fn another(&self) -> io::Result<Self> {
-        Ok(match self {
-            Self::Memory(_) => Self::Memory(BytesMut::new()),
-            Self::Elsewhere(backing) => Self::Elsewhere(backing.another()?),
-        })
-    }
-
     pub(super) fn is_memory(&self) -> bool {
         matches!(self, Self::Memory(_))
     }

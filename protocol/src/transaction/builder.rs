@@ -121,12 +121,12 @@ impl TransactionBuilder {
         order.sort_unstable();
         let same_pages = order.chunk_by(|(page, _), (next, _)| page == next);
         let last = same_pages.filter_map(|same| Some(same.last()?.1));
-        if self.is_in_memory() {
+        let Buffer::Elsewhere(backing) = &self.buffer else {
             self.rearrange(last);
             return Ok(());
-        }
+        };
         let mut kept = Self {
-            buffer: self.buffer.another()?,
+            buffer: Buffer::Elsewhere(backing.another()?),
         };
         kept.buffer.extend(&[0; HEADER_BYTES])?;
         for (page, image) in last.map(|index| self.image(index)) {
