@@ -16,8 +16,6 @@ use crate::frame::malformed;
 
 /// The most pages that a database can have and still move. Its first round is one record.
 pub(crate) const PAGES_MAX: usize = RECORD_BYTES_MAX / (4 + PAGE_SIZE);
-/// A larger record is kept in a file.
-const IN_MEMORY_MAX: usize = 4 << 20;
 
 /// The pages that have come since the last commit. They outlast a broken answer, so the next one continues. All methods
 /// that change it block.
@@ -72,7 +70,7 @@ impl Incoming {
 
     fn add(&mut self, page: PageNo, image: &[u8; PAGE_SIZE]) -> Result<(), Failure> {
         check_size(page.0)?;
-        if self.pages.is_in_memory() && self.pages.byte_count() > IN_MEMORY_MAX {
+        if self.pages.is_in_memory() && self.pages.byte_count() > Spill::UNRESERVED_BYTES_MAX {
             let file = Spill::new(&self.directory).map_err(no_room)?;
             self.pages.keep_in(Box::new(file)).map_err(no_room)?;
         }

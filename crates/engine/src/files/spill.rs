@@ -35,6 +35,9 @@ pub struct Spill {
 }
 
 impl Spill {
+    /// A record for which no memory is reserved goes to a file beyond this size.
+    pub const UNRESERVED_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 4 << 20 };
+
     /// An empty one on the disk of `directory`.
     pub fn new(directory: &DiskPath) -> io::Result<Self> {
         let file = directory.temporary_file()?;

@@ -44,7 +44,7 @@ const PAGE_MAX: u32 = CURRENT - 1;
 /// Bytes of pages in the largest record, leaving room for the recorded answer.
 pub(crate) const PAGES_BYTES_MAX: usize = RECORD_BYTES_MAX - ANSWER_BYTES_MAX;
 /// Bytes of a transaction that are kept in memory.
-pub(crate) const IN_MEMORY_MAX: usize = if cfg!(test) { 1 << 20 } else { 32 << 20 };
+const IN_MEMORY_MAX: usize = if cfg!(test) { 1 << 20 } else { 32 << 20 };
 
 /// Memory is reserved in whole portions, so small transactions do not touch the budget.
 const PORTION: usize = 1 << 20;

@@ -24,7 +24,7 @@ use crate::files::at;
 use crate::files::genesis;
 use crate::files::hash::page_hash;
 use crate::files::spill::Spill;
-use crate::owner::overlay::{IN_MEMORY_MAX, PAGES_BYTES_MAX};
+use crate::owner::overlay::PAGES_BYTES_MAX;
 use crate::sql::run_control::Stamp;
 
 /// Where page 1 has the schema's version, big-endian.
@@ -69,7 +69,7 @@ impl Owner {
         let present = self.schema_version()?;
         let is_first = base.seq == Seq::ZERO;
         let mut pages = TransactionBuilder::new();
-        if bytes > IN_MEMORY_MAX {
+        if bytes > Spill::UNRESERVED_BYTES_MAX {
             let file = Spill::new(&self.shared.path);
             let kept = file.and_then(|file| pages.keep_in(Box::new(file)));
             kept.map_err(|error| self.no_room(error))?;

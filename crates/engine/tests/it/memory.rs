@@ -6,7 +6,7 @@ use tidemark_protocol::Statement;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::render::{AnswerLimit, Discard};
 
-use crate::support::{Node, soon, statement, with};
+use crate::support::{Node, soon, stamp, statement, with};
 
 const MIB: usize = 1 << 20;
 
@@ -239,6 +239,20 @@ fn regular_expressions_and_their_results_keep_to_the_memory_of_statements() {
         .unwrap_err()
         .to_string();
     assert!(refusal.contains("of this node's memory"), "{refusal}");
+}
+
+#[test]
+fn a_large_restore_reserves_no_memory_and_so_is_kept_in_a_file() {
+    let (mut past, mut branch) = (Node::new(), Node::new());
+    past.commit(&fill(6000));
+    let hashes = past.owner.page_hashes();
+    let read = |page, into: &mut _| past.owner.page(page, into).map_err(std::io::Error::other);
+    let restored = branch.owner.restore(&hashes, read, &stamp(), &[]);
+    let restored = restored.unwrap().expect("the pages differ");
+    assert_eq!(restored.memory_bytes(), 0);
+    let first = restored.header().next.seq;
+    branch.owner.apply_pending(first).unwrap();
+    assert_eq!(branch.read("SELECT count(*) FROM t").1.integer(), 6000);
 }
 
 #[test]

@@ -26,7 +26,6 @@ use crate::files::at;
 use crate::files::hash::LOCK_PAGE;
 use crate::files::spill::Spill;
 use crate::images::rebuild::Prepared;
-use crate::owner::overlay::IN_MEMORY_MAX;
 
 /// Most pages of a delta, 1 GiB.
 const DELTA_PAGES_MAX: usize = 1 << 18;
@@ -259,7 +258,7 @@ impl ImageReceiver {
         let directory = self.directory.clone();
         let failed = |error| at("collect a delta in", &directory)(error);
         let mut record = TransactionBuilder::new();
-        if pages.len() * PAGE_SIZE > IN_MEMORY_MAX {
+        if pages.len() * PAGE_SIZE > Spill::UNRESERVED_BYTES_MAX {
             let file = Spill::new(&directory).map_err(failed)?;
             record.keep_in(Box::new(file)).map_err(failed)?;
         }
