@@ -292,11 +292,7 @@ impl Databases {
                     .map_err(|error| error.into_failure(named))?
             }
         };
-        if let Some(uuid) = uuid {
-            handle.uuid.get_or_init(|| uuid);
-        }
-        handle.check_intact()?;
-        Ok(handle)
+        handle.named(uuid)
     }
 
     async fn open_task(

@@ -38,12 +38,25 @@ impl Leader<'_> {
         mut request: Execute,
         deadline: Deadline,
     ) -> Result<Option<Answer>, Failure> {
-        let catalogue = self.catalogue.require()?;
-        let uuid = request.database;
-        let entry = catalogue.owned(catalogue.local(uuid));
-        let database = entry.ok_or_else(|| Failure::no_database(uuid))?.id;
+        let (mut catalogue, uuid) = (self.catalogue.require()?, request.database);
+        let database = catalogue.local(uuid);
+        let check_owned = |catalogue: &Catalogue| match catalogue.owned(database) {
+            Some(_) => Ok(()),
+            None => Err(Failure::no_database(uuid)),
+        };
+        check_owned(&catalogue)?;
         self.context.floods.note_request(database);
-        let handle = self.databases.handle_as(database, Some(uuid)).await?;
+        let handle = match self.databases.get(database) {
+            Some(handle) => handle.named(Some(uuid))?,
+            None => {
+                // Otherwise each new database would copy the whole catalogue, while this one opens.
+                drop(catalogue);
+                let handle = self.databases.handle_as(database, Some(uuid)).await?;
+                catalogue = self.catalogue.require()?;
+                check_owned(&catalogue)?;
+                handle
+            }
+        };
         if is_pending(&catalogue, &handle) {
             match Box::pin(self.catalogue.wait_filled(&handle, deadline)).await {
                 Err(_) if !self.tracker.serves() => return Ok(None),

@@ -405,6 +405,15 @@ impl DatabaseHandle {
         self.uuid.get().copied().unwrap_or(self.id.uuid_if_first())
     }
 
+    /// Returns the handle for a request that knows the database by `uuid`. Fails if its copy is damaged.
+    pub(crate) fn named(self: Arc<Self>, uuid: Option<DatabaseId>) -> Result<Arc<Self>, Failure> {
+        if let Some(uuid) = uuid {
+            self.uuid.get_or_init(|| uuid);
+        }
+        self.check_intact()?;
+        Ok(self)
+    }
+
     /// Fails if no request may be answered from the files.
     pub(crate) fn check_intact(&self) -> Result<(), Failure> {
         if self.is_damaged()
