@@ -27,12 +27,15 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Databases, Installer};
 use crate::leader_tracker::LeaderTracker;
+use crate::pipeline::DatabaseHandle;
 
 /// The time between two scans for damage.
 const SCAN_EVERY: Duration = Duration::from_millis(250);
+/// A scan of so many open databases takes about a millisecond. Each further such number adds [`SCAN_EVERY`] to the pause.
+const DATABASES_PER_PAUSE: usize = 1000;
 /// Time in which the log may yet bring a follower's copy to a known position.
 const LOG_WAIT: Duration = Duration::from_secs(5);
-/// Longest pause after a follower's failed try.
+/// Longest pause between two scans, and after a follower's failed try.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Longest pause after a leader's failed try, which may have read all of the history.
 const LEADER_PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -69,7 +72,12 @@ impl Repairer {
         loop {
             let committed = self.consensus.metrics().cell_committed;
             scan.tick().await;
-            repairs = self.list_repairs(repairs.into_iter().collect());
+            let open = self.databases.all();
+            let pauses = u32::try_from(open.len() / DATABASES_PER_PAUSE).unwrap_or(u32::MAX);
+            repairs = self.list_repairs(open, repairs.into_iter().collect());
+            if repairs.is_empty() && pauses > 0 {
+                scan.reset_after((SCAN_EVERY * pauses + SCAN_EVERY).min(PAUSE_MAX));
+            }
             let has_log = committed.is_some() && self.consensus.metrics().applied >= committed;
             let is_current = has_log && repairs.is_empty();
             if !std::mem::replace(&mut was_current, is_current) && is_current {
@@ -86,10 +94,14 @@ impl Repairer {
     }
 
     /// Lists the copies that cannot be read. Those that are `known` already keep their state.
-    fn list_repairs(&self, mut known: HashMap<LocalId, Repair>) -> Vec<(LocalId, Repair)> {
+    fn list_repairs(
+        &self,
+        open: Vec<Arc<DatabaseHandle>>,
+        mut known: HashMap<LocalId, Repair>,
+    ) -> Vec<(LocalId, Repair)> {
         let now = Instant::now();
         let mut repairs = Vec::new();
-        for handle in self.databases.all() {
+        for handle in open {
             if !handle.is_damaged() && handle.database().position().is_some() {
                 continue;
             }
