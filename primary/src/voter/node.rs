@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tidemark_host::Deadline;
+use tidemark_host::{Deadline, poll_until};
 use tidemark_moves::past::Search;
 use tidemark_protocol::cluster::Counted;
 use tidemark_protocol::interactive::{Step, StepResult};
@@ -305,6 +305,10 @@ impl Primary {
 
     pub(super) async fn require_leader(&self) -> Result<Leader<'_>, Failure> {
         self.resources.check_rejoined()?;
+        // A majority may be silent for a moment. The router then tries a query again, but not an operation.
+        let (tracker, contact) = (&self.tracker, &self.tracker.contact);
+        let is_settled = || contact.is_fresh() || !tracker.serves();
+        Box::pin(poll_until(contact.election_wait(), is_settled)).await;
         let leader = self.leader_soon(None).await;
         leader.ok_or_else(|| self.tracker.no_leader())
     }

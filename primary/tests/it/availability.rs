@@ -12,7 +12,7 @@ use tidemark_protocol::{
     ReadContract, Sql, Value, Why,
 };
 
-use crate::calls::{call, sent};
+use crate::calls::{Operations, call, sent};
 use crate::cell::{COUNT, INSERT, database};
 use crate::harness::{named, request, rows};
 use crate::voters::{Cell, DEADLINE, eventually};
@@ -219,6 +219,19 @@ async fn leader_that_lost_its_majority_answers_sessions_and_refuses_the_rest_pro
     let bookmark = write(&cell, db, 2).await;
     let (leader, _) = cell.leader().await;
     check_the_last(&cell, db, leader, bookmark).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operation_waits_for_a_silent_majority_until_that_is_an_outage() {
+    let cell = Cell::start().await;
+    let db = database(&cell).await;
+    let (_, leader) = cell.leader().await;
+    for (node, _) in cell.followers().await {
+        cell.kill(node);
+    }
+    eventually("the silence is noticed", async || leader.ready().err()).await;
+    let failure = leader.delete(db, None).await.unwrap_err();
+    assert!(failure.message.contains("cannot be reached"), "{failure}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
