@@ -13,6 +13,7 @@ mod long;
 mod npm;
 mod npm_project;
 mod python;
+mod recipes;
 mod schemathesis;
 
 /// The `tidemark` program as cargo built it for these tests.

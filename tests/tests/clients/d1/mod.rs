@@ -6,5 +6,5 @@ mod oracle;
 mod sdk;
 mod sdk_python;
 mod sdk_typescript;
-mod worker;
+pub(crate) mod worker;
 mod wrangler;

@@ -12,12 +12,12 @@ use tidemark_tests::{Api, Cluster, Place, Reply, free_ports, wait};
 
 use crate::{PROGRAM, npm};
 
-pub(super) const WORKERD: &str = "1.20261117.1";
+pub(crate) const WORKERD: &str = "1.20261117.1";
 /// The database that the configuration names.
 const DATABASE: &str = "sample";
 
 /// A running workerd.
-pub(super) struct Worker {
+pub(crate) struct Worker {
     process: Group,
     log: PathBuf,
     pub(super) api: Api,
@@ -55,7 +55,7 @@ impl Worker {
     }
 
     /// Serves `config` with its database at `node`, a host and port.
-    pub(super) async fn before(
+    pub(crate) async fn before(
         program: &Path,
         directory: &Path,
         config: &Path,
@@ -70,7 +70,7 @@ impl Worker {
         Self::start(program, directory, port, &arguments).await
     }
 
-    pub(super) async fn ask(&self, method: Method, cookie: Option<&str>, body: &Value) -> Reply {
+    pub(crate) async fn ask(&self, method: Method, cookie: Option<&str>, body: &Value) -> Reply {
         let headers: Vec<_> = cookie
             .map(|cookie| ("cookie", cookie))
             .into_iter()
