@@ -1,7 +1,5 @@
 //! The metrics of consensus. Their names start with `tidemark_log_`.
 
-use std::time::Duration;
-
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use tidemark_host::Scrape;
@@ -41,10 +39,6 @@ pub struct ConsensusMetrics {
     pub fsyncs: u64,
     /// Bytes written to the log since start.
     pub written_bytes: u64,
-    /// Median time of an fsync.
-    pub fsync_p50: Duration,
-    /// Time that 99 of 100 fsyncs stay under.
-    pub fsync_p99: Duration,
     /// Bytes of the payloads in memory.
     pub log_cache_bytes: u64,
     /// Entries that had to be read from disk, since start.
@@ -73,8 +67,6 @@ impl Consensus {
             log_segments: log.segments,
             fsyncs: log.fsyncs,
             written_bytes: log.written_bytes,
-            fsync_p50: log.fsync_p50,
-            fsync_p99: log.fsync_p99,
             log_cache_bytes: log.cache_bytes,
             log_cache_misses: log.cache_misses,
         }
@@ -125,9 +117,10 @@ impl Collector for ConsensusCollector {
         let help = "Bytes of entries and heartbeats sent to other voters";
         out.put("sent_bytes", help, &self.0.inner.sent_bytes)?;
 
+        let [p50, p99] = flushes.percentiles([50, 99]);
         let help = "Median time of an fsync";
-        out.float("fsync_p50_seconds", help, now.fsync_p50.as_secs_f64())?;
+        out.float("fsync_p50_seconds", help, p50.as_secs_f64())?;
         let help = "99th percentile of the time of an fsync";
-        out.float("fsync_p99_seconds", help, now.fsync_p99.as_secs_f64())
+        out.float("fsync_p99_seconds", help, p99.as_secs_f64())
     }
 }

@@ -20,19 +20,17 @@ pub(crate) struct FlushStats {
     counted: Arc<Mutex<Counted>>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Counted {
     count: u64,
     bytes: u64,
     recent: VecDeque<Duration>,
 }
 
-/// All flushes since the start, and the times of the last ones.
+/// All flushes since the start.
 pub(crate) struct Totals {
     pub(crate) count: u64,
     pub(crate) bytes: u64,
-    pub(crate) p50: Duration,
-    pub(crate) p99: Duration,
 }
 
 impl Default for FlushStats {
@@ -60,15 +58,15 @@ impl FlushStats {
     }
 
     pub(crate) fn totals(&self) -> Totals {
-        let mut counted = self.counted.lock().clone();
-        let recent = counted.recent.make_contiguous();
+        let Counted { count, bytes, .. } = *self.counted.lock();
+        Totals { count, bytes }
+    }
+
+    /// Returns these percentiles of the recent flushes' times. It sorts them, so it is only for a scrape.
+    pub(crate) fn percentiles<const N: usize>(&self, percents: [usize; N]) -> [Duration; N] {
+        let mut recent = Vec::from(self.counted.lock().recent.clone());
         recent.sort_unstable();
         let at = |percent: usize| recent.get(recent.len() * percent / 100).copied();
-        Totals {
-            count: counted.count,
-            bytes: counted.bytes,
-            p50: at(50).unwrap_or_default(),
-            p99: at(99).unwrap_or_default(),
-        }
+        percents.map(|percent| at(percent).unwrap_or_default())
     }
 }

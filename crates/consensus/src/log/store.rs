@@ -18,7 +18,6 @@ use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::entry::RaftEntry;
@@ -99,8 +98,6 @@ pub(crate) struct LogStats {
     pub(crate) segments: u64,
     pub(crate) fsyncs: u64,
     pub(crate) written_bytes: u64,
-    pub(crate) fsync_p50: Duration,
-    pub(crate) fsync_p99: Duration,
     pub(crate) cache_bytes: u64,
     pub(crate) cache_misses: u64,
 }
@@ -252,8 +249,6 @@ impl LogStore {
             segments: log.segments(),
             fsyncs: totals.count,
             written_bytes: totals.bytes,
-            fsync_p50: totals.p50,
-            fsync_p99: totals.p99,
             cache_bytes: log.cached_bytes(),
             cache_misses: log.cache_misses(),
         }

@@ -1,6 +1,7 @@
 #![allow(clippy::disallowed_methods)] // Tests reach files directly.
 
 use std::sync::mpsc;
+use std::time::Duration;
 
 use openraft::EntryPayload;
 use openraft::type_config::TypeConfigExt;
