@@ -60,9 +60,14 @@ impl LongTimeouts {
         Self::of_roles(program, factor, &["primary"])
     }
 
-    /// Like [`Self::new`], but replicas also wait that much longer for a leader that is silent.
-    pub fn also_of_replicas(program: &str, factor: u32) -> Self {
-        Self::of_roles(program, factor, &["primary", "replica"])
+    /// Only lets a live query take that much more processor time.
+    pub fn of_live_queries(program: &str, factor: u32) -> Self {
+        Self::of_roles(program, factor, &["server"])
+    }
+
+    /// Does both, and replicas also wait that much longer for a leader that is silent.
+    pub fn all(program: &str, factor: u32) -> Self {
+        Self::of_roles(program, factor, &["primary", "replica", "server"])
     }
 
     fn of_roles(program: &str, factor: u32, roles: &[&str]) -> Self {

@@ -204,7 +204,9 @@ impl Config {
     pub(crate) fn watch(&self, data: &DiskPath) -> (ChangesConfig, QueriesConfig) {
         self.watch_bounds.clone().unwrap_or_else(|| {
             let changes = ChangesConfig::new(data.join(SPOOL));
-            (changes, QueriesConfig::default())
+            let mut queries = QueriesConfig::default();
+            queries.live_run_max *= timeouts_factor();
+            (changes, queries)
         })
     }
 
@@ -236,6 +238,14 @@ pub fn parse(path: &Path, text: &str) -> Result<Settings, ConfigError> {
         path: path.to_owned(),
         source: Box::new(source),
     })
+}
+
+/// Returns by how much the time of a live query is stretched: 1, unless a test has large answers and a build that is not optimised.
+fn timeouts_factor() -> u32 {
+    fail::fail_point!("server::long_timeouts", |factor: Option<String>| {
+        factor.and_then(|it| it.parse().ok()).unwrap_or(1)
+    });
+    1
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use futures_util::future::join_all;
 use futures_util::{SinkExt, StreamExt, stream};
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Bound, Cell, Confined, Layout, Reply, TransferTool, wait};
+use tidemark_tests::{Api, Bound, Cell, Confined, Layout, LongTimeouts, Reply, TransferTool, wait};
 use tokio::task::JoinSet;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Message;
@@ -27,12 +27,14 @@ struct Small {
     cell: Cell,
     // After the cell: its processes are in there.
     _confined: Confined,
+    _long: LongTimeouts,
 }
 
 impl Small {
     /// `None`, with a word, where the kernel allows no such bounds.
     async fn start() -> Option<Self> {
-        let confined = match Confined::new(PROGRAM, Bound::Memory(MEMORY)) {
+        let long = LongTimeouts::of_live_queries(PROGRAM, 30);
+        let confined = match Confined::new(&long.program(), Bound::Memory(MEMORY)) {
             Ok(confined) => confined,
             Err(error) => {
                 tidemark_skip::skipped(&format!(
@@ -50,6 +52,7 @@ impl Small {
         let small = Self {
             cell,
             _confined: confined,
+            _long: long,
         };
         small.api().create("app").await;
         small.query("CREATE TABLE t (a)").await;

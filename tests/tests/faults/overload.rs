@@ -40,7 +40,7 @@ fn by_hand() -> String {
 async fn no_legal_load_ends_a_node_or_fails_a_quiet_tenant() {
     let seed = Seed::of("no_legal_load_ends_a_node_or_fails_a_quiet_tenant");
     // Whether the real timeouts hold is a matter of speed, so only a run by hand demands it.
-    let long = LongTimeouts::also_of_replicas(PROGRAM, 30);
+    let long = LongTimeouts::all(PROGRAM, 30);
     let program = std::env::var_os(ROUNDS).map_or_else(|| long.program(), |_| by_hand());
     let confined = match Confined::new(&program, Bound::Memory(512 << 20)) {
         Ok(confined) => confined.after("ulimit -n 1024").after(RETURN_FREED_MEMORY),

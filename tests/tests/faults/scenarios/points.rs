@@ -82,8 +82,12 @@ const REMOVAL: &[&str] = &[
 const BEGIN: &[&str] = &["primary::before_begin", "primary::after_begin"];
 /// Of a leader that gives a branch its content. Its tests are in `history::branch`.
 const BRANCH: &[&str] = &[crate::history::branch::BEFORE_FILL];
-/// Of a voter that starts. `large` has its tests.
-const TIMEOUTS: &[&str] = &["primary::long_timeouts", "replica::long_timeouts"];
+/// Of a node that starts. `large` and `overload` have their tests.
+const TIMEOUTS: &[&str] = &[
+    "primary::long_timeouts",
+    "replica::long_timeouts",
+    "server::long_timeouts",
+];
 
 const LOAD: Load = Load {
     writers: 16,
