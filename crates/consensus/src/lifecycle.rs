@@ -290,7 +290,13 @@ async fn open(
         }
         Ok((log, applied))
     };
-    let opened = disk.run(open).await;
+    let opened = if disk.slow.is_some() {
+        disk.run(open).await
+    } else {
+        // The log's thread has the priority of the thread that starts it, and that of the SQL threads is low.
+        let opened = tokio::task::spawn_blocking(open).await;
+        opened.map_err(std::io::Error::other)
+    };
     opened.unwrap_or_else(|panicked| {
         Err(ConsensusError::Fatal {
             reason: format!("opening the log: {panicked}"),

@@ -5,6 +5,10 @@
 //! leaves others there, it calls the next thread. The thread that rested last is called first: its caches are warm, and
 //! the others end in time.
 //!
+//! These threads have a lower priority than the others. Dozens of them may be ready to run, and with equal shares the runtime's
+//! few threads, which carry the voters' heartbeats, would wait for a core longer than the lease lasts. A thread that a job
+//! starts inherits the lower priority.
+//!
 //! Invariant: while jobs wait, a thread is on its way, or all that there may be are at work.
 
 use std::collections::VecDeque;
@@ -17,10 +21,14 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use crate::budget::{Holder, Pool, Reservation};
+use crate::os::{set_thread_niceness, thread_niceness};
 use crate::threads::Threads;
 
 /// A thread ends after resting for so long.
 const REST_MAX: Duration = Duration::from_secs(10);
+/// This is added to the nice value. Each thread then gets a third of the share of a runtime's thread. With much more, busy
+/// programs on the same machine would starve SQL.
+const NICER_BY: i32 = 5;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -31,6 +39,7 @@ pub struct ThreadPool(Arc<Shared>);
 
 struct Shared {
     runtime: Handle,
+    niceness: Option<i32>,
     state: Mutex<State>,
 }
 
@@ -49,6 +58,7 @@ impl ThreadPool {
     pub fn new(threads: Pool) -> Self {
         Self(Arc::new(Shared {
             runtime: Handle::current(),
+            niceness: thread_niceness().map(|own| own + NICER_BY),
             state: Mutex::new(State {
                 jobs: VecDeque::new(),
                 resting: Vec::new(),
@@ -108,6 +118,9 @@ impl Shared {
     }
 
     fn work(self: &Arc<Self>) {
+        if let Some(niceness) = self.niceness {
+            set_thread_niceness(niceness);
+        }
         let _entered = self.runtime.enter();
         let mut called = Some(self.state());
         while let Some(mut state) = called {
@@ -144,6 +157,26 @@ mod tests {
     use std::sync::{Barrier, mpsc};
 
     use super::*;
+
+    /// The second thread is started by the first, and must not be lowered twice.
+    #[tokio::test]
+    async fn all_jobs_run_at_one_lower_priority() {
+        let own = thread_niceness();
+        let pool = Arc::new(ThreadPool::new(Pool::new(2)));
+        let (seen, all_seen) = mpsc::channel();
+        let same_pool = Arc::clone(&pool);
+        pool.run(Box::new(move || {
+            let (done, second) = mpsc::channel();
+            same_pool.run(Box::new(move || {
+                done.send(thread_niceness()).expect("the first job waits");
+            }));
+            let both = [thread_niceness(), second.recv().expect("it has run")];
+            seen.send(both).expect("the test waits");
+        }));
+        let lower = own.map(|own| (own + NICER_BY).min(19));
+        assert_eq!(all_seen.recv(), Ok([lower; 2]));
+        assert_eq!(thread_niceness(), own);
+    }
 
     /// Each round needs all threads at once: a call that is lost, or a thread that a panic ended, stops it.
     #[tokio::test]

@@ -48,6 +48,17 @@ pub fn end_first_when_out_of_memory() {
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
 }
 
+/// Returns the nice value of the calling thread: the higher it is, the smaller the thread's share of a busy processor.
+pub fn thread_niceness() -> Option<i32> {
+    rustix::process::getpriority_process(None).ok()
+}
+
+/// Sets the nice value of the calling thread, and of the threads that it starts from now on. Without a privilege it can only rise.
+pub fn set_thread_niceness(niceness: i32) {
+    // A sandbox may forbid it. All threads then have equal shares.
+    let _ = rustix::process::setpriority_process(None, niceness);
+}
+
 /// Returns the memory that this process may use, by the machine and by the bounds of its container or unit.
 pub fn memory_bytes() -> u64 {
     let machine = rustix::system::sysinfo();

@@ -21,7 +21,8 @@ use linux as this;
 use portable as this;
 pub use this::{
     FILE_HANDLES_MAX, end_first_when_out_of_memory, memory_bytes, open_files, resident_bytes,
-    running_program, time_without_core, try_allocate, try_share_blocks, try_sync_file_system,
+    running_program, set_thread_niceness, thread_niceness, time_without_core, try_allocate,
+    try_share_blocks, try_sync_file_system,
 };
 
 /// Returns how long all threads of this process have run.

@@ -33,6 +33,14 @@ pub fn running_program() -> Option<PathBuf> {
 /// Does nothing, because only Linux lets a process ask for that.
 pub fn end_first_when_out_of_memory() {}
 
+/// Returns `None`, because only on Linux each thread has its own nice value.
+pub fn thread_niceness() -> Option<i32> {
+    None
+}
+
+/// Does nothing, because it would change the whole process.
+pub fn set_thread_niceness(_niceness: i32) {}
+
 /// Returns the memory of this machine.
 pub fn memory_bytes() -> u64 {
     // The system call would need `unsafe`, and a node asks only at its start.
