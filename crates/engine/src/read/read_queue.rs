@@ -32,8 +32,9 @@ use crate::error::ReadError;
 
 /// How long a read may run with a brief permit.
 const BRIEF: Duration = Duration::from_millis(100);
-/// A try that got less processor time than this says nothing about the read: the machine was busy.
-const WORK_MIN: Duration = Duration::from_millis(10);
+/// A try that got less processor time than this says nothing about the read: the machine was busy. The tries of one read together
+/// take about as much as one try on an idle machine.
+const WORK_MIN: Duration = Duration::from_millis(40);
 /// The most tries with one brief permit. Each gets [`BRIEF`] more than the one before.
 const TRIES_MAX: u32 = 4;
 /// One in this many readers of a database serves brief permits.
