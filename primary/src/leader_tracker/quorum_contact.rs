@@ -16,6 +16,8 @@ use crate::sabotage;
 
 /// The time between two polls.
 const POLL_EVERY: Duration = Duration::from_millis(100);
+/// After this silence the leader's lease is about to end, and without it the leader proposes nothing.
+const LEASE_ENDS_AFTER: Duration = Duration::from_millis(450);
 /// After this silence another node may have been elected. It is the lease plus the shortest election timeout.
 const ALONE_AFTER: Duration = Duration::from_millis(900);
 /// After this silence a successor should be serving. It allows for one more try than an election usually needs.
@@ -82,6 +84,11 @@ impl QuorumContact {
     /// Whether the contact is so recent that no other node can have been elected.
     pub(crate) fn is_fresh(&self) -> bool {
         sabotage::ignores_lease() || self.silence() < ALONE_AFTER * timeouts_factor()
+    }
+
+    /// Whether the contact is so recent that a leader's lease will last a little longer.
+    pub(crate) fn is_steady(&self) -> bool {
+        sabotage::ignores_lease() || self.silence() < LEASE_ENDS_AFTER * timeouts_factor()
     }
 
     /// How much longer it is worth waiting for a leader. It is zero once an election should be over.

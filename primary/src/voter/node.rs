@@ -307,8 +307,10 @@ impl Primary {
         self.resources.check_rejoined()?;
         // A majority may be silent for a moment. The router then tries a query again, but not an operation.
         let (tracker, contact) = (&self.tracker, &self.tracker.contact);
-        let is_settled = || contact.is_fresh() || !tracker.serves();
-        Box::pin(poll_until(contact.election_wait(), is_settled)).await;
+        let is_settled = || contact.is_steady() || !tracker.serves();
+        if !is_settled() {
+            Box::pin(poll_until(contact.election_wait(), is_settled)).await;
+        }
         let leader = self.leader_soon(None).await;
         leader.ok_or_else(|| self.tracker.no_leader())
     }
