@@ -194,14 +194,15 @@ async fn one_voter_grows_to_three_under_writes_and_survives_its_loss() {
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_voter_joins_under_writes_though_the_log_no_longer_reaches_back() {
     let mut cell = ChangingCell::new(PROGRAM);
-    cell.add(1).start();
+    cell.add(1);
+    cell.set_flags(1, &["--checkpoint-every", "16MiB"]);
+    cell.node(1).start();
     cell.node(1).ready().await;
     let alone = cell.client(&[1]);
     alone.create_database("large").await.unwrap();
     let large = alone.database("large");
     let table = "CREATE TABLE fill (n INTEGER PRIMARY KEY, content BLOB)";
     large.prepare(table).run().await.unwrap();
-    // Each makes the log 16 MB longer; it is cut every 256 MiB.
     let fill = "INSERT OR REPLACE INTO fill VALUES (1, randomblob(16000000))";
     let api = cell.node(1).api();
     let purged = async || api.metric("tidemark_log_purged_index").await.unwrap();
