@@ -87,7 +87,13 @@ pub enum BlockError {
     Content(&'static str),
     /// The bytes cannot be unpacked.
     #[error("cannot unpack: {0}")]
-    Packing(#[from] io::Error),
+    Packing(io::Error),
+}
+
+impl From<io::Error> for BlockError {
+    fn from(error: io::Error) -> Self {
+        Self::Packing(error)
+    }
 }
 
 impl BlockError {

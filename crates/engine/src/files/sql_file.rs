@@ -16,7 +16,7 @@ pub struct SqlFile {
 #[derive(Debug, thiserror::Error)]
 pub enum SqlFileError {
     #[error("the file cannot be read: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
     /// It is something else than text, or text in another encoding.
     #[error("the file is not UTF-8: byte {at} is 0x{byte:02x}")]
     Encoding {
@@ -24,6 +24,12 @@ pub enum SqlFileError {
         at: usize,
         byte: u8,
     },
+}
+
+impl From<io::Error> for SqlFileError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
 }
 
 impl SqlFile {

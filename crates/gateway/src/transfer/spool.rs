@@ -81,10 +81,10 @@ pub(crate) enum SpoolError {
         "the files in transit on this node take {used} bytes, and leave its databases only {free}; try again in a minute, or with a smaller file"
     )]
     Share { used: usize, free: u64 },
-    #[error("this node cannot {doing} a file in transit: {source}")]
+    #[error("this node cannot {doing} a file in transit: {cause}")]
     Io {
         doing: &'static str,
-        source: io::Error,
+        cause: io::Error,
     },
 }
 
@@ -92,7 +92,7 @@ impl From<SpoolError> for Failure {
     fn from(error: SpoolError) -> Self {
         let text = error.to_string();
         match error {
-            SpoolError::Io { source, .. } if source.kind() != io::ErrorKind::StorageFull => {
+            SpoolError::Io { cause, .. } if cause.kind() != io::ErrorKind::StorageFull => {
                 Failure::internal(text)
             }
             SpoolError::Full { .. }
@@ -234,7 +234,7 @@ fn is_conversion_folder(path: &DiskPath) -> bool {
 }
 
 pub(super) fn io_at(doing: &'static str) -> impl Fn(io::Error) -> SpoolError {
-    move |source| SpoolError::Io { doing, source }
+    move |cause| SpoolError::Io { doing, cause }
 }
 
 /// A file that is being written. Dropping it deletes the file.

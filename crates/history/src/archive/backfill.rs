@@ -108,12 +108,18 @@ enum FetchError {
     #[error(transparent)]
     History(#[from] HistoryError),
     #[error("its jurisdiction is not known yet: {0}")]
-    Jurisdiction(#[from] Failure),
+    Jurisdiction(Failure),
     /// The member's files are damaged or of another line. Another try would find the same.
     #[error(transparent)]
     Unsound(ArchiveError),
     #[error("the history here changed meanwhile")]
     Changed,
+}
+
+impl From<Failure> for FetchError {
+    fn from(error: Failure) -> Self {
+        Self::Jurisdiction(error)
+    }
 }
 
 impl From<ArchiveError> for FetchError {

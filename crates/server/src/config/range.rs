@@ -10,7 +10,7 @@ type Range = RangeInclusive<u64>;
 pub(crate) struct OutOfRange {
     setting: &'static str,
     unit: &'static str,
-    got: u64,
+    got: String,
     range: Range,
 }
 
@@ -46,7 +46,9 @@ pub(super) fn number(
 }
 
 pub(super) fn seconds(setting: &'static str, time: Duration, range: Range) -> Option<OutOfRange> {
-    check(setting, " (seconds)", time.as_secs(), range)
+    let refused = check(setting, " (seconds)", time.as_secs(), range)?;
+    let got = time.as_secs_f64().to_string();
+    Some(OutOfRange { got, ..refused })
 }
 
 pub(super) fn milliseconds(
@@ -59,10 +61,10 @@ pub(super) fn milliseconds(
 }
 
 fn check(setting: &'static str, unit: &'static str, got: u64, range: Range) -> Option<OutOfRange> {
-    (!range.contains(&got)).then_some(OutOfRange {
+    (!range.contains(&got)).then(|| OutOfRange {
         setting,
         unit,
-        got,
+        got: got.to_string(),
         range,
     })
 }

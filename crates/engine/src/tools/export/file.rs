@@ -34,8 +34,8 @@ const CACHE_KIB: u32 = 64 << 10;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileError {
-    #[error("{path}: {source}", path = path.display())]
-    Io { path: PathBuf, source: io::Error },
+    #[error("{path}: {cause}", path = path.display())]
+    Io { path: PathBuf, cause: io::Error },
     #[error("{path} is no SQLite database", path = path.display())]
     Foreign { path: PathBuf },
     /// SQLite cannot read it, or make it.
@@ -56,9 +56,9 @@ pub struct SqliteFile {
 impl SqliteFile {
     /// Opens one. A statement may take `statement_bytes` of memory, here and in [`Self::create`].
     pub fn open(path: &Path, statement_bytes: usize) -> Result<Self, FileError> {
-        let io = |source| FileError::Io {
+        let io = |cause| FileError::Io {
             path: path.to_owned(),
-            source,
+            cause,
         };
         let mut head = Vec::new();
         let file = std::fs::File::open(path).map_err(io)?;
@@ -78,9 +78,9 @@ impl SqliteFile {
     /// Makes one, where there must be none, of this SQL: whole or not at all.
     pub fn create(path: &Path, sql: &str, statement_bytes: usize) -> Result<Self, FileError> {
         let made = OpenOptions::new().write(true).create_new(true).open(path);
-        made.map_err(|source| FileError::Io {
+        made.map_err(|cause| FileError::Io {
             path: path.to_owned(),
-            source,
+            cause,
         })?;
         let mut file = Self::connect(path, statement_bytes)?;
         file.fill(sql).map_err(|error| file.failed(&error))?;
