@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use tidemark_client::Role;
+use tidemark_convert::counted;
 use tidemark_engine::Severity;
 use tidemark_recovery::verify::Inspected;
 
@@ -59,16 +60,18 @@ pub(super) fn print(seen: &Inspected) -> anyhow::Result<()> {
             "{word}: {path}, byte {offset}: found {found}; expected {expected}"
         )?;
     }
+    // The next start mends what is unfinished, so it is nothing to act on.
+    let findings = seen.all().filter(|it| it.severity > Severity::Unfinished);
     writeln!(
         out,
-        "{} of node {}: {} databases, {} findings",
+        "{} of node {}: {}, {}",
         match seen.identity.role {
             Role::Primary => "voter",
             Role::Replica => "replica",
         },
         seen.identity.node,
-        seen.databases.len(),
-        seen.all().count()
+        counted(seen.databases.len() as u64, "database"),
+        counted(findings.count() as u64, "finding")
     )?;
     Ok(())
 }
