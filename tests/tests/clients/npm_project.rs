@@ -94,7 +94,7 @@ async fn packages(sources: &Path) -> Option<PathBuf> {
 }
 
 /// Makes `to` what `from` is: a file, or a folder with all in it.
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     if from.is_dir() {
         fs::create_dir_all(to).expect("make a folder of the project");
         for entry in fs::read_dir(from).expect("list the sources") {

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tidemark_tests::{Authority, Cluster, Node, Place, program, wait};
 
 use super::worker::{WORKERD, Worker};
-use crate::npm_project::{NpmProject, sources};
+use crate::npm_project::{NpmProject, copy, sources};
 use crate::{PROGRAM, npm};
 
 /// Where the sources are.
@@ -66,6 +66,40 @@ fn the_package_has_our_version_and_names_no_registry() {
         "one machine's mirror is of no use to another"
     );
     assert!(lock.contains("\"integrity\""));
+    let package: Value = serde_json::from_str(&read("package.json")).expect("JSON");
+    let text = |pointer| package.pointer(pointer).and_then(Value::as_str);
+    let compiler = text("/devDependencies/typescript").expect("a version");
+    let prepack = text("/scripts/prepack").expect("a script");
+    assert!(prepack.contains(&format!("typescript@{compiler} ")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_manuals_command_installs_the_package_from_a_fresh_clone() {
+    let Some(node) = npm::node().await else {
+        return;
+    };
+    let page = fs::read_to_string(sources("docs/use/javascript.md")).expect("read the page");
+    let install = page.lines().find(|line| line.starts_with("npm install"));
+    let home = tempfile::tempdir().expect("a directory");
+    let (clone, app) = (home.path().join("tidemark"), home.path().join("app"));
+    fs::create_dir_all(clone.join(SOURCES)).expect("make the clone");
+    for part in PARTS {
+        let part = format!("{SOURCES}/{part}");
+        copy(&sources(&part), &clone.join(&part));
+    }
+    fs::create_dir(&app).expect("make the program's folder");
+    fs::write(app.join("package.json"), "{}").expect("begin the program");
+
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &install.expect("the command").replace('~', "..")]);
+    let mut import = Command::new(node);
+    let connect = "import { connect } from 'tidemark-client'";
+    import.args(["--input-type=module", "--eval", connect]);
+    for mut command in [shell, import] {
+        let ran = program::run(command.current_dir(&app), STEP_WAIT).await;
+        let ran = ran.expect("run the command");
+        assert!(ran.success(), "{command:?}\n{}\n{}", ran.out, ran.err);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
