@@ -274,8 +274,8 @@ pub(crate) fn run_on<S: ResultSink>(
     let is_awaited = control.steps_max.is_some() || permit.is_some_and(|permit| permit.is_brief);
     sql.connection().set_urgent(is_awaited);
     if let Some(permit) = permit {
-        let caller_gone = Arc::clone(&permit.caller_gone);
-        sql.connection().cancel_on(Some(caller_gone));
+        let cancellation = permit.cancellation.clone();
+        sql.connection().cancel_on(Some(cancellation));
         let turns = permit.turns.as_ref();
         sql.connection()
             .take_turns(turns.map(|it| it.begin(control.deadline)));

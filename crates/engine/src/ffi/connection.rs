@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::ptr;
-use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
+use std::sync::atomic::{AtomicPtr, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,7 @@ use super::virtual_wal::{VirtualWal, manager};
 use super::{function_call, like, math};
 use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Limits;
+use crate::read::read_queue::Cancellation;
 use crate::read::turns::TurnTaker;
 use crate::sql::authorizer::{Action, Guards, Policy, Refusal, StatementFacts, Verdict, judge};
 use crate::sql::regexp::pattern::Patterns;
@@ -91,7 +92,7 @@ pub(super) struct Context {
     refusal: RefCell<Option<Refusal>>,
     deadline: Cell<Option<Instant>>,
     /// See [`Connection::cancel_on`].
-    cancelled: RefCell<Option<Arc<AtomicBool>>>,
+    cancellation: RefCell<Option<Cancellation>>,
     turns: RefCell<Option<TurnTaker>>,
     steps_max: Cell<Option<u64>>,
     steps: Cell<u64>,
@@ -440,9 +441,9 @@ impl Connection {
         }
     }
 
-    /// Stops later statements once `flag` is true, as if the deadline had passed.
-    pub(crate) fn cancel_on(&self, flag: Option<Arc<AtomicBool>>) {
-        self.context.cancelled.replace(flag);
+    /// Stops later statements once `cancellation` is due, as if the deadline had passed.
+    pub(crate) fn cancel_on(&self, cancellation: Option<Cancellation>) {
+        self.context.cancellation.replace(cancellation);
     }
 
     /// Lets later statements pause between their steps.
@@ -619,10 +620,8 @@ impl Context {
     }
 
     fn is_to_end(&self) -> bool {
-        let cancelled = self.cancelled.borrow();
-        cancelled
-            .as_ref()
-            .is_some_and(|flag| flag.load(Ordering::Relaxed))
+        let mut cancellation = self.cancellation.borrow_mut();
+        cancellation.as_mut().is_some_and(Cancellation::is_due)
     }
 }
 

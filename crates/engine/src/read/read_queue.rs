@@ -32,11 +32,10 @@ use crate::error::ReadError;
 
 /// How long a read may run with a brief permit.
 const BRIEF: Duration = Duration::from_millis(100);
-/// A try that got less processor time than this says nothing about the read: the machine was busy. The tries of one read together
-/// take about as much as one try on an idle machine.
+/// It runs on until it has had this much processor time. On a busy machine, a short read would otherwise count as long.
 const WORK_MIN: Duration = Duration::from_millis(40);
-/// The most tries with one brief permit. Each gets [`BRIEF`] more than the one before.
-const TRIES_MAX: u32 = 4;
+/// It never runs longer than this, even if it only waits for the disk.
+const BRIEF_MAX: Duration = Duration::from_secs(1);
 /// One in this many readers of a database serves brief permits.
 const READERS_PER_BRIEF: usize = 4;
 
@@ -54,11 +53,35 @@ pub struct ReadPermit {
     pub(crate) until: Instant,
     /// If the read runs out of time, it starts over with a lasting permit.
     pub(crate) is_brief: bool,
-    /// Becomes true when the caller stops waiting for the read.
-    pub(crate) caller_gone: Arc<AtomicBool>,
+    pub(crate) cancellation: Cancellation,
     /// A read with a brief permit takes no turns.
     pub(crate) turns: Option<Turns>,
     _slots: Slots,
+}
+
+/// Says whether a read must stop before its deadline.
+#[derive(Clone, Debug)]
+pub(crate) struct Cancellation {
+    /// Becomes true when the caller stops waiting for the read.
+    caller_gone: Arc<AtomicBool>,
+    /// A brief read stops once both the clock and its thread's processor time have reached these values.
+    brief_until: Option<(Instant, Option<Duration>)>,
+}
+
+impl Cancellation {
+    /// To be called on the thread that runs the read.
+    pub(crate) fn is_due(&mut self) -> bool {
+        if let Some((at, worked)) = &mut self.brief_until
+            && Instant::now() >= *at
+        {
+            // Reading the processor time is a system call, so the next look comes only when the work can be done.
+            match worked.zip(thread_time()) {
+                Some((enough, done)) if done < enough => *at = Instant::now() + (enough - done),
+                _ => return true,
+            }
+        }
+        self.caller_gone.load(Ordering::Relaxed)
+    }
 }
 
 /// These are held until the read has really stopped, even if its caller is gone.
@@ -107,18 +130,10 @@ fn read_briefly<T>(
     mut permit: ReadPermit,
     read: &mut impl FnMut(&ReadPermit) -> Result<T, ReadError>,
 ) -> Result<T, ReadError> {
-    let deadline = permit.until;
-    for tries in 1..=TRIES_MAX {
-        let enough = thread_time().map(|begun| begun + WORK_MIN);
-        permit.until = deadline.min(Instant::now() + tries * BRIEF);
-        match read(&permit) {
-            Err(ReadError::Deadline)
-                if (permit.until..deadline).contains(&Instant::now()) && thread_time() < enough => {
-            }
-            outcome => return outcome,
-        }
-    }
-    Err(ReadError::Deadline)
+    let (now, enough) = (Instant::now(), thread_time().map(|done| done + WORK_MIN));
+    permit.until = permit.until.min(now + BRIEF_MAX);
+    permit.cancellation.brief_until = Some((now + BRIEF, enough));
+    read(&permit)
 }
 
 impl Database {
@@ -144,7 +159,10 @@ impl Database {
             turns: (!is_brief).then(|| turns.clone()),
             until,
             is_brief,
-            caller_gone: Arc::clone(&caller.0),
+            cancellation: Cancellation {
+                caller_gone: Arc::clone(&caller.0),
+                brief_until: None,
+            },
             _slots: permit,
         };
         let (budget, holder) = (self.budget(), Holder::REQUEST.of(self.id()));
@@ -186,5 +204,26 @@ impl Database {
         let run = on_thread(threads, move || read(&permit));
         let ran = timeout_at(deadline.into(), run).await;
         ran.unwrap_or(Some(Err(ReadError::Deadline)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_brief_read_stops_only_when_it_has_had_both_its_time_and_its_work() {
+        let (now, done) = (Instant::now(), thread_time().expect("a clock"));
+        let hour = Duration::from_secs(3600);
+        let is_due = |at, worked| {
+            let mut cancellation = Cancellation {
+                caller_gone: Arc::default(),
+                brief_until: Some((at, Some(worked))),
+            };
+            cancellation.is_due()
+        };
+        assert!(is_due(now, done));
+        assert!(!is_due(now + hour, done));
+        assert!(!is_due(now, done + hour));
     }
 }
