@@ -292,6 +292,11 @@ impl<'a> Leader<'a> {
             {
                 Claimed::Granted(inherited) => statements.extend(inherited),
                 Claimed::Before(created) => {
+                    // The home lists this try's database from its claim on.
+                    drop(creation);
+                    self.remove_unfinished().await;
+                    self.catalogue.refresh_after_write().await?;
+                    self.cluster.let_home_hear().await;
                     return Ok(DatabaseInfo {
                         may_lack_writes,
                         ..created

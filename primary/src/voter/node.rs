@@ -166,10 +166,10 @@ impl Lists for Primary {
 
     async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
         // What is committed holds in any term, so this node need not lead.
-        match self.catalogue.get() {
-            Some(_) => self.resources.cluster.first_answer(request).await,
-            None => Ok(None),
+        if self.catalogue.get().is_none() {
+            return Ok(None);
         }
+        self.resources.cluster.first_answer(request).await
     }
 
     async fn deleted(
