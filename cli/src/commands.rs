@@ -1,4 +1,5 @@
-//! The subcommands of the program, one module each. `transfer` has both `import` and `export`.
+//! The subcommands of the program, one module each. `transfer` has both `import` and `export`. `matching` serves those that
+//! take a pattern of names.
 
 pub(crate) mod audit;
 pub(crate) mod cell;
@@ -11,8 +12,10 @@ pub(crate) mod db;
 pub(crate) mod dev;
 pub(crate) mod health;
 pub(crate) mod login;
+mod matching;
 pub(crate) mod migrations;
 mod private_file;
+pub(crate) mod query;
 pub(crate) mod recover;
 pub(crate) mod serve;
 pub(crate) mod token;

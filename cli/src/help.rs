@@ -14,7 +14,7 @@ const COMMANDS: [Group; 4] = [
     ("Setup commands", "dev login logout completions"),
     (
         "Database commands",
-        "db shell migrations import export changes",
+        "db shell query migrations import export changes",
     ),
     (
         "Cluster commands",

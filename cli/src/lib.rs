@@ -25,8 +25,8 @@ use tidemark_protocol::node::Role;
 
 pub use crate::access::use_configuration_folder;
 use crate::commands::{
-    audit, cell, cells, changes, cluster, completions, db, dev, health, login, migrations, recover,
-    serve, token, top, transfer, verify, wan,
+    audit, cell, cells, changes, cluster, completions, db, dev, health, login, migrations, query,
+    recover, serve, token, top, transfer, verify, wan,
 };
 use crate::progress::during;
 use crate::terminal::note;
@@ -59,6 +59,8 @@ enum Command {
     Cells(cells::Args),
     /// Run SQL, interactively or from a script
     Shell(shell::Args),
+    /// Run one SELECT on all databases of a pattern, and combine their rows
+    Query(query::Args),
     /// Create, list and apply numbered SQL files, as wrangler does
     Migrations(migrations::Args),
     /// Create, list, delete, branch and restore databases
@@ -135,6 +137,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Login(args)) => login::login(args).await,
             Some(Command::Logout) => login::logout(),
             Some(Command::Shell(args)) => shell::run(args).await,
+            Some(Command::Query(args)) => query::run(args).await,
             Some(Command::Migrations(args)) => migrations::run(args).await,
             Some(Command::Import(args)) => transfer::import(args).await,
             Some(Command::Export(args)) => transfer::export(args).await,

@@ -13,16 +13,17 @@ pub(crate) use self::fit::fitted;
 const NAMED_MAX: usize = 10;
 
 /// Lists the first few names: `blog, shop, 7 more`.
-pub(crate) fn named(databases: &[DatabaseInfo]) -> String {
-    let mut names: Vec<String> = databases
-        .iter()
-        .take(NAMED_MAX)
-        .map(|database| database.name.clone())
-        .collect();
-    if databases.len() > NAMED_MAX {
-        names.push(format!("{} more", databases.len() - NAMED_MAX));
+pub(crate) fn first_few(names: &[impl AsRef<str>]) -> String {
+    let shown = Vec::from_iter(names.iter().take(NAMED_MAX).map(AsRef::as_ref)).join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => shown,
+        more => format!("{shown}, {more} more"),
     }
-    names.join(", ")
+}
+
+/// Lists the names of the first few databases.
+pub(crate) fn named(databases: &[DatabaseInfo]) -> String {
+    first_few(&Vec::from_iter(databases.iter().map(|it| &it.name)))
 }
 
 /// Returns an empty table in the program's style. Print it through [`fitted`].

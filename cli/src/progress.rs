@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal as _;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -16,6 +17,8 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(150);
 
 /// The indicators that are on the screen.
 static SHOWN: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
+/// An indicator stands for all work, so no further one is shown.
+static HAS_ONLY_ONE: AtomicBool = AtomicBool::new(false);
 
 /// A progress indicator. Dropping it removes it from the screen.
 #[derive(Debug, derive_more::Deref)]
@@ -25,6 +28,7 @@ pub(crate) struct Progress {
     bar: ProgressBar,
     /// A thread draws, because the work may block. It ends when the sender is dropped.
     drawing: Option<(Sender<()>, JoinHandle<()>)>,
+    is_alone: bool,
 }
 
 impl Progress {
@@ -45,21 +49,33 @@ impl Progress {
         Self::start(template, doing.as_ref(), Some(total))
     }
 
+    /// Hides the indicators that start while this one lasts.
+    pub(crate) fn alone(mut self) -> Self {
+        HAS_ONLY_ONE.store(true, Ordering::Relaxed);
+        self.is_alone = true;
+        self
+    }
+
     fn start(template: &str, doing: &str, total: Option<u64>) -> Self {
         let style = ProgressStyle::with_template(template).expect("the templates are fixed");
         let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::hidden())
             .with_style(style)
             .with_message(terminal::escape_line(doing));
-        let drawing = std::io::stderr().is_terminal().then(|| draw(bar.clone()));
+        let is_shown = !HAS_ONLY_ONE.load(Ordering::Relaxed) && std::io::stderr().is_terminal();
+        let drawing = is_shown.then(|| draw(bar.clone()));
         Self {
             bar,
             drawing: drawing.flatten(),
+            is_alone: false,
         }
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
+        if self.is_alone {
+            HAS_ONLY_ONE.store(false, Ordering::Relaxed);
+        }
         if let Some((stop, thread)) = self.drawing.take() {
             drop(stop);
             // A failed indicator does not fail the work.

@@ -20,7 +20,7 @@ mod layout;
 mod mode;
 mod pager;
 mod plan;
-mod render;
+pub(crate) mod render;
 mod row_reader;
 mod statement;
 mod statement_kind;

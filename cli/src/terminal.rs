@@ -3,10 +3,12 @@
 //! Cells, names and error messages may hold control characters, or characters that reorder a line. All commands
 //! therefore print through [`stdout`] and [`note!`], which spell them out. Data that goes to a pipe or a file stays as it is.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal as _, Write};
 use std::sync::LazyLock;
 
+use parking_lot::Mutex;
 use tidemark_protocol::terminal::{reorders_text, steers_terminal};
 use tidemark_recovery::Output;
 
@@ -26,10 +28,34 @@ pub(crate) const OUTPUT: Output = Output {
     note: print_note,
 };
 
+/// Whether a note is left out if it was printed before, and the notes that were printed while that was so.
+static REPEATS: Mutex<(bool, BTreeSet<String>)> = Mutex::new((false, BTreeSet::new()));
+
+/// Ends [`each_note_once`] when it is dropped.
+#[derive(Debug)]
+pub(crate) struct EachNoteOnce(());
+
+/// Leaves out repeated notes, for work that would give the same ones for thousands of databases.
+pub(crate) fn each_note_once() -> EachNoteOnce {
+    REPEATS.lock().0 = true;
+    EachNoteOnce(())
+}
+
+impl Drop for EachNoteOnce {
+    fn drop(&mut self) {
+        REPEATS.lock().0 = false;
+    }
+}
+
 pub(crate) fn print_note(text: fmt::Arguments<'_>) {
     // Messages are escaped in a pipe too: they are for people, and often reach a terminal through a log.
     let mut line = String::new();
     push_escaped(&mut line, &format!("{text}\n"));
+    if let (true, printed) = &mut *REPEATS.lock()
+        && !printed.insert(line.clone())
+    {
+        return;
+    }
     // There is no place left to report that standard error is closed.
     let _ = progress::suspend(|| io::stderr().write_all(line.as_bytes()));
 }

@@ -10,14 +10,18 @@ use tidemark_protocol::FailureKind;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, ReadReplication, ReplicationMode};
 use tidemark_protocol::node::{NodeStatus, Verification};
+use tidemark_protocol::pattern::{MatchedDatabase, NamePattern};
 use tidemark_protocol::placement::CellId;
 
+use crate::answer::{Meta, Outcome};
 use crate::client::{Client, path_segment};
 use crate::error::Error;
 use crate::transport::{Call, Effect, Reply};
 
 /// Databases asked for per page of a list.
 const PAGE_LENGTH: u32 = 100;
+/// The error code for a path that a node does not know.
+const NO_ROUTE: u32 = 7000;
 
 /// A database as the cluster describes it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -252,6 +256,64 @@ impl Client {
         self.list("", self.deadline()).await
     }
 
+    /// Lists the databases whose names match a pattern, in which `*` stands for any text.
+    ///
+    /// The list has every such database that exists throughout the call, in the order of their names. With several cells it may
+    /// also have some that are just being created or deleted. The call fails unless the token may read all names that can match.
+    ///
+    /// ```no_run
+    /// # async fn example(client: tidemark_client::Client) -> Result<(), tidemark_client::Error> {
+    /// for tenant in client.list_matching_databases("tenant-*").await? {
+    ///     client.database(tenant.name).exec("DELETE FROM sessions WHERE expires < unixepoch()").await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn list_matching_databases(
+        &self,
+        pattern: &str,
+    ) -> Result<Vec<MatchedDatabase>, Error> {
+        let checked = pattern.parse::<NamePattern>();
+        checked.map_err(|error| Error::config(format!("{pattern:?}: {error}")))?;
+        let mut databases: Vec<MatchedDatabase> = Vec::new();
+        loop {
+            let after = databases.last().map_or("", |it| &it.name);
+            let path = format!("/tidemark/v1/databases?pattern={pattern}&after={after}");
+            let reply = self
+                .call(&self.plain(Method::GET, path, Effect::None))
+                .await;
+            let page: Vec<MatchedDatabase> = reply
+                .map_err(|it| if_too_old(it, "list by a pattern"))?
+                .result()?;
+            match page.last() {
+                None => return Ok(databases),
+                Some(last) if *last.name <= *after => {
+                    return Err(Error::decode("the list does not advance"));
+                }
+                Some(_) => databases.extend(page),
+            }
+        }
+    }
+
+    /// Runs SQL as an import does, but in one request and within the client's deadline. It is one transaction, though the text
+    /// may have its own `BEGIN` and `COMMIT`. No rows are returned, and an error names its line.
+    pub async fn run_script(&self, name_or_uuid: &str, sql: &str) -> Result<Outcome, Error> {
+        #[derive(Deserialize)]
+        struct Element {
+            meta: Meta,
+        }
+
+        let path = self.database_path(name_or_uuid, Some("script"))?;
+        let body = serde_json::json!({ "sql": sql });
+        let reply = self.post(path, &body, self.deadline()).await;
+        let reply = reply.map_err(|it| if_too_old(it, "run a script in one request"))?;
+        let element = reply.result::<Vec<Element>>()?.pop();
+        Ok(Outcome {
+            meta: element.map(|it| it.meta).unwrap_or_default(),
+            bookmark: reply.bookmark().map(str::to_owned),
+        })
+    }
+
     /// Lists the deleted databases that this client may undelete, the last deletion first.
     pub async fn list_deleted_databases(&self) -> Result<Vec<DatabaseInfo>, Error> {
         let databases = self.list("&deleted=true", DEADLINE_MAX).await?;
@@ -350,6 +412,15 @@ impl Client {
             enough: usize::MAX,
         }
     }
+}
+
+/// Rewords the answer of a node that lacks a route. Its status alone would say that a database is missing.
+fn if_too_old(error: Error, doing: &str) -> Error {
+    if !matches!(error, Error::Failed { code: NO_ROUTE, .. }) {
+        return error;
+    }
+    let text = format!("a node runs a version before 0.3.0, which cannot {doing}: upgrade it");
+    Error::failed(FailureKind::BadRequest, text)
 }
 
 /// Returns the warnings of a request that has taken effect, whatever its body is.

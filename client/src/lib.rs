@@ -151,6 +151,7 @@ pub use tidemark_protocol::node::{
     DatabaseStatus, Difference, HistoryEntry, HistoryQuery, NodeStatus, ReplicaStatus,
     RevokedToken, Role, SchemaChange, SchemaEdit, SchemaEditKind, Verification,
 };
+pub use tidemark_protocol::pattern::MatchedDatabase;
 pub use tidemark_protocol::placement::{CellId, MoveState, MoveStatus};
 pub use tidemark_protocol::{
     Bookmark, Delivered, FailureKind, Moment, MomentError, OnMiss, RequestId, ShortBookmark,

@@ -30,6 +30,7 @@ pub mod live;
 pub mod load;
 mod moment;
 pub mod node;
+pub mod pattern;
 pub mod placement;
 pub mod position;
 pub mod regions;

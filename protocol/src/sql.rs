@@ -6,7 +6,11 @@
 //! There is one difference. Texts copied from web pages have Unicode spaces between their words, above all U+00A0. SQLite takes
 //! them for letters. Here they are blank, and the engine replaces them with ASCII spaces before SQLite sees them.
 
+mod read_only;
+
 use std::borrow::Cow;
+
+pub use self::read_only::only_reads;
 
 /// What a token is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

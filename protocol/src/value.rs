@@ -62,6 +62,19 @@ pub enum ValueRef<'row> {
     Blob(&'row [u8]),
 }
 
+impl Value {
+    /// Returns the same value, without a copy of its bytes.
+    pub fn borrowed(&self) -> ValueRef<'_> {
+        match self {
+            Self::Null => ValueRef::Null,
+            Self::Integer(value) => ValueRef::Integer(*value),
+            Self::Real(value) => ValueRef::Real(*value),
+            Self::Text(text) => ValueRef::Text(text.as_bytes()),
+            Self::Blob(bytes) => ValueRef::Blob(bytes),
+        }
+    }
+}
+
 impl ValueRef<'_> {
     /// The value on its own. Text that is not UTF-8 has its bad bytes replaced by U+FFFD.
     pub fn to_owned(self) -> Value {

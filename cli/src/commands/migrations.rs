@@ -7,6 +7,7 @@ mod file_name;
 mod folder;
 mod layout;
 mod ledger;
+mod many;
 mod missing_files;
 mod other_tools;
 mod plan;
@@ -20,14 +21,17 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use serde_json::json;
+use tidemark_protocol::pattern::NamePattern;
 
 use self::folder::Folder;
 use self::ledger::Ledger;
+use self::many::{Many, RolloutArgs};
 use self::plan::Plan;
 use self::wrangler::Binding;
 use super::db::find_database;
+use super::matching::MatchingArgs;
 use super::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
@@ -47,16 +51,25 @@ enum Command {
     /// Create an empty migration file with the next number
     New(NewArgs),
     /// Show which migrations are applied and which are pending
-    List(DatabaseArgs),
+    List {
+        #[command(flatten)]
+        args: DatabaseArgs,
+        #[command(flatten)]
+        matching: MatchingArgs,
+    },
     /// Apply the pending migrations, each as one transaction
     Apply {
         /// Only show what would change, by applying them to a temporary branch
-        #[arg(long = "try")]
+        #[arg(long = "try", conflicts_with = "canary")]
         is_trial: bool,
         #[command(flatten)]
         checks: Checks,
         #[command(flatten)]
         args: DatabaseArgs,
+        #[command(flatten)]
+        rollout: RolloutArgs,
+        #[command(flatten)]
+        matching: MatchingArgs,
     },
     /// Record migrations as applied without running them, because another tool has
     Baseline {
@@ -97,7 +110,7 @@ struct NewArgs {
 
 #[derive(clap::Args, Debug)]
 struct DatabaseArgs {
-    /// Database, or its binding in wrangler's configuration [default: the only one]
+    /// Database, its binding in wrangler's configuration, or a pattern such as 'tenant-*' [default: the only one]
     #[arg(value_name = "DATABASE")]
     name: Option<String>,
     /// Print JSON
@@ -139,12 +152,31 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             let path = folder.create(&args.description)?;
             Ok(writeln!(terminal::stdout(), "{}", path.display())?)
         }
-        Command::List(args) => args.run(async |plan, _| list(&args, plan)).await,
+        Command::List { args, matching } => match args.pattern(!matching.except.is_empty())? {
+            Some(pattern) => {
+                Many::begin(pattern, &args, &matching, None)
+                    .await?
+                    .list()
+                    .await
+            }
+            None => args.run(async |plan, _| list(&args, plan)).await,
+        },
         Command::Apply {
             is_trial,
             checks,
             args,
+            rollout,
+            matching,
         } => {
+            if let Some(pattern) =
+                args.pattern(!matching.except.is_empty() || rollout.canary.is_some())?
+            {
+                let many = Many::begin(pattern, &args, &matching, Some(&checks)).await?;
+                return match is_trial {
+                    true => many.try_on_branches().await,
+                    false => many.apply(&rollout).await,
+                };
+            }
             let apply = async |plan: &Plan, ledger: &Ledger| {
                 let migrations = apply::pending(plan, ledger, &checks).await?;
                 match is_trial {
@@ -155,6 +187,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             args.run(apply).await
         }
         Command::Baseline { choice, args } => {
+            ensure!(
+                args.pattern(false)?.is_none(),
+                "baseline takes one database and no pattern, because the other tool may have run different files in each"
+            );
             args.run(async |plan, ledger| baseline::run(&args, &choice, plan, ledger).await)
                 .await
         }
@@ -182,6 +218,27 @@ impl ProjectArgs {
 }
 
 impl DatabaseArgs {
+    fn named(&self) -> Option<&str> {
+        self.name.as_deref().or(self.target.database())
+    }
+
+    fn is_named_by_variable(&self) -> bool {
+        let variable = std::env::var("TIDEMARK_DATABASE").ok();
+        self.name.is_none() && self.named() == variable.as_deref()
+    }
+
+    /// Returns the pattern that stands in place of a database. `is_needed` says that a flag makes no sense without one.
+    fn pattern(&self, is_needed: bool) -> anyhow::Result<Option<NamePattern>> {
+        let Some(text) = self.named().filter(|it| it.contains('*')) else {
+            ensure!(
+                !is_needed,
+                "--canary and --except need a pattern of databases, such as 'tenant-*'"
+            );
+            return Ok(None);
+        };
+        text.parse().map(Some).with_context(|| format!("'{text}'"))
+    }
+
     /// Returns the arguments that choose the same database, table and folder in another command.
     fn to_arguments(&self, database: Option<&str>) -> Vec<String> {
         let project = &self.project;
@@ -209,11 +266,9 @@ impl DatabaseArgs {
         &self,
         command: impl AsyncFnOnce(&Plan, &Ledger) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let named = self.name.as_deref().or(self.target.database());
+        let named = self.named();
         let (folder, binding) = self.project.find(named)?;
-        let variable = std::env::var("TIDEMARK_DATABASE").ok();
-        let is_from_variable = self.name.is_none() && named == variable.as_deref();
-        let environment = binding.environment_of(named, is_from_variable)?;
+        let environment = binding.environment_of(named, self.is_named_by_variable())?;
         let describe = |name: &str| format!("database {name}{environment}");
         let client = self.target.client(ANSWER_WAIT)?;
         let wanted = binding.database(named);
@@ -229,7 +284,9 @@ impl DatabaseArgs {
         let table = self.table.clone().or(binding.migrations_table);
         let ledger = Ledger {
             client,
-            database,
+            name: database.name,
+            uuid: database.uuid,
+            sends_scripts: false,
             table: table.unwrap_or_else(|| TABLE_DEFAULT.to_owned()),
             ignores_other_tools: self.ignore_other_tools,
             nodes: self.target.nodes().clone(),

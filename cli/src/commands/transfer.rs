@@ -15,8 +15,8 @@ use tidemark_convert::ScriptFile;
 
 pub(crate) use self::export::{Args as ExportArgs, Destination, dump, export_to, run as export};
 pub(crate) use self::import::{Args as ImportArgs, import_file, import_sql, run as import};
-pub(crate) use self::remote::Refused;
 use self::remote::Remote;
+pub(crate) use self::remote::{OutcomeUnknown, Refused};
 use crate::access::{NodeArgs, Nodes};
 use crate::output::named;
 

@@ -2,6 +2,7 @@
 
 use tidemark_directory::Whereabouts;
 use tidemark_protocol::node::{DatabaseInfo, DatabaseList, ListDatabases};
+use tidemark_protocol::pattern::{MATCHES_MAX, MatchedDatabase, NamePattern};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Node, PAGE_SIZE,
@@ -100,6 +101,34 @@ impl Cluster {
         let end = format!("{prefix}{}", char::MAX);
         let query = statement(&sql, [prefix.max(after), &end, after].map(text));
         read_json(&*self.voter, database, query).await
+    }
+
+    /// Returns the next databases that match, in the order of their names. A page never ends between two of one name.
+    pub async fn matching(
+        &self,
+        pattern: &NamePattern,
+        after: &str,
+    ) -> Result<Vec<MatchedDatabase>, Failure> {
+        self.require_home()?;
+        if !self.uses_registry() {
+            let catalogue = self.catalogue()?;
+            let later = catalogue.finished().skip_while(|it| *it.name <= *after);
+            let matched = later
+                .filter(|it| pattern.matches(&it.name))
+                .map(|it| MatchedDatabase {
+                    uuid: it.uuid,
+                    name: it.name.clone(),
+                    cell: CellId::HOME,
+                });
+            return Ok(matched.take(MATCHES_MAX).collect());
+        }
+        let later = "FROM names WHERE forget_ms IS NULL AND name > ?1 AND name GLOB ?2";
+        let sql = format!(
+            "SELECT json_object('uuid', uuid, 'name', name, 'cell', cell) {later} \
+             AND name <= (SELECT max(name) FROM (SELECT name {later} ORDER BY name LIMIT {MATCHES_MAX})) ORDER BY name"
+        );
+        let query = statement(&sql, [text(after), text(pattern)]);
+        read_json(&*self.voter, LocalId::REGISTRY, query).await
     }
 
     /// Lists the databases of all cells from the registry. One that is being created is listed from its claim on.

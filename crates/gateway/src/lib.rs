@@ -39,7 +39,6 @@ mod hrana;
 mod http;
 mod limits;
 mod metrics;
-mod read_only_check;
 mod router;
 mod serve;
 mod sql_request;

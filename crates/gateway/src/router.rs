@@ -14,7 +14,7 @@ use tidemark_protocol::load::LOAD_PATH;
 use tidemark_protocol::{Failure, Node};
 
 use crate::admin::{
-    audit, console, copies, index_advice, load, monitoring, openapi, revocation, status,
+    audit, console, copies, index_advice, load, matching, monitoring, openapi, revocation, status,
 };
 use crate::config::GatewayConfig;
 use crate::d1::transfer::{download, export, import, upload};
@@ -55,6 +55,7 @@ fn entries() -> Vec<Entry> {
         delete(databases!("/{database}"), databases::delete),
         post(databases!("/{database}/query"), query::query),
         post(databases!("/{database}/raw"), query::raw),
+        post(databases!("/{database}/script"), query::script),
         get(
             databases!("/{database}/time_travel/bookmark"),
             time_travel::bookmark,
@@ -120,6 +121,7 @@ fn entries() -> Vec<Entry> {
         ),
         get("/tidemark/v1/status", status::status),
         get("/tidemark/v1/cluster", status::cluster),
+        get("/tidemark/v1/databases", matching::list),
         post("/tidemark/v1/databases/{database}/verify", copies::verify),
         get(
             "/tidemark/v1/databases/{database}/replicas",

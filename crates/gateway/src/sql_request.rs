@@ -8,9 +8,10 @@ use bytes::Bytes;
 use tidemark_protocol::d1::{BadQuery, QueryBounds};
 use tidemark_protocol::node::{Answer, Executed};
 use tidemark_protocol::render::{AnswerShape, RowShape, ValueForm};
+use tidemark_protocol::sql::only_reads;
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Failure, Freshness, ReadContract, RequestId, Statement, headers,
+    Bookmark, DatabaseId, Failure, Freshness, ReadContract, RequestId, Rules, Statement, headers,
 };
 use tidemark_router::forwarder::{Effect, Outgoing};
 use tidemark_router::outcome::await_outcome;
@@ -22,7 +23,6 @@ use crate::access::Caller;
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
-use crate::read_only_check::only_reads;
 
 /// A body up to this size is parsed in well under a millisecond.
 const PARSED_INLINE_BYTES_MAX: usize = 256 << 10;
@@ -39,6 +39,7 @@ pub(crate) struct SqlRequest<'r> {
     pub(crate) database: &'r str,
     pub(crate) effect: Effect,
     pub(crate) shape: AnswerShape,
+    pub(crate) rules: Rules,
     pub(crate) parse: Parser,
 }
 
@@ -83,6 +84,7 @@ impl SqlRequest<'_> {
             texts.all(|sql| only_reads(sql))
         };
         self.is_query()
+            && self.rules == Rules::Request
             && self.body.len() <= EXAMINED_BYTES_MAX
             && (self.parse)(self.body, options.form, &bounds).is_ok_and(only_read)
     }
@@ -103,11 +105,13 @@ impl Routable for SqlRequest<'_> {
             None => return Ok(Attempt::UnknownDatabase),
         };
         trace::database(database);
-        let query = is_query.then(|| gateway.statistics.identify(&statements));
+        // Like those of an import, the statements of a script are not among the queries that the statistics list.
+        let is_listed = is_query && self.rules == Rules::Request;
+        let query = is_listed.then(|| gateway.statistics.identify(&statements));
         // The id of a probe's request belongs to the work that follows the probe.
         let request = options.request.filter(|_| is_query);
         let mut execute = caller.statements(database, statements, request, options)?;
-        execute.shape = self.shape;
+        (execute.shape, execute.rules) = (self.shape, self.rules);
         let answer = match await_outcome(execute.call.limit, caller.execute(execute)).await? {
             Executed::Answer(answer) => answer,
             Executed::Forward(why) => return Ok(Attempt::Forward(why)),
@@ -180,6 +184,7 @@ pub(crate) async fn probe(
         database,
         effect,
         shape: RowShape::Arrays.into(),
+        rules: Rules::Request,
         parse: any_read,
     };
     match request.run(options).await? {

@@ -1,7 +1,7 @@
 //! The values of a row, from its record in SQLite's file format.
 
+use tidemark_protocol::ValueRef;
 use tidemark_protocol::layout::Layout;
-use tidemark_protocol::{Value, ValueRef};
 
 /// Takes a number of one to nine bytes from the front.
 #[inline]
@@ -42,7 +42,7 @@ pub(crate) fn decode<'a>(
         values[at] = match stored {
             Some(ValueRef::Integer(integer)) if column.is_real => ValueRef::Real(integer as f64),
             Some(value) => value,
-            None => borrowed(&column.default),
+            None => column.default.borrowed(),
         };
     }
     if let Some(at) = layout.rowid_alias {
@@ -80,16 +80,6 @@ fn value<'a>(serial_type: u64, body: &mut &'a [u8]) -> Option<ValueRef<'a>> {
         _ if serial_type.is_multiple_of(2) => ValueRef::Blob(bytes),
         _ => ValueRef::Text(bytes),
     })
-}
-
-pub(crate) fn borrowed(value: &Value) -> ValueRef<'_> {
-    match value {
-        Value::Null => ValueRef::Null,
-        Value::Integer(integer) => ValueRef::Integer(*integer),
-        Value::Real(real) => ValueRef::Real(*real),
-        Value::Text(text) => ValueRef::Text(text.as_bytes()),
-        Value::Blob(bytes) => ValueRef::Blob(bytes),
-    }
 }
 
 /// Like `==`, but -0.0 differs from 0.0.

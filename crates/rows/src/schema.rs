@@ -11,7 +11,7 @@ use crate::change::Table;
 use crate::cursor::Rows;
 use crate::error::{Error, Result, corrupt};
 use crate::pages::{Pager, u32_at};
-use crate::record::{borrowed, is_identical};
+use crate::record::is_identical;
 use crate::walk::Runs;
 
 /// The root of `sqlite_schema`.
@@ -250,7 +250,7 @@ fn define(object: &Object, layouts: &dyn Layouts) -> Result<Table> {
 /// Whether any record means the same under both layouts, but for columns that `new` adds at the end. Names do not count.
 pub(crate) fn extends(new: &Layout, old: &Layout) -> bool {
     let reads_alike = |(new, old): (&Column, &Column)| {
-        new.is_real == old.is_real && is_identical(borrowed(&new.default), borrowed(&old.default))
+        new.is_real == old.is_real && is_identical(new.default.borrowed(), old.default.borrowed())
     };
     (&new.key, new.rowid_alias, new.is_without_rowid)
         == (&old.key, old.rowid_alias, old.is_without_rowid)

@@ -2,14 +2,17 @@
 
 use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_cells::{is_unmet, note_deleted_by, require_owned};
+use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::{ORIGIN, REVOKED};
 use tidemark_protocol::node::{
     DatabaseInfo, Deleted, EditDatabase, Outcome, RevokedToken, SizeLimit,
 };
+use tidemark_protocol::pattern::{MatchedDatabase, NamePattern};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, RequestId, Statement, Value};
 
 use super::Leader;
 use crate::catalogue::{describe, integer, remove_setting, set_size_limit, statement, text};
+use crate::failures::not_leading;
 use crate::pipeline::WriteResult;
 
 /// Expired tokens are refused without a record.
@@ -117,6 +120,19 @@ impl Leader<'_> {
             self.cluster.let_home_hear().await;
         }
         Ok(info)
+    }
+
+    /// Lists the next databases that match. A deposed leader would lack the newest ones.
+    pub(crate) async fn matching(
+        &self,
+        pattern: &NamePattern,
+        after: &str,
+        deadline: Deadline,
+    ) -> Result<Vec<MatchedDatabase>, Failure> {
+        if !self.confirm_or_time_out(deadline).await? {
+            return Err(not_leading());
+        }
+        self.cluster.matching(pattern, after).await
     }
 
     /// Writes to the catalogue, unless a move has given the database away by the time that the statements run.

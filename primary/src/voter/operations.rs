@@ -85,6 +85,13 @@ impl Primary {
             Operation::Branch(id, at, name) => {
                 boxed(async move { leader().await?.branch(id, at, name, call).await })
             }
+            Operation::Match(pattern, after) => boxed(async move {
+                within(
+                    deadline,
+                    leader().await?.matching(&pattern, &after, deadline),
+                )
+                .await?
+            }),
             Operation::Revoke(token) => {
                 boxed(async move { self.require_leader().await?.revoke(token).await })
             }

@@ -4,7 +4,7 @@
 
 use super::*;
 use crate::render::ResultSink;
-use crate::value::{Value, ValueRef};
+use crate::value::Value;
 
 const KEY: [u8; 16] = [7; 16];
 
@@ -27,16 +27,6 @@ fn changed(n: u8, name: Option<&str>) -> Vec<Value> {
     std::iter::once(id).chain(rest).collect()
 }
 
-fn shown(value: &Value) -> ValueRef<'_> {
-    match value {
-        Value::Null => ValueRef::Null,
-        Value::Integer(integer) => ValueRef::Integer(*integer),
-        Value::Real(real) => ValueRef::Real(*real),
-        Value::Text(text) => ValueRef::Text(text.as_bytes()),
-        Value::Blob(bytes) => ValueRef::Blob(bytes),
-    }
-}
-
 fn read(mut reader: CatalogueReader, changes: u64, databases: Vec<Vec<Value>>) -> CatalogueReading {
     let text = |text: &str| Value::Text(text.to_owned());
     let settings = vec![
@@ -52,7 +42,7 @@ fn read(mut reader: CatalogueReader, changes: u64, databases: Vec<Vec<Value>>) -
         for row in rows {
             reader.begin_row();
             for (index, value) in row.iter().enumerate() {
-                reader.cell(index, shown(value));
+                reader.cell(index, value.borrowed());
             }
             reader.end_row().unwrap();
         }

@@ -8,6 +8,7 @@ use super::{HistoryQuery, Moment, RevokedToken};
 use crate::dump::{DumpOptions, DumpOutput};
 use crate::embedded::Wanted;
 use crate::id::DatabaseId;
+use crate::pattern::NamePattern;
 use crate::placement::MoveAction;
 use crate::rights::Right;
 
@@ -52,6 +53,8 @@ pub enum Operation {
     /// Creates a database of this name from a past state of another, or else from the newest that was acknowledged. Returns
     /// its `DatabaseInfo`.
     Branch(DatabaseId, Option<Moment>, String),
+    /// Lists the next databases that match, by name and after this name, each as a `MatchedDatabase`. Only the home does this.
+    Match(NamePattern, String),
     /// Revokes a signed token.
     Revoke(RevokedToken),
 }
@@ -81,6 +84,8 @@ pub enum Target<'o> {
     /// A deleted database that comes back under this name. Rights follow names, so unless that is its former name, the caller
     /// needs the rights of a branch too.
     Renamed(DatabaseId, &'o str),
+    /// All databases that can match. The caller needs the right on each such name, whether a database has it or not.
+    Pattern(&'o NamePattern),
     /// Something of this name that concerns all databases. The caller needs the right on all of them.
     Cluster(&'o str),
 }
@@ -106,7 +111,7 @@ impl Operation {
     pub fn rule(&self) -> Rule<'_> {
         use Gives::{Nothing, Pages, Past, PastRows, Rows};
         use Right::{Administer, Read, Schema, Write};
-        use Target::{Cluster, Copy, Database, Name, Renamed};
+        use Target::{Cluster, Copy, Database, Name, Pattern, Renamed};
 
         let (right, target, gives, event) = match self {
             Self::Create(create) => (Administer, Name(&create.name), Nothing, Some("create")),
@@ -137,6 +142,7 @@ impl Operation {
                 (Administer, target, Pages("an undeletion"), Some("undelete"))
             }
             Self::Branch(id, _, name) => (Read, Copy(*id, name), Pages("a branch"), Some("branch")),
+            Self::Match(pattern, _) => (Read, Pattern(pattern), Nothing, None),
             Self::Revoke(token) => (Administer, Cluster(&token.id), Nothing, Some("revoke")),
         };
         Rule { right, target, gives, event }
@@ -144,11 +150,11 @@ impl Operation {
 }
 
 impl Target<'_> {
-    /// Returns the database, unless the target is a name or the cluster.
+    /// Returns the database, unless the target is a name, a pattern or the cluster.
     pub fn database(self) -> Option<DatabaseId> {
         match self {
             Self::Database(id) | Self::Copy(id, _) | Self::Renamed(id, _) => Some(id),
-            Self::Name(_) | Self::Cluster(_) => None,
+            Self::Name(_) | Self::Pattern(_) | Self::Cluster(_) => None,
         }
     }
 }

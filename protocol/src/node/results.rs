@@ -6,6 +6,7 @@ use super::{Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryEntry, Veri
 use crate::bookmark::Bookmark;
 use crate::embedded::Pulled;
 use crate::index_advice::IndexAdvice;
+use crate::pattern::MatchedDatabase;
 use crate::placement::MoveStatus;
 
 /// The result of an [`Operation`](super::Operation). It converts from and to the type that the operation names.
@@ -27,6 +28,8 @@ pub enum Performed {
     History(Vec<HistoryEntry>),
     /// Advice on indexes.
     IndexAdvice(IndexAdvice),
+    /// Databases that match a pattern.
+    Matched(Vec<MatchedDatabase>),
     /// How far a move has got.
     Move(MoveStatus),
     /// What a restore would change.

@@ -386,23 +386,13 @@ fn any_value() -> impl Strategy<Value = Value> {
     ]
 }
 
-fn borrowed(value: &Value) -> ValueRef<'_> {
-    match value {
-        Value::Null => ValueRef::Null,
-        Value::Integer(integer) => ValueRef::Integer(*integer),
-        Value::Real(real) => ValueRef::Real(*real),
-        Value::Text(text) => ValueRef::Text(text.as_bytes()),
-        Value::Blob(blob) => ValueRef::Blob(blob),
-    }
-}
-
 proptest! {
     #[test]
     fn exact_values_come_back_as_parameters(
         values in prop::collection::vec(any_value(), 1..8),
     ) {
         // What the exact form writes it also reads: a client may hand rows back as they came.
-        let row: Vec<_> = values.iter().map(borrowed).collect();
+        let row: Vec<_> = values.iter().map(Value::borrowed).collect();
         let names = vec!["c"; row.len()];
         let out = results(RowShape::Arrays, ValueForm::Exact, &names, &[&row]);
         let rows = out.split_once(r#""rows":["#).unwrap().1.strip_suffix("]}").unwrap();
@@ -421,7 +411,7 @@ proptest! {
     fn d1_form_is_json_and_numbers_are_doubles(
         values in prop::collection::vec(any_value(), 1..8),
     ) {
-        let row: Vec<_> = values.iter().map(borrowed).collect();
+        let row: Vec<_> = values.iter().map(Value::borrowed).collect();
         let names: Vec<_> = (0..row.len()).map(|n| format!("c{n}")).collect();
         let names: Vec<_> = names.iter().map(String::as_str).collect();
         let out = results(RowShape::Objects, ValueForm::D1, &names, &[&row]);

@@ -2,6 +2,7 @@
 
 mod in_use;
 mod joining;
+mod many;
 mod moves;
 mod names;
 mod on_demand;

@@ -25,7 +25,7 @@ const CHECK_DROPS: &str = "PRAGMA check_drops;";
 const CHECK_FAILED: &str = "check_drops failed: ";
 
 /// `apply` gives up if other clients outdate so many of its plans.
-const PLANS_MAX: usize = 20;
+pub(super) const PLANS_MAX: usize = 20;
 
 /// A migration that is ready to run.
 pub(super) struct Migration {
@@ -55,7 +55,6 @@ pub(super) async fn run(
     plan: &Plan,
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
-    let database = &ledger.database;
     if let Some(applied) = plan.describe_applied().filter(|_| !args.json) {
         note!("{applied}");
     }
@@ -67,7 +66,7 @@ pub(super) async fn run(
             let mut rest = &migrations[..];
             while let [migration, later @ ..] = rest {
                 if applied.is_empty() {
-                    let bookmark = ledger.client.current_bookmark(&database.uuid).await?;
+                    let bookmark = ledger.client.current_bookmark(&ledger.uuid).await?;
                     previous = Some(bookmark.to_string());
                 }
                 let name = &migration.name;
@@ -107,7 +106,7 @@ pub(super) async fn run(
     let previous = previous.filter(|_| !applied.is_empty());
     if args.json {
         let report = json!({
-            "database": database.name,
+            "database": ledger.name,
             "applied": applied,
             "left_out": Vec::from_iter(plan.layout.left_out.values().flatten()),
             "missing": Vec::from_iter(plan.missing()),
@@ -117,11 +116,11 @@ pub(super) async fn run(
         });
         writeln!(out, "{report}")?;
     } else if let Some(bookmark) = previous {
-        let undo = ["db", "restore", &database.name, "--to", &bookmark];
+        let undo = ["db", "restore", &ledger.name, "--to", &bookmark];
         let undo = args.target.nodes().command_line(&undo);
         writeln!(out, "to undo this and all later writes:\n  {undo}")?;
     } else if outcome.is_ok() {
-        writeln!(out, "{} has no pending migrations", database.name)?;
+        writeln!(out, "{} has no pending migrations", ledger.name)?;
     }
     outcome
 }
@@ -226,11 +225,10 @@ impl Migration {
                 ledger.baseline_command(name)
             );
         };
-        let endpoint = target.endpoint(&ledger.client, &ledger.database.uuid)?;
         // Each further round needs another of our migrations to be recorded.
         while !recorded.contains(&self.recorded_as) {
             let sql = format!("{head}{}{tail}", ledger.check_statement(recorded));
-            let running = endpoint.run_sql(name, &sql);
+            let running = ledger.run(target, name, &sql);
             let error = match progress::during(format!("applying {name}"), running).await {
                 Ok(bookmark) => {
                     recorded.retain(|it| !self.replaces.contains(it));
@@ -246,9 +244,12 @@ impl Migration {
             if !error.is::<Refused>() {
                 return Err(error.context(format!("apply {name} (it is safe to try again)")));
             }
-            let Some(now) = ledger.names().await.ok().filter(|now| now != recorded) else {
+            // Without the table, a refusal by the check could pass for an error in the file.
+            let now = ledger.names().await;
+            let now = now.with_context(|| format!("{name} did not run ({error})"))?;
+            if now == *recorded {
                 return Err(self.locate(&sql, &error.to_string()));
-            };
+            }
             let ours = || std::iter::once(self).chain(later);
             let (gone, new) = (&*recorded - &now, &now - &*recorded);
             // A migration may delete records, and a repeatable one replaces its own.

@@ -60,12 +60,12 @@ pub(super) async fn run(
         let create = plan.entries.is_none().then(|| ledger.create_statement());
         let records = migrations.iter().map(|it| ledger.record_statements(it));
         let sql = String::from_iter(create.into_iter().chain(records));
-        let database = ledger.client.database(&ledger.database.uuid);
+        let database = ledger.client.database(&ledger.uuid);
         let recorded = progress::during("recording", database.exec(sql).into_future()).await;
         recorded.context("record the migrations")?;
     }
     let names = Vec::from_iter(migrations.iter().map(|it| &it.file.path));
-    let (mut out, database) = (terminal::stdout(), &ledger.database.name);
+    let (mut out, database) = (terminal::stdout(), &ledger.name);
     if args.json {
         return Ok(writeln!(
             out,

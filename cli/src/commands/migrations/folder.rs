@@ -43,6 +43,16 @@ impl Folder {
         })
     }
 
+    /// Fails if the folder does not exist.
+    pub(super) fn require(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.path.is_dir(),
+            "there is no folder '{}': create it with `tidemark migrations new`, or name another with --dir",
+            self.path.display()
+        );
+        Ok(())
+    }
+
     /// Whether a file matches the pattern, if there is one.
     pub(super) fn matches(&self, name: &str) -> Option<bool> {
         Some(self.pattern.as_ref()?.matches_with(name, MATCHING))

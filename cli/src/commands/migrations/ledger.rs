@@ -4,23 +4,30 @@ use std::collections::BTreeSet;
 
 use anyhow::Context as _;
 use serde::Deserialize;
-use tidemark_client::{Client, DatabaseInfo};
+use tidemark_client::{Client, Error, FailureKind};
 use tidemark_protocol::dump::quoted;
 
 use super::file_name::Kind;
 use super::layout::{CHECKSUM_SIGN, Member};
 use crate::access::NodeArgs;
+use crate::commands::transfer::{Refused, Target};
+use crate::output::double_quoted_string;
 use crate::progress::Progress;
+use crate::terminal::note;
 
 #[derive(Clone, Debug)]
 pub(super) struct Ledger {
     pub(super) client: Client,
-    pub(super) database: DatabaseInfo,
+    /// The name and the UUID of the database.
+    pub(super) name: String,
+    pub(super) uuid: String,
     pub(super) table: String,
     pub(super) ignores_other_tools: bool,
     /// The nodes, and the other arguments that led to this database, table and folder.
     pub(super) nodes: NodeArgs,
     pub(super) arguments: Vec<String>,
+    /// A migration is first sent in one request. A node runs only a few imports at a time.
+    pub(super) sends_scripts: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -30,11 +37,56 @@ pub(super) struct Entry {
 }
 
 impl Ledger {
+    /// Whether the row `t` of the schema is of a table that was made as this one is.
+    pub(super) const CONDITION: &str =
+        "t.sql LIKE '%name TEXT UNIQUE,%applied_at TIMESTAMP DEFAULT CURRENT_TIMESTAMP NOT NULL%'";
+
+    /// Runs the SQL of the file `name` as one transaction, and returns the bookmark of the new state. The SQL must fail if it has
+    /// run before.
+    pub(super) async fn run(
+        &self,
+        target: &Target,
+        name: &str,
+        sql: &str,
+    ) -> anyhow::Result<Option<String>> {
+        if self.sends_scripts {
+            match self.client.run_script(&self.uuid, sql).await {
+                Ok(outcome) => {
+                    for word in &outcome.meta.double_quoted_strings {
+                        note!("warning: {name}: {}", double_quoted_string(word));
+                    }
+                    return Ok(outcome.bookmark);
+                }
+                Err(Error::Failed {
+                    kind: FailureKind::Sql | FailureKind::Forbidden,
+                    message,
+                    ..
+                }) => {
+                    return Err(Refused(message).into());
+                }
+                // An import may be larger and take longer, and older nodes have it.
+                Err(
+                    Error::Unknown { .. }
+                    | Error::Failed {
+                        kind:
+                            FailureKind::TooLarge | FailureKind::Deadline | FailureKind::BadRequest,
+                        ..
+                    },
+                ) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        target
+            .endpoint(&self.client, &self.uuid)?
+            .run_sql(name, sql)
+            .await
+    }
+
     /// Returns the applied migrations in their order, or `None` if the table does not exist yet.
     pub(super) async fn read(&self) -> anyhow::Result<Option<Vec<Entry>>> {
         let _progress = Progress::spinner("reading the applied migrations");
         let context = || format!("read the table {}", self.table);
-        let database = self.client.database(&self.database.uuid);
+        let database = self.client.database(&self.uuid);
         let table = database.prepare("SELECT 1 FROM sqlite_schema WHERE name = ? COLLATE NOCASE");
         let table = table.bind(self.table.as_str()).first::<i64>().await;
         if table.with_context(context)?.is_none() {
@@ -49,9 +101,11 @@ impl Ledger {
 
     /// Whether no other table was made as this one is, for another folder.
     pub(super) async fn is_the_only_one(&self) -> anyhow::Result<bool> {
-        let sql = "SELECT 1 FROM sqlite_schema WHERE name <> ? COLLATE NOCASE \
-                   AND sql LIKE '%name TEXT UNIQUE,%applied_at TIMESTAMP DEFAULT CURRENT_TIMESTAMP NOT NULL%'";
-        let other = self.client.database(&self.database.uuid).prepare(sql);
+        let sql = format!(
+            "SELECT 1 FROM sqlite_schema t WHERE name <> ? COLLATE NOCASE AND {}",
+            Self::CONDITION
+        );
+        let other = self.client.database(&self.uuid).prepare(sql);
         let other = other.bind(self.table.as_str()).first::<i64>().await;
         Ok(other
             .context("look for other tables of migrations")?
@@ -115,7 +169,7 @@ impl Ledger {
 
     /// Whether the node is of a release that ignores `PRAGMA check_drops`.
     pub(super) async fn cannot_check_drops(&self) -> bool {
-        let database = self.client.database(&self.database.uuid);
+        let database = self.client.database(&self.uuid);
         let answer = database.prepare("PRAGMA check_drops").first::<i64>().await;
         matches!(answer, Ok(None))
     }

@@ -153,6 +153,12 @@ pub(super) struct Listed<'a> {
     pub(super) states: Vec<State>,
 }
 
+/// Returns SQL that says whether the row `t` of the schema may be of another tool's table.
+pub(super) fn condition() -> String {
+    let names = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
+    format!("lower(t.name) IN ({names}) OR t.sql LIKE 'CREATE TABLE%installed_rank%script%'")
+}
+
 /// Reads the tables of other tools, also those of Flyway's that may be about other files.
 pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec<Table>> {
     let files = folder.files()?;
@@ -161,11 +167,11 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
         let all = files.iter().map(|it| checksum(folder, it));
         BTreeSet::from_iter(all.filter(|it| it != "0"))
     });
-    let database = ledger.client.database(&ledger.database.uuid);
-    let names = TABLES.map(|(table, ..)| format!("'{table}'")).join(", ");
+    let database = ledger.client.database(&ledger.uuid);
     let columns = format!(
         "SELECT lower(t.name) AS \"of\", lower(c.name) AS name FROM sqlite_schema t, pragma_table_info(t.name) c \
-         WHERE t.type = 'table' AND (lower(t.name) IN ({names}) OR t.sql LIKE 'CREATE TABLE%installed_rank%script%')"
+         WHERE t.type = 'table' AND ({})",
+        condition()
     );
     let columns = database.prepare(columns).all::<Column>();
     let columns = columns.await.context("look for other tools' tables")?.rows;

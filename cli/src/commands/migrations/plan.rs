@@ -28,11 +28,7 @@ pub(super) struct Plan {
 impl Plan {
     /// Reads both, and names each file that is left out or missing.
     pub(super) async fn read(folder: Folder, ledger: &Ledger) -> anyhow::Result<Self> {
-        ensure!(
-            folder.path.is_dir(),
-            "there is no folder '{}': create it with `tidemark migrations new`, or name another with --dir",
-            folder.path.display()
-        );
+        folder.require()?;
         let entries = ledger.read().await?;
         let mut shared = second_folder::records(&folder, &names(entries.as_deref()))?;
         if !shared.is_empty() && !ledger.is_the_only_one().await? {

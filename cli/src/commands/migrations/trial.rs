@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Write as _;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use serde::Serialize;
 use serde_json::json;
 use tidemark_client::{FailureKind, Past};
@@ -16,12 +16,12 @@ use crate::commands::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
 
-/// The branch's name begins with so many bytes of the database's, so that a token for `shop*` covers it.
+/// The branch's name has so many bytes of the database's.
 const NAME_BYTES_KEPT: usize = 100;
 
 /// What the migrations do to one table, index, view or trigger.
 #[derive(Debug, Serialize)]
-struct Change {
+pub(super) struct Change {
     #[serde(rename = "type")]
     kind: String,
     name: String,
@@ -31,16 +31,23 @@ struct Change {
     rows_changed: u64,
 }
 
+/// The user has pressed Ctrl-C.
+#[derive(Debug, thiserror::Error)]
+#[error("interrupted")]
+pub(super) struct Interrupted;
+
 pub(super) async fn run(
     args: &DatabaseArgs,
     migrations: &[Migration],
     recorded: BTreeSet<String>,
     ledger: &Ledger,
 ) -> anyhow::Result<()> {
-    let database = &ledger.database.name;
+    let database = &ledger.name;
     let mut changes = Vec::new();
     if !migrations.is_empty() {
-        let tried = on_branch(migrations, recorded, ledger, &args.target).await;
+        // A token for `shop*` covers this name.
+        let stem = format!("{}-try", stem(database));
+        let tried = on_branch(&stem, migrations, recorded, ledger, &args.target).await;
         changes =
             tried.with_context(|| format!("the trial failed, and {database} is unchanged"))?;
     }
@@ -61,28 +68,33 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Makes the branch, tries the migrations, and deletes the branch, also after an error or Ctrl-C.
-async fn on_branch(
+/// Shortens the name of a database, so that there is room for the rest of its branch's name.
+pub(super) fn stem(name: &str) -> &str {
+    &name[..name.floor_char_boundary(NAME_BYTES_KEPT)]
+}
+
+/// Makes a branch whose name begins with `stem`, tries the migrations, and deletes the branch, also after an error or Ctrl-C.
+pub(super) async fn on_branch(
+    stem: &str,
     migrations: &[Migration],
     recorded: BTreeSet<String>,
     ledger: &Ledger,
     target: &Target,
 ) -> anyhow::Result<Vec<Change>> {
-    let (client, source) = (&ledger.client, &ledger.database);
-    let stem = &source.name[..source.name.floor_char_boundary(NAME_BYTES_KEPT)];
-    let name = format!("{stem}-try-{:08x}", fastrand::u32(..));
+    let (client, name) = (&ledger.client, format!("{stem}-{:08x}", fastrand::u32(..)));
     let stop = tidemark_server::stop_token()?;
     // Ctrl-C does not end this wait, because the branch could then appear after its deletion.
-    let branch = client.branch_database(&source.uuid, &name, None);
+    let branch = client.branch_database(&ledger.uuid, &name, None);
     let context = || format!("create the branch {name}");
     let changes = match progress::during("creating a branch", branch).await {
         Ok(database) => {
             let branch = Ledger {
-                database,
+                name: database.name,
+                uuid: database.uuid,
                 ..ledger.clone()
             };
             let tried = stop.run_until_cancelled(compare(migrations, recorded, &branch, target));
-            tried.await.unwrap_or_else(|| Err(anyhow!("interrupted")))
+            tried.await.unwrap_or_else(|| Err(Interrupted.into()))
         }
         Err(error) if error.may_have_happened() => Err(error).with_context(context),
         Err(error) => return Err(error).with_context(context),
@@ -103,7 +115,7 @@ async fn compare(
     branch: &Ledger,
     target: &Target,
 ) -> anyhow::Result<Vec<Change>> {
-    let uuid = &branch.database.uuid;
+    let uuid = &branch.uuid;
     // This request waits until the branch is copied.
     let patient = target.client(tidemark_protocol::contract::DEADLINE_MAX)?;
     let before = progress::during("copying the database", patient.current_bookmark(uuid)).await?;
@@ -141,7 +153,7 @@ impl From<Difference> for Change {
     }
 }
 
-fn show(changes: Vec<Change>) -> String {
+pub(super) fn show(changes: Vec<Change>) -> String {
     if changes.is_empty() {
         return "no table or row would change".to_owned();
     }

@@ -73,12 +73,12 @@ struct BrokenOff(String);
 /// Why an import did not take effect.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Refused(pub(super) String);
+pub(crate) struct Refused(pub(crate) String);
 
 /// Contact was lost, so the import may have taken effect.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("whether it took effect is unknown (request {0})")]
-pub(super) struct OutcomeUnknown(RequestId);
+pub(crate) struct OutcomeUnknown(RequestId);
 
 /// The tries of one import.
 struct Tries {

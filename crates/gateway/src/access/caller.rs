@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_host::Deadline;
+use tidemark_protocol::pattern::NamePattern;
 use tidemark_protocol::{
     Call, DatabaseId, Failure, FailureKind, Freshness, Node, RequestId, Right, Rights,
 };
@@ -196,6 +197,21 @@ impl Caller<'_> {
             return Ok(());
         }
         Err(self.refuse(Failure::lacks(right), || Some(Object::named(name))))
+    }
+
+    /// Fails unless the caller has this right on every name that the pattern can match.
+    fn check_pattern(&self, pattern: &NamePattern, right: Right) -> Result<(), Failure> {
+        if self
+            .rights_by(|grants| grants.on_all_of(pattern))
+            .has(right)
+        {
+            return Ok(());
+        }
+        let text = format!(
+            "The token does not have the right '{right}' for every name that '{pattern}' can match"
+        );
+        let failure = Failure::new(FailureKind::Forbidden, text);
+        Err(self.refuse(failure, || Some(Object::named(&pattern.to_string()))))
     }
 
     /// Fails unless the caller has this right on all databases, as operations on the whole cluster require.

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
+use tidemark_protocol::pattern::NamePattern;
 use tidemark_protocol::{DatabaseId, Right, Rights};
 
 use super::Owner;
@@ -154,8 +155,7 @@ pub(crate) struct Grants {
 enum Databases {
     All,
     Named(String),
-    /// The parts of a pattern between its stars.
-    Like(Vec<String>),
+    Like(NamePattern),
 }
 
 impl PresentedClaims {
@@ -298,6 +298,18 @@ impl Grants {
             .any(|(databases, _)| databases.may_be_id())
     }
 
+    /// Returns the rights that apply to every name that a pattern can match.
+    pub(crate) fn on_all_of(&self, pattern: &NamePattern) -> Rights {
+        let grants = self.rights.iter();
+        let meant = grants.filter(|(databases, _)| match databases {
+            Databases::All => true,
+            // In libSQL's claims a star is part of a name.
+            Databases::Named(name) => pattern.parts() == std::slice::from_ref(name),
+            Databases::Like(own) => own.covers(pattern),
+        });
+        meant.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
+    }
+
     /// Returns the rights on a database that has these names.
     pub(crate) fn on(&self, names: &[&str]) -> Rights {
         let grants = self.rights.iter();
@@ -313,7 +325,8 @@ impl Databases {
         match self {
             Self::All => false,
             Self::Named(name) => name.parse::<DatabaseId>().is_ok(),
-            Self::Like(parts) => {
+            Self::Like(pattern) => {
+                let parts = pattern.parts();
                 let bytes = parts.iter().flat_map(|part| part.bytes());
                 parts.iter().all(is_part)
                     && bytes.filter(u8::is_ascii_hexdigit).count() >= UUID_DIGITS_MIN
@@ -325,7 +338,7 @@ impl Databases {
         if !pattern.is_empty() && pattern.bytes().all(|byte| byte == b'*') {
             Self::All
         } else if pattern.contains('*') {
-            Self::Like(pattern.split('*').map(str::to_owned).collect())
+            Self::Like(NamePattern::unchecked(pattern))
         } else {
             Self::Named(pattern.to_owned())
         }
@@ -335,30 +348,11 @@ impl Databases {
         match self {
             Self::All => true,
             Self::Named(own) => own == name,
-            Self::Like(parts) => {
-                is_like(parts, name) && (self.may_be_id() || name.parse::<DatabaseId>().is_err())
+            Self::Like(pattern) => {
+                pattern.matches(name) && (self.may_be_id() || name.parse::<DatabaseId>().is_err())
             }
         }
     }
-}
-
-/// Whether the name has all parts in order, begins with the first and ends with the last. There are at least two parts.
-fn is_like(parts: &[String], name: &str) -> bool {
-    let [first, between @ .., last] = parts else {
-        return false;
-    };
-    let rest = name.strip_prefix(first.as_str());
-    let Some(mut rest) = rest.and_then(|rest| rest.strip_suffix(last.as_str())) else {
-        return false;
-    };
-    // The first match leaves the most room for the later parts.
-    for part in between {
-        let Some(at) = rest.find(part.as_str()) else {
-            return false;
-        };
-        rest = &rest[at + part.len()..];
-    }
-    true
 }
 
 #[cfg(test)]
@@ -407,6 +401,23 @@ mod tests {
         ] {
             assert_eq!(rights(claims, &["shop"]), shop, "{claims}");
             assert_eq!(rights(claims, &["blog"]), blog, "{claims}");
+        }
+    }
+
+    #[test]
+    fn rights_on_a_pattern_are_those_on_every_name_that_it_can_match() {
+        for (claims, pattern, may_read) in [
+            ("{}", "*", true),
+            (r#"{"tidemark":{"read":["t-*"]}}"#, "t-eu-*", true),
+            (r#"{"tidemark":{"read":["t-eu-*"]}}"#, "t-*", false),
+            (r#"{"tidemark":{"read":["t-1"]}}"#, "t-1", true),
+            (r#"{"tidemark":{"read":["t-1"]}}"#, "t-1*", false),
+            (r#"{"tidemark":{"administer":["*"]}}"#, "t-*", false),
+            (r#"{"id":"t-*"}"#, "t-*", false),
+        ] {
+            let presented: PresentedClaims = serde_json::from_str(claims).unwrap();
+            let rights = presented.grants().on_all_of(&pattern.parse().unwrap());
+            assert_eq!(rights.has(Right::Read), may_read, "{claims} {pattern}");
         }
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod copies;
 pub(crate) mod index_advice;
 pub(crate) mod load;
 pub(crate) mod map;
+pub(crate) mod matching;
 pub(crate) mod monitoring;
 pub(crate) mod openapi;
 pub(crate) mod revocation;

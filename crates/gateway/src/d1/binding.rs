@@ -17,7 +17,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use tidemark_protocol::render::{AnswerShape, Elements, RowShape};
-use tidemark_protocol::{Failure, FailureKind, ReadContract, d1, headers};
+use tidemark_protocol::{Failure, FailureKind, ReadContract, Rules, d1, headers};
 use tidemark_router::forwarder::Effect;
 
 use crate::gateway::{Gateway, Shared};
@@ -68,6 +68,7 @@ async fn run(gateway: &Gateway, database: Result<String, Failure>, request: Requ
             database: &database,
             effect: Effect::MayWrite,
             shape,
+            rules: Rules::Request,
             parse: d1::parse_binding,
         };
         let ran = match request.run(&options).await {

@@ -1,10 +1,10 @@
-//! The handlers of `query` and `raw`: SQL in, rows out.
+//! The handlers of `query`, `raw` and `script`, which run the SQL in the body of the request.
 
 use axum::extract::{Path, Request};
 use axum::http::Method;
 use axum::response::Response;
-use tidemark_protocol::d1;
 use tidemark_protocol::render::RowShape;
+use tidemark_protocol::{Rules, d1};
 use tidemark_router::forwarder::Effect;
 
 use crate::gateway::{Gateway, Shared};
@@ -15,28 +15,34 @@ use crate::metrics::Route;
 use crate::sql_request::{SqlOutcome, SqlRequest};
 
 pub(crate) async fn query(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let shape = RowShape::Objects;
-    run(&gateway, QueryPath { shape, path }, request).await
+    let route = Route::Query;
+    run(&gateway, QueryPath { route, path }, request).await
 }
 
 pub(crate) async fn raw(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let shape = RowShape::Arrays;
-    run(&gateway, QueryPath { shape, path }, request).await
+    let route = Route::Raw;
+    run(&gateway, QueryPath { route, path }, request).await
+}
+
+/// Runs SQL as an import does, but in one request, and without waiting for other imports.
+pub(crate) async fn script(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    let route = Route::Import;
+    run(&gateway, QueryPath { route, path }, request).await
 }
 
 /// The parts of a query's path.
 pub(crate) struct QueryPath {
-    shape: RowShape,
+    route: Route,
     path: DatabasePath,
 }
 
 /// Matches the path of [`query`] or [`raw`], unless it has percent-encoding.
 pub(crate) fn match_path(method: &Method, path: &str) -> Option<QueryPath> {
     let path = path.strip_prefix("/client/v4/accounts/")?;
-    let (path, shape) = if let Some(path) = path.strip_suffix("/query") {
-        (path, RowShape::Objects)
+    let (path, route) = if let Some(path) = path.strip_suffix("/query") {
+        (path, Route::Query)
     } else {
-        (path.strip_suffix("/raw")?, RowShape::Arrays)
+        (path.strip_suffix("/raw")?, Route::Raw)
     };
     let slash = path.bytes().position(|byte| byte == b'/')?;
     let (account, rest) = path.split_at(slash);
@@ -46,20 +52,22 @@ pub(crate) fn match_path(method: &Method, path: &str) -> Option<QueryPath> {
         !name.is_empty() && bytes.all(|byte| byte != b'/' && byte != b'%')
     };
     (method == Method::POST && plain(account) && plain(database)).then(|| QueryPath {
-        shape,
+        route,
         path: Ok(Path((account.to_owned(), database.to_owned()))),
     })
 }
 
 pub(crate) async fn run(
     gateway: &Gateway,
-    QueryPath { shape, path }: QueryPath,
+    QueryPath { route, path }: QueryPath,
     request: Request,
 ) -> Response {
-    let route = if shape == RowShape::Arrays {
-        Route::Raw
+    let (shape, rules) = if route == Route::Raw {
+        (RowShape::Arrays, Rules::Request)
+    } else if route == Route::Import {
+        (RowShape::Objects, Rules::Script)
     } else {
-        Route::Query
+        (RowShape::Objects, Rules::Request)
     };
     let (head, body) = request.into_parts();
     let caller = &gateway.caller(route, &head);
@@ -73,10 +81,10 @@ pub(crate) async fn run(
             caller,
             head: &head,
             body: &body.bytes,
-
             database: &database,
             effect: Effect::MayWrite,
             shape: shape.into(),
+            rules,
             parse: d1::parse_query,
         };
         match request.run(&options).await? {

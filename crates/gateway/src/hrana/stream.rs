@@ -14,6 +14,7 @@ use tidemark_protocol::dump::EndCheck;
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::node::{Answer, Executed, Rules};
 use tidemark_protocol::render::RowShape;
+use tidemark_protocol::sql::only_reads;
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Statement, Why,
@@ -33,7 +34,6 @@ use crate::access::Caller;
 use crate::bookmark_cache::newer;
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
-use crate::read_only_check::only_reads;
 use crate::sql_request::{has_shape, other_request};
 
 /// The counters that follow the rows of a statement that costs nothing. Some clients need all of them.

@@ -22,6 +22,7 @@ use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::Response;
 use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::live::{Body, ETag, Read, ReadAnswer, ReadOutcome};
+use tidemark_protocol::sql::only_reads;
 use tidemark_protocol::{
     DatabaseId, Executed, Failure, FailureKind, Freshness, Moment, ReadContract, RequestId, headers,
 };
@@ -37,7 +38,6 @@ use crate::http::options::RequestOptions;
 use crate::http::paths::{self, NamePath};
 use crate::http::{cors, envelope, header};
 use crate::metrics::Route;
-use crate::read_only_check::only_reads;
 
 /// Carries `Cache-Control` between nodes. Any client can ask as a node does, and no cache must keep what it then gets: the
 /// answer may be compressed in a way that only nodes undo.

@@ -44,7 +44,7 @@ const FILE: &str = r#"{"action":"init","etag":"0123456789abcdef0123456789abcdef"
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the description, below [`DATABASES`] where it begins with a dot, with a body that it understands.
-const TABLE: [(&str, &str, &str, Needs); 75] = [
+const TABLE: [(&str, &str, &str, Needs); 77] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -53,6 +53,7 @@ const TABLE: [(&str, &str, &str, Needs); 75] = [
     ("DELETE", "./{database}", "", ADMINISTER),
     ("POST", "./{database}/query", SQL, READ),
     ("POST", "./{database}/raw", SQL, READ),
+    ("POST", "./{database}/script", SQL, WRITE),
     ("POST", "./{database}/import", FILE, WRITE),
     (
         "POST",
@@ -167,6 +168,7 @@ const TABLE: [(&str, &str, &str, Needs); 75] = [
         "",
         READ,
     ),
+    ("GET", "/tidemark/v1/databases?pattern=shop-*", "", READ),
     ("GET", "/tidemark/v1/tokens/revoked", "", Everywhere),
     (
         "POST",

@@ -13,7 +13,6 @@ use tidemark_protocol::layout::Layout;
 use tidemark_protocol::render::{Discard, RowCollector};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Seq, Statement, Transaction, Value, ValueRef};
 
-use crate::record::borrowed;
 use crate::{Change, Pages, Queryable, Row, Sink};
 
 const STAMP: Stamp = Stamp {
@@ -144,7 +143,7 @@ impl Queryable for Database {
         self.rows(sql)
             .iter()
             .flatten()
-            .for_each(|value| take(borrowed(value)));
+            .for_each(|value| take(value.borrowed()));
         true
     }
 }

@@ -99,6 +99,7 @@ impl<'t> Tour<'t> {
         let (write, read) = (json!({ "sql": self.write }), json!({ "sql": self.read }));
         for line in [
             "POST ~/@/raw",
+            "POST ~/@/script",
             "POST /query",
             "POST /execute",
             "POST /d1/@/query",

@@ -127,6 +127,9 @@ async fn queries(walk: &mut Walk, node: &Node) {
                 .await;
         }
     }
+    let script = json!({ "sql": "BEGIN; UPDATE t SET b = b; SELECT 1; COMMIT;" });
+    let ran = walk.post(node, &format!("{shop}/script"), script).await;
+    assert_eq!(ran.json["result"][0]["results"], json!([]), "{}", ran.text);
     for refused in [json!({}), json!({ "sql": "SELECT * FROM nope" })] {
         walk.post(node, &format!("{shop}/query"), refused).await;
     }
@@ -273,6 +276,7 @@ async fn the_rest(walk: &mut Walk, node: &Node) {
         "/client/v4/user/tokens/verify",
         "/tidemark/v1/status",
         "/tidemark/v1/cluster",
+        "/tidemark/v1/databases?pattern=s*&after=s",
         "/tidemark/v1/tokens/revoked",
         "/tidemark/v1/audit?limit=1000",
         "/tidemark/v1/load?seconds=1",

@@ -74,6 +74,7 @@ impl Caller<'_> {
                 self.check(id, rule.right)?
             }
             Target::Name(name) => self.check_name(name, rule.right)?,
+            Target::Pattern(pattern) => self.check_pattern(pattern, rule.right)?,
             Target::Cluster(_) => self.check_everywhere(rule.right)?,
         }
         match rule.gives {
@@ -85,7 +86,9 @@ impl Caller<'_> {
         match rule.target {
             Target::Copy(_, name) => self.check_name(name, Right::Administer),
             Target::Renamed(id, name) => self.check_new_name(id, name, call).await,
-            Target::Database(_) | Target::Name(_) | Target::Cluster(_) => Ok(()),
+            Target::Database(_) | Target::Name(_) | Target::Pattern(_) | Target::Cluster(_) => {
+                Ok(())
+            }
         }
     }
 
@@ -116,6 +119,7 @@ impl Caller<'_> {
         match target {
             Target::Database(id) | Target::Renamed(id, _) => self.object(id),
             Target::Name(name) | Target::Cluster(name) => Object::named(name),
+            Target::Pattern(pattern) => Object::named(&pattern.to_string()),
             Target::Copy(source, name) => Object::named(name).out_of(self.guard.node.name(source)),
         }
     }

@@ -3,13 +3,13 @@
 //! Only SQLite knows for sure what a statement does, and it needs the schema. But the first word identifies most reads.
 //! This check takes every other statement for a write.
 
-use tidemark_protocol::sql::{Token, TokenKind, tokens};
+use super::{Token, TokenKind, tokens};
 
 const READS: &[&str] = &["SELECT", "VALUES"];
 const WRITES: &[&str] = &["INSERT", "REPLACE", "UPDATE", "DELETE"];
 
 /// Whether all statements of this text certainly only read.
-pub(crate) fn only_reads(sql: &str) -> bool {
+pub fn only_reads(sql: &str) -> bool {
     let tokens: Vec<_> = tokens(sql).collect();
     let is_closed = tokens
         .last()

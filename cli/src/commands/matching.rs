@@ -1,0 +1,297 @@
+//! Does one piece of work on every database whose name matches a pattern, and accounts for each of them.
+//!
+//! The work runs in rounds. A round gives up on a cell once one of its databases does not answer, because each further one would
+//! take a whole deadline. Later rounds try what is left, until `--retry-for` has passed without any progress.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures_util::{StreamExt as _, stream};
+use tidemark_client::{Client, FailureKind, MatchedDatabase, NodeError};
+use tidemark_protocol::pattern::NamePattern;
+use tokio::time::{Instant, sleep};
+
+use super::transfer::OutcomeUnknown;
+use crate::output::{counted, first_few};
+use crate::progress::Progress;
+use crate::terminal;
+
+/// The time between two rounds.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The flags of a command that takes a pattern.
+#[derive(clap::Args, Debug)]
+#[command(next_help_heading = "Many databases")]
+pub(crate) struct MatchingArgs {
+    /// Leave out this database, or those of this pattern; may be given several times
+    #[arg(long, value_name = "PATTERN")]
+    pub(crate) except: Vec<NamePattern>,
+    /// How many databases to work on at a time
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
+    concurrency: u16,
+    /// Give up on databases that do not answer once no other has been done for this long
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = humantime::parse_duration)]
+    retry_for: Duration,
+}
+
+/// The databases that matched when the command began.
+pub(crate) struct Matching {
+    client: Client,
+    pattern: NamePattern,
+    concurrency: usize,
+    retry_for: Duration,
+    /// They are in the order of their names.
+    pub(crate) databases: Vec<MatchedDatabase>,
+}
+
+/// What became of the work on one database.
+pub(crate) enum Outcome<T> {
+    Done(T),
+    /// Trying again would not help. This has the error.
+    Failed(String),
+    /// Trying again later may help. The work may have taken effect.
+    Unreachable(String),
+    Deleted,
+    /// The command stopped before it.
+    NotTried,
+}
+
+/// Each database with its outcome.
+#[derive(derive_more::Deref, derive_more::DerefMut)]
+pub(crate) struct Outcomes<T>(pub(crate) Vec<(MatchedDatabase, Outcome<T>)>);
+
+impl Matching {
+    /// Lists the databases. Fails if there is none.
+    pub(crate) async fn list(
+        client: &Client,
+        pattern: NamePattern,
+        args: &MatchingArgs,
+    ) -> anyhow::Result<Self> {
+        let listed = {
+            let _progress = Progress::spinner("listing the databases");
+            client.list_matching_databases(&pattern.to_string()).await
+        };
+        let mut databases = listed.with_context(|| format!("list the databases of '{pattern}'"))?;
+        ensure!(!databases.is_empty(), "no database matches '{pattern}'");
+        databases.retain(|it| !args.except.iter().any(|except| except.matches(&it.name)));
+        ensure!(
+            !databases.is_empty(),
+            "--except leaves out all databases of '{pattern}'"
+        );
+        Ok(Self {
+            client: client.clone(),
+            pattern,
+            concurrency: args.concurrency.into(),
+            retry_for: args.retry_for,
+            databases,
+        })
+    }
+
+    /// Does `work` on these databases, perhaps several times on one. It begins no more once `failures_max` have failed.
+    pub(crate) async fn each<T>(
+        &self,
+        databases: &[MatchedDatabase],
+        doing: &str,
+        failures_max: usize,
+        work: impl AsyncFn(&MatchedDatabase) -> anyhow::Result<T>,
+    ) -> Outcomes<T> {
+        let progress = Progress::items(doing, databases.len() as u64).alone();
+        let _once = terminal::each_note_once();
+        let mut outcomes = Vec::from_iter(databases.iter().map(|_| Outcome::NotTried));
+        let mut left = Vec::from_iter(0..databases.len());
+        let (failures, mut progressed_at) = (Cell::new(0), Instant::now());
+        loop {
+            let silent_cells = RefCell::new(HashMap::new());
+            // The result also says whether the database was asked.
+            let attempt = async |database: &MatchedDatabase| {
+                if failures.get() >= failures_max {
+                    return (Outcome::NotTried, false);
+                }
+                let silent = silent_cells.borrow().get(&database.cell).cloned();
+                if let Some(error) = silent {
+                    return (Outcome::Unreachable(error), false);
+                }
+                let outcome = match work(database).await {
+                    Ok(done) => Outcome::Done(done),
+                    Err(error) => {
+                        let text = format!("{error:#}").replace(&database.uuid.to_string(), "UUID");
+                        // The home lists a database before its creation has ended, and for a moment after its deletion.
+                        if is_missing(&error) {
+                            return (Outcome::Unreachable(text), true);
+                        }
+                        if may_pass(&error) {
+                            let others = format!(
+                                "not asked, because database {} of the same cell did not answer",
+                                database.name
+                            );
+                            silent_cells.borrow_mut().insert(database.cell, others);
+                            return (Outcome::Unreachable(text), true);
+                        }
+                        failures.set(failures.get() + 1);
+                        Outcome::Failed(text)
+                    }
+                };
+                progress.inc(1);
+                (outcome, true)
+            };
+            let attempt = &attempt;
+            let mut round = stream::iter(std::mem::take(&mut left))
+                .map(|at| async move { (at, attempt(&databases[at]).await) })
+                .buffer_unordered(self.concurrency);
+            let mut asked_in_vain = Vec::new();
+            while let Some((at, (outcome, was_asked))) = round.next().await {
+                match outcome {
+                    Outcome::Unreachable(_) if was_asked => asked_in_vain.push(at),
+                    Outcome::Unreachable(_) => left.push(at),
+                    Outcome::Done(_) | Outcome::Failed(_) => progressed_at = Instant::now(),
+                    Outcome::Deleted | Outcome::NotTried => {}
+                }
+                // What an earlier round saw says more, and its work may have taken effect.
+                if was_asked || matches!(outcomes[at], Outcome::NotTried) {
+                    outcomes[at] = outcome;
+                }
+            }
+            // They go last, so that one broken database does not keep the rest of its cell waiting.
+            left.append(&mut asked_in_vain);
+            self.mark_deleted(databases, &mut outcomes).await;
+            left.retain(|at| matches!(outcomes[*at], Outcome::Unreachable(_)));
+            if left.is_empty()
+                || failures.get() >= failures_max
+                || progressed_at.elapsed() >= self.retry_for
+            {
+                return Outcomes(databases.iter().cloned().zip(outcomes).collect());
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Finds out which of the errors came from a deletion. If the home is away, they stay errors.
+    async fn mark_deleted<T>(&self, databases: &[MatchedDatabase], outcomes: &mut [Outcome<T>]) {
+        let is_error = |it: &Outcome<T>| matches!(it, Outcome::Failed(_) | Outcome::Unreachable(_));
+        if !outcomes.iter().any(is_error) {
+            return;
+        }
+        let pattern = self.pattern.to_string();
+        let Ok(listed) = self.client.list_matching_databases(&pattern).await else {
+            return;
+        };
+        let listed: HashSet<_> = listed.iter().map(|it| it.uuid).collect();
+        for (database, outcome) in databases.iter().zip(outcomes) {
+            if is_error(outcome) && !listed.contains(&database.uuid) {
+                *outcome = Outcome::Deleted;
+            }
+        }
+    }
+}
+
+fn kinds(error: &anyhow::Error) -> impl Iterator<Item = FailureKind> {
+    let causes = error.chain().filter_map(|cause| cause.downcast_ref());
+    causes.filter_map(tidemark_client::Error::kind)
+}
+
+fn is_missing(error: &anyhow::Error) -> bool {
+    kinds(error).any(|kind| kind == FailureKind::NoDatabase)
+}
+
+/// Whether the error comes from a node or a cell that is busy or away.
+fn may_pass(error: &anyhow::Error) -> bool {
+    let is_silent =
+        |cause: &NodeError| matches!(cause, NodeError::Unanswered(_) | NodeError::Broken(_));
+    let mut causes = error.chain();
+    kinds(error).any(FailureKind::retryable)
+        || error.is::<OutcomeUnknown>()
+        || causes.any(|cause| {
+            let rejection = cause.downcast_ref::<Box<tidemark_client::Rejection>>();
+            cause.downcast_ref().is_some_and(is_silent)
+                || rejection.is_some_and(|it| it.is_temporary())
+        })
+}
+
+impl<T> Outcome<T> {
+    /// The word under which reports count it, unless the work is done.
+    fn word(&self) -> Option<&'static str> {
+        match self {
+            Self::Done(_) => None,
+            Self::Failed(_) => Some("failed"),
+            Self::Unreachable(_) => Some("unreachable"),
+            Self::Deleted => Some("deleted"),
+            Self::NotTried => Some("not tried"),
+        }
+    }
+
+    fn error(&self) -> Option<&str> {
+        match self {
+            Self::Failed(error) | Self::Unreachable(error) => Some(error),
+            Self::Done(_) | Self::Deleted | Self::NotTried => None,
+        }
+    }
+}
+
+impl<T> Outcomes<T> {
+    /// Returns the databases whose work is done, with its results.
+    pub(crate) fn done(&self) -> impl Iterator<Item = (&MatchedDatabase, &T)> {
+        self.iter().filter_map(|(database, outcome)| match outcome {
+            Outcome::Done(done) => Some((database, done)),
+            Outcome::Failed(_) | Outcome::Unreachable(_) | Outcome::Deleted | Outcome::NotTried => {
+                None
+            }
+        })
+    }
+
+    /// Counts the databases that exist, and whose work is not known to be done.
+    pub(crate) fn count_left(&self) -> u64 {
+        let is_left = |it: &Outcome<T>| !matches!(it, Outcome::Done(_) | Outcome::Deleted);
+        self.iter().filter(|(_, it)| is_left(it)).count() as u64
+    }
+
+    /// Groups the names of the databases whose work is not done, by the kind of outcome and the error.
+    fn groups(&self) -> BTreeMap<(&'static str, Option<&str>), Vec<&str>> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (database, outcome) in self.iter() {
+            if let Some(word) = outcome.word() {
+                groups
+                    .entry((word, outcome.error()))
+                    .or_default()
+                    .push(&*database.name);
+            }
+        }
+        groups
+    }
+
+    /// Returns the counts of the outcomes other than done, such as `, 2 failed, 1 deleted`.
+    pub(crate) fn other_counts(&self) -> String {
+        let mut counts = BTreeMap::<_, usize>::new();
+        for ((word, _), names) in self.groups() {
+            *counts.entry(word).or_default() += names.len();
+        }
+        counts.iter().fold(String::new(), |text, (word, count)| {
+            format!("{text}, {count} {word}")
+        })
+    }
+
+    /// Returns lines that name the databases whose work is not done, and say why. All that have failed are named.
+    pub(crate) fn describe_others(&self) -> String {
+        let mut text = String::new();
+        for ((word, error), names) in self.groups() {
+            let count = counted(names.len() as u64, "database");
+            let names = match word {
+                "failed" => names.join(", "),
+                _ => first_few(&names),
+            };
+            let _ = writeln!(text, "{word}, {count}: {names}"); // A String takes everything.
+            text.extend(error.map(|error| format!("  {error}\n")));
+        }
+        text
+    }
+
+    /// Like [`Self::describe_others`], as JSON and with all names.
+    pub(crate) fn others_as_json(&self) -> serde_json::Value {
+        let groups = self.groups().into_iter();
+        serde_json::Value::from_iter(groups.map(|((word, error), names)| {
+            serde_json::json!({ "outcome": word, "error": error, "databases": names })
+        }))
+    }
+}

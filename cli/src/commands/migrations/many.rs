@@ -1,0 +1,184 @@
+//! Migrations for all databases that match a pattern.
+//!
+//! Each database's own table is the only state, so repeating a command is all that is needed after any interruption. Databases
+//! whose tables have the same names share one plan.
+
+mod apply;
+mod list;
+mod trial;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
+
+use anyhow::Context as _;
+use tidemark_client::{Client, FailureKind, MatchedDatabase};
+use tidemark_protocol::dump::quoted;
+use tidemark_protocol::pattern::NamePattern;
+
+pub(super) use self::apply::RolloutArgs;
+use super::apply::{Migration, pending};
+use super::folder::Folder;
+use super::ledger::Ledger;
+use super::plan::Plan;
+use super::{ANSWER_WAIT, Checks, DatabaseArgs, TABLE_DEFAULT, other_tools};
+use crate::commands::matching::{Matching, MatchingArgs};
+use crate::output::counted;
+use crate::terminal::note;
+
+/// A larger database is migrated by imports, which may take longer than a request.
+const SMALL_BYTES_MAX: u64 = 64 << 20;
+
+/// The names in a table of migrations. It is `None` if there is no table.
+type Recorded = Option<BTreeSet<String>>;
+/// The SQL of each table, index, view and trigger, by its type and name.
+type Schema = BTreeMap<String, String>;
+
+/// One command on the databases of a pattern.
+pub(super) struct Many<'a> {
+    args: &'a DatabaseArgs,
+    /// Without them, the pending files are not read.
+    checks: Option<&'a Checks>,
+    pattern: NamePattern,
+    client: Client,
+    folder: Folder,
+    table: String,
+    matching: Matching,
+    plans: RefCell<HashMap<Recorded, Rc<Planned>>>,
+}
+
+struct Planned {
+    plan: Plan,
+    migrations: Vec<Migration>,
+}
+
+/// What a look at one database found.
+struct Seen {
+    ledger: Ledger,
+    planned: Rc<Planned>,
+    bytes: u64,
+    /// It is empty unless it was asked for.
+    schema: Schema,
+}
+
+impl<'a> Many<'a> {
+    pub(super) async fn begin(
+        pattern: NamePattern,
+        args: &'a DatabaseArgs,
+        matching: &MatchingArgs,
+        checks: Option<&'a Checks>,
+    ) -> anyhow::Result<Self> {
+        let named = pattern.to_string();
+        let (folder, binding) = args.project.find(Some(&named))?;
+        binding.environment_of(Some(&named), args.is_named_by_variable())?;
+        folder.require()?;
+        let client = args.target.client(ANSWER_WAIT)?;
+        let matching = Matching::list(&client, pattern.clone(), matching).await?;
+        if !args.json {
+            let count = counted(matching.databases.len() as u64, "database");
+            note!(
+                "{count} of '{pattern}', migrations in '{}'",
+                folder.path.display()
+            );
+        }
+        let table = args.table.clone().or(binding.migrations_table);
+        Ok(Self {
+            table: table.unwrap_or_else(|| TABLE_DEFAULT.to_owned()),
+            plans: RefCell::default(),
+            args,
+            checks,
+            pattern,
+            client,
+            folder,
+            matching,
+        })
+    }
+
+    /// Finds out what a database lacks. That usually takes one request.
+    async fn look_at(&self, database: &MatchedDatabase, with_schema: bool) -> anyhow::Result<Seen> {
+        let uuid = database.uuid.to_string();
+        let connection = self.client.database(&uuid);
+        let text = |sql: &str| connection.prepare(sql);
+        let others = format!(
+            "SELECT count(*) FROM sqlite_schema t WHERE t.type = 'table' AND t.name <> ?1 COLLATE NOCASE AND ({} OR {})",
+            other_tools::condition(),
+            Ledger::CONDITION
+        );
+        // Another tool may have created the table of migrations, with other spaces in its SQL.
+        let schema = "SELECT type || ' ' || name, sql FROM sqlite_schema WHERE ?2 AND sql IS NOT NULL \
+                      AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name <> ?1 COLLATE NOCASE";
+        let mut queries = vec![
+            text(&others).bind(&*self.table),
+            text(schema).bind(&*self.table).bind(with_schema),
+            text(&format!("SELECT name FROM {}", quoted(&self.table))),
+        ];
+        let mut answers = connection.batch(queries.clone()).await;
+        if let Err(error) = &answers
+            && error.kind() == Some(FailureKind::Sql)
+            && error.to_string().starts_with("no such table")
+        {
+            queries.pop();
+            answers = connection.batch(queries).await;
+        }
+        let context = || format!("read the table {}", self.table);
+        let mut results = answers.with_context(context)?.results.into_iter();
+        let others = results.next().with_context(context)?.typed::<u64>()?;
+        let schema = results.next().with_context(context)?.typed()?.rows;
+        let names = results.next().map(|it| it.typed::<String>()).transpose();
+        let recorded = names
+            .with_context(context)?
+            .map(|it| BTreeSet::from_iter(it.rows));
+
+        let bytes = others.meta.size_after;
+        let ledger = Ledger {
+            client: self.client.clone(),
+            name: database.name.clone(),
+            uuid,
+            table: self.table.clone(),
+            ignores_other_tools: self.args.ignore_other_tools,
+            nodes: self.args.target.nodes().clone(),
+            arguments: self.args.to_arguments(Some(&database.name)),
+            sends_scripts: bytes <= SMALL_BYTES_MAX,
+        };
+        // The rows of other tables of migrations bear on the plan too.
+        let planned = match others.rows == [0] {
+            true => self.shared_plan(&recorded, &ledger).await?,
+            false => self.plan(&ledger).await?,
+        };
+        Ok(Seen {
+            schema: Schema::from_iter(schema),
+            ledger,
+            planned,
+            bytes,
+        })
+    }
+
+    async fn shared_plan(
+        &self,
+        recorded: &Recorded,
+        ledger: &Ledger,
+    ) -> anyhow::Result<Rc<Planned>> {
+        let known = self.plans.borrow().get(recorded).cloned();
+        if let Some(known) = known {
+            return Ok(known);
+        }
+        let planned = self.plan(ledger).await?;
+        // The plan has read the table again, and that may have changed.
+        let recorded = planned
+            .plan
+            .entries
+            .is_some()
+            .then(|| planned.plan.recorded());
+        let mut plans = self.plans.borrow_mut();
+        Ok(Rc::clone(plans.entry(recorded).or_insert(planned)))
+    }
+
+    async fn plan(&self, ledger: &Ledger) -> anyhow::Result<Rc<Planned>> {
+        let plan = Plan::read(self.folder.clone(), ledger).await?;
+        let migrations = match self.checks {
+            Some(checks) => pending(&plan, ledger, checks).await?,
+            None => Vec::new(),
+        };
+        Ok(Rc::new(Planned { plan, migrations }))
+    }
+}

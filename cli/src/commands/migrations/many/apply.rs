@@ -1,0 +1,175 @@
+//! `migrations apply` for a pattern: first the canaries, and then all others.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashSet};
+use std::io::Write as _;
+
+use anyhow::{bail, ensure};
+use serde_json::json;
+use tidemark_client::MatchedDatabase;
+use tidemark_protocol::DatabaseId;
+use tidemark_protocol::pattern::{NamePattern, PatternError};
+
+use super::{Many, Seen};
+use crate::commands::matching::Outcome;
+use crate::commands::migrations::apply::{Applied, PLANS_MAX};
+use crate::output::counted;
+use crate::terminal;
+
+#[derive(clap::Args, Debug)]
+#[command(next_help_heading = "Many databases")]
+pub(in super::super) struct RolloutArgs {
+    /// Begin with so many databases, or with those of this pattern, and stop if any of them fails
+    #[arg(long, value_name = "WHICH", value_parser = Canaries::parse)]
+    pub(in super::super) canary: Option<Canaries>,
+    /// Stop after the canaries
+    #[arg(long, requires = "canary")]
+    canary_only: bool,
+    /// Stop once so many databases have failed
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    max_failures: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(in super::super) enum Canaries {
+    /// The first databases by name, so that a repeated command takes the same.
+    First(usize),
+    Named(NamePattern),
+}
+
+impl Canaries {
+    fn parse(text: &str) -> Result<Self, PatternError> {
+        let number = text.parse().map(Self::First);
+        number.or_else(|_| text.parse().map(Self::Named))
+    }
+
+    fn have(&self, at: usize, name: &str) -> bool {
+        match self {
+            Self::First(count) => at < *count,
+            Self::Named(pattern) => pattern.matches(name),
+        }
+    }
+}
+
+/// What a command has applied so far.
+#[derive(Default)]
+struct Tally {
+    /// The number of databases for each file.
+    files: BTreeMap<String, u64>,
+    /// The databases that were found behind. A try whose answer was lost may have brought one up to date.
+    behind: HashSet<DatabaseId>,
+}
+
+impl Many<'_> {
+    pub(in super::super) async fn apply(&self, args: &RolloutArgs) -> anyhow::Result<()> {
+        let (mut canaries, mut others) = (Vec::new(), Vec::new());
+        for (at, database) in self.matching.databases.iter().enumerate() {
+            match args
+                .canary
+                .as_ref()
+                .is_some_and(|it| it.have(at, &database.name))
+            {
+                true => canaries.push(database.clone()),
+                false => others.push(database.clone()),
+            }
+        }
+        ensure!(
+            args.canary.is_none() || !canaries.is_empty(),
+            "--canary names none of the databases of '{}'",
+            self.pattern
+        );
+        let tally = RefCell::<Tally>::default();
+        let migrate = async |database: &MatchedDatabase| self.migrate(database, &tally).await;
+        let mut outcomes = self
+            .matching
+            .each(&canaries, "migrating the canaries", 1, &migrate)
+            .await;
+        let have_canaries_failed = outcomes.count_left() > 0;
+        if have_canaries_failed || args.canary_only {
+            outcomes.extend(others.into_iter().map(|it| (it, Outcome::NotTried)));
+        } else {
+            let failures_max = args.max_failures as usize;
+            outcomes.extend(
+                self.matching
+                    .each(&others, "migrating", failures_max, &migrate)
+                    .await
+                    .0,
+            );
+        }
+
+        let tally = tally.take();
+        let applied = outcomes
+            .done()
+            .filter(|(it, ())| tally.behind.contains(&it.uuid))
+            .count();
+        let current = outcomes.done().count() - applied;
+        let mut out = terminal::stdout();
+        if self.args.json {
+            let report = json!({
+                "pattern": self.pattern.to_string(),
+                "databases": outcomes.len(),
+                "current": current,
+                "applied": applied,
+                "files": tally.files,
+                "others": outcomes.others_as_json(),
+            });
+            writeln!(out, "{report}")?;
+        } else {
+            for (file, count) in &tally.files {
+                writeln!(out, "applied {file} to {}", counted(*count, "database"))?;
+            }
+            write!(out, "{}", outcomes.describe_others())?;
+            let (all, others) = (
+                counted(outcomes.len() as u64, "database"),
+                outcomes.other_counts(),
+            );
+            writeln!(out, "{all}: {current} current, {applied} applied{others}")?;
+        }
+        let left = counted(outcomes.count_left(), "database");
+        ensure!(
+            !have_canaries_failed,
+            "a canary was not migrated, so the command stopped, and {left} may be behind. Mend the cause and apply again"
+        );
+        ensure!(
+            args.canary_only || outcomes.count_left() == 0,
+            "{left} may be behind. Mend the cause and apply again, or leave out those that fail with --except"
+        );
+        Ok(())
+    }
+
+    async fn migrate(
+        &self,
+        database: &MatchedDatabase,
+        tally: &RefCell<Tally>,
+    ) -> anyhow::Result<()> {
+        'plans: for _ in 0..PLANS_MAX {
+            let Seen {
+                ledger, planned, ..
+            } = self.look_at(database, false).await?;
+            let (mut recorded, mut rest) = (planned.plan.recorded(), &planned.migrations[..]);
+            while let [migration, later @ ..] = rest {
+                tally.borrow_mut().behind.insert(database.uuid);
+                match migration
+                    .apply(&ledger, &self.args.target, &mut recorded, later)
+                    .await?
+                {
+                    Applied::Outdated => continue 'plans,
+                    Applied::ByAnother => {}
+                    Applied::Now(_) => {
+                        *tally
+                            .borrow_mut()
+                            .files
+                            .entry(migration.name.clone())
+                            .or_default() += 1
+                    }
+                }
+                rest = later;
+            }
+            return Ok(());
+        }
+        bail!(
+            "other clients keep changing the table {}: apply again when they are done",
+            self.table
+        )
+    }
+}

@@ -1,0 +1,167 @@
+//! `migrations list` for a pattern: groups the databases by what they have applied and by their schema.
+
+use std::cell::RefCell;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::io::Write as _;
+use std::rc::Rc;
+
+use anyhow::ensure;
+use serde_json::json;
+use tidemark_client::MatchedDatabase;
+
+use super::{Many, Schema};
+use crate::commands::matching::Outcomes;
+use crate::output::{counted, first_few};
+use crate::terminal;
+
+/// What the databases of a group have in common.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct State {
+    recorded: BTreeSet<String>,
+    pub(super) pending: Vec<String>,
+    /// The recorded migrations that have no file.
+    missing: Vec<String>,
+    schema: Schema,
+}
+
+/// Databases in the same state.
+pub(super) struct Group<'o> {
+    pub(super) state: &'o State,
+    /// Each with its size in bytes, in the order of their names.
+    pub(super) databases: Vec<(&'o MatchedDatabase, u64)>,
+}
+
+/// Returns the groups, the largest first.
+pub(super) fn groups(outcomes: &Outcomes<(Rc<State>, u64)>) -> Vec<Group<'_>> {
+    let mut by_state = HashMap::new();
+    for (database, (state, bytes)) in outcomes.done() {
+        let new = || Group {
+            state,
+            databases: Vec::new(),
+        };
+        by_state
+            .entry(Rc::as_ptr(state))
+            .or_insert_with(new)
+            .databases
+            .push((database, *bytes));
+    }
+    let mut groups = Vec::from_iter(by_state.into_values());
+    groups.sort_by_key(|it| (Reverse(it.databases.len()), &it.databases[0].0.name));
+    groups
+}
+
+impl Many<'_> {
+    /// Reads the state and the size of each database. Equal states are one allocation.
+    pub(super) async fn survey(&self) -> Outcomes<(Rc<State>, u64)> {
+        let states = RefCell::new(HashSet::<Rc<State>>::new());
+        let look = async |database: &MatchedDatabase| {
+            let seen = self.look_at(database, true).await?;
+            let plan = &seen.planned.plan;
+            let state = Rc::new(State {
+                recorded: plan.recorded(),
+                pending: plan.pending().map(|it| it.file.path.clone()).collect(),
+                missing: plan.missing().map(str::to_owned).collect(),
+                schema: seen.schema,
+            });
+            let mut states = states.borrow_mut();
+            let state = states.get(&state).cloned().unwrap_or(state);
+            states.insert(Rc::clone(&state));
+            Ok((state, seen.bytes))
+        };
+        self.matching
+            .each(&self.matching.databases, "reading", usize::MAX, look)
+            .await
+    }
+
+    pub(in super::super) async fn list(&self) -> anyhow::Result<()> {
+        let outcomes = self.survey().await;
+        let groups = groups(&outcomes);
+        let (mut out, mut shown) = (terminal::stdout(), Vec::new());
+        for Group { state, databases } in &groups {
+            let names = Vec::from_iter(databases.iter().map(|(it, _)| &*it.name));
+            let usual = groups.iter().find(|it| it.state.recorded == state.recorded);
+            let usual = usual.expect("it is one of them");
+            let drift = differences(&usual.state.schema, &state.schema);
+            if self.args.json {
+                shown.push(json!({
+                    "databases": names,
+                    "applied": state.recorded,
+                    "pending": state.pending,
+                    "missing": state.missing,
+                    "drift": drift,
+                }));
+                continue;
+            }
+            let word = if state.pending.is_empty() {
+                "current"
+            } else {
+                "behind"
+            };
+            writeln!(
+                out,
+                "{word}, {}: {}",
+                counted(names.len() as u64, "database"),
+                first_few(&names)
+            )?;
+            let differs = format!(
+                "the schema differs from that of {}",
+                usual.databases[0].0.name
+            );
+            for (label, items) in [
+                ("pending", &state.pending),
+                ("applied, but the file is missing", &state.missing),
+                (&differs, &drift),
+            ] {
+                if !items.is_empty() {
+                    writeln!(out, "  {label}: {}", terminal::escape(&first_few(items)))?;
+                }
+            }
+        }
+        let behind = groups.iter().filter(|it| !it.state.pending.is_empty());
+        let behind: usize = behind.map(|it| it.databases.len()).sum();
+        if self.args.json {
+            let (pattern, others) = (self.pattern.to_string(), outcomes.others_as_json());
+            writeln!(
+                out,
+                "{}",
+                json!({ "pattern": pattern, "groups": shown, "others": others })
+            )?;
+        } else {
+            write!(out, "{}", outcomes.describe_others())?;
+            let (all, current) = (
+                counted(outcomes.len() as u64, "database"),
+                outcomes.done().count() - behind,
+            );
+            writeln!(
+                out,
+                "{all}: {current} current, {behind} behind{}",
+                outcomes.other_counts()
+            )?;
+        }
+        let unread = outcomes.count_left();
+        ensure!(
+            unread == 0,
+            "{} could not be read",
+            counted(unread, "database")
+        );
+        ensure!(
+            behind == 0,
+            "migrations are pending in {}",
+            counted(behind as u64, "database")
+        );
+        Ok(())
+    }
+}
+
+/// Says in which objects a schema differs from the usual one.
+fn differences(usual: &Schema, own: &Schema) -> Vec<String> {
+    let names = BTreeSet::from_iter(usual.keys().chain(own.keys()));
+    let describe = |name: &String| match (usual.get(name), own.get(name)) {
+        (usual, own) if usual == own => None,
+        (None, _) => Some(format!("also has {name}")),
+        (_, None) => Some(format!("lacks {name}")),
+        (Some(_), Some(_)) => Some(format!("has another {name}")),
+    };
+    names.into_iter().filter_map(describe).collect()
+}

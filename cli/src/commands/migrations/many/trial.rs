@@ -1,0 +1,115 @@
+//! `migrations apply --try` for a pattern: tries the databases on which a migration is most likely to be slow or to fail.
+
+use std::cmp::Reverse;
+use std::io::Write as _;
+
+use anyhow::{bail, ensure};
+use serde_json::json;
+use tidemark_client::MatchedDatabase;
+
+use super::list::{Group, groups};
+use super::{Many, Seen};
+use crate::commands::migrations::trial::{self, Interrupted};
+use crate::output::counted;
+use crate::terminal;
+
+/// So many of the largest databases are tried, and the largest of at most so many further groups.
+const TRIED: usize = 5;
+
+impl Many<'_> {
+    pub(in super::super) async fn try_on_branches(&self) -> anyhow::Result<()> {
+        let outcomes = self.survey().await;
+        let mut groups = groups(&outcomes);
+        groups.retain(|it| !it.state.pending.is_empty());
+        let behind: usize = groups.iter().map(|it| it.databases.len()).sum();
+        let _once = terminal::each_note_once();
+        let (mut out, mut reports, mut failed) = (terminal::stdout(), Vec::new(), Vec::new());
+        let chosen = choose(&groups);
+        for database in &chosen {
+            let name = &database.name;
+            let tried = async {
+                let Seen {
+                    ledger, planned, ..
+                } = self.look_at(database, false).await?;
+                let (migrations, recorded) = (&planned.migrations, planned.plan.recorded());
+                // The pattern seldom matches this name, so other commands leave the branch alone.
+                let stem = format!("try-{}", trial::stem(name));
+                let changes =
+                    trial::on_branch(&stem, migrations, recorded, &ledger, &self.args.target)
+                        .await?;
+                anyhow::Ok((
+                    Vec::from_iter(migrations.iter().map(|it| it.name.clone())),
+                    changes,
+                ))
+            };
+            match tried.await {
+                Err(error) if error.is::<Interrupted>() => bail!(error),
+                Err(error) => {
+                    failed.push(&**name);
+                    match self.args.json {
+                        true => {
+                            reports.push(json!({ "database": name, "error": format!("{error:#}") }))
+                        }
+                        false => writeln!(out, "failed on {name}: {error:#}")?,
+                    }
+                }
+                Ok((files, changes)) if self.args.json => {
+                    reports.push(json!({ "database": name, "tried": files, "changes": changes }));
+                }
+                Ok((files, changes)) => {
+                    writeln!(
+                        out,
+                        "tried {} on {name}\n{}",
+                        files.join(", "),
+                        trial::show(changes)
+                    )?;
+                }
+            }
+        }
+        if self.args.json {
+            let (pattern, others) = (self.pattern.to_string(), outcomes.others_as_json());
+            let report = json!({ "pattern": pattern, "behind": behind, "trials": reports, "others": others });
+            writeln!(out, "{report}")?;
+        } else {
+            write!(out, "{}", outcomes.describe_others())?;
+            let all = counted(outcomes.len() as u64, "database");
+            writeln!(
+                out,
+                "{all}: {behind} behind, {} of them tried; none is changed",
+                chosen.len()
+            )?;
+        }
+        ensure!(
+            failed.is_empty(),
+            "the trial failed on {}",
+            failed.join(", ")
+        );
+        let unread = outcomes.count_left();
+        ensure!(
+            unread == 0,
+            "{} could not be read",
+            counted(unread, "database")
+        );
+        Ok(())
+    }
+}
+
+/// Returns the largest databases, and then the largest of each group that has none of those.
+fn choose<'o>(groups: &[Group<'o>]) -> Vec<&'o MatchedDatabase> {
+    let numbered = groups.iter().enumerate();
+    let all = numbered.flat_map(|(group, it)| {
+        it.databases
+            .iter()
+            .map(move |(database, bytes)| (group, *database, *bytes))
+    });
+    let mut all = Vec::from_iter(all);
+    all.sort_by_key(|(_, database, bytes)| (Reverse(*bytes), &database.name));
+    let (mut chosen, mut has_group) = (Vec::new(), vec![false; groups.len()]);
+    for (group, database, _) in all {
+        let is_new = !std::mem::replace(&mut has_group[group], true);
+        if chosen.len() < TRIED || (is_new && chosen.len() < 2 * TRIED) {
+            chosen.push(database);
+        }
+    }
+    chosen
+}

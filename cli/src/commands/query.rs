@@ -1,0 +1,246 @@
+//! `tidemark query`: runs one SELECT on every database that matches a pattern, and prints all rows or none.
+
+use std::cell::Cell;
+use std::io::{BufWriter, Write as _};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use tidemark_client::{MatchedDatabase, RawResult};
+use tidemark_convert::{RowFormat, RowWriter};
+use tidemark_engine::{FileError, SqliteFile};
+use tidemark_protocol::dump::{quoted, write_value};
+use tidemark_protocol::pattern::NamePattern;
+use tidemark_protocol::render::{AnswerLimit, ResultSink};
+use tidemark_protocol::sql::{only_reads, tokens};
+use tidemark_protocol::{Value, ValueRef};
+
+use super::matching::{Matching, MatchingArgs, Outcome, Outcomes};
+use crate::access::NodeArgs;
+use crate::output::{self, counted, double_quoted_string};
+use crate::progress::Progress;
+use crate::shell::render;
+use crate::terminal::{self, note};
+
+/// The first column of the rows. It has the name of the database that each came from.
+const DATABASE_COLUMN: &str = "database";
+/// All rows are held until the last database has answered. They may take so much memory.
+const ROWS_BYTES_MAX: usize = 1 << 30;
+/// The command asks no further database once so many have failed. It would print nothing anyway.
+const FAILURES_MAX: usize = 10;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Args {
+    /// The databases, such as 'tenant-*'
+    pattern: NamePattern,
+    /// The SELECT that runs on each of them
+    sql: String,
+    /// A second SELECT, over the table `results` of all their rows; its column `database` has their names
+    #[arg(long, value_name = "SQL")]
+    combine: Option<String>,
+    /// How rows look
+    #[arg(long, value_enum, value_name = "MODE", default_value = "table")]
+    mode: Mode,
+    /// In the mode csv, put ' before texts that a spreadsheet would run as formulas
+    #[arg(long)]
+    escape_formulas: bool,
+    /// How long one database may take, retries included
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
+    deadline: Duration,
+    #[command(flatten)]
+    nodes: NodeArgs,
+    #[command(flatten)]
+    matching: MatchingArgs,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Mode {
+    /// Boxes, for people
+    Table,
+    /// A header, and cells between commas
+    Csv,
+    /// A list of objects
+    Json,
+}
+
+#[derive(Default)]
+struct Rows {
+    columns: Vec<String>,
+    rows: Vec<Vec<Value>>,
+}
+
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    check_select(&args.sql, "the SQL")?;
+    if let Some(combine) = &args.combine {
+        check_select(combine, "--combine")?;
+    }
+    let client = args.nodes.client(args.deadline)?;
+    let matching = Matching::list(&client, args.pattern.clone(), &args.matching).await?;
+    let held = Cell::new(0);
+    let ask = async |database: &MatchedDatabase| {
+        // Outside a session the leader answers, so no replica fetches a copy.
+        let query = client
+            .database(database.uuid.to_string())
+            .prepare(&*args.sql);
+        let result = query.raw().await?;
+        held.set(held.get() + result.rows.iter().flatten().map(bytes_of).sum::<usize>());
+        ensure!(
+            held.get() <= ROWS_BYTES_MAX,
+            "the rows of all databases take more than 1 GiB: select fewer, or sum them up in each database"
+        );
+        for word in &result.meta.double_quoted_strings {
+            note!("warning: {}", double_quoted_string(word));
+        }
+        Ok(result)
+    };
+    let outcomes = matching
+        .each(&matching.databases, "asking", FAILURES_MAX, ask)
+        .await;
+    let mut rows = join(outcomes)?;
+    if let Some(sql) = &args.combine {
+        let _progress = Progress::spinner("combining");
+        rows = combine(rows, sql).context("--combine")?;
+    }
+    print(&rows, &args)
+}
+
+fn check_select(sql: &str, what: &str) -> anyhow::Result<()> {
+    let tokens = Vec::from_iter(tokens(sql));
+    let statements = tokens
+        .split(|it| it.ends_statement)
+        .filter(|it| !it.is_empty());
+    ensure!(
+        statements.count() == 1 && only_reads(sql),
+        "{what} must be one complete SELECT. To write to many databases, use `tidemark migrations apply`"
+    );
+    Ok(())
+}
+
+fn bytes_of(value: &Value) -> usize {
+    size_of::<Value>()
+        + match value {
+            Value::Text(text) => text.len(),
+            Value::Blob(bytes) => bytes.len(),
+            Value::Null | Value::Integer(_) | Value::Real(_) => 0,
+        }
+}
+
+/// Puts the rows of all databases together. Fails unless each has answered, with the columns that most have.
+fn join(mut outcomes: Outcomes<RawResult>) -> anyhow::Result<Rows> {
+    let mut all = Vec::from_iter(outcomes.done().map(|(_, result)| &result.columns));
+    all.sort_unstable();
+    let most = all
+        .chunk_by(|one, other| one == other)
+        .max_by_key(|it| it.len());
+    let columns = most.map(|it| it[0].clone()).unwrap_or_default();
+    for (_, outcome) in outcomes.iter_mut() {
+        if let Outcome::Done(result) = outcome
+            && result.columns != columns
+        {
+            let (own, usual) = (result.columns.join(", "), columns.join(", "));
+            *outcome = Outcome::Failed(format!(
+                "its columns are ({own}), and those of most are ({usual})"
+            ));
+        }
+    }
+    let (answered, all) = (outcomes.done().count(), outcomes.len());
+    if answered < all {
+        note!("{}", outcomes.describe_others().trim_end());
+        bail!(
+            "no rows are printed, because only {answered} of {} gave theirs. Try again, or leave some out with --except",
+            counted(all as u64, "database")
+        );
+    }
+    let mut rows = Vec::new();
+    for (database, outcome) in outcomes.0 {
+        if let Outcome::Done(result) = outcome {
+            let name = || std::iter::once(Value::from(database.name.as_str()));
+            rows.extend(
+                result
+                    .rows
+                    .into_iter()
+                    .map(|row| Vec::from_iter(name().chain(row))),
+            );
+        }
+    }
+    let columns = std::iter::once(DATABASE_COLUMN.to_owned()).chain(columns);
+    let columns = Vec::from_iter(columns);
+    for (at, name) in columns.iter().enumerate() {
+        ensure!(
+            !columns[..at].iter().any(|it| it.eq_ignore_ascii_case(name)),
+            "two columns would be called {name}: give one another name with AS. The first column is always `{DATABASE_COLUMN}`"
+        );
+    }
+    Ok(Rows { columns, rows })
+}
+
+/// Runs a query on a temporary table of these rows. Its columns have no types, so each value stays as it is.
+fn combine(Rows { columns, rows }: Rows, sql: &str) -> anyhow::Result<Rows> {
+    let columns = Vec::from_iter(columns.iter().map(|it| quoted(it))).join(", ");
+    let mut script = format!("CREATE TABLE results({columns});\n").into_bytes();
+    for row in rows {
+        script.extend_from_slice(b"INSERT INTO results VALUES");
+        for (at, value) in row.iter().enumerate() {
+            script.push(if at == 0 { b'(' } else { b',' });
+            write_value(&mut script, value.borrowed());
+        }
+        script.extend_from_slice(b");\n");
+    }
+    let folder = tempfile::tempdir().context("make a temporary folder")?;
+    let (path, script) = (folder.path().join("results"), String::from_utf8(script)?);
+    let mut file = SqliteFile::create(&path, &script, usize::MAX)?;
+    drop(script);
+    let mut combined = Rows::default();
+    match file.read(sql, &mut combined) {
+        // The path of the temporary file would tell the user nothing.
+        Err(FileError::Sqlite { reason, .. }) => {
+            Err(anyhow!("{reason}. The table is results({columns})"))
+        }
+        read => Ok(read.map(|()| combined)?),
+    }
+}
+
+fn print(Rows { columns, rows }: &Rows, args: &Args) -> anyhow::Result<()> {
+    let mut out = BufWriter::new(terminal::stdout());
+    let format = match args.mode {
+        Mode::Table => {
+            writeln!(
+                out,
+                "{}",
+                output::fitted(render::table(Some(columns), rows))
+            )?;
+            return Ok(out.flush()?);
+        }
+        Mode::Csv => RowFormat::Csv,
+        Mode::Json => RowFormat::Json,
+    };
+    let mut writer = RowWriter::new(&mut out, format).escape_formulas(args.escape_formulas);
+    writer.begin(columns.clone())?;
+    rows.iter().try_for_each(|row| writer.row(row))?;
+    let formulas = writer.formula_note();
+    writer.finish()?;
+    out.flush()?;
+    if let Some(formulas) = formulas {
+        note!("{formulas}");
+    }
+    Ok(())
+}
+
+impl ResultSink for Rows {
+    fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {
+        self.columns = names.iter().map(|name| (*name).to_owned()).collect();
+        Ok(())
+    }
+
+    fn begin_row(&mut self) {
+        self.rows.push(Vec::new());
+    }
+
+    fn cell(&mut self, _: usize, value: ValueRef<'_>) {
+        let row = self.rows.last_mut().expect("a row has begun");
+        row.push(value.to_owned());
+    }
+
+    fn reset(&mut self) {
+        *self = Self::default();
+    }
+}

@@ -1,0 +1,135 @@
+//! Patterns of database names, and the databases that match one.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::d1::NAME_BYTES_MAX;
+use crate::id::DatabaseId;
+use crate::placement::CellId;
+
+/// The most databases in one answer about a pattern.
+pub const MATCHES_MAX: usize = 5000;
+
+/// A name in which `*` stands for any text. Without a star it matches only that name.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NamePattern {
+    /// The parts between the stars. There is at least one.
+    parts: Vec<String>,
+}
+
+/// A text is not a pattern of names.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "a pattern has 1 to {NAME_BYTES_MAX} ASCII letters, digits, '-', '_' and '*', which stands for any text"
+)]
+pub struct PatternError;
+
+/// A database whose name matches a pattern.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MatchedDatabase {
+    /// Its identifier.
+    pub uuid: DatabaseId,
+    /// Its name.
+    pub name: String,
+    /// The cell in which the home last knew it.
+    pub cell: CellId,
+}
+
+impl NamePattern {
+    /// Takes any text for a pattern. A character that no name has matches none.
+    pub fn unchecked(text: &str) -> Self {
+        let parts = text.split('*').map(str::to_owned).collect();
+        Self { parts }
+    }
+
+    /// Returns the texts between the stars.
+    pub fn parts(&self) -> &[String] {
+        &self.parts
+    }
+
+    /// Whether the name has all parts in order, begins with the first and ends with the last.
+    pub fn matches(&self, name: &str) -> bool {
+        let [first, between @ .., last] = &self.parts[..] else {
+            return self.parts[0] == name;
+        };
+        let rest = name.strip_prefix(first.as_str());
+        let Some(mut rest) = rest.and_then(|rest| rest.strip_suffix(last.as_str())) else {
+            return false;
+        };
+        // The first match leaves the most room for the later parts.
+        for part in between {
+            let Some(at) = rest.find(part.as_str()) else {
+                return false;
+            };
+            rest = &rest[at + part.len()..];
+        }
+        true
+    }
+
+    /// Whether this matches every name that `other` can match.
+    pub fn covers(&self, other: &Self) -> bool {
+        // No part has a star, so only a star of this pattern can match one of the other.
+        self.matches(&other.to_string())
+    }
+}
+
+impl FromStr for NamePattern {
+    type Err = PatternError;
+
+    fn from_str(text: &str) -> Result<Self, PatternError> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_*".contains(&byte);
+        match (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed) {
+            true => Ok(Self::unchecked(text)),
+            false => Err(PatternError),
+        }
+    }
+}
+
+impl fmt::Display for NamePattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.parts.join("*"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// All texts of these characters, up to this length.
+    fn texts(characters: &str, length: usize) -> Vec<String> {
+        let mut all = vec![String::new()];
+        for _ in 0..length {
+            let longer =
+                |text: &String| Vec::from_iter(characters.chars().map(|it| format!("{text}{it}")));
+            all = all.iter().flat_map(longer).chain([String::new()]).collect();
+        }
+        all
+    }
+
+    #[test]
+    fn a_pattern_covers_another_exactly_if_it_matches_all_its_names() {
+        // No pattern has the letter c.
+        let (patterns, names) = (texts("ab*", 3), texts("abc", 5));
+        let patterns = Vec::from_iter(patterns.iter().map(|it| NamePattern::unchecked(it)));
+        for wide in &patterns {
+            for narrow in &patterns {
+                let mut matched = names.iter().filter(|name| narrow.matches(name));
+                let has_all = matched.all(|name| wide.matches(name));
+                assert_eq!(wide.covers(narrow), has_all, "{wide} {narrow}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_characters_of_names_and_stars_are_a_pattern() {
+        for text in ["shop", "*", "Tenant_1-*-eu"] {
+            let pattern = text.parse::<NamePattern>();
+            assert_eq!(pattern.map(|it| it.to_string()), Ok(text.to_owned()));
+        }
+        for text in ["", "a?", "[ab]", "a b", "/*", "é", &"a".repeat(129)] {
+            assert_eq!(text.parse::<NamePattern>(), Err(PatternError), "{text}");
+        }
+    }
+}
