@@ -85,6 +85,19 @@ async fn operations_get_their_first_answers_in_one_cell_and_after_a_second_has_j
     let uuid = cells.create("shop", 1).await;
     all.repeat(&cells).await;
     assert_eq!(listed(&api, "").await, ["shop@1"]);
+    // The new cell learns of the first answer only when it claims the name.
+    for _ in 0..10 {
+        let again = send(
+            &api,
+            Method::POST,
+            "shop/branch",
+            json!({ "name": "copy" }),
+            3,
+        )
+        .await;
+        assert_eq!(result(&again), all.0[2].3);
+        assert_eq!(listed(&api, "").await, ["shop@1"]);
+    }
     let now = describe(&api).await;
     assert_eq!(
         (&now["uuid"], &now["read_replication"]["mode"]),
