@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::transfer::OutcomeUnknown;
 use crate::output::{counted, first_few};
 use crate::progress::Progress;
-use crate::terminal;
+use crate::terminal::{self, note};
 
 /// The time between two rounds.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ pub(crate) struct MatchingArgs {
     /// How many databases to work on at a time
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
     concurrency: u16,
-    /// Give up on databases that do not answer once no other has been done for this long
+    /// For about how long to try again those that do not answer, once all others are done
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = humantime::parse_duration)]
     retry_for: Duration,
 }
@@ -76,6 +76,11 @@ impl Matching {
         };
         let mut databases = listed.with_context(|| format!("list the databases of '{pattern}'"))?;
         ensure!(!databases.is_empty(), "no database matches '{pattern}'");
+        for except in &args.except {
+            if !databases.iter().any(|it| except.matches(&it.name)) {
+                note!("warning: --except '{except}' matches none of the databases of '{pattern}'");
+            }
+        }
         databases.retain(|it| !args.except.iter().any(|except| except.matches(&it.name)));
         ensure!(
             !databases.is_empty(),
@@ -104,7 +109,8 @@ impl Matching {
         let mut left = Vec::from_iter(0..databases.len());
         let (failures, mut progressed_at) = (Cell::new(0), Instant::now());
         loop {
-            let silent_cells = RefCell::new(HashMap::new());
+            let (silent_cells, longest_wait) =
+                (RefCell::new(HashMap::new()), Cell::new(Duration::ZERO));
             // The result also says whether the database was asked.
             let attempt = async |database: &MatchedDatabase| {
                 if failures.get() >= failures_max {
@@ -114,6 +120,7 @@ impl Matching {
                 if let Some(error) = silent {
                     return (Outcome::Unreachable(error), false);
                 }
+                let began = Instant::now();
                 let outcome = match work(database).await {
                     Ok(done) => Outcome::Done(done),
                     Err(error) => {
@@ -123,12 +130,11 @@ impl Matching {
                             return (Outcome::Unreachable(text), true);
                         }
                         if may_pass(&error) {
-                            let others = format!(
-                                "not asked, because database {} of the same cell did not answer",
-                                database.name
-                            );
-                            silent_cells.borrow_mut().insert(database.cell, others);
-                            return (Outcome::Unreachable(text), true);
+                            longest_wait.set(longest_wait.get().max(began.elapsed()));
+                            // One error stands for the cell, so that the report has one group for it.
+                            let mut silent_cells = silent_cells.borrow_mut();
+                            let text = silent_cells.entry(database.cell).or_insert(text);
+                            return (Outcome::Unreachable(text.clone()), true);
                         }
                         failures.set(failures.get() + 1);
                         Outcome::Failed(text)
@@ -149,8 +155,8 @@ impl Matching {
                     Outcome::Done(_) | Outcome::Failed(_) => progressed_at = Instant::now(),
                     Outcome::Deleted | Outcome::NotTried => {}
                 }
-                // What an earlier round saw says more, and its work may have taken effect.
-                if was_asked || matches!(outcomes[at], Outcome::NotTried) {
+                // An earlier round may have tried it.
+                if !matches!(outcome, Outcome::NotTried) {
                     outcomes[at] = outcome;
                 }
             }
@@ -158,9 +164,10 @@ impl Matching {
             left.append(&mut asked_in_vain);
             self.mark_deleted(databases, &mut outcomes).await;
             left.retain(|at| matches!(outcomes[*at], Outcome::Unreachable(_)));
+            // The next round would probably wait as long as this one. It begins only if most of that fits.
             if left.is_empty()
                 || failures.get() >= failures_max
-                || progressed_at.elapsed() >= self.retry_for
+                || progressed_at.elapsed() + longest_wait.get() / 2 >= self.retry_for
             {
                 return Outcomes(databases.iter().cloned().zip(outcomes).collect());
             }

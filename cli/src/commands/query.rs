@@ -1,11 +1,11 @@
 //! `tidemark query`: runs one SELECT on every database that matches a pattern, and prints all rows or none.
 
 use std::cell::Cell;
-use std::io::{BufWriter, Write as _};
+use std::io::{self, BufWriter, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use tidemark_client::{MatchedDatabase, RawResult};
+use tidemark_client::{FailureKind, MatchedDatabase, RawResult};
 use tidemark_convert::{RowFormat, RowWriter};
 use tidemark_engine::{FileError, SqliteFile};
 use tidemark_protocol::dump::{quoted, write_value};
@@ -81,7 +81,14 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         let query = client
             .database(database.uuid.to_string())
             .prepare(&*args.sql);
-        let result = query.raw().await?;
+        let result = match query.raw().await {
+            // Another round would only repeat the slow query.
+            Err(error) if error.kind() == Some(FailureKind::Deadline) => bail!(
+                "the query did not end within {}: give it more time with --deadline, or add an index",
+                humantime::format_duration(args.deadline)
+            ),
+            result => result?,
+        };
         held.set(held.get() + result.rows.iter().flatten().map(bytes_of).sum::<usize>());
         ensure!(
             held.get() <= ROWS_BYTES_MAX,
@@ -100,7 +107,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         let _progress = Progress::spinner("combining");
         rows = combine(rows, sql).context("--combine")?;
     }
-    print(&rows, &args)
+    match print(&rows, &args) {
+        // The reader has all that it wants, as `head` does.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        printed => Ok(printed?),
+    }
 }
 
 fn check_select(sql: &str, what: &str) -> anyhow::Result<()> {
@@ -126,19 +137,30 @@ fn bytes_of(value: &Value) -> usize {
 
 /// Puts the rows of all databases together. Fails unless each has answered, with the columns that most have.
 fn join(mut outcomes: Outcomes<RawResult>) -> anyhow::Result<Rows> {
-    let mut all = Vec::from_iter(outcomes.done().map(|(_, result)| &result.columns));
-    all.sort_unstable();
+    // SQLite ignores the case of a name.
+    let key = |result: &RawResult| {
+        Vec::from_iter(result.columns.iter().map(|it| it.to_ascii_lowercase()))
+    };
+    let mut all = Vec::from_iter(
+        outcomes
+            .done()
+            .map(|(database, result)| (key(result), database, result)),
+    );
+    all.sort_by(|one, other| one.0.cmp(&other.0));
     let most = all
-        .chunk_by(|one, other| one == other)
+        .chunk_by(|one, other| one.0 == other.0)
         .max_by_key(|it| it.len());
-    let columns = most.map(|it| it[0].clone()).unwrap_or_default();
+    let usual = most.map(|it| &it[0]).map(|(key, database, result)| {
+        (key.clone(), database.name.clone(), result.columns.clone())
+    });
+    let (usual_key, example, columns) = usual.unwrap_or_default();
     for (_, outcome) in outcomes.iter_mut() {
         if let Outcome::Done(result) = outcome
-            && result.columns != columns
+            && key(result) != usual_key
         {
             let (own, usual) = (result.columns.join(", "), columns.join(", "));
             *outcome = Outcome::Failed(format!(
-                "its columns are ({own}), and those of most are ({usual})"
+                "its columns are ({own}), and those of {example} are ({usual})"
             ));
         }
     }
@@ -199,7 +221,7 @@ fn combine(Rows { columns, rows }: Rows, sql: &str) -> anyhow::Result<Rows> {
     }
 }
 
-fn print(Rows { columns, rows }: &Rows, args: &Args) -> anyhow::Result<()> {
+fn print(Rows { columns, rows }: &Rows, args: &Args) -> io::Result<()> {
     let mut out = BufWriter::new(terminal::stdout());
     let format = match args.mode {
         Mode::Table => {
@@ -208,7 +230,7 @@ fn print(Rows { columns, rows }: &Rows, args: &Args) -> anyhow::Result<()> {
                 "{}",
                 output::fitted(render::table(Some(columns), rows))
             )?;
-            return Ok(out.flush()?);
+            return out.flush();
         }
         Mode::Csv => RowFormat::Csv,
         Mode::Json => RowFormat::Json,
@@ -226,6 +248,10 @@ fn print(Rows { columns, rows }: &Rows, args: &Args) -> anyhow::Result<()> {
 }
 
 impl ResultSink for Rows {
+    fn double_quoted_string(&mut self, word: &str) {
+        note!("warning: --combine: \"{word}\" names no column, so it was taken for a string");
+    }
+
     fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {
         self.columns = names.iter().map(|name| (*name).to_owned()).collect();
         Ok(())

@@ -205,6 +205,10 @@ async fn a_script_has_the_checks_of_an_import() {
             "PRAGMA foreign_keys=OFF; DELETE FROM a;",
             "FOREIGN KEY constraint failed",
         ),
+        (
+            "DELETE FROM b; CREATE TRIGGER t BEFORE INSERT ON d1_migrations BEGIN SELECT raise(IGNORE); END;",
+            "did not keep its record",
+        ),
         ("DROP TABLE a;", "--skip-row-check 2_harm.sql"),
     ] {
         project.add("2_harm.sql", sql);
@@ -227,6 +231,36 @@ async fn a_script_has_the_checks_of_an_import() {
             .len(),
         1
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_beside_a_rollout_shows_no_drift() {
+    let cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let project = Project::new(&cells.voters[0][0]);
+    create_tenants(&cells, 30).await;
+    for number in 1..=12 {
+        project.add(
+            &format!("{number}_table{number}.sql"),
+            &format!("CREATE TABLE t{number} (a)"),
+        );
+    }
+    let mut apply = project.command("migrations apply t-* --concurrency 30", &[]);
+    let mut apply = apply
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    loop {
+        let ended = apply.try_wait().unwrap();
+        let list = project.run("migrations list t-* --json", &[]).await;
+        for group in list.json()["groups"].as_array().unwrap() {
+            assert_eq!(group["drift"], json!([]), "{list:?}");
+        }
+        if let Some(status) = ended {
+            assert!(status.success() && list.has_succeeded, "{list:?}");
+            return;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,7 +13,7 @@ use tidemark_protocol::sql::skip_to_statement;
 
 use super::file_name::{FileName, Kind};
 use super::layout::{CHECKSUM_SIGN, Member};
-use super::ledger::Ledger;
+use super::ledger::{Ledger, RECORD_LACKS};
 use super::plan::Plan;
 use super::{Checks, DatabaseArgs, script, sections};
 use crate::commands::transfer::{Refused, Target};
@@ -96,10 +96,7 @@ pub(super) async fn run(
             let plan = Plan::read(plan.folder.clone(), ledger).await?;
             (migrations, recorded) = (pending(&plan, ledger, checks).await?, plan.recorded());
         }
-        bail!(
-            "other clients keep changing the table {}: apply again when they are done",
-            ledger.table
-        )
+        Err(keeps_changing(&ledger.table))
     };
     // The migrations before a failed one stay applied, so the way to undo them is printed in either case.
     let outcome = outcome.await;
@@ -294,9 +291,17 @@ impl Migration {
             Some((line, statement)) if line.parse() != Ok(sql.lines().count()) => {
                 anyhow!("{name}, line {line}: {message}, in {statement}")
             }
+            Some(_) if message.starts_with(RECORD_LACKS) => anyhow!(
+                "{name} was rolled back, because the table of migrations did not keep its record: remove the trigger or \
+                 the ON CONFLICT clause that discards it"
+            ),
             Some(_) | None => anyhow!("{name}: {message}"),
         }
     }
+}
+
+pub(super) fn keeps_changing(table: &str) -> anyhow::Error {
+    anyhow!("other clients keep changing the table {table}: try again when they are done")
 }
 
 fn vanished(name: &str) -> String {

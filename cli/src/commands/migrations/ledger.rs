@@ -15,6 +15,9 @@ use crate::output::double_quoted_string;
 use crate::progress::Progress;
 use crate::terminal::note;
 
+/// The error of [`Ledger::record_statements`] if the record is not there afterwards.
+pub(super) const RECORD_LACKS: &str = "integer overflow";
+
 #[derive(Clone, Debug)]
 pub(super) struct Ledger {
     pub(super) client: Client,
@@ -93,7 +96,7 @@ impl Ledger {
             return Ok(None);
         }
         let entries = database.prepare(format!(
-            "SELECT name, CAST(applied_at AS TEXT) AS applied_at FROM {} ORDER BY id",
+            "SELECT name, coalesce(CAST(applied_at AS TEXT), '') AS applied_at FROM {} ORDER BY id",
             quoted(&self.table)
         ));
         Ok(Some(entries.all().await.with_context(context)?.rows))
@@ -134,8 +137,7 @@ impl Ledger {
         let names = Vec::from_iter(recorded.iter().map(|it| text(it))).join(",");
         let has_changed =
             format!("count(DISTINCT name) <> {count} OR total(name NOT IN ({names})) > 0");
-        // Only a trigger can raise an error of its own, but abs() fails for the least integer.
-        format!("SELECT abs({} - ({has_changed})) FROM {table};", -i64::MAX)
+        format!("SELECT {} FROM {table};", fail_if(&has_changed))
     }
 
     /// Returns the names in the table.
@@ -154,7 +156,11 @@ impl Ledger {
         // The migration may have made a temporary table of the same name.
         let table = format!("main.{}", quoted(&self.table));
         let name = text(&migration.name);
-        let insert = format!("INSERT INTO {table} (name) VALUES ({name});");
+        // A trigger can discard the row without an error. The file would then run again and again.
+        let check = fail_if(&format!(
+            "NOT EXISTS (SELECT 1 FROM {table} WHERE name = {name})"
+        ));
+        let insert = format!("INSERT INTO {table} (name) VALUES ({name}); SELECT {check};");
         if migration.file.kind != Kind::Flyway('R') {
             return insert;
         }
@@ -173,6 +179,12 @@ impl Ledger {
         let answer = database.prepare("PRAGMA check_drops").first::<i64>().await;
         matches!(answer, Ok(None))
     }
+}
+
+/// Returns an expression that fails if the condition holds.
+fn fail_if(condition: &str) -> String {
+    // Only a trigger can raise an error of its own, but abs() fails for the least integer.
+    format!("abs({} - ({condition}))", -i64::MAX)
 }
 
 fn text(name: &str) -> String {

@@ -17,7 +17,7 @@ use tidemark_protocol::dump::quoted;
 use tidemark_protocol::pattern::NamePattern;
 
 pub(super) use self::apply::RolloutArgs;
-use super::apply::{Migration, pending};
+use super::apply::{Migration, PLANS_MAX, keeps_changing, pending};
 use super::folder::Folder;
 use super::ledger::Ledger;
 use super::plan::Plan;
@@ -50,6 +50,12 @@ pub(super) struct Many<'a> {
 struct Planned {
     plan: Plan,
     migrations: Vec<Migration>,
+}
+
+impl Planned {
+    fn recorded(&self) -> Recorded {
+        self.plan.entries.is_some().then(|| self.plan.recorded())
+    }
 }
 
 /// What a look at one database found.
@@ -96,11 +102,26 @@ impl<'a> Many<'a> {
 
     /// Finds out what a database lacks. That usually takes one request.
     async fn look_at(&self, database: &MatchedDatabase, with_schema: bool) -> anyhow::Result<Seen> {
+        for _ in 0..PLANS_MAX {
+            if let Some(seen) = self.look_once(database, with_schema).await? {
+                return Ok(seen);
+            }
+        }
+        Err(keeps_changing(&self.table))
+    }
+
+    /// Returns `None` if the table of migrations has changed between two requests, so that the plan may not fit the schema.
+    async fn look_once(
+        &self,
+        database: &MatchedDatabase,
+        with_schema: bool,
+    ) -> anyhow::Result<Option<Seen>> {
         let uuid = database.uuid.to_string();
         let connection = self.client.database(&uuid);
         let text = |sql: &str| connection.prepare(sql);
-        let others = format!(
-            "SELECT count(*) FROM sqlite_schema t WHERE t.type = 'table' AND t.name <> ?1 COLLATE NOCASE AND ({} OR {})",
+        let tables = format!(
+            "SELECT total(t.name = ?1 COLLATE NOCASE) > 0, \
+             total(t.name <> ?1 COLLATE NOCASE AND t.type = 'table' AND ({} OR {})) > 0 FROM sqlite_schema t",
             other_tools::condition(),
             Ledger::CONDITION
         );
@@ -108,7 +129,7 @@ impl<'a> Many<'a> {
         let schema = "SELECT type || ' ' || name, sql FROM sqlite_schema WHERE ?2 AND sql IS NOT NULL \
                       AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name <> ?1 COLLATE NOCASE";
         let mut queries = vec![
-            text(&others).bind(&*self.table),
+            text(&tables).bind(&*self.table),
             text(schema).bind(&*self.table).bind(with_schema),
             text(&format!("SELECT name FROM {}", quoted(&self.table))),
         ];
@@ -122,14 +143,18 @@ impl<'a> Many<'a> {
         }
         let context = || format!("read the table {}", self.table);
         let mut results = answers.with_context(context)?.results.into_iter();
-        let others = results.next().with_context(context)?.typed::<u64>()?;
+        let tables = results
+            .next()
+            .with_context(context)?
+            .typed::<(bool, bool)>()?;
+        let (has_own, has_others) = *tables.rows.first().with_context(context)?;
         let schema = results.next().with_context(context)?.typed()?.rows;
         let names = results.next().map(|it| it.typed::<String>()).transpose();
         let recorded = names
             .with_context(context)?
             .map(|it| BTreeSet::from_iter(it.rows));
 
-        let bytes = others.meta.size_after;
+        let bytes = tables.meta.size_after;
         let ledger = Ledger {
             client: self.client.clone(),
             name: database.name.clone(),
@@ -137,20 +162,22 @@ impl<'a> Many<'a> {
             table: self.table.clone(),
             ignores_other_tools: self.args.ignore_other_tools,
             nodes: self.args.target.nodes().clone(),
-            arguments: self.args.to_arguments(Some(&database.name)),
+            // Errors that differ only in the name are reported together.
+            arguments: self.args.to_arguments(Some("DATABASE")),
             sends_scripts: bytes <= SMALL_BYTES_MAX,
         };
         // The rows of other tables of migrations bear on the plan too.
-        let planned = match others.rows == [0] {
-            true => self.shared_plan(&recorded, &ledger).await?,
-            false => self.plan(&ledger).await?,
+        let planned = match has_others {
+            true => self.plan(&ledger).await?,
+            false => self.shared_plan(&recorded, &ledger).await?,
         };
-        Ok(Seen {
+        let is_consistent = has_own == recorded.is_some() && planned.recorded() == recorded;
+        Ok(is_consistent.then(|| Seen {
             schema: Schema::from_iter(schema),
             ledger,
             planned,
             bytes,
-        })
+        }))
     }
 
     async fn shared_plan(
@@ -164,13 +191,10 @@ impl<'a> Many<'a> {
         }
         let planned = self.plan(ledger).await?;
         // The plan has read the table again, and that may have changed.
-        let recorded = planned
-            .plan
-            .entries
-            .is_some()
-            .then(|| planned.plan.recorded());
         let mut plans = self.plans.borrow_mut();
-        Ok(Rc::clone(plans.entry(recorded).or_insert(planned)))
+        Ok(Rc::clone(
+            plans.entry(planned.recorded()).or_insert(planned),
+        ))
     }
 
     async fn plan(&self, ledger: &Ledger) -> anyhow::Result<Rc<Planned>> {

@@ -220,7 +220,7 @@ impl Plan {
                 _ => format!("change the name in the table {table}"),
             };
             suspects.push(format!(
-                "{name} seems to be {old}, which is applied already. If you renamed that file, {remedy}. "
+                "{name} seems to be {old}, which is applied already. If you renamed that file, give it its old name again, or {remedy}. "
             ));
         }
         ensure!(

@@ -118,7 +118,8 @@ async fn compare(
     let uuid = &branch.uuid;
     // This request waits until the branch is copied.
     let patient = target.client(tidemark_protocol::contract::DEADLINE_MAX)?;
-    let before = progress::during("copying the database", patient.current_bookmark(uuid)).await?;
+    let before = progress::during("copying the database", patient.current_bookmark(uuid)).await;
+    let before = before.with_context(|| format!("read the branch {}", branch.name))?;
     for (index, migration) in migrations.iter().enumerate() {
         let applied = migration.apply(branch, target, &mut recorded, &migrations[index + 1..]);
         ensure!(

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
 use std::io::Write as _;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use serde_json::json;
 use tidemark_client::MatchedDatabase;
 use tidemark_protocol::DatabaseId;
@@ -12,7 +12,7 @@ use tidemark_protocol::pattern::{NamePattern, PatternError};
 
 use super::{Many, Seen};
 use crate::commands::matching::Outcome;
-use crate::commands::migrations::apply::{Applied, PLANS_MAX};
+use crate::commands::migrations::apply::{Applied, PLANS_MAX, keeps_changing};
 use crate::output::counted;
 use crate::terminal;
 
@@ -84,7 +84,8 @@ impl Many<'_> {
             .matching
             .each(&canaries, "migrating the canaries", 1, &migrate)
             .await;
-        let have_canaries_failed = outcomes.count_left() > 0;
+        // One that was deleted has not shown that the files work.
+        let have_canaries_failed = outcomes.done().count() < canaries.len();
         if have_canaries_failed || args.canary_only {
             outcomes.extend(others.into_iter().map(|it| (it, Outcome::NotTried)));
         } else {
@@ -128,7 +129,7 @@ impl Many<'_> {
         let left = counted(outcomes.count_left(), "database");
         ensure!(
             !have_canaries_failed,
-            "a canary was not migrated, so the command stopped, and {left} may be behind. Mend the cause and apply again"
+            "a canary was not migrated, so the command stopped. Mend the cause and apply again"
         );
         ensure!(
             args.canary_only || outcomes.count_left() == 0,
@@ -167,9 +168,6 @@ impl Many<'_> {
             }
             return Ok(());
         }
-        bail!(
-            "other clients keep changing the table {}: apply again when they are done",
-            self.table
-        )
+        Err(keeps_changing(&self.table))
     }
 }

@@ -56,6 +56,9 @@ impl Many<'_> {
                 Ok((files, changes)) if self.args.json => {
                     reports.push(json!({ "database": name, "tried": files, "changes": changes }));
                 }
+                Ok((files, _)) if files.is_empty() => {
+                    writeln!(out, "another client has just migrated {name}")?
+                }
                 Ok((files, changes)) => {
                     writeln!(
                         out,
