@@ -207,7 +207,11 @@ async fn a_script_has_the_checks_of_an_import() {
         ),
         (
             "DELETE FROM b; CREATE TRIGGER t BEFORE INSERT ON d1_migrations BEGIN SELECT raise(IGNORE); END;",
-            "did not keep its record",
+            "would lack the record",
+        ),
+        (
+            "DELETE FROM b; DELETE FROM d1_migrations;",
+            "would lack the record",
         ),
         ("DROP TABLE a;", "--skip-row-check 2_harm.sql"),
     ] {

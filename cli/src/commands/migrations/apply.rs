@@ -13,7 +13,7 @@ use tidemark_protocol::sql::skip_to_statement;
 
 use super::file_name::{FileName, Kind};
 use super::layout::{CHECKSUM_SIGN, Member};
-use super::ledger::{Ledger, RECORD_LACKS};
+use super::ledger::{Ledger, NOT_KEPT, NOT_KEPT_REASON};
 use super::plan::Plan;
 use super::{Checks, DatabaseArgs, script, sections};
 use crate::commands::transfer::{Refused, Target};
@@ -153,7 +153,7 @@ pub(super) async fn pending(
     let create = plan.entries.is_none().then(|| ledger.create_statement());
     let create = create.unwrap_or_default();
     let mut has_checks = false;
-    let mut prepare = |migration: &Member| {
+    let mut prepare = |migration: &Member, kept: &BTreeSet<&str>| {
         if let Some(objection) = &migration.objection {
             bail!("{objection}");
         }
@@ -172,7 +172,7 @@ pub(super) async fn pending(
         let check = if is_checked { CHECK_DROPS } else { "" };
         // A node treats identical files as one import. The comment keeps those of two clients apart.
         let unique = ledger.client.new_request_id();
-        let record = ledger.record_statements(migration);
+        let record = ledger.record_statements(migration) + &ledger.keep_statement(kept);
         let names_table = body.to_lowercase().contains(&ledger.table.to_lowercase());
         let sql = (
             format!("{create}{check}"),
@@ -180,14 +180,15 @@ pub(super) async fn pending(
         );
         Ok((sql, names_table))
     };
-    let mut migrations = Vec::new();
+    let (mut migrations, mut kept) = (Vec::new(), plan.applied());
     for migration in plan.pending() {
         let name = migration.file.path.clone();
         if migration.is_out_of_reach && skipped.contains(&name) {
             note!("left out (only a new database begins with a baseline): {name}");
             continue;
         }
-        let sql = (migration.file.kind != Kind::Program).then(|| prepare(migration));
+        kept.insert(&migration.name);
+        let sql = (migration.file.kind != Kind::Program).then(|| prepare(migration, &kept));
         let (sql, names_table) = sql.transpose().with_context(|| name.clone())?.unzip();
         migrations.push(Migration {
             sql,
@@ -249,7 +250,7 @@ impl Migration {
             }
             let ours = || std::iter::once(self).chain(later);
             let (gone, new) = (&*recorded - &now, &now - &*recorded);
-            // A migration may delete records, and a repeatable one replaces its own.
+            // A migration may delete the records of files that are gone, and a repeatable one replaces its own.
             let may_have_deleted = ours().any(|it| it.names_table && new.contains(&it.recorded_as));
             if let Some(gone) = gone
                 .iter()
@@ -291,10 +292,9 @@ impl Migration {
             Some((line, statement)) if line.parse() != Ok(sql.lines().count()) => {
                 anyhow!("{name}, line {line}: {message}, in {statement}")
             }
-            Some(_) if message.starts_with(RECORD_LACKS) => anyhow!(
-                "{name} was rolled back, because the table of migrations did not keep its record: remove the trigger or \
-                 the ON CONFLICT clause that discards it"
-            ),
+            Some(_) if message.starts_with(NOT_KEPT) => {
+                anyhow!("{name} was rolled back, because {NOT_KEPT_REASON}")
+            }
             Some(_) | None => anyhow!("{name}: {message}"),
         }
     }

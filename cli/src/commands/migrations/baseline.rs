@@ -2,12 +2,12 @@
 
 use std::io::Write as _;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
 
 use super::DatabaseArgs;
 use super::layout::Member;
-use super::ledger::Ledger;
+use super::ledger::{Ledger, NOT_KEPT, NOT_KEPT_REASON};
 use super::other_tools::State;
 use super::plan::Plan;
 use crate::terminal::note;
@@ -59,9 +59,18 @@ pub(super) async fn run(
     if !migrations.is_empty() {
         let create = plan.entries.is_none().then(|| ledger.create_statement());
         let records = migrations.iter().map(|it| ledger.record_statements(it));
-        let sql = String::from_iter(create.into_iter().chain(records));
+        let mut kept = plan.applied();
+        kept.extend(migrations.iter().map(|it| &*it.name));
+        let sql =
+            String::from_iter(create.into_iter().chain(records)) + &ledger.keep_statement(&kept);
         let database = ledger.client.database(&ledger.uuid);
         let recorded = progress::during("recording", database.exec(sql).into_future()).await;
+        if recorded
+            .as_ref()
+            .is_err_and(|it| it.to_string().starts_with(NOT_KEPT))
+        {
+            bail!("nothing was recorded, because {NOT_KEPT_REASON}");
+        }
         recorded.context("record the migrations")?;
     }
     let names = Vec::from_iter(migrations.iter().map(|it| &it.file.path));

@@ -15,8 +15,11 @@ use crate::output::double_quoted_string;
 use crate::progress::Progress;
 use crate::terminal::note;
 
-/// The error of [`Ledger::record_statements`] if the record is not there afterwards.
-pub(super) const RECORD_LACKS: &str = "integer overflow";
+/// The error of [`Ledger::keep_statement`] begins like this.
+pub(super) const NOT_KEPT: &str = "integer overflow";
+/// Explains that error.
+pub(super) const NOT_KEPT_REASON: &str = "the table of migrations would lack the record of a file that has run, so that file would \
+    run again. Remove the statement, trigger or ON CONFLICT clause that discards the record, or take that file out of the folder";
 
 #[derive(Clone, Debug)]
 pub(super) struct Ledger {
@@ -68,14 +71,10 @@ impl Ledger {
                     return Err(Refused(message).into());
                 }
                 // An import may be larger and take longer, and older nodes have it.
-                Err(
-                    Error::Unknown { .. }
-                    | Error::Failed {
-                        kind:
-                            FailureKind::TooLarge | FailureKind::Deadline | FailureKind::BadRequest,
-                        ..
-                    },
-                ) => {}
+                Err(Error::Failed {
+                    kind: FailureKind::TooLarge | FailureKind::Deadline | FailureKind::BadRequest,
+                    ..
+                }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -156,11 +155,7 @@ impl Ledger {
         // The migration may have made a temporary table of the same name.
         let table = format!("main.{}", quoted(&self.table));
         let name = text(&migration.name);
-        // A trigger can discard the row without an error. The file would then run again and again.
-        let check = fail_if(&format!(
-            "NOT EXISTS (SELECT 1 FROM {table} WHERE name = {name})"
-        ));
-        let insert = format!("INSERT INTO {table} (name) VALUES ({name}); SELECT {check};");
+        let insert = format!("INSERT INTO {table} (name) VALUES ({name});");
         if migration.file.kind != Kind::Flyway('R') {
             return insert;
         }
@@ -170,6 +165,16 @@ impl Ledger {
         let earlier = Vec::from_iter(migration.earlier_runs.iter().map(|it| text(it))).join(", ");
         format!(
             "{insert} DELETE FROM {table} WHERE name <> {name} AND (instr(name, {prefix}) = 1 OR name IN ({earlier}));"
+        )
+    }
+
+    /// Returns a statement, on one line, that fails unless the table has all of these names.
+    pub(super) fn keep_statement(&self, names: &BTreeSet<&str>) -> String {
+        let check = fail_if(&format!("count(DISTINCT name) < {}", names.len()));
+        let names = Vec::from_iter(names.iter().map(|it| text(it))).join(",");
+        format!(
+            "SELECT {check} FROM main.{} WHERE name IN ({names});",
+            quoted(&self.table)
         )
     }
 

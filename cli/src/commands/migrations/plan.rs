@@ -119,6 +119,16 @@ impl Plan {
         entries.all(|entry| entry.name != migration.name)
     }
 
+    /// Returns the names under which the folder's migrations are recorded, as far as they are.
+    pub(super) fn applied(&self) -> BTreeSet<&str> {
+        let applied = self
+            .layout
+            .migrations
+            .iter()
+            .filter(|it| !self.is_pending(it));
+        applied.map(|it| &*it.name).collect()
+    }
+
     pub(super) fn pending(&self) -> impl Iterator<Item = &Member> {
         self.layout
             .migrations

@@ -254,7 +254,8 @@ async fn a_drop_that_costs_rows_needs_consent(project: &Project<'_>) {
     assert_eq!(project.count("likes").await, 0);
 }
 
-/// A trigger changes the table between two files, as another client or a restore may.
+/// A trigger changes the table between two files, as another client or a restore may. The folder lacks `0_old.sql`, so a
+/// file's own transaction may remove that record.
 async fn nothing_runs_by_an_outdated_plan(project: &Project<'_>) {
     project.write_logging("outdated", "1_a 2_b 3_c 4_d");
     let recorded = |name| format!("INSERT INTO of_outdated (name) VALUES ('{name}')");
@@ -278,20 +279,27 @@ async fn nothing_runs_by_an_outdated_plan(project: &Project<'_>) {
             "1_a 2_b",
         ),
         (
-            "UPDATE of_outdated SET name = '1_other.sql' WHERE name = '1_a.sql'".to_owned(),
+            "UPDATE of_outdated SET name = '0_other.sql' WHERE name = '0_old.sql'".to_owned(),
             false,
-            "1_a.sql is no longer recorded",
+            "0_old.sql is no longer recorded",
             "1_a 2_b",
         ),
         (
-            "DELETE FROM of_outdated".to_owned(),
+            "DELETE FROM of_outdated WHERE name = '0_old.sql'".to_owned(),
             false,
             "may have been restored",
             "1_a 2_b",
         ),
+        (
+            "DELETE FROM of_outdated WHERE name = '1_a.sql'".to_owned(),
+            false,
+            "2_b.sql was rolled back",
+            "1_a",
+        ),
     ] {
         project.sql(&format!(
             "CREATE TABLE ran (a); CREATE TABLE of_outdated (id INTEGER PRIMARY KEY, name UNIQUE, applied_at DEFAULT 0); \
+             INSERT INTO of_outdated (name) VALUES ('0_old.sql'); \
              CREATE TRIGGER changes AFTER INSERT ON of_outdated WHEN new.name = '2_b.sql' BEGIN {change}; END"
         )).await;
         let (is_ok, text) = project
@@ -301,16 +309,16 @@ async fn nothing_runs_by_an_outdated_plan(project: &Project<'_>) {
         assert_eq!(project.ran().await, expected);
         project.sql("DROP TABLE of_outdated").await;
     }
-    // After a file that names the table, that is read again. Its ids are NULL here.
+    // A file may name the table. Its ids are NULL here.
     project.write("outdated/3_c.sql", "SELECT * FROM of_outdated;");
     project.sql(
         "CREATE TABLE ran (a); CREATE TABLE of_outdated (id INT, name UNIQUE, applied_at DEFAULT 0); \
-         CREATE TRIGGER restores AFTER INSERT ON of_outdated WHEN new.name = '3_c.sql' BEGIN DELETE FROM of_outdated; END",
+         CREATE TRIGGER empties AFTER INSERT ON of_outdated WHEN new.name = '4_d.sql' BEGIN DELETE FROM of_outdated; END",
     ).await;
     let text = project
         .fails("migrations apply --dir outdated --table of_outdated")
         .await;
-    assert!(text.contains("3_c.sql is no longer recorded"), "{text}");
+    assert!(text.contains("4_d.sql was rolled back"), "{text}");
     assert_eq!(project.ran().await, "1_a 2_b");
 }
 

@@ -143,10 +143,15 @@ impl Many<'_> {
         database: &MatchedDatabase,
         tally: &RefCell<Tally>,
     ) -> anyhow::Result<()> {
+        // A script whose answer was lost may have been too slow.
+        let was_tried = tally.borrow().behind.contains(&database.uuid);
         'plans: for _ in 0..PLANS_MAX {
             let Seen {
-                ledger, planned, ..
+                mut ledger,
+                planned,
+                ..
             } = self.look_at(database, false).await?;
+            ledger.sends_scripts &= !was_tried;
             let (mut recorded, mut rest) = (planned.plan.recorded(), &planned.migrations[..]);
             while let [migration, later @ ..] = rest {
                 tally.borrow_mut().behind.insert(database.uuid);
