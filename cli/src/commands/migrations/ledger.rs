@@ -18,8 +18,8 @@ use crate::terminal::note;
 /// The error of [`Ledger::keep_statement`] begins like this.
 pub(super) const NOT_KEPT: &str = "integer overflow";
 /// Explains that error.
-pub(super) const NOT_KEPT_REASON: &str = "the table of migrations would lack the record of a file that has run, so that file would \
-    run again. Remove the statement, trigger or ON CONFLICT clause that discards the record, or take that file out of the folder";
+pub(super) const NOT_KEPT_REASON: &str = "the table of migrations would lack the record of a migration that has run and is still in \
+    the folder, so it would run again. Remove the statement, trigger or ON CONFLICT clause that discards records";
 
 #[derive(Clone, Debug)]
 pub(super) struct Ledger {
