@@ -11,7 +11,9 @@ use tidemark_protocol::pattern::{MatchedDatabase, NamePattern};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, RequestId, Statement, Value};
 
 use super::Leader;
-use crate::catalogue::{describe, integer, remove_setting, set_size_limit, statement, text};
+use crate::catalogue::{
+    CATALOGUE_DEADLINE, describe, integer, remove_setting, set_size_limit, statement, text,
+};
 use crate::failures::not_leading;
 use crate::pipeline::WriteResult;
 
@@ -93,6 +95,11 @@ impl Leader<'_> {
         edit: EditDatabase,
         request: Option<RequestId>,
     ) -> Result<DatabaseInfo, Failure> {
+        // Without a commit, nothing proves that this node still leads, and that its catalogue is the newest.
+        if edit == EditDatabase::default() {
+            self.require_confirmed(Deadline::after(CATALOGUE_DEADLINE))
+                .await?;
+        }
         let database = self.catalogue.local(uuid);
         let (entry, mut info) = {
             let catalogue = self.catalogue.require()?;
@@ -129,10 +136,15 @@ impl Leader<'_> {
         after: &str,
         deadline: Deadline,
     ) -> Result<Vec<MatchedDatabase>, Failure> {
-        if !self.confirm_or_time_out(deadline).await? {
-            return Err(not_leading());
-        }
+        self.require_confirmed(deadline).await?;
         self.cluster.matching(pattern, after).await
+    }
+
+    async fn require_confirmed(&self, deadline: Deadline) -> Result<(), Failure> {
+        match self.confirm_or_time_out(deadline).await? {
+            true => Ok(()),
+            false => Err(not_leading()),
+        }
     }
 
     /// Writes to the catalogue, unless a move has given the database away by the time that the statements run.

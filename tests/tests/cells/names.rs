@@ -365,3 +365,21 @@ async fn late_and_repeated_messages_do_not_change_the_registry() {
     .await;
     assert_eq!(listed(&home, "").await, ["d2@1", "d5@1"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_may_be_deposed_answers_no_empty_edit_and_no_pattern() {
+    let mut cells = Cells::start(PROGRAM, &[("ENAM", 3)]).await;
+    cells.create("shop", 0).await;
+    let leader = cells.leader(0).await;
+    let api = cells.voters[0][leader].api();
+    for follower in [leader + 1, leader + 2] {
+        cells.voters[0][follower % 3].kill();
+    }
+    let (edited, matched) = tokio::join!(
+        send(&api, Method::PATCH, "shop", json!({}), 1),
+        api.get("/tidemark/v1/databases?pattern=s*")
+    );
+    for reply in [edited, matched.unwrap()] {
+        assert_ne!(reply.status, 200, "{}", reply.text);
+    }
+}
