@@ -296,11 +296,7 @@ const HINTS: [(&str, &str); 3] = [
 
 /// Returns advice on an error that the connection's settings or a node's version caused.
 pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
-    let kinds = error.chain().filter_map(|cause| cause.downcast_ref());
-    let is_refused = kinds
-        .filter_map(tidemark_client::Error::kind)
-        .any(|kind| kind == FailureKind::Unauthenticated);
-    if is_refused {
+    if failure_kinds(error).any(|kind| kind == FailureKind::Unauthenticated) {
         return Some(
             "the node wants a token that it knows: --token-file FILE, --token TOKEN, or TIDEMARK_TOKEN; `tidemark login` saves it",
         );
@@ -308,6 +304,12 @@ pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
     let text = format!("{error:#}");
     let found = HINTS.iter().find(|(words, _)| text.contains(words));
     found.map(|&(_, hint)| hint)
+}
+
+/// Returns the kinds of the client's failures among the causes of an error.
+pub(crate) fn failure_kinds(error: &anyhow::Error) -> impl Iterator<Item = FailureKind> {
+    let causes = error.chain().filter_map(|cause| cause.downcast_ref());
+    causes.filter_map(tidemark_client::Error::kind)
 }
 
 #[cfg(test)]

@@ -15,8 +15,9 @@ use tidemark_protocol::pattern::NamePattern;
 use tokio::time::{Instant, sleep};
 
 use super::transfer::OutcomeUnknown;
+use crate::access::failure_kinds;
 use crate::output::{counted, first_few};
-use crate::progress::Progress;
+use crate::progress::{Progress, during};
 use crate::terminal::{self, note};
 
 /// The time between two rounds.
@@ -39,8 +40,8 @@ pub(crate) struct MatchingArgs {
 
 /// The databases that matched when the command began.
 pub(crate) struct Matching {
-    client: Client,
-    pattern: NamePattern,
+    pub(crate) client: Client,
+    pub(crate) pattern: NamePattern,
     concurrency: usize,
     retry_for: Duration,
     /// They are in the order of their names.
@@ -70,10 +71,12 @@ impl Matching {
         pattern: NamePattern,
         args: &MatchingArgs,
     ) -> anyhow::Result<Self> {
-        let listed = {
-            let _progress = Progress::spinner("listing the databases");
-            client.list_matching_databases(&pattern.to_string()).await
-        };
+        let text = pattern.to_string();
+        let listed = during(
+            "listing the databases",
+            client.list_matching_databases(&text),
+        )
+        .await;
         let mut databases = listed.with_context(|| format!("list the databases of '{pattern}'"))?;
         ensure!(!databases.is_empty(), "no database matches '{pattern}'");
         for except in &args.except {
@@ -194,13 +197,8 @@ impl Matching {
     }
 }
 
-fn kinds(error: &anyhow::Error) -> impl Iterator<Item = FailureKind> {
-    let causes = error.chain().filter_map(|cause| cause.downcast_ref());
-    causes.filter_map(tidemark_client::Error::kind)
-}
-
 fn is_missing(error: &anyhow::Error) -> bool {
-    kinds(error).any(|kind| kind == FailureKind::NoDatabase)
+    failure_kinds(error).any(|kind| kind == FailureKind::NoDatabase)
 }
 
 /// Whether the error comes from a node or a cell that is busy or away.
@@ -208,7 +206,7 @@ fn may_pass(error: &anyhow::Error) -> bool {
     let is_silent =
         |cause: &NodeError| matches!(cause, NodeError::Unanswered(_) | NodeError::Broken(_));
     let mut causes = error.chain();
-    kinds(error).any(FailureKind::retryable)
+    failure_kinds(error).any(FailureKind::retryable)
         || error.is::<OutcomeUnknown>()
         || causes.any(|cause| {
             let rejection = cause.downcast_ref::<Box<tidemark_client::Rejection>>();

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
 use anyhow::Context as _;
-use tidemark_client::{Client, FailureKind, MatchedDatabase};
+use tidemark_client::{FailureKind, MatchedDatabase};
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::pattern::NamePattern;
 
@@ -39,8 +39,6 @@ pub(super) struct Many<'a> {
     args: &'a DatabaseArgs,
     /// Without them, the pending files are not read.
     checks: Option<&'a Checks>,
-    pattern: NamePattern,
-    client: Client,
     folder: Folder,
     table: String,
     matching: Matching,
@@ -93,8 +91,6 @@ impl<'a> Many<'a> {
             plans: RefCell::default(),
             args,
             checks,
-            pattern,
-            client,
             folder,
             matching,
         })
@@ -117,7 +113,7 @@ impl<'a> Many<'a> {
         with_schema: bool,
     ) -> anyhow::Result<Option<Seen>> {
         let uuid = database.uuid.to_string();
-        let connection = self.client.database(&uuid);
+        let connection = self.matching.client.database(&uuid);
         let text = |sql: &str| connection.prepare(sql);
         let tables = format!(
             "SELECT total(t.name = ?1 COLLATE NOCASE) > 0, \
@@ -156,7 +152,7 @@ impl<'a> Many<'a> {
 
         let bytes = tables.meta.size_after;
         let ledger = Ledger {
-            client: self.client.clone(),
+            client: self.matching.client.clone(),
             name: database.name.clone(),
             uuid,
             table: self.table.clone(),

@@ -76,7 +76,7 @@ impl Many<'_> {
         ensure!(
             args.canary.is_none() || !canaries.is_empty(),
             "--canary names none of the databases of '{}'",
-            self.pattern
+            self.matching.pattern
         );
         let tally = RefCell::<Tally>::default();
         let migrate = async |database: &MatchedDatabase| self.migrate(database, &tally).await;
@@ -107,7 +107,7 @@ impl Many<'_> {
         let mut out = terminal::stdout();
         if self.args.json {
             let report = json!({
-                "pattern": self.pattern.to_string(),
+                "pattern": self.matching.pattern.to_string(),
                 "databases": outcomes.len(),
                 "current": current,
                 "applied": applied,

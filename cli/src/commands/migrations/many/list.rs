@@ -121,7 +121,7 @@ impl Many<'_> {
         let behind = groups.iter().filter(|it| !it.state.pending.is_empty());
         let behind: usize = behind.map(|it| it.databases.len()).sum();
         if self.args.json {
-            let (pattern, others) = (self.pattern.to_string(), outcomes.others_as_json());
+            let (pattern, others) = (self.matching.pattern.to_string(), outcomes.others_as_json());
             writeln!(
                 out,
                 "{}",

@@ -70,7 +70,7 @@ impl Many<'_> {
             }
         }
         if self.args.json {
-            let (pattern, others) = (self.pattern.to_string(), outcomes.others_as_json());
+            let (pattern, others) = (self.matching.pattern.to_string(), outcomes.others_as_json());
             let report = json!({ "pattern": pattern, "behind": behind, "trials": reports, "others": others });
             writeln!(out, "{report}")?;
         } else {
