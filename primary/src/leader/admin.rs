@@ -2,19 +2,14 @@
 
 use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_cells::{is_unmet, note_deleted_by, require_owned};
-use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::{ORIGIN, REVOKED};
 use tidemark_protocol::node::{
     DatabaseInfo, Deleted, EditDatabase, Outcome, RevokedToken, SizeLimit,
 };
-use tidemark_protocol::pattern::{MatchedDatabase, NamePattern};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, RequestId, Statement, Value};
 
 use super::Leader;
-use crate::catalogue::{
-    CATALOGUE_DEADLINE, describe, integer, remove_setting, set_size_limit, statement, text,
-};
-use crate::failures::not_leading;
+use crate::catalogue::{describe, integer, remove_setting, set_size_limit, statement, text};
 use crate::pipeline::WriteResult;
 
 /// Expired tokens are refused without a record.
@@ -33,10 +28,6 @@ impl Leader<'_> {
         let database = self.catalogue.local(uuid);
         let entry = (self.catalogue.get()).and_then(|it| it.owned(database).cloned());
         let listed = entry.is_some();
-        if !listed && !self.tracker.contact.is_fresh() {
-            // Another leader may have created it.
-            return Err(self.tracker.no_leader());
-        }
         // With a request id, the catalogue's writer knows whether an earlier try deleted it.
         if !listed && request.is_none() {
             return Err(Failure::no_database(uuid));
@@ -95,11 +86,6 @@ impl Leader<'_> {
         edit: EditDatabase,
         request: Option<RequestId>,
     ) -> Result<DatabaseInfo, Failure> {
-        // Without a commit, nothing proves that this node still leads, and that its catalogue is the newest.
-        if edit == EditDatabase::default() {
-            self.require_confirmed(Deadline::after(CATALOGUE_DEADLINE))
-                .await?;
-        }
         let database = self.catalogue.local(uuid);
         let (entry, mut info) = {
             let catalogue = self.catalogue.require()?;
@@ -127,24 +113,6 @@ impl Leader<'_> {
             self.cluster.let_home_hear().await;
         }
         Ok(info)
-    }
-
-    /// Lists the next databases that match. A deposed leader would lack the newest ones.
-    pub(crate) async fn matching(
-        &self,
-        pattern: &NamePattern,
-        after: &str,
-        deadline: Deadline,
-    ) -> Result<Vec<MatchedDatabase>, Failure> {
-        self.require_confirmed(deadline).await?;
-        self.cluster.matching(pattern, after).await
-    }
-
-    async fn require_confirmed(&self, deadline: Deadline) -> Result<(), Failure> {
-        match self.confirm_or_time_out(deadline).await? {
-            true => Ok(()),
-            false => Err(not_leading()),
-        }
     }
 
     /// Writes to the catalogue, unless a move has given the database away by the time that the statements run.

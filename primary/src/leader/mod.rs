@@ -152,7 +152,7 @@ impl Leader<'_> {
     }
 
     /// Like [`Self::confirm_by_quorum`], but a lone voter does not ask, and a passed deadline is a failure.
-    async fn confirm_or_time_out(&self, deadline: Deadline) -> Result<bool, Failure> {
+    pub(crate) async fn confirm_or_time_out(&self, deadline: Deadline) -> Result<bool, Failure> {
         let leads = !self.consensus.has_other_voters() || self.confirm_by_quorum(deadline).await;
         unless_late(leads, deadline)
     }

@@ -21,12 +21,16 @@ use tidemark_protocol::{
     Call, CellId, ClusterId, DatabaseId, Execute, Executed, Failure, FailureKind, Freshness,
     Health, Lists, LocalId, Names, NodeId, ReadContract, RequestId, Sql,
 };
+use tokio::time::sleep;
 
 use super::Primary;
 use crate::catalogue::describe;
 use crate::failures::{shut_down, within};
 use crate::leader::Leader;
 use crate::leader_tracker::OUTAGE_WAIT;
+
+/// The pause after a majority has not answered in time, as on a busy machine.
+const CONFIRM_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 #[async_trait]
 impl Sql for Primary {
@@ -178,7 +182,7 @@ impl Lists for Primary {
         name: Option<&str>,
     ) -> Result<Vec<DeletedDatabase>, Failure> {
         let deadline = Deadline::of(&call);
-        self.leader_within(deadline).await?;
+        self.confirmed_leader(deadline).await?;
         within(
             deadline,
             Search::new(&*self.history, deadline).deleted(name),
@@ -188,7 +192,7 @@ impl Lists for Primary {
 
     async fn former_name(&self, call: Call, database: DatabaseId) -> Result<String, Failure> {
         let deadline = Deadline::of(&call);
-        let leader = self.leader_within(deadline).await?;
+        let leader = self.confirmed_leader(deadline).await?;
         within(deadline, leader.former_name(database)).await?
     }
 }
@@ -315,7 +319,19 @@ impl Primary {
         leader.ok_or_else(|| self.tracker.no_leader())
     }
 
-    pub(super) async fn leader_within(&self, deadline: Deadline) -> Result<Leader<'_>, Failure> {
-        within(deadline, self.require_leader()).await?
+    /// Returns the leader once a majority has confirmed it. Any operation may end without a commit, if only with a refusal,
+    /// and a deposed leader would take that answer from an old catalogue.
+    pub(super) async fn confirmed_leader(&self, deadline: Deadline) -> Result<Leader<'_>, Failure> {
+        let confirmed = async {
+            loop {
+                // This fails when the majority has been silent for long.
+                let leader = self.require_leader().await?;
+                if leader.confirm_or_time_out(deadline).await? {
+                    return Ok(leader);
+                }
+                sleep(CONFIRM_AGAIN_AFTER).await;
+            }
+        };
+        within(deadline, Box::pin(confirmed)).await?
     }
 }

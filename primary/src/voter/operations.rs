@@ -25,16 +25,16 @@ impl Primary {
     /// Work that changes nothing ends at the deadline. A change is never given up halfway, so it minds the deadline itself.
     fn work(&self, call: Call, operation: Operation) -> Work<'_> {
         let (deadline, request) = (Deadline::of(&call), call.request);
-        let leader = move || self.leader_within(deadline);
+        let leader = move || self.confirmed_leader(deadline);
         match operation {
             Operation::Create(create) => {
-                boxed(async move { self.require_leader().await?.create(create, request).await })
+                boxed(async move { leader().await?.create(create, request).await })
             }
             Operation::Delete(id) => {
-                boxed(async move { self.require_leader().await?.delete(id, request).await })
+                boxed(async move { leader().await?.delete(id, request).await })
             }
             Operation::Edit(id, edit) => {
-                boxed(async move { self.require_leader().await?.edit(id, edit, request).await })
+                boxed(async move { leader().await?.edit(id, edit, request).await })
             }
             Operation::Move(id, action) => boxed(async move {
                 leader().await?;
@@ -86,15 +86,10 @@ impl Primary {
                 boxed(async move { leader().await?.branch(id, at, name, call).await })
             }
             Operation::Match(pattern, after) => boxed(async move {
-                within(
-                    deadline,
-                    leader().await?.matching(&pattern, &after, deadline),
-                )
-                .await?
+                let leader = leader().await?;
+                within(deadline, leader.cluster.matching(&pattern, &after)).await?
             }),
-            Operation::Revoke(token) => {
-                boxed(async move { self.require_leader().await?.revoke(token).await })
-            }
+            Operation::Revoke(token) => boxed(async move { leader().await?.revoke(token).await }),
         }
     }
 

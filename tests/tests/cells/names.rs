@@ -367,7 +367,7 @@ async fn late_and_repeated_messages_do_not_change_the_registry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_may_be_deposed_answers_no_empty_edit_and_no_pattern() {
+async fn a_leader_that_may_be_deposed_answers_no_operation_from_its_own_state() {
     let mut cells = Cells::start(PROGRAM, &[("ENAM", 3)]).await;
     cells.create("shop", 0).await;
     let leader = cells.leader(0).await;
@@ -375,11 +375,19 @@ async fn a_leader_that_may_be_deposed_answers_no_empty_edit_and_no_pattern() {
     for follower in [leader + 1, leader + 2] {
         cells.voters[0][follower % 3].kill();
     }
-    let (edited, matched) = tokio::join!(
-        send(&api, Method::PATCH, "shop", json!({}), 1),
-        api.get("/tidemark/v1/databases?pattern=s*")
+    let (history, bookmark) = (
+        Api::path("shop/time_travel/history"),
+        Api::path("shop/time_travel/bookmark?timestamp=0s%20ago"),
     );
-    for reply in [edited, matched.unwrap()] {
-        assert_ne!(reply.status, 200, "{}", reply.text);
+    let (edited, taken, matched, listed, found) = tokio::join!(
+        send(&api, Method::PATCH, "shop", json!({}), 1),
+        send(&api, Method::POST, "", json!({ "name": "shop" }), 2),
+        api.get("/tidemark/v1/databases?pattern=s*"),
+        api.get(&history),
+        api.get(&bookmark),
+    );
+    let asked = [matched, listed, found].map(Result::unwrap);
+    for reply in asked.into_iter().chain([edited, taken]) {
+        assert!(matches!(reply.status, 408 | 503), "{}", reply.text);
     }
 }
