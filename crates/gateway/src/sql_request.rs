@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
+use serde::Deserialize;
 use tidemark_protocol::d1::{BadQuery, QueryBounds};
 use tidemark_protocol::node::{Answer, Executed};
 use tidemark_protocol::render::{AnswerShape, RowShape, ValueForm};
@@ -77,6 +78,20 @@ impl SqlRequest<'_> {
         self.effect == Effect::MayWrite
     }
 
+    /// Whether the results of an earlier request with this id have the form that this one asks for.
+    fn could_have(&self, results: &[u8]) -> bool {
+        #[derive(Deserialize)]
+        struct Summary {
+            num_queries: Option<u64>,
+        }
+
+        if self.rules != Rules::Script {
+            return has_shape(results, self.shape.rows);
+        }
+        let elements = serde_json::from_slice::<Vec<Summary>>(results);
+        elements.is_ok_and(|all| all.iter().all(|it| it.num_queries.is_some()))
+    }
+
     fn only_reads(&self, options: &RequestOptions) -> bool {
         let bounds = self.gateway.admission.limits().query;
         let only_read = |statements: Vec<Statement>| {
@@ -119,7 +134,7 @@ impl Routable for SqlRequest<'_> {
         if let Some(query) = &query {
             gateway.count_query(database, query, &answer);
         }
-        if is_query && answer.repeated && !has_shape(&answer.results, self.shape.rows) {
+        if is_query && answer.repeated && !self.could_have(&answer.results) {
             return Ok(Attempt::Done(SqlOutcome::WrongShape(
                 other_request(),
                 answer.bookmark,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, Node, Seed};
 
 use crate::PROGRAM;
-use crate::names::listed;
+use crate::names::{listed, send};
 
 const INIT: &str = "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, plan TEXT);
     CREATE TABLE ran (file TEXT); INSERT INTO ran VALUES ('init');";
@@ -187,6 +187,22 @@ async fn a_rollout_is_tried_stopped_by_its_canary_and_names_what_failed_and_what
     assert_eq!(groups[1]["drift"], json!(["also has view own"]));
     let none = project.fails("migrations apply x-*", &[]).await;
     assert!(none.err.contains("no database matches 'x-*'"), "{none:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_script_under_the_id_of_a_query_is_refused() {
+    let cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    create_tenants(&cells, 1).await;
+    let api = cells.api(0).await;
+    let post = async |route, table: &str, request| {
+        let body = json!({ "sql": format!("CREATE TABLE {table} (n)") });
+        send(&api, Method::POST, route, body, request).await.status
+    };
+    assert_eq!(post("t-00/query", "a", 1).await, 200);
+    assert_eq!(post("t-00/script", "b", 1).await, 400);
+    for _ in 0..2 {
+        assert_eq!(post("t-00/script", "b", 2).await, 200);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
