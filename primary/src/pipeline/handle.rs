@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tidemark_cells::answers::EarlierWrites;
@@ -55,6 +56,19 @@ pub(crate) struct WriteResult {
 }
 
 impl WriteResult {
+    /// The result of a request whose first try has written, and had these results.
+    pub(crate) fn of_retry(results: Bytes, position: Position) -> Self {
+        Self {
+            rendered: Rendered {
+                results,
+                ..Rendered::default()
+            },
+            position,
+            wrote: true,
+            repeated: true,
+        }
+    }
+
     /// The result of a request that only read.
     pub(crate) fn of_read(rendered: Rendered, position: Position) -> Self {
         Self {

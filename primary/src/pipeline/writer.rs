@@ -277,16 +277,8 @@ impl Writer {
             return None;
         };
         if let Some(outcome) = committed {
-            let written = WriteResult {
-                rendered: Rendered {
-                    results: outcome.answer.unwrap_or(NOT_KEPT),
-                    ..Rendered::default()
-                },
-                position: outcome.position,
-                wrote: true,
-                repeated: true,
-            };
-            waiter.send(Ok(written));
+            let results = outcome.answer.unwrap_or(NOT_KEPT);
+            waiter.send(Ok(WriteResult::of_retry(results, outcome.position)));
             return None;
         }
         let same = self
@@ -587,8 +579,16 @@ impl Writer {
             entry
                 .spans
                 .answered(outcome.map_err(|failure| failure.kind.name()));
-            for waiter in entry.waiters {
-                waiter.send(entry.answer.clone());
+            let mut waiters = entry.waiters.into_iter();
+            let first = waiters.next();
+            // The others are retries that came while the first try was in flight. Their own statements have not run.
+            for retry in waiters {
+                let again =
+                    |it: WriteResult| WriteResult::of_retry(it.rendered.results, it.position);
+                retry.send(entry.answer.clone().map(again));
+            }
+            if let Some(first) = first {
+                first.send(entry.answer);
             }
         }
         self.end_stall();

@@ -104,3 +104,25 @@ async fn next_leader_removes_what_the_last_one_left_unfinished() {
     nothing_is_left_but(&primary, source).await;
     primary.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_beside_its_first_try_is_answered_with_the_database_that_exists() {
+    let (_home, primary, handle, _) = start_with_database().await;
+    let entry = primary
+        .catalogue
+        .get()
+        .unwrap()
+        .get(handle.id())
+        .unwrap()
+        .clone();
+    let leader = primary.resources.leader().unwrap();
+    for number in 1..=20 {
+        let (name, request) = (format!("new-{number}"), RequestId::from_bytes([number; 16]));
+        let create = || leader.create(with_settings_of(&entry, name.clone()), Some(request));
+        let (first, retry) = tokio::join!(create(), create());
+        let uuid = primary.resolve(&name).unwrap();
+        assert_eq!((first.unwrap().uuid, retry.unwrap().uuid), (uuid, uuid));
+    }
+    drop(handle);
+    primary.stop().await;
+}
