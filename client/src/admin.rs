@@ -8,7 +8,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::FailureKind;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
-use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, ReadReplication, ReplicationMode};
+use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, NO_ROUTE, ReadReplication};
 use tidemark_protocol::node::{NodeStatus, Verification};
 use tidemark_protocol::pattern::{MatchedDatabase, NamePattern};
 use tidemark_protocol::placement::CellId;
@@ -20,8 +20,6 @@ use crate::transport::{Call, Effect, Reply};
 
 /// Databases asked for per page of a list.
 const PAGE_LENGTH: u32 = 100;
-/// The error code for a path that a node does not know.
-const NO_ROUTE: u32 = 7000;
 
 /// A database as the cluster describes it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -100,12 +98,7 @@ impl NewDatabase {
     /// Whether replicas hold it.
     #[must_use]
     pub fn replicated(mut self, replicated: bool) -> Self {
-        let mode = if replicated {
-            ReplicationMode::Auto
-        } else {
-            ReplicationMode::Disabled
-        };
-        self.0.read_replication = Some(ReadReplication { mode });
+        self.0.read_replication = Some(replicated.into());
         self
     }
 
@@ -113,6 +106,14 @@ impl NewDatabase {
     #[must_use]
     pub fn size_limit(mut self, bytes: u64) -> Self {
         self.0.size_limit = Some(bytes);
+        self
+    }
+
+    /// The database, by name or UUID, that it begins as a copy of. It also gets that one's jurisdiction, and its size limit and
+    /// replication unless they are set here. The client's deadline then does not apply: the call waits while the leader makes progress.
+    #[must_use]
+    pub fn template(mut self, template: impl Into<String>) -> Self {
+        self.0.template = Some(template.into());
         self
     }
 }
@@ -140,6 +141,14 @@ impl Client {
         database: impl Into<NewDatabase>,
     ) -> Result<DatabaseInfo, Error> {
         let NewDatabase(database) = database.into();
+        if database.template.is_some() {
+            let made = self.make(
+                "/tidemark/v1/databases".to_owned(),
+                &database,
+                LONG_WORK_MAX,
+            );
+            return made.await.map_err(|it| if_too_old(it, "copy a template"));
+        }
         let made = self.make(self.databases_path(), &database, self.deadline());
         let made: DatabaseInfo = made.await?;
         if database.size_limit.is_some() && made.size_limit.is_none() {
@@ -415,7 +424,7 @@ impl Client {
 }
 
 /// Rewords the answer of a node that lacks a route. Its status alone would say that a database is missing.
-fn if_too_old(error: Error, doing: &str) -> Error {
+pub(crate) fn if_too_old(error: Error, doing: &str) -> Error {
     if !matches!(error, Error::Failed { code: NO_ROUTE, .. }) {
         return error;
     }

@@ -6,6 +6,7 @@ use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery};
 use tidemark_protocol::{Bookmark, Moment};
 
+use crate::admin::if_too_old;
 use crate::client::Client;
 use crate::error::Error;
 use crate::transport::{Call, Effect};
@@ -93,11 +94,28 @@ impl Client {
     /// The client's deadline does not apply: the call waits while the leader makes progress.
     pub async fn restore_database(&self, name_or_uuid: &str, to: Past) -> Result<Restored, Error> {
         let route = format!("restore?{}", parameter(to.into()));
+        self.restore(name_or_uuid, &route).await
+    }
+
+    /// Like [`Self::restore_database`], but it fails and changes nothing unless `newest` is still the database's newest state. So it
+    /// cannot undo a write that the caller has not seen.
+    pub async fn restore_database_if(
+        &self,
+        name_or_uuid: &str,
+        to: Past,
+        newest: Bookmark,
+    ) -> Result<Restored, Error> {
+        let route = format!("restore_if?{}&if_bookmark={newest}", parameter(to.into()));
+        let restored = self.restore(name_or_uuid, &route).await;
+        restored.map_err(|it| if_too_old(it, "restore under a condition"))
+    }
+
+    async fn restore(&self, database: &str, route: &str) -> Result<Restored, Error> {
         let call = Call {
             method: Method::POST,
             effect: Effect::Possible,
             deadline: LONG_WORK_MAX,
-            ..self.time_travel(name_or_uuid, &route)?
+            ..self.time_travel(database, route)?
         };
         self.call(&call).await?.result()
     }

@@ -2,7 +2,10 @@
 //!
 //! Each function returns `false` unless a test has turned its fail point on. Other builds have no fail points.
 
+use std::time::Duration;
+
 use fail::fail_point;
+use tidemark_host::poll_until;
 
 /// Clients are answered before their write is committed.
 pub(crate) fn opens_gate_early() -> bool {
@@ -38,4 +41,23 @@ pub(crate) fn writes_on_old_states() -> bool {
 pub(crate) fn writes_after_a_move() -> bool {
     fail_point!("sabotage::move_writer", |_| true);
     false
+}
+
+/// A copy reads its template before it reserves its name.
+pub(crate) fn reads_template_first() -> bool {
+    fail_point!("sabotage::template", |_| true);
+    false
+}
+
+/// Keeps a copy that has read its template waiting, until the test turns the point off.
+pub(crate) async fn wait_after_template() {
+    fn is_held() -> bool {
+        fail_point!("primary::after_template", |_| true);
+        false
+    }
+
+    if is_held() {
+        tracing::warn!("a copy waits after it has read its template");
+        poll_until(Duration::from_secs(600), || !is_held()).await;
+    }
 }

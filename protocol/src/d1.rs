@@ -23,3 +23,6 @@ pub use envelope::{
     write_failure, write_success,
 };
 pub use query::{BadQuery, Place, QueryBounds, parse_params, parse_query};
+
+/// D1's code for a path that leads nowhere.
+pub const NO_ROUTE: u32 = 7000;

@@ -38,6 +38,7 @@ pub mod render;
 mod rights;
 pub mod sql;
 mod string_conversions;
+pub mod template;
 pub mod terminal;
 pub mod trace;
 pub mod transaction;

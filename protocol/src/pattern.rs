@@ -35,6 +35,8 @@ pub struct MatchedDatabase {
     pub name: String,
     /// The cell in which the home last knew it.
     pub cell: CellId,
+    /// The home has not heard that its creation has ended. It may not answer yet, and it may never come to exist.
+    pub is_being_created: bool,
 }
 
 impl NamePattern {

@@ -47,7 +47,7 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Create an empty database
+    /// Create a database, empty or from a template
     Create(CreateArgs),
     /// List the databases
     List {
@@ -99,6 +99,9 @@ enum Command {
 struct CreateArgs {
     /// Letters, digits, '-' and '_'
     name: String,
+    /// Begin it as a copy of this database, with its jurisdiction and size limit
+    #[arg(long, value_name = "DATABASE")]
+    template: Option<String>,
     /// Keep the data in the regions of this jurisdiction, such as eu
     #[arg(long, value_name = "NAME")]
     jurisdiction: Option<String>,
@@ -180,6 +183,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 impl Databases {
     async fn create(&self, args: CreateArgs) -> anyhow::Result<()> {
         let mut new = NewDatabase::named(&args.name);
+        if let Some(template) = args.template {
+            new = new.template(template);
+        }
         if args.no_replicas {
             new = new.replicated(false);
         }

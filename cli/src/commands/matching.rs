@@ -24,7 +24,7 @@ use crate::terminal::{self, note};
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The flags of a command that takes a pattern.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Many databases")]
 pub(crate) struct MatchingArgs {
     /// Leave out this database, or those of this pattern; may be given several times
@@ -42,8 +42,7 @@ pub(crate) struct MatchingArgs {
 pub(crate) struct Matching {
     pub(crate) client: Client,
     pub(crate) pattern: NamePattern,
-    concurrency: usize,
-    retry_for: Duration,
+    args: MatchingArgs,
     /// They are in the order of their names.
     pub(crate) databases: Vec<MatchedDatabase>,
 }
@@ -64,38 +63,58 @@ pub(crate) enum Outcome<T> {
 #[derive(derive_more::Deref, derive_more::DerefMut)]
 pub(crate) struct Outcomes<T>(pub(crate) Vec<(MatchedDatabase, Outcome<T>)>);
 
+impl MatchingArgs {
+    fn keeps(&self, database: &MatchedDatabase) -> bool {
+        !self.except.iter().any(|it| it.matches(&database.name))
+    }
+}
+
+async fn list(client: &Client, pattern: &NamePattern) -> anyhow::Result<Vec<MatchedDatabase>> {
+    let text = pattern.to_string();
+    let listed = during(
+        "listing the databases",
+        client.list_matching_databases(&text),
+    )
+    .await;
+    listed.with_context(|| format!("list the databases of '{pattern}'"))
+}
+
 impl Matching {
-    /// Lists the databases. Fails if there is none.
+    /// Lists the databases. Fails if there is none, unless the command has other work.
     pub(crate) async fn list(
         client: &Client,
         pattern: NamePattern,
         args: &MatchingArgs,
+        has_other_work: bool,
     ) -> anyhow::Result<Self> {
-        let text = pattern.to_string();
-        let listed = during(
-            "listing the databases",
-            client.list_matching_databases(&text),
-        )
-        .await;
-        let mut databases = listed.with_context(|| format!("list the databases of '{pattern}'"))?;
-        ensure!(!databases.is_empty(), "no database matches '{pattern}'");
+        let mut databases = list(client, &pattern).await?;
+        if databases.is_empty() {
+            ensure!(has_other_work, "no database matches '{pattern}'");
+            note!("warning: no database matches '{pattern}'");
+        }
         for except in &args.except {
             if !databases.iter().any(|it| except.matches(&it.name)) {
                 note!("warning: --except '{except}' matches none of the databases of '{pattern}'");
             }
         }
-        databases.retain(|it| !args.except.iter().any(|except| except.matches(&it.name)));
+        databases.retain(|it| args.keeps(it));
         ensure!(
-            !databases.is_empty(),
+            has_other_work || !databases.is_empty(),
             "--except leaves out all databases of '{pattern}'"
         );
         Ok(Self {
             client: client.clone(),
+            args: args.clone(),
             pattern,
-            concurrency: args.concurrency.into(),
-            retry_for: args.retry_for,
             databases,
         })
+    }
+
+    /// Returns the databases that match now.
+    pub(crate) async fn list_again(&self) -> anyhow::Result<Vec<MatchedDatabase>> {
+        let mut databases = list(&self.client, &self.pattern).await?;
+        databases.retain(|it| self.args.keeps(it));
+        Ok(databases)
     }
 
     /// Does `work` on these databases, perhaps several times on one. It begins no more once `failures_max` have failed.
@@ -149,7 +168,7 @@ impl Matching {
             let attempt = &attempt;
             let mut round = stream::iter(std::mem::take(&mut left))
                 .map(|at| async move { (at, attempt(&databases[at]).await) })
-                .buffer_unordered(self.concurrency);
+                .buffer_unordered(self.args.concurrency.into());
             let mut asked_in_vain = Vec::new();
             while let Some((at, (outcome, was_asked))) = round.next().await {
                 match outcome {
@@ -170,9 +189,14 @@ impl Matching {
             // The next round would probably wait as long as this one. It begins only if most of that fits.
             if left.is_empty()
                 || failures.get() >= failures_max
-                || progressed_at.elapsed() + longest_wait.get() / 2 >= self.retry_for
+                || progressed_at.elapsed() + longest_wait.get() / 2 >= self.args.retry_for
             {
-                return Outcomes(databases.iter().cloned().zip(outcomes).collect());
+                let mut outcomes = Vec::from_iter(databases.iter().cloned().zip(outcomes));
+                // Their creation has failed, or another one has got the name.
+                outcomes.retain(|(it, outcome)| {
+                    !(it.is_being_created && matches!(outcome, Outcome::Deleted))
+                });
+                return Outcomes(outcomes);
             }
             sleep(PAUSE).await;
         }
@@ -190,7 +214,9 @@ impl Matching {
         };
         let listed: HashSet<_> = listed.iter().map(|it| it.uuid).collect();
         for (database, outcome) in databases.iter().zip(outcomes) {
-            if is_error(outcome) && !listed.contains(&database.uuid) {
+            // A template need not match.
+            let is_gone = self.pattern.matches(&database.name) && !listed.contains(&database.uuid);
+            if is_error(outcome) && is_gone {
                 *outcome = Outcome::Deleted;
             }
         }

@@ -15,6 +15,7 @@ mod script;
 mod second_folder;
 mod sections;
 mod trial;
+mod undo;
 mod wrangler;
 
 use std::io::Write as _;
@@ -27,11 +28,10 @@ use tidemark_protocol::pattern::NamePattern;
 
 use self::folder::Folder;
 use self::ledger::Ledger;
-use self::many::{Many, RolloutArgs};
+use self::many::{Many, ManyArgs, RolloutArgs};
 use self::plan::Plan;
 use self::wrangler::Binding;
 use super::db::find_database;
-use super::matching::MatchingArgs;
 use super::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
@@ -55,7 +55,7 @@ enum Command {
         #[command(flatten)]
         args: DatabaseArgs,
         #[command(flatten)]
-        matching: MatchingArgs,
+        many: ManyArgs,
     },
     /// Apply the pending migrations, each as one transaction
     Apply {
@@ -69,7 +69,16 @@ enum Command {
         #[command(flatten)]
         rollout: RolloutArgs,
         #[command(flatten)]
-        matching: MatchingArgs,
+        many: ManyArgs,
+    },
+    /// Restore the state before a migration, where nothing was written after it
+    Undo {
+        /// The migration, as `list` shows it
+        migration: String,
+        #[command(flatten)]
+        args: DatabaseArgs,
+        #[command(flatten)]
+        many: ManyArgs,
     },
     /// Record migrations as applied without running them, because another tool has
     Baseline {
@@ -152,13 +161,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             let path = folder.create(&args.description)?;
             Ok(writeln!(terminal::stdout(), "{}", path.display())?)
         }
-        Command::List { args, matching } => match args.pattern(!matching.except.is_empty())? {
-            Some(pattern) => {
-                Many::begin(pattern, &args, &matching, None)
-                    .await?
-                    .list()
-                    .await
-            }
+        Command::List { args, many } => match args.pattern(many.needs_pattern())? {
+            Some(pattern) => Many::begin(pattern, &args, &many, None).await?.list().await,
             None => args.run(async |plan, _| list(&args, plan)).await,
         },
         Command::Apply {
@@ -166,12 +170,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             checks,
             args,
             rollout,
-            matching,
+            many,
         } => {
-            if let Some(pattern) =
-                args.pattern(!matching.except.is_empty() || rollout.canary.is_some())?
-            {
-                let many = Many::begin(pattern, &args, &matching, Some(&checks)).await?;
+            if let Some(pattern) = args.pattern(many.needs_pattern() || rollout.canary.is_some())? {
+                let many = Many::begin(pattern, &args, &many, Some(&checks)).await?;
                 return match is_trial {
                     true => many.try_on_branches().await,
                     false => many.apply(&rollout).await,
@@ -186,6 +188,24 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             };
             args.run(apply).await
         }
+        Command::Undo {
+            migration,
+            args,
+            many,
+        } => match args.pattern(many.needs_pattern())? {
+            Some(pattern) => {
+                Many::begin(pattern, &args, &many, None)
+                    .await?
+                    .undo(&migration)
+                    .await
+            }
+            None => {
+                args.run(async |plan, ledger| {
+                    undo::run(&plan.folder, ledger, &migration, args.json).await
+                })
+                .await
+            }
+        },
         Command::Baseline { choice, args } => {
             ensure!(
                 args.pattern(false)?.is_none(),
@@ -232,7 +252,7 @@ impl DatabaseArgs {
         let Some(text) = self.named().filter(|it| it.contains('*')) else {
             ensure!(
                 !is_needed,
-                "--canary and --except need a pattern of databases, such as 'tenant-*'"
+                "--canary, --except and --template need a pattern of databases, such as 'tenant-*'"
             );
             return Ok(None);
         };

@@ -11,6 +11,7 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::Parser;
 use tidemark_gateway::{Claims, QueryClaim, SigningKey};
 use tidemark_host::{SystemClock, SystemRandom};
+use tidemark_protocol::d1::check_name;
 use tidemark_protocol::env::{Clock as _, Random as _};
 use tidemark_protocol::{DatabaseId, Right};
 
@@ -77,6 +78,10 @@ struct CreateArgs {
     /// Open only the present state: no past states, restores, branches, streams of changes or embedded replicas
     #[arg(long, conflicts_with = "query")]
     no_history: bool,
+
+    /// Create each of these databases on first use, as a copy of this one
+    #[arg(long, value_name = "DATABASE", conflicts_with = "query", value_parser = template)]
+    template: Option<String>,
 
     /// How long the token counts, such as 30d [default: as long as the nodes have the key]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -176,6 +181,13 @@ fn key(args: &KeyArgs) -> anyhow::Result<String> {
     Ok(key.public_pem())
 }
 
+fn template(text: &str) -> Result<String, &'static str> {
+    match text.parse::<DatabaseId>().is_ok() || check_name(text).is_ok() {
+        true => Ok(text.to_owned()),
+        false => Err("give the name or the UUID of one database"),
+    }
+}
+
 /// Returns 16 random bytes in hexadecimal.
 pub(crate) fn random_hex() -> String {
     let id = SystemRandom.bytes16();
@@ -217,8 +229,11 @@ fn create(args: CreateArgs) -> anyhow::Result<Created> {
     };
     let token = match &query {
         Some(query) => key.sign_query(&claims, query),
-        None if args.no_history => key.sign_without_history(&claims),
-        None => key.sign(&claims),
+        None => {
+            let mut members = Vec::from_iter(args.no_history.then(|| ("history", false.into())));
+            members.extend(args.template.map(|name| ("template", name.into())));
+            key.sign_with(&claims, &members)
+        }
     };
     Ok(Created { token, id })
 }

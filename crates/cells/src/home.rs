@@ -62,6 +62,7 @@ impl Cluster {
             Question::Rival { name, request } => json!(registry.rival(&name, request).await?),
             Question::Claim(claim) => json!(self.decide_claim(term, sender, &claim).await?),
             Question::FirstAnswer(request) => json!(self.answer_row(request).await?),
+            Question::WasDeleted(name) => json!(self.was_deleted_anywhere(&name).await?),
             Question::Tell {
                 notices,
                 history_ms,

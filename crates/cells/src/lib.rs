@@ -5,6 +5,7 @@ mod background;
 mod check;
 mod claims;
 mod cluster;
+mod deleted_names;
 mod drain;
 mod evidence;
 mod failures;

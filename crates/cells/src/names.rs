@@ -112,19 +112,26 @@ impl Cluster {
         self.require_home()?;
         if !self.uses_registry() {
             let catalogue = self.catalogue()?;
-            let later = catalogue.finished().skip_while(|it| *it.name <= *after);
-            let matched = later
-                .filter(|it| pattern.matches(&it.name))
-                .map(|it| MatchedDatabase {
-                    uuid: it.uuid,
-                    name: it.name.clone(),
-                    cell: CellId::HOME,
-                });
-            return Ok(matched.take(MATCHES_MAX).collect());
+            let is_wanted =
+                |it: &&CatalogueEntry| it.final_name() > after && pattern.matches(it.final_name());
+            let mut matched =
+                Vec::from_iter(catalogue.finished().filter(is_wanted).take(MATCHES_MAX));
+            let last = matched.get(MATCHES_MAX - 1).map(|it| it.name.as_str());
+            let unfinished = catalogue.unfinished().filter(is_wanted);
+            matched.extend(unfinished.filter(|it| last.is_none_or(|last| it.final_name() <= last)));
+            matched.sort_by_key(|it| it.final_name());
+            let describe = |it: &CatalogueEntry| MatchedDatabase {
+                uuid: it.uuid,
+                name: it.final_name().to_owned(),
+                cell: CellId::HOME,
+                is_being_created: it.is_unfinished(),
+            };
+            return Ok(matched.into_iter().map(describe).collect());
         }
         let later = "FROM names WHERE forget_ms IS NULL AND name > ?1 AND name GLOB ?2";
         let sql = format!(
-            "SELECT json_object('uuid', uuid, 'name', name, 'cell', cell) {later} \
+            "SELECT json_object('uuid', uuid, 'name', name, 'cell', cell, \
+             'is_being_created', json(iif(state = 'claimed', 'true', 'false'))) {later} \
              AND name <= (SELECT max(name) FROM (SELECT name {later} ORDER BY name LIMIT {MATCHES_MAX})) ORDER BY name"
         );
         let query = statement(&sql, [text(after), text(pattern)]);

@@ -32,6 +32,8 @@ pub(crate) enum Question {
     Claim(Claim),
     /// What was the first answer to this request?
     FirstAnswer(RequestId),
+    /// Can a deleted database of this name still be undeleted?
+    WasDeleted(String),
     Tell {
         notices: Vec<Notice>,
         history_ms: u64,

@@ -217,6 +217,13 @@ impl Registry<'_> {
         self.one(&sql, [text(name)]).await
     }
 
+    /// Whether a database of this name was deleted, and its cell still keeps the history.
+    pub(crate) async fn was_deleted(self, name: &str, now_ms: u64) -> Result<bool, Failure> {
+        let sql = "SELECT json(1) FROM names WHERE name = ? AND state = 'deleted' AND forget_ms > ? LIMIT 1";
+        let params = [text(name), integer(now_ms + MARGIN_MS)];
+        Ok(self.one::<u8, 2>(sql, params).await?.is_some())
+    }
+
     pub(crate) async fn generations(self, name: &str) -> Result<Option<GenerationRange>, Failure> {
         let sql =
             "SELECT json_object('first', first, 'newest', newest) FROM generations WHERE name = ?";

@@ -1,14 +1,13 @@
 //! A request about one database: its path, headers and body, read in one place.
 
-use std::time::Duration;
-
 use axum::body::Body;
+use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
-use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX};
+use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{DatabaseId, Failure, headers};
+use tidemark_protocol::{DatabaseId, Failure};
 use tidemark_router::DatabaseRoute;
 use tidemark_router::forwarder::Effect;
 
@@ -38,7 +37,7 @@ impl<'r> DatabaseCall<'r> {
         head: &'r Parts,
         body: Body,
     ) -> Result<Self, Failure> {
-        Self::read_within(DEADLINE_DEFAULT, gateway, caller, path, head, body).await
+        Self::read_by(RequestOptions::read, gateway, caller, path, head, body).await
     }
 
     /// Reads a request that goes through a whole database. Its default deadline is the longest there is.
@@ -49,7 +48,8 @@ impl<'r> DatabaseCall<'r> {
         head: &'r Parts,
         body: Body,
     ) -> Result<Self, Failure> {
-        Self::read_within(DEADLINE_MAX, gateway, caller, path, head, body).await
+        let options = |headers: &HeaderMap| RequestOptions::read_within(DEADLINE_MAX, headers);
+        Self::read_by(options, gateway, caller, path, head, body).await
     }
 
     /// Like [`Self::read_long`], for work that the leader ends if it stands still. Only the request can limit its whole time.
@@ -60,13 +60,19 @@ impl<'r> DatabaseCall<'r> {
         head: &'r Parts,
         body: Body,
     ) -> Result<Self, Failure> {
-        let mut call = Self::read_long(gateway, caller, path, head, body).await?;
-        call.options.is_open_ended = !head.headers.contains_key(headers::DEADLINE);
-        Ok(call)
+        Self::read_by(
+            RequestOptions::read_open_ended,
+            gateway,
+            caller,
+            path,
+            head,
+            body,
+        )
+        .await
     }
 
-    async fn read_within(
-        time: Duration,
+    async fn read_by(
+        options: fn(&HeaderMap) -> Result<RequestOptions, Failure>,
         gateway: &'r Gateway,
         caller: &'r Caller<'r>,
         path: DatabasePath,
@@ -74,7 +80,7 @@ impl<'r> DatabaseCall<'r> {
         body: Body,
     ) -> Result<Self, Failure> {
         let database = paths::database(path)?;
-        let options = RequestOptions::read_within(time, &head.headers)?;
+        let options = options(&head.headers)?;
         let body = gateway.read_body(head, body, &options).await?;
         Ok(Self {
             gateway,

@@ -43,6 +43,7 @@ use crate::http::paths;
 use crate::http::sockets::Sockets;
 use crate::metrics::{Metrics, Route};
 use crate::statistics::Statistics;
+use crate::templates::on_first_use;
 use crate::transfer::Transfers;
 use crate::watch::backlog::Backlog;
 use crate::watch::tokens::Tokens;
@@ -277,6 +278,9 @@ impl Gateway {
             let _token_permit =
                 TokenPermit::take(&caller.who, self.admission.limits().token_requests_max)?;
             let _permit = self.admission.enter()?;
+            if caller.template().is_some() {
+                on_first_use(self, caller, head).await?;
+            }
             let outcome = work.await;
             caller.check_not_refused()?;
             outcome

@@ -44,6 +44,7 @@ mod serve;
 mod sql_request;
 mod statistics;
 
+mod templates;
 mod transfer;
 mod watch;
 

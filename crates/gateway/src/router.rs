@@ -10,6 +10,7 @@ use axum::routing::{self, MethodRouter};
 use prometheus_client::registry::Registry;
 use tidemark_host::Environment;
 use tidemark_protocol::d1::ErrorItem;
+use tidemark_protocol::d1::NO_ROUTE;
 use tidemark_protocol::load::LOAD_PATH;
 use tidemark_protocol::{Failure, Node};
 
@@ -23,10 +24,10 @@ use crate::dispatch::Dispatch;
 use crate::gateway::{Gateway, Shared};
 use crate::hrana;
 use crate::hrana::{dump, embedded};
-use crate::http::envelope::{self, NO_ROUTE};
+use crate::http::envelope;
 use crate::http::paths::{HEALTH, READY};
 use crate::metrics::Route;
-use crate::watch;
+use crate::{templates, watch};
 
 /// D1's code for a method that a path does not have.
 const NO_METHOD: u32 = 7001;
@@ -71,6 +72,10 @@ fn entries() -> Vec<Entry> {
         get(
             databases!("/{database}/time_travel/history"),
             time_travel::history,
+        ),
+        post(
+            databases!("/{database}/time_travel/restore_if"),
+            time_travel::restore_if,
         ),
         post(databases!("/{database}/undelete"), time_travel::undelete),
         post(databases!("/{database}/branch"), time_travel::branch),
@@ -122,6 +127,8 @@ fn entries() -> Vec<Entry> {
         get("/tidemark/v1/status", status::status),
         get("/tidemark/v1/cluster", status::cluster),
         get("/tidemark/v1/databases", matching::list),
+        post("/tidemark/v1/databases", templates::create),
+        put("/tidemark/v1/databases/{database}", templates::ensure),
         post("/tidemark/v1/databases/{database}/verify", copies::verify),
         get(
             "/tidemark/v1/databases/{database}/replicas",

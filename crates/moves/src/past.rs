@@ -27,12 +27,13 @@ use tidemark_host::{Deadline, timestamp};
 use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, CatalogueEntry, Failure, FailureKind, LocalId, Position, ShortBookmark,
+    Bookmark, BookmarkKey, CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Position,
+    ShortBookmark,
 };
 
 pub use self::lineage::{Lineage, Next};
 pub use self::remote::routes;
-use self::remote::{Question, StateElsewhere};
+use self::remote::{PAST_PATH, Question, StateElsewhere};
 pub use self::stays::{Arrival, End, Stay};
 use self::stays::{Before, Records};
 
@@ -80,6 +81,10 @@ pub trait CellHistory: Send + Sync + 'static {
         query: HistoryQuery,
     ) -> Result<Vec<HistoryEntry>, Failure>;
 
+    /// Returns the newest acknowledged state of a database of its cell, once the history has that state.
+    async fn newest(&self, database: DatabaseId, deadline: Deadline)
+    -> Result<FoundState, Failure>;
+
     /// Returns the number of a state's pages, without rebuilding it.
     async fn size(&self, state: &FoundState) -> Result<u32, Failure>;
 
@@ -125,6 +130,17 @@ impl<'h> Search<'h> {
             lookup_wait: remote::LOOKUP_WAIT,
             records: Records::default(),
         }
+    }
+
+    /// Finds the newest acknowledged state of a database that `cell` owns.
+    pub async fn newest(&self, cell: CellId, database: DatabaseId) -> Result<FoundState, Failure> {
+        if cell == self.own {
+            return self.history.newest(database, self.deadline).await;
+        }
+        let question = Question::Newest(database);
+        let (directory, deadline) = (self.history.directory(), self.deadline_for(&question));
+        let answer = directory.call(cell, PAST_PATH, &question, deadline).await;
+        answer.map_err(|failure| remote::unless_too_old(cell, failure))
     }
 
     /// Finds the state that was the newest at a time.

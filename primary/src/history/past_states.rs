@@ -7,14 +7,14 @@ mod deleted;
 mod unrecorded;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidemark_archive::{ArchiveError, History, State};
 use tidemark_consensus::{Consensus, RpcServer};
 use tidemark_history::{Archive, Gap, HistoryError, PastPages, PastState};
 use tidemark_host::Deadline;
-use tidemark_moves::past::{FoundState, Search};
+use tidemark_moves::past::{CellHistory as _, FoundState, Search};
 use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::node::{HistoryEntry, HistoryQuery, Moment};
@@ -330,6 +330,22 @@ impl PastStates {
                 .await
         };
         self.explained(found, while_open(handle, state).await?)
+    }
+
+    /// Like [`Self::open`], for a database that need not be in this cell. The next request finds the state in the cache.
+    pub(crate) async fn open_alone(
+        &self,
+        found: &FoundState,
+        deadline: Deadline,
+    ) -> Result<PastState, Failure> {
+        let Some(remote) = Search::new(self, deadline).elsewhere(found)? else {
+            return self.rebuild(found).await;
+        };
+        let (archive, options) = (self.archive()?, self.config.databases.engine.clone());
+        self.explained(
+            found,
+            archive.remote_state(remote, Weak::new(), options).await,
+        )
     }
 
     /// Waits for a past state while the archive makes progress.

@@ -28,6 +28,7 @@ use tidemark_protocol::{
     CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, RequestId, Seq,
     Statement, Value,
 };
+use tokio::sync::RwLockReadGuard;
 
 use super::{Leader, LeaderResources};
 use crate::catalogue::{describe, set_setting, set_size_limit, statement, text};
@@ -83,6 +84,29 @@ impl Drop for Creation<'_> {
         self.resources.creating.lock().remove(&self.database);
         // The catalogue's task now removes the database if it has no name.
         self.resources.context.catalogue_changed.notify_one();
+    }
+}
+
+/// The outcome of asking for the name of an unfinished database.
+pub(super) enum Reservation<'a> {
+    Granted(Reserved<'a>),
+    /// An earlier try of the request created this database.
+    Before(DatabaseInfo),
+}
+
+/// An unfinished database that may be given its name.
+pub(super) struct Reserved<'a> {
+    creation: Creation<'a>,
+    created_at: String,
+    /// These statements belong in the transaction that gives the name.
+    inherited: Vec<Statement>,
+    /// It keeps a cluster of one cell from getting its second.
+    _alone: Option<RwLockReadGuard<'a, ()>>,
+}
+
+impl Reserved<'_> {
+    pub(super) fn database(&self) -> LocalId {
+        self.creation.database
     }
 }
 
@@ -246,8 +270,7 @@ impl<'a> Leader<'a> {
         let filled = self.fill(&new, deadline).await;
         let (creation, origin) = filled.map_err(not_created)?;
         let database = creation.database;
-        let mut statements = Vec::new();
-        statements.extend(origin.map(|origin| set_setting(ORIGIN, database, origin)));
+        let mut statements = Vec::from_iter(origin);
         statements.extend(
             new.former
                 .map(|former| set_setting(FORMER, database, former)),
@@ -266,13 +289,68 @@ impl<'a> Leader<'a> {
     /// Step 3, with further statements. Returns another database if the home knows that an earlier try created it.
     async fn give_name(
         &self,
-        creation: Creation<'_>,
+        creation: Creation<'a>,
+        name: &str,
+        request: Option<RequestId>,
+        statements: Vec<Statement>,
+        may_lack_writes: bool,
+    ) -> Result<DatabaseInfo, Failure> {
+        match self.reserve_name(creation, request).await? {
+            Reservation::Granted(reserved) => {
+                self.finish(reserved, name, request, statements, may_lack_writes)
+                    .await
+            }
+            Reservation::Before(created) => Ok(DatabaseInfo {
+                may_lack_writes,
+                ..created
+            }),
+        }
+    }
+
+    /// Gets the home's consent to the name of an unfinished database, if the cluster has several cells.
+    pub(super) async fn reserve_name(
+        &self,
+        creation: Creation<'a>,
+        request: Option<RequestId>,
+    ) -> Result<Reservation<'a>, Failure> {
+        let created_at = timestamp(self.now_ms());
+        let alone = self.resources.cluster.alone().await;
+        let claimed = match alone {
+            Some(_) => Claimed::Granted(Vec::new()),
+            None => {
+                self.cluster
+                    .claim(self.term, creation.database, &created_at, request)
+                    .await?
+            }
+        };
+        match claimed {
+            Claimed::Granted(inherited) => Ok(Reservation::Granted(Reserved {
+                creation,
+                created_at,
+                inherited,
+                _alone: alone,
+            })),
+            Claimed::Before(created) => {
+                // The home lists this try's database from its claim on.
+                drop(creation);
+                self.remove_unfinished().await;
+                self.catalogue.refresh_after_write().await?;
+                self.cluster.let_home_hear().await;
+                Ok(Reservation::Before(created))
+            }
+        }
+    }
+
+    /// Commits a name that is reserved, with further statements.
+    pub(super) async fn finish(
+        &self,
+        mut reserved: Reserved<'_>,
         name: &str,
         request: Option<RequestId>,
         mut statements: Vec<Statement>,
         may_lack_writes: bool,
     ) -> Result<DatabaseInfo, Failure> {
-        let (database, now) = (creation.database, timestamp(self.now_ms()));
+        let (database, now) = (reserved.database(), &reserved.created_at);
         let unfinished = self.catalogue.require()?.get(database).cloned();
         let entry = CatalogueEntry {
             name: name.to_owned(),
@@ -283,27 +361,7 @@ impl<'a> Leader<'a> {
             may_lack_writes,
             ..self.measured(&entry).await?
         };
-        let alone = self.cluster.alone().await;
-        if alone.is_none() {
-            match self
-                .cluster
-                .claim(self.term, database, &now, request)
-                .await?
-            {
-                Claimed::Granted(inherited) => statements.extend(inherited),
-                Claimed::Before(created) => {
-                    // The home lists this try's database from its claim on.
-                    drop(creation);
-                    self.remove_unfinished().await;
-                    self.catalogue.refresh_after_write().await?;
-                    self.cluster.let_home_hear().await;
-                    return Ok(DatabaseInfo {
-                        may_lack_writes,
-                        ..created
-                    });
-                }
-            }
-        }
+        statements.append(&mut reserved.inherited);
         let sql = "UPDATE databases SET name = ?, created_at = ? WHERE uuid = ?";
         statements.insert(0, statement(sql, [text(name), text(now), text(database)]));
         let created = self
@@ -319,13 +377,12 @@ impl<'a> Leader<'a> {
         Ok(created)
     }
 
-    /// Steps 1 and 2. Also returns the origin of large content, which tells a replica that its empty copy is no state of the
-    /// database.
+    /// Steps 1 and 2. Also returns what [`Self::write_content`] does.
     async fn fill(
         &self,
         new: &NewDatabase,
         deadline: Deadline,
-    ) -> Result<(Creation<'a>, Option<Origin>), Failure> {
+    ) -> Result<(Creation<'a>, Option<Statement>), Failure> {
         let Some(origin) = new.origin else {
             return Ok((self.list_unfinished(&new.create).await?, None));
         };
@@ -342,7 +399,7 @@ impl<'a> Leader<'a> {
                 }
             }
         };
-        let bytes = pages as usize * (PAGE_SIZE + 4);
+        let bytes = logged_bytes(pages as usize);
         let is_large = self.consensus.is_interleaved(bytes);
         if is_large && new.content.is_none() && self.consensus.all_read_copies().await {
             let room = &self.context.disk_room;
@@ -354,7 +411,8 @@ impl<'a> Leader<'a> {
                 pages,
             };
             if within(deadline, self.copy_everywhere(link)).await?? {
-                return Ok((creation, Some(origin)));
+                let recorded = set_setting(ORIGIN, creation.database, origin);
+                return Ok((creation, Some(recorded)));
             }
         }
         check_size(catalogue.uuid_of(origin.database), bytes)?;
@@ -366,18 +424,40 @@ impl<'a> Leader<'a> {
             None => within(deadline, content).await??.into(),
         };
         let creation = self.list_unfinished(&new.create).await?;
-        let handle = self.databases.handle(creation.database).await?;
-        let deadline = for_commit(deadline, pages as usize);
-        let written = handle.restore(content, |_| Vec::new(), None, self.term, deadline);
+        let recorded = self
+            .write_content(creation.database, origin, content, deadline)
+            .await?;
+        Ok((creation, recorded))
+    }
+
+    /// Step 2, through the log. If the content is large, this returns the statement that records its origin. That tells a replica that
+    /// its empty copy is no state of the database.
+    pub(super) async fn write_content(
+        &self,
+        database: LocalId,
+        origin: Origin,
+        content: PastPages,
+        deadline: Deadline,
+    ) -> Result<Option<Statement>, Failure> {
+        let (handle, pages) = (
+            self.databases.handle(database).await?,
+            content.hashes().len(),
+        );
+        let deadline = for_commit(deadline, pages);
+        let written = handle.restore(content, None, |_| Vec::new(), None, self.term, deadline);
         let (got, wanted) = (written.await?.position.checksum, origin.position.checksum);
         if got != wanted {
             let text = format!("the new database has the checksum {got}, expected {wanted}");
             return Err(Failure::internal(text));
         }
-        Ok((creation, is_large.then_some(origin)))
+        let is_large = self.consensus.is_interleaved(logged_bytes(pages));
+        Ok(is_large.then(|| set_setting(ORIGIN, database, origin)))
     }
 
-    async fn list_unfinished(&self, create: &CreateDatabase) -> Result<Creation<'a>, Failure> {
+    pub(super) async fn list_unfinished(
+        &self,
+        create: &CreateDatabase,
+    ) -> Result<Creation<'a>, Failure> {
         let database = self.new_database_id();
         let creation = Creation::begin(self.resources, database);
         let unfinished = CreateDatabase {
@@ -456,6 +536,11 @@ pub(crate) fn with_settings_of(entry: &CatalogueEntry, name: String) -> CreateDa
     }
 }
 
+/// What so many pages take in one transaction of the log.
+pub(super) fn logged_bytes(pages: usize) -> usize {
+    pages * (PAGE_SIZE + 4)
+}
+
 /// Refuses a state that is too large for one transaction.
 fn check_size(database: DatabaseId, bytes: usize) -> Result<(), Failure> {
     if bytes <= RECORD_BYTES_MAX {
@@ -478,7 +563,7 @@ fn name_taken(failure: Failure, name: &str) -> Failure {
 }
 
 /// The outcome is known even if that of the content is not: the database never gets its name.
-fn not_created(failure: Failure) -> Failure {
+pub(super) fn not_created(failure: Failure) -> Failure {
     if failure.kind != FailureKind::Unknown {
         return failure;
     }

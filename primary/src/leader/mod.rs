@@ -19,6 +19,7 @@ mod query;
 mod restore;
 mod retries;
 mod start;
+mod template;
 mod undelete;
 
 use std::collections::HashSet;
@@ -63,6 +64,8 @@ pub(crate) struct LeaderResources {
     pub(crate) cluster: Arc<Cluster>,
     /// The databases that requests are creating now.
     pub(crate) creating: Mutex<HashSet<LocalId>>,
+    /// The names of those that are copies of templates.
+    copying_names: Mutex<HashSet<String>>,
     /// Whether this node began with restored databases, and has not served yet.
     is_restored: AtomicBool,
     /// Notified when the catalogue was read again, or this node has begun to serve.
@@ -90,6 +93,7 @@ impl LeaderResources {
             shipper,
             cluster,
             creating: Mutex::default(),
+            copying_names: Mutex::default(),
             refreshed: Notify::new(),
             embedded: EmbeddedReplicas::default(),
         }

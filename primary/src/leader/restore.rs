@@ -10,7 +10,9 @@ use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{
     Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Preview, Restored,
 };
-use tidemark_protocol::{Bookmark, Call, Catalogue, DatabaseId, Execute, Exported, Failure};
+use tidemark_protocol::{
+    Bookmark, Call, Catalogue, DatabaseId, Execute, Exported, Failure, FailureKind,
+};
 use tidemark_replication::read::export_failure;
 use tidemark_watch::{CompareError, differences};
 
@@ -157,12 +159,17 @@ impl Leader<'_> {
         &self,
         uuid: DatabaseId,
         to: Moment,
+        if_newest: Option<Bookmark>,
         call: Call,
     ) -> Result<Restored, Failure> {
         let deadline = Deadline::of(&call);
         let (catalogue, handle, found) = self.find_past(uuid, to, deadline).await?;
         let database = handle.id();
         let (key, position) = (*catalogue.bookmark_key(), found.position);
+        let if_newest = if_newest.map(|it| it.verify(&key, uuid)).transpose();
+        let if_newest = if_newest.map_err(|error| {
+            Failure::new(FailureKind::BadBookmark, format!("if_bookmark: {error}"))
+        })?;
         let name = move |position| Bookmark::issue_local(&key, database, position);
         let restored = |now, previous| Restored {
             past: found.bookmark(&key),
@@ -173,6 +180,13 @@ impl Leader<'_> {
         self.check_not_written_before(&handle, call.request).await?;
         // A restore that changes no page is not in the request table. Its retry must not undo the writes that follow.
         let unchanged = async |present| {
+            if if_newest.is_some_and(|it| it != present) {
+                let text = format!(
+                    "nothing was restored, because if_bookmark is not the newest state: the database is at {}",
+                    name(present)
+                );
+                return Err(Failure::bad_request(text));
+            }
             let entry = catalogue.owned(database);
             let entry = entry.ok_or_else(|| Failure::no_database(uuid))?;
             let outcome = Outcome::AlreadyRestored(name(present));
@@ -190,7 +204,14 @@ impl Leader<'_> {
         let state = within(deadline, self.history.pages(&handle, &found, deadline)).await??;
         let deadline = for_commit(deadline, state.fetched_count());
         let previous = move |position| name(position).text().to_vec();
-        let written = handle.restore(state, previous, call.request, self.term, deadline);
+        let written = handle.restore(
+            state,
+            if_newest,
+            previous,
+            call.request,
+            self.term,
+            deadline,
+        );
         let written = written.await?;
         if !written.wrote {
             return unchanged(written.position).await;

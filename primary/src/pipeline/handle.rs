@@ -255,13 +255,15 @@ impl DatabaseHandle {
     pub(crate) async fn restore(
         &self,
         past: impl Into<PastPages>,
+        if_newest: Option<Position>,
         answer: impl FnOnce(Position) -> Vec<u8> + Send + 'static,
         request: Option<RequestId>,
         term: Term,
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
         let past = past.into();
-        let restore = move |writer: &mut Writer, write| writer.restore(&past, answer, write);
+        let restore =
+            move |writer: &mut Writer, write| writer.restore(&past, if_newest, answer, write);
         self.submit(request, term, deadline, restore).await
     }
 

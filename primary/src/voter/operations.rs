@@ -30,6 +30,9 @@ impl Primary {
             Operation::Create(create) => {
                 boxed(async move { leader().await?.create(create, request).await })
             }
+            Operation::CreateFrom(from) => {
+                boxed(async move { leader().await?.create_from(from, call).await })
+            }
             Operation::Delete(id) => {
                 boxed(async move { leader().await?.delete(id, request).await })
             }
@@ -75,8 +78,8 @@ impl Primary {
                 let leader = leader().await?;
                 within(deadline, leader.preview(id, to, deadline)).await?
             }),
-            Operation::Restore(id, to) => boxed(async move {
-                let restored = leader().await?.restore(id, to, call).await?;
+            Operation::Restore(id, to, if_newest) => boxed(async move {
+                let restored = leader().await?.restore(id, to, if_newest, call).await?;
                 self.acknowledge(restored).await
             }),
             Operation::Undelete(id, name) => {

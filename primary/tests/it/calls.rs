@@ -78,7 +78,8 @@ pub(crate) trait Operations: Admin {
         to: Moment,
         request: Option<RequestId>,
     ) -> Result<Restored, Failure> {
-        self.ask(Operation::Restore(database, to), request).await
+        self.ask(Operation::Restore(database, to, None), request)
+            .await
     }
 
     async fn bookmark_at(&self, database: DatabaseId, at: Moment) -> Result<Bookmark, Failure> {

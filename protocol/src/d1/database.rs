@@ -36,6 +36,16 @@ pub struct ReadReplication {
     pub mode: ReplicationMode,
 }
 
+impl From<bool> for ReadReplication {
+    fn from(is_replicated: bool) -> Self {
+        let mode = match is_replicated {
+            true => ReplicationMode::Auto,
+            false => ReplicationMode::Disabled,
+        };
+        Self { mode }
+    }
+}
+
 /// A database, as `create` and `get` answer it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Database {
@@ -94,11 +104,6 @@ const VERSION: &str = "production";
 
 impl From<DatabaseInfo> for Database {
     fn from(info: DatabaseInfo) -> Self {
-        let mode = if info.replicated {
-            ReplicationMode::Auto
-        } else {
-            ReplicationMode::Disabled
-        };
         Self {
             uuid: info.uuid,
             name: info.name,
@@ -107,7 +112,7 @@ impl From<DatabaseInfo> for Database {
             num_tables: info.num_tables,
             file_size: info.file_size,
             jurisdiction: info.jurisdiction,
-            read_replication: ReadReplication { mode },
+            read_replication: info.replicated.into(),
             size_limit: info.size_limit,
             running_in_region: info.primary_region.to_string(),
             created_in_region: info.first_region.into(),
@@ -152,6 +157,9 @@ pub struct CreateBody {
     /// The bytes that its file may grow to, in place of the cell's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
+    /// The database that it begins as a copy of. D1's route refuses this, because earlier versions would ignore it there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template: Option<String>,
 }
 
 /// The body of `PUT`, which must say everything, and of `PATCH`.

@@ -5,12 +5,14 @@ use std::fs::File;
 use serde::{Deserialize, Serialize};
 
 use super::{HistoryQuery, Moment, RevokedToken};
+use crate::bookmark::Bookmark;
 use crate::dump::{DumpOptions, DumpOutput};
 use crate::embedded::Wanted;
 use crate::id::DatabaseId;
 use crate::pattern::NamePattern;
 use crate::placement::MoveAction;
 use crate::rights::Right;
+use crate::template::FromTemplate;
 
 /// Work for a node that is not a client's statements. Only the leader performs it, unless a variant says otherwise. The first
 /// field names the database, if there is one.
@@ -18,6 +20,8 @@ use crate::rights::Right;
 pub enum Operation {
     /// Creates a database. Returns its `DatabaseInfo`.
     Create(CreateDatabase),
+    /// Creates a database as a copy of the newest state of a template, in whichever cell that is. Returns its `DatabaseInfo`.
+    CreateFrom(FromTemplate),
     /// Deletes a database.
     Delete(DatabaseId),
     /// Changes a database's entry in the catalogue. Returns its `DatabaseInfo`.
@@ -45,8 +49,9 @@ pub enum Operation {
     History(DatabaseId, HistoryQuery),
     /// Reports what a restore would change, and changes nothing. Returns the `Preview`.
     Preview(DatabaseId, Moment),
-    /// Brings a database back to a past state, by one more transaction. Returns `Restored`.
-    Restore(DatabaseId, Moment),
+    /// Brings a database back to a past state, by one more transaction. With a bookmark, it fails unless that is still the newest
+    /// state. Returns `Restored`.
+    Restore(DatabaseId, Moment, Option<Bookmark>),
     /// Creates a deleted database again, with its last state and a new UUID, under this name or else its former one. Returns
     /// its `DatabaseInfo`.
     Undelete(DatabaseId, Option<String>),
@@ -81,6 +86,9 @@ pub enum Target<'o> {
     Name(&'o str),
     /// A database whose content goes to a new one of this name. The caller must also be allowed to create that.
     Copy(DatabaseId, &'o str),
+    /// The name of a new database. The caller must also be allowed to read the template. On first use, it is enough that its token
+    /// has this template, and may read a database of that name.
+    Template(&'o FromTemplate),
     /// A deleted database that comes back under this name. Rights follow names, so unless that is its former name, the caller
     /// needs the rights of a branch too.
     Renamed(DatabaseId, &'o str),
@@ -111,10 +119,12 @@ impl Operation {
     pub fn rule(&self) -> Rule<'_> {
         use Gives::{Nothing, Pages, Past, PastRows, Rows};
         use Right::{Administer, Read, Schema, Write};
-        use Target::{Cluster, Copy, Database, Name, Pattern, Renamed};
+        use Target::{Cluster, Copy, Database, Name, Pattern, Renamed, Template};
 
         let (right, target, gives, event) = match self {
             Self::Create(create) => (Administer, Name(&create.name), Nothing, Some("create")),
+            Self::CreateFrom(from) if from.is_first_use => (Read, Template(from), Rows, Some("create")),
+            Self::CreateFrom(from) => (Administer, Template(from), Pages("a copy of a template"), Some("create")),
             Self::Delete(id) => (Administer, Database(*id), Nothing, Some("delete")),
             Self::Edit(id, _) => (Administer, Database(*id), Nothing, Some("change")),
             Self::Move(id, MoveAction::Start(_)) => (Administer, Database(*id), Nothing, Some("move")),
@@ -136,7 +146,7 @@ impl Operation {
             Self::History(id, _) => (Read, Database(*id), Past("listing the history"), None),
             Self::Preview(id, _) => (Read, Database(*id), PastRows("the preview of a restore"), None),
             // A restore changes rows and schema.
-            Self::Restore(id, _) => (Schema, Database(*id), PastRows("a restore"), Some("restore")),
+            Self::Restore(id, ..) => (Schema, Database(*id), PastRows("a restore"), Some("restore")),
             Self::Undelete(id, name) => {
                 let target = name.as_ref().map_or(Database(*id), |name| Renamed(*id, name));
                 (Administer, target, Pages("an undeletion"), Some("undelete"))
@@ -154,7 +164,7 @@ impl Target<'_> {
     pub fn database(self) -> Option<DatabaseId> {
         match self {
             Self::Database(id) | Self::Copy(id, _) | Self::Renamed(id, _) => Some(id),
-            Self::Name(_) | Self::Pattern(_) | Self::Cluster(_) => None,
+            Self::Name(_) | Self::Template(_) | Self::Pattern(_) | Self::Cluster(_) => None,
         }
     }
 }

@@ -9,11 +9,14 @@ mod on_demand;
 mod operate;
 mod parents;
 mod past;
+mod project;
 mod retries;
 mod routing;
+mod templates;
 mod tenants;
 mod transactions;
 mod under_load;
+mod undo;
 mod users;
 
 /// The `tidemark` program as cargo built it for these tests.

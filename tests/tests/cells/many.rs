@@ -2,17 +2,17 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cells, Node, Seed};
+use tidemark_tests::{Api, Cells, Seed};
 
 use crate::PROGRAM;
 use crate::names::{listed, send};
+use crate::project::Project;
 
 const INIT: &str = "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, plan TEXT);
     CREATE TABLE ran (file TEXT); INSERT INTO ran VALUES ('init');";
@@ -20,77 +20,6 @@ const INIT: &str = "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, plan
 const UNIQUE: &str =
     "INSERT INTO ran VALUES ('unique');\nCREATE UNIQUE INDEX by_email ON users (email);";
 const POISON: &str = "INSERT INTO users (email) VALUES ('twice'), ('twice')";
-
-/// A folder with migrations, and the node that commands ask.
-struct Project {
-    folder: tempfile::TempDir,
-    url: String,
-}
-
-/// What a command printed.
-#[derive(Debug)]
-struct Ran {
-    has_succeeded: bool,
-    out: String,
-    err: String,
-}
-
-impl Project {
-    fn new(node: &Node) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("migrations")).unwrap();
-        Self {
-            folder,
-            url: node.url(),
-        }
-    }
-
-    fn add(&self, name: &str, sql: &str) {
-        std::fs::write(
-            self.folder.path().join(Path::new("migrations")).join(name),
-            sql,
-        )
-        .unwrap();
-    }
-
-    /// The words of `line` are separated by spaces. `more` may have spaces in them.
-    fn command(&self, line: &str, more: &[&str]) -> tokio::process::Command {
-        let mut command = tokio::process::Command::new(PROGRAM);
-        command
-            .args(line.split(' '))
-            .args(more)
-            .args(["--url", &self.url]);
-        command.current_dir(self.folder.path()).kill_on_drop(true);
-        command
-    }
-
-    async fn run(&self, line: &str, more: &[&str]) -> Ran {
-        let output = self.command(line, more).output().await.unwrap();
-        Ran {
-            has_succeeded: output.status.success(),
-            out: String::from_utf8(output.stdout).unwrap(),
-            err: String::from_utf8(output.stderr).unwrap(),
-        }
-    }
-
-    async fn ok(&self, line: &str, more: &[&str]) -> Ran {
-        let ran = self.run(line, more).await;
-        assert!(ran.has_succeeded, "{line}: {ran:?}");
-        ran
-    }
-
-    async fn fails(&self, line: &str, more: &[&str]) -> Ran {
-        let ran = self.run(line, more).await;
-        assert!(!ran.has_succeeded, "{line}: {ran:?}");
-        ran
-    }
-}
-
-impl Ran {
-    fn json(&self) -> Value {
-        serde_json::from_str(&self.out).unwrap()
-    }
-}
 
 /// Creates `t-00` and so on, in all cells by turns.
 async fn create_tenants(cells: &Cells, count: usize) {

@@ -81,10 +81,11 @@ async fn token_without_history_gets_no_value_that_was_removed() {
     let before = sql(&leader, "pay", "UPDATE t SET v = 'secret'").await;
     let at = format!("at={}", before.bookmark());
     sql(&leader, "pay", "UPDATE t SET v = 'removed'").await;
-    let token = secured.key.sign_without_history(&Claims {
+    let claims = Claims {
         tidemark: Some([(Read, vec!["pay".to_owned()])].into()),
         ..Claims::default()
-    });
+    };
+    let token = secured.key.sign_with(&claims, &[("history", false.into())]);
     let ask = async |api: &Api, token: &str, route: &str, read: &str, body: Value| {
         let bearer = format!("Bearer {token}");
         let headers = [("authorization", &*bearer), ("tidemark-read", read)];

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Context as _;
 use serde::Deserialize;
-use tidemark_client::{Client, Error, FailureKind};
+use tidemark_client::{Client, Error, FailureKind, Past};
 use tidemark_protocol::dump::quoted;
 
 use super::file_name::Kind;
@@ -86,15 +86,24 @@ impl Ledger {
 
     /// Returns the applied migrations in their order, or `None` if the table does not exist yet.
     pub(super) async fn read(&self) -> anyhow::Result<Option<Vec<Entry>>> {
+        self.read_at(None).await
+    }
+
+    /// Like [`Self::read`], in a past state if one is given.
+    pub(super) async fn read_at(&self, past: Option<Past>) -> anyhow::Result<Option<Vec<Entry>>> {
         let _progress = Progress::spinner("reading the applied migrations");
         let context = || format!("read the table {}", self.table);
         let database = self.client.database(&self.uuid);
-        let table = database.prepare("SELECT 1 FROM sqlite_schema WHERE name = ? COLLATE NOCASE");
+        let prepare = |sql: &str| match past {
+            Some(past) => database.prepare(sql).at(past),
+            None => database.prepare(sql),
+        };
+        let table = prepare("SELECT 1 FROM sqlite_schema WHERE name = ? COLLATE NOCASE");
         let table = table.bind(self.table.as_str()).first::<i64>().await;
         if table.with_context(context)?.is_none() {
             return Ok(None);
         }
-        let entries = database.prepare(format!(
+        let entries = prepare(&format!(
             "SELECT name, coalesce(CAST(applied_at AS TEXT), '') AS applied_at FROM {} ORDER BY id",
             quoted(&self.table)
         ));

@@ -6,13 +6,14 @@
 mod apply;
 mod list;
 mod trial;
+mod undo;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 
 use anyhow::Context as _;
-use tidemark_client::{FailureKind, MatchedDatabase};
+use tidemark_client::{CellId, Client, FailureKind, MatchedDatabase};
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::pattern::NamePattern;
 
@@ -22,12 +23,32 @@ use super::folder::Folder;
 use super::ledger::Ledger;
 use super::plan::Plan;
 use super::{ANSWER_WAIT, Checks, DatabaseArgs, TABLE_DEFAULT, other_tools};
-use crate::commands::matching::{Matching, MatchingArgs};
+use crate::commands::matching::{Matching, MatchingArgs, Outcome, Outcomes};
 use crate::output::counted;
 use crate::terminal::note;
 
 /// A larger database is migrated by imports, which may take longer than a request.
 const SMALL_BYTES_MAX: u64 = 64 << 20;
+
+const TEMPLATE_FAILED: &str =
+    "the template was not changed, so the command stopped. Mend the cause and run it again";
+
+#[derive(clap::Args, Debug)]
+#[command(next_help_heading = "Many databases")]
+pub(super) struct ManyArgs {
+    /// Include the template of these databases, so that none is missed that is created meanwhile
+    #[arg(long, value_name = "DATABASE")]
+    template: Option<String>,
+    #[command(flatten)]
+    matching: MatchingArgs,
+}
+
+impl ManyArgs {
+    /// Whether a flag is given that makes no sense without a pattern.
+    pub(super) fn needs_pattern(&self) -> bool {
+        self.template.is_some() || !self.matching.except.is_empty()
+    }
+}
 
 /// The names in a table of migrations. It is `None` if there is no table.
 type Recorded = Option<BTreeSet<String>>;
@@ -41,7 +62,9 @@ pub(super) struct Many<'a> {
     checks: Option<&'a Checks>,
     folder: Folder,
     table: String,
+    /// Its databases include the template.
     matching: Matching,
+    template: Option<MatchedDatabase>,
     plans: RefCell<HashMap<Recorded, Rc<Planned>>>,
 }
 
@@ -69,7 +92,7 @@ impl<'a> Many<'a> {
     pub(super) async fn begin(
         pattern: NamePattern,
         args: &'a DatabaseArgs,
-        matching: &MatchingArgs,
+        many: &ManyArgs,
         checks: Option<&'a Checks>,
     ) -> anyhow::Result<Self> {
         let named = pattern.to_string();
@@ -77,13 +100,22 @@ impl<'a> Many<'a> {
         binding.environment_of(Some(&named), args.is_named_by_variable())?;
         folder.require()?;
         let client = args.target.client(ANSWER_WAIT)?;
-        let matching = Matching::list(&client, pattern.clone(), matching).await?;
+        let template = match &many.template {
+            Some(name) => Some(find_template(&client, name).await?),
+            None => None,
+        };
+        let listed = Matching::list(&client, pattern.clone(), &many.matching, template.is_some());
+        let mut matching = listed.await?;
         if !args.json {
             let count = counted(matching.databases.len() as u64, "database");
             note!(
                 "{count} of '{pattern}', migrations in '{}'",
                 folder.path.display()
             );
+        }
+        if let Some(template) = &template {
+            matching.databases.retain(|it| it.uuid != template.uuid);
+            matching.databases.push(template.clone());
         }
         let table = args.table.clone().or(binding.migrations_table);
         Ok(Self {
@@ -93,7 +125,79 @@ impl<'a> Many<'a> {
             checks,
             folder,
             matching,
+            template,
         })
+    }
+
+    fn is_template(&self, database: &MatchedDatabase) -> bool {
+        self.template
+            .as_ref()
+            .is_some_and(|it| it.uuid == database.uuid)
+    }
+
+    /// Returns those of these databases that have no outcome yet.
+    fn without_outcome<T>(
+        databases: &[MatchedDatabase],
+        outcomes: &Outcomes<T>,
+    ) -> Vec<MatchedDatabase> {
+        let known: HashSet<_> = outcomes.iter().map(|(it, _)| it.uuid).collect();
+        let others = databases.iter().filter(|it| !known.contains(&it.uuid));
+        others.cloned().collect()
+    }
+
+    /// Gives up on the databases that have no outcome yet.
+    fn stop<T>(&self, outcomes: &mut Outcomes<T>) {
+        let others = Self::without_outcome(&self.matching.databases, outcomes);
+        outcomes.extend(others.into_iter().map(|it| (it, Outcome::NotTried)));
+    }
+
+    /// Does `work` on the template, if there is one, and then on the databases that have no outcome yet. Returns `false` if it has
+    /// stopped at the template.
+    async fn template_then_others<T>(
+        &self,
+        outcomes: &mut Outcomes<T>,
+        doing: &str,
+        failures_max: usize,
+        work: &impl AsyncFn(&MatchedDatabase) -> anyhow::Result<T>,
+    ) -> anyhow::Result<bool> {
+        let mut databases = self.matching.databases.clone();
+        if let Some(template) = &self.template {
+            let (only, doing) = (
+                std::slice::from_ref(template),
+                format!("{doing} the template"),
+            );
+            let of_template = self.matching.each(only, &doing, 1, work).await;
+            let is_done = of_template.done().count() == 1;
+            outcomes.extend(of_template.0);
+            if !is_done {
+                self.stop(outcomes);
+                return Ok(false);
+            }
+            // A copy is listed before it reads the template. So this list has every one that was made of the old state.
+            databases = self.matching.list_again().await?;
+        }
+        let others = Self::without_outcome(&databases, outcomes);
+        outcomes.extend(
+            self.matching
+                .each(&others, doing, failures_max, work)
+                .await
+                .0,
+        );
+        Ok(true)
+    }
+
+    fn ledger_of(&self, database: &MatchedDatabase) -> Ledger {
+        Ledger {
+            client: self.matching.client.clone(),
+            name: database.name.clone(),
+            uuid: database.uuid.to_string(),
+            table: self.table.clone(),
+            ignores_other_tools: self.args.ignore_other_tools,
+            nodes: self.args.target.nodes().clone(),
+            // Errors that differ only in the name are reported together.
+            arguments: self.args.to_arguments(Some("DATABASE")),
+            sends_scripts: false,
+        }
     }
 
     /// Finds out what a database lacks. That usually takes one request.
@@ -112,8 +216,7 @@ impl<'a> Many<'a> {
         database: &MatchedDatabase,
         with_schema: bool,
     ) -> anyhow::Result<Option<Seen>> {
-        let uuid = database.uuid.to_string();
-        let connection = self.matching.client.database(&uuid);
+        let connection = self.matching.client.database(database.uuid.to_string());
         let text = |sql: &str| connection.prepare(sql);
         let tables = format!(
             "SELECT total(t.name = ?1 COLLATE NOCASE) > 0, \
@@ -152,15 +255,8 @@ impl<'a> Many<'a> {
 
         let bytes = tables.meta.size_after;
         let ledger = Ledger {
-            client: self.matching.client.clone(),
-            name: database.name.clone(),
-            uuid,
-            table: self.table.clone(),
-            ignores_other_tools: self.args.ignore_other_tools,
-            nodes: self.args.target.nodes().clone(),
-            // Errors that differ only in the name are reported together.
-            arguments: self.args.to_arguments(Some("DATABASE")),
             sends_scripts: bytes <= SMALL_BYTES_MAX,
+            ..self.ledger_of(database)
         };
         // The rows of other tables of migrations bear on the plan too.
         let planned = match has_others {
@@ -201,4 +297,15 @@ impl<'a> Many<'a> {
         };
         Ok(Rc::new(Planned { plan, migrations }))
     }
+}
+
+async fn find_template(client: &Client, name_or_uuid: &str) -> anyhow::Result<MatchedDatabase> {
+    let found = client.describe_database(name_or_uuid).await;
+    let found = found.with_context(|| format!("look up the template {name_or_uuid}"))?;
+    Ok(MatchedDatabase {
+        uuid: found.uuid.parse()?,
+        name: found.name,
+        cell: found.cell.unwrap_or(CellId::HOME),
+        is_being_created: false,
+    })
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidemark_host::Deadline;
 use tidemark_protocol::pattern::NamePattern;
+use tidemark_protocol::template::FromTemplate;
 use tidemark_protocol::{
     Call, DatabaseId, Failure, FailureKind, Freshness, Node, RequestId, Right, Rights,
 };
@@ -197,6 +198,39 @@ impl Caller<'_> {
             return Ok(());
         }
         Err(self.refuse(Failure::lacks(right), || Some(Object::named(name))))
+    }
+
+    /// Returns the template from which the caller's databases are created on first use.
+    pub(crate) fn template(&self) -> Option<&str> {
+        match &self.permissions {
+            Ok(Permissions::Granted(grants)) => grants.template.as_deref(),
+            Ok(Permissions::All) | Err(_) => None,
+        }
+    }
+
+    pub(crate) fn require_template(&self) -> Result<&str, Failure> {
+        self.template().ok_or_else(|| {
+            let text = "The token has no template: use one that was made with --template";
+            self.refuse(Failure::new(FailureKind::Forbidden, text), || None)
+        })
+    }
+
+    /// Fails unless the caller may create this database from this template.
+    pub(crate) fn check_template(&self, from: &FromTemplate) -> Result<(), Failure> {
+        if from.is_first_use && self.template() == Some(&from.template) {
+            return self.check_name(&from.name, Right::Read);
+        }
+        self.check_name(&from.name, Right::Administer)?;
+        if self.rights_on(&from.template).has(Right::Read) {
+            return Ok(());
+        }
+        let text = format!(
+            "The token does not have the right 'read' for the template '{}'",
+            from.template
+        );
+        Err(self.refuse(Failure::new(FailureKind::Forbidden, text), || {
+            Some(Object::named(&from.template))
+        }))
     }
 
     /// Fails unless the caller has this right on every name that the pattern can match.

@@ -2,7 +2,8 @@
 //!
 //! libSQL's own claims are understood, so that tokens for its server work here: `id` and `a`, or `p` instead of both.
 //! The claim `tidemark` overrides them all; it has patterns, and more kinds of rights. With `"history": false` in it,
-//! the token opens only the present state. A node that does not know a member of that claim refuses the token.
+//! the token opens only the present state. With `"template"`, its databases are created on first use. A node that does
+//! not know a member of that claim refuses the token.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -112,6 +113,7 @@ pub(crate) struct PresentedClaims {
 struct OwnClaim {
     query: Option<serde_json::Value>,
     history: Option<bool>,
+    template: Option<String>,
     #[serde(flatten)]
     rights: BTreeMap<Right, Vec<String>>,
 }
@@ -149,6 +151,8 @@ pub(crate) struct Grants {
     rights: Vec<(Databases, Rights)>,
     /// Whether the rights reach past states too.
     pub(super) opens_history: bool,
+    /// The database that the others are copied from, if they do not exist when they are used.
+    pub(super) template: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -202,6 +206,7 @@ impl PresentedClaims {
         Grants {
             rights: self.rights(),
             opens_history: history.unwrap_or(true),
+            template: self.tidemark.as_ref().and_then(|own| own.template.clone()),
         }
     }
 
@@ -254,6 +259,7 @@ impl Grants {
             rights: vec![(Databases::Named(database.to_string()), Right::Read.into())],
             // The answers that a node still keeps are open to it. The route refuses to rebuild others.
             opens_history: true,
+            template: None,
         }
     }
 

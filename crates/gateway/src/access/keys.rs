@@ -192,10 +192,12 @@ impl SigningKey {
         self.sign_any(claims)
     }
 
-    /// Signs a token whose rights in `claims` open only the present state.
-    pub fn sign_without_history(&self, claims: &Claims) -> String {
+    /// Signs a token that has further members beside the rights in `claims`, such as `history` or `template`.
+    pub fn sign_with(&self, claims: &Claims, members: &[(&str, serde_json::Value)]) -> String {
         let mut claims = json!(claims);
-        claims["tidemark"]["history"] = false.into();
+        for (name, value) in members {
+            claims["tidemark"][name] = value.clone();
+        }
         self.sign_any(&claims)
     }
 

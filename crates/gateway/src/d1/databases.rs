@@ -50,17 +50,21 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
         let options = RequestOptions::read(&head.headers)?;
         let body = gateway.read_body(&head, body, &options).await?;
         let asked = CreateBody::parse(&body.bytes)?;
+        if asked.template.is_some() {
+            let text = "send this request to POST /tidemark/v1/databases";
+            return Err(invalid_property("template", text));
+        }
         let wanted = asked.cell;
         let create = &asked.validate()?;
-        let cell = choose_cell(&gateway, caller, &head, create, wanted, &options).await?;
+        let mut cell = gateway.directory.own();
+        if !is_placed(&gateway, &head, &options) {
+            caller.check_name(&create.name, Right::Administer)?;
+            cell = choose_cell(&gateway, create, wanted, &options).await?;
+        }
         let route = gateway.route_to(caller, cell);
         let gateway = &*gateway;
         let work = |options| async move {
-            if let Some(cell) = wanted.filter(|cell| *cell != gateway.directory.own()) {
-                // A voter whose cell has yet to join knows no other cell.
-                gateway.health.ready()?;
-                return Err(refusal_of(gateway, create, cell));
-            }
+            check_own_cell(gateway, create, wanted)?;
             caller
                 .change(Operation::Create(create.clone()), &options)
                 .await
@@ -76,7 +80,7 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
 }
 
 /// Returns the answer that describes a database.
-pub(super) fn described(info: DatabaseInfo) -> Response {
+pub(crate) fn described(info: DatabaseInfo) -> Response {
     if !info.may_lack_writes {
         return envelope::success(&Database::from(info), None);
     }
@@ -92,11 +96,15 @@ pub(super) fn described(info: DatabaseInfo) -> Response {
     envelope::warning(&Database::from(info), warning)
 }
 
+/// Whether a new database belongs in this node's cell, because there is no other or the node that the client asked has chosen it.
+pub(crate) fn is_placed(gateway: &Gateway, head: &Parts, options: &RequestOptions) -> bool {
+    !gateway.directory.has_cells()
+        || (options.forwarded && head.headers.contains_key(headers::CELL))
+}
+
 /// Chooses the cell of a new database. `cell` is the one that the request names.
-async fn choose_cell(
+pub(crate) async fn choose_cell(
     gateway: &Gateway,
-    caller: &Caller<'_>,
-    head: &Parts,
     create: &CreateDatabase,
     cell: Option<CellId>,
     options: &RequestOptions,
@@ -104,11 +112,6 @@ async fn choose_cell(
     let Some(mut cells) = gateway.directory.cells() else {
         return Ok(CellId::HOME);
     };
-    // The node that the client asked has chosen, if it knows of cells yet.
-    if options.forwarded && head.headers.contains_key(headers::CELL) {
-        return Ok(cells.own);
-    }
-    caller.check_name(&create.name, Right::Administer)?;
     let hint = create.primary_location_hint.as_ref();
     let region = hint.and_then(|hint| hint.parse().ok());
     let is_listed = match (cell, &region) {
@@ -135,6 +138,20 @@ async fn choose_cell(
         }
         Err(refusal) => Err(refusal),
     }
+}
+
+/// Fails if the request names another cell than this leader's.
+pub(crate) fn check_own_cell(
+    gateway: &Gateway,
+    create: &CreateDatabase,
+    wanted: Option<CellId>,
+) -> Result<(), Failure> {
+    let Some(cell) = wanted.filter(|cell| *cell != gateway.directory.own()) else {
+        return Ok(());
+    };
+    // A voter whose cell has yet to join knows no other cell.
+    gateway.health.ready()?;
+    Err(refusal_of(gateway, create, cell))
 }
 
 /// Says why the cell that a request names does not take a new database.

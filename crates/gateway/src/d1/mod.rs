@@ -5,7 +5,7 @@ pub(crate) mod analytics;
 pub(crate) mod binding;
 pub(crate) mod databases;
 pub(crate) mod moves;
-mod once;
+pub(crate) mod once;
 pub(crate) mod query;
 pub(crate) mod time_travel;
 pub(crate) mod transfer;

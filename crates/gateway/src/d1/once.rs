@@ -11,7 +11,7 @@ use crate::http::envelope;
 
 /// What a request asks for, with the name or UUID of the database.
 #[derive(Clone, Copy)]
-pub(super) enum Asked<'r> {
+pub(crate) enum Asked<'r> {
     /// It creates or branches a database of this name.
     Create(&'r str),
     /// It undeletes a database, under this name if the request tells which.
@@ -24,7 +24,7 @@ pub(super) enum Asked<'r> {
 }
 
 /// Does `work`, unless an earlier try of the request has taken effect.
-pub(super) async fn once<A: From<Response>>(
+pub(crate) async fn once<A: From<Response>>(
     caller: &Caller<'_>,
     request: Option<RequestId>,
     asked: Asked<'_>,

@@ -35,6 +35,7 @@ const HISTORY_LIMIT_MAX: u64 = 1000;
 struct Parameters {
     timestamp: Option<String>,
     bookmark: Option<String>,
+    if_bookmark: Option<String>,
     limit: Option<String>,
     schema: Option<String>,
 }
@@ -137,14 +138,39 @@ pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Reques
 
 /// Brings a database back to what it was, as one more write.
 pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    restore_with(gateway, path, request, false).await
+}
+
+/// Restores only if nothing was written since a bookmark. It is a route of its own, because an older leader would ignore the condition.
+pub(crate) async fn restore_if(gateway: Shared, path: DatabasePath, request: Request) -> Response {
+    restore_with(gateway, path, request, true).await
+}
+
+async fn restore_with(
+    gateway: Shared,
+    path: DatabasePath,
+    request: Request,
+    has_condition: bool,
+) -> Response {
     let (head, body) = request.into_parts();
     let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
         let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
-        let to = wanted(asked(&head.uri)?)?;
+        let mut asked = asked(&head.uri)?;
+        let invalid = |text: &str| Err(invalid_property("if_bookmark", text));
+        let if_newest = match (asked.if_bookmark.take(), has_condition) {
+            (Some(text), true) => Some(
+                text.parse()
+                    .map_err(|error| invalid_property("if_bookmark", error))?,
+            ),
+            (None, false) => None,
+            (Some(_), false) => return invalid("send this request to time_travel/restore_if"),
+            (None, true) => return invalid("Required"),
+        };
+        let to = wanted(asked)?;
         let call = &call;
         let work = |options| async move {
-            let restore = Operation::Restore(call.resolved(&options)?, to);
+            let restore = Operation::Restore(call.resolved(&options)?, to, if_newest);
             caller.change(restore, &options).await.map(restored)
         };
         let asked = Asked::Restore(&call.database);

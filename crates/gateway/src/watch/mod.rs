@@ -13,7 +13,7 @@ pub(crate) mod changes;
 pub(crate) mod get;
 pub(crate) mod live;
 mod message;
-mod relay;
+pub(crate) mod relay;
 pub(crate) mod response;
 mod search;
 pub(crate) mod tokens;

@@ -23,7 +23,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tidemark_protocol::changes::{Cursor, StreamError};
 use tidemark_protocol::crc::body_crc;
-use tidemark_protocol::d1::Envelope;
+use tidemark_protocol::d1::{Envelope, NO_ROUTE};
 use tidemark_protocol::live::{ClientMessage, ETag};
 use tidemark_protocol::{DatabaseId, Failure, headers};
 use tokio::time::{Instant, timeout_at};
@@ -33,7 +33,6 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use super::message::Message;
 use crate::gateway::Gateway;
-use crate::http::envelope::NO_ROUTE;
 use crate::http::header;
 use crate::http::sockets::{Counted, SocketPermit};
 
@@ -74,7 +73,7 @@ impl Relay {
         response: Response,
     ) -> Result<(DatabaseId, Self), Failure> {
         let Some(database) = header::parsed(response.headers(), headers::DATABASE) else {
-            return Err(refusal(response).await);
+            return Err(refusal(response, "streams and live queries").await);
         };
         let _counted = (
             gateway.sockets.take()?,
@@ -238,7 +237,8 @@ fn crc_text(bytes: &[u8]) -> String {
     format!("{:08x}", body_crc([bytes]))
 }
 
-async fn refusal(response: Response) -> Failure {
+/// Reads another node's refusal. `what` names the feature, in case that node does not have the route.
+pub(crate) async fn refusal(response: Response, what: &str) -> Failure {
     let (head, body) = response.into_parts();
     let body = to_bytes(body, REFUSAL_BYTES_MAX).await.unwrap_or_default();
     let envelope = serde_json::from_slice::<Envelope<IgnoredAny>>(&body);
@@ -246,9 +246,9 @@ async fn refusal(response: Response) -> Failure {
         return broken();
     };
     if error.code == NO_ROUTE {
-        return Failure::unavailable(
-            "this needs the database's leader, which runs an older release without streams and live queries: upgrade the voters",
-        );
+        return Failure::unavailable(format!(
+            "this needs the database's leader, which runs an older release without {what}: upgrade the voters"
+        ));
     }
     let kind = header::text(&head.headers, headers::FAILURE);
     let mut failure = Failure::from(StreamError {

@@ -277,6 +277,10 @@ async fn try_once<O: Open>(
     let mut opening = Opening::new(&gateway, caller, &database, &wanted, &credential)?;
     opening.skips_copy = skips_copy;
     caller.check_token()?;
+    // On a socket, the token may have come in a message.
+    if caller.template().is_some() {
+        crate::templates::on_first_use(&gateway, caller, &opening.head).await?;
+    }
     let routed = opening.route(&options).await;
     caller.check_not_refused()?;
     routed?.accept(&gateway, &options).await

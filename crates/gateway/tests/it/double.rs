@@ -434,7 +434,7 @@ impl Admin for Double {
                 assert_eq!(moment, Moment::Time(THEN_MS));
                 bookmark().into()
             }
-            Operation::Restore(_, to) => {
+            Operation::Restore(_, to, _) => {
                 self.with(|state| state.restored.push((to, call)));
                 Performed::Restored(Restored {
                     past: bookmark(),

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tidemark_gateway::{Claims, DESCRIPTION, GatewayConfig, QueryClaim, SigningKey, TokenKeys};
 use tidemark_protocol::{Right, Rights};
 
-use crate::double::KNOWN;
+use crate::double::{KNOWN, bookmark};
 use crate::server::{Server, TestRequest};
 
 /// What a request has to bring.
@@ -41,10 +41,13 @@ const EXECUTE: &str = r#"{"stmt":{"sql":""}}"#;
 const CURSOR: &str = r#"{"batch":{"steps":[]}}"#;
 const REPLICATION: &str = r#"{"read_replication":{"mode":"auto"}}"#;
 const FILE: &str = r#"{"action":"init","etag":"0123456789abcdef0123456789abcdef"}"#;
+const RESTORE_IF: &str =
+    "./{database}/time_travel/restore_if?timestamp=1793491200&if_bookmark={bookmark}";
+const FROM_TEMPLATE: &str = r#"{"name":"shop-2","template":"shop"}"#;
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the description, below [`DATABASES`] where it begins with a dot, with a body that it understands.
-const TABLE: [(&str, &str, &str, Needs); 77] = [
+const TABLE: [(&str, &str, &str, Needs); 80] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -74,6 +77,7 @@ const TABLE: [(&str, &str, &str, Needs); 77] = [
         "",
         READ,
     ),
+    ("POST", RESTORE_IF, "", SCHEMA),
     ("GET", "./{database}/time_travel/history", "", READ),
     ("POST", "./{database}/undelete", "", ADMINISTER),
     ("POST", "./{database}/move", r#"{"cell":1}"#, ADMINISTER),
@@ -169,6 +173,9 @@ const TABLE: [(&str, &str, &str, Needs); 77] = [
         READ,
     ),
     ("GET", "/tidemark/v1/databases?pattern=shop-*", "", READ),
+    ("POST", "/tidemark/v1/databases", FROM_TEMPLATE, Needs::Copy),
+    // None of these tokens has a template.
+    ("PUT", "/tidemark/v1/databases/{database}", "", Never),
     ("GET", "/tidemark/v1/tokens/revoked", "", Everywhere),
     (
         "POST",
@@ -285,6 +292,7 @@ fn ask(server: &Server, token: Option<&str>, row: usize, database: &str) -> Test
     let path = path(of)
         .replace("{account}", "me")
         .replace("{database}", database)
+        .replace("{bookmark}", &bookmark().to_string())
         .replace("{generation}", "1")
         .replace("{from}", "1")
         .replace("{to}", "2")
@@ -414,10 +422,11 @@ async fn lists_and_status_show_what_is_the_tokens_business() {
 async fn token_without_history_opens_the_present_and_no_past_state() {
     let key = SigningKey::generate();
     let rights = Right::ALL.map(|right| (right, vec!["*".to_owned()]));
-    let token = key.sign_without_history(&Claims {
+    let claims = Claims {
         tidemark: Some(rights.into()),
         ..Claims::default()
-    });
+    };
+    let token = key.sign_with(&claims, &[("history", false.into())]);
     let is_refused = async |request: TestRequest| {
         let got = request.await;
         got.status == 403 && got.text().contains("only the present state")
@@ -433,10 +442,11 @@ async fn token_without_history_opens_the_present_and_no_past_state() {
         "/sync/",
         "/changes",
     ];
-    for (row, (method, of, _, needs)) in TABLE.iter().enumerate() {
+    for (row, (method, of, body, needs)) in TABLE.iter().enumerate() {
         let server = server(&key).await;
         let ask = || ask(&server, Some(&token), row, KNOWN);
-        let is_past = *needs != Never && of_the_past.iter().any(|word| of.contains(word));
+        let is_past = *needs != Never
+            && (*body == FROM_TEMPLATE || of_the_past.iter().any(|word| of.contains(word)));
         assert_eq!(is_refused(ask()).await, is_past, "{method} {of}");
         if of.contains("/query") || of.ends_with("/raw") || of.ends_with("/export") {
             let at = ask().header("tidemark-read", "at=2026-01-01T00:00:00Z");

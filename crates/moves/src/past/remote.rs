@@ -20,7 +20,8 @@ use tidemark_net::{ClusterSecret, read_whole, unauthorized};
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX};
 use tidemark_protocol::node::HistoryQuery;
 use tidemark_protocol::{
-    DatabaseId, Epoch, Failure, LocalId, PAGE_SIZE, PageNo, Position, Seq, ShortBookmark, headers,
+    CellId, DatabaseId, Epoch, Failure, LocalId, PAGE_SIZE, PageNo, Position, Seq, ShortBookmark,
+    headers,
 };
 
 use super::deleted::Deleted;
@@ -56,6 +57,7 @@ pub(super) enum Question {
         schema_only: bool,
         limit: usize,
     },
+    Newest(DatabaseId),
     Size(FoundState),
     /// The answer has eight bytes for each page, little-endian.
     Hashes(FoundState),
@@ -128,6 +130,16 @@ fn in_cell(stay: &Stay, failure: &Failure) -> Failure {
     match failure.message == MALFORMED {
         true => Failure::unavailable(text + ", or of a later version"),
         false => Failure::new(failure.kind, text),
+    }
+}
+
+/// Rewords the refusal of a question that a cell does not know yet.
+pub(super) fn unless_too_old(cell: CellId, failure: Failure) -> Failure {
+    match failure.message == MALFORMED {
+        true => Failure::bad_request(format!(
+            "cell {cell} runs a version before 0.3.0: upgrade it"
+        )),
+        false => failure,
     }
 }
 
@@ -358,6 +370,9 @@ impl Server {
             }
             Question::Ancestry(stay, state, end) => {
                 reply(Ok(history.went_through(&stay, state, end).await))
+            }
+            Question::Newest(uuid) => {
+                reply(history.newest(uuid, Deadline::after(LOOKUP_WAIT)).await)
             }
             Question::Size(state) => reply(Ok(history.size(&state).await?)),
             Question::Blocks(state, offset) => {

@@ -28,8 +28,6 @@ pub const FAULTS: [FailureKind; 3] = [
     FailureKind::Damaged,
 ];
 
-/// D1's code for a path that leads nowhere.
-pub const NO_ROUTE: u32 = 7000;
 /// Up to this size, one copy costs less than sending three pieces.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 

@@ -51,6 +51,14 @@ impl RequestOptions {
         Self::read_in(session.map_err(|error| bad(error.to_string()))?, time, from)
     }
 
+    /// Like [`Self::read`], for work that the leader ends if it stands still. Only the request can limit its whole time.
+    pub fn read_open_ended(from: &HeaderMap) -> Result<Self, Failure> {
+        Ok(Self {
+            is_open_ended: !from.contains_key(headers::DEADLINE),
+            ..Self::read_within(DEADLINE_MAX, from)?
+        })
+    }
+
     /// Like [`Self::read_within`], for a request whose session is in another header.
     pub fn read_in(
         session: Option<ReadContract>,

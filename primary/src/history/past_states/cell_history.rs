@@ -9,10 +9,11 @@ use axum::response::Response;
 use tidemark_cells::Voter;
 use tidemark_directory::Directory;
 use tidemark_history::{Archive, Gap, HistoryError, PastState, Peer};
-use tidemark_host::timestamp;
-use tidemark_moves::past::{CellHistory, End, FoundState, Stay};
+use tidemark_host::{Deadline, timestamp};
+use tidemark_moves::past::{CellHistory, End, FoundState, Search, Stay};
+use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery};
-use tidemark_protocol::{Failure, LocalId, Position, Seq, ShortBookmark};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Position, Seq, ShortBookmark};
 
 use super::{FailureContext, PastStates, present_position};
 
@@ -127,6 +128,24 @@ impl CellHistory for PastStates {
             schema: commit.schema,
         });
         Ok(entries.collect())
+    }
+
+    async fn newest(
+        &self,
+        database: DatabaseId,
+        deadline: Deadline,
+    ) -> Result<FoundState, Failure> {
+        let catalogue = self.catalogue.require()?;
+        let handle = self.catalogue.open_listed(&catalogue, database, deadline);
+        let handle = handle.await?;
+        let search = &mut Search::new(self, deadline);
+        let found = self.present(&catalogue, &handle, search).await?;
+        if found.position.seq != Seq::ZERO {
+            let (database, position) = (handle.id(), found.position);
+            self.keep_origin(&catalogue, Origin { database, position })
+                .await?;
+        }
+        Ok(found)
     }
 
     async fn size(&self, state: &FoundState) -> Result<u32, Failure> {

@@ -28,14 +28,19 @@ impl Writer {
         });
     }
 
-    /// Writes the pages that differ from a past state. `answer` makes the answer from the position before.
+    /// Writes the pages that differ from a past state. `answer` makes the answer from the position before. It writes nothing if
+    /// another state than `if_newest` is the newest.
     pub(crate) fn restore(
         &mut self,
         past: &PastPages,
+        if_newest: Option<Position>,
         answer: impl FnOnce(Position) -> Vec<u8>,
         write: PendingWrite,
     ) {
         self.execute_bulk(write, Duration::ZERO, |writer, stamp| {
+            if if_newest.is_some() && if_newest != writer.owner.tip() {
+                return Ok((Rendered::default(), None));
+            }
             let answer = writer.owner.tip().map(answer).unwrap_or_default();
             let read = |page, into: &mut _| past.page(page, into);
             let transaction = writer.owner.restore(past.hashes(), read, &stamp, &answer)?;

@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+use tidemark_gateway::{Claims, SigningKey};
+use tidemark_protocol::Right;
 use tidemark_tests::{Cell, Cells, Description, Node, Reply, wait};
 
 use crate::PROGRAM;
@@ -260,6 +263,11 @@ async fn travels(walk: &mut Walk, node: &Node) {
     let path = format!("{travel}/restore?bookmark={bookmark}");
     let restored = walk.ask(node, Method::POST, &path, &[], "").await;
     assert_eq!(restored.status, 200, "{}", restored.text);
+    let newest = restored.json["result"]["bookmark"]
+        .as_str()
+        .expect("a bookmark");
+    let path = format!("{travel}/restore_if?bookmark={bookmark}&if_bookmark={newest}");
+    walk.ask(node, Method::POST, &path, &[], "").await;
     let branch = json!({ "name": "branch", "bookmark": bookmark });
     let branch = walk.post(node, &format!("{D}/shop/branch"), branch).await;
     assert_eq!(branch.json["result"]["name"], "branch", "{}", branch.text);
@@ -393,6 +401,7 @@ async fn everything_that_is_described_succeeds_as_described() {
         the_rest(&mut walk, node).await;
     }
     moves(&mut walk).await;
+    templates(&mut walk).await;
     the_cell(&mut walk, &cell, leader).await;
     // A fault of a server's own is not had for the asking.
     let of_the_cell = |status: u16, path: &str| {
@@ -409,6 +418,37 @@ async fn moves(walk: &mut Walk) {
     walk.post(node, &path, json!({ "to": "weur" })).await;
     walk.get(node, &path).await;
     walk.ask(node, Method::DELETE, &path, &[], "").await;
+}
+
+async fn templates(walk: &mut Walk) {
+    let (key, keys) = (
+        SigningKey::generate(),
+        NamedTempFile::new().expect("a file"),
+    );
+    std::fs::write(&keys, key.public_pem()).expect("write the key");
+    let flags = ["--token-key-file", &keys.path().display().to_string()];
+    let cells = Cells::with_flags(PROGRAM, &[("ENAM", 1)], &flags).await;
+    let claims = Claims {
+        tidemark: Some(Right::ALL.map(|it| (it, vec!["*".to_owned()])).into()),
+        ..Claims::default()
+    };
+    let token = format!(
+        "Bearer {}",
+        key.sign_with(&claims, &[("template", "shop".into())])
+    );
+    for (method, path, body) in [
+        (Method::POST, D, r#"{"name":"shop"}"#),
+        (
+            Method::POST,
+            "/tidemark/v1/databases",
+            r#"{"name":"one","template":"shop"}"#,
+        ),
+        (Method::PUT, "/tidemark/v1/databases/two", ""),
+    ] {
+        let headers = [("authorization", token.as_str())];
+        walk.ask(&cells.voters[0][0], method, path, &headers, body)
+            .await;
+    }
 }
 
 /// All that a cell says of itself, until one voter is left.

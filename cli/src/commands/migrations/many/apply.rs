@@ -1,4 +1,4 @@
-//! `migrations apply` for a pattern: first the canaries, and then all others.
+//! `migrations apply` for a pattern: first the canaries, then the template, and then all others.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
@@ -10,8 +10,7 @@ use tidemark_client::MatchedDatabase;
 use tidemark_protocol::DatabaseId;
 use tidemark_protocol::pattern::{NamePattern, PatternError};
 
-use super::{Many, Seen};
-use crate::commands::matching::Outcome;
+use super::{Many, Seen, TEMPLATE_FAILED};
 use crate::commands::migrations::apply::{Applied, PLANS_MAX, keeps_changing};
 use crate::output::counted;
 use crate::terminal;
@@ -62,22 +61,24 @@ struct Tally {
 
 impl Many<'_> {
     pub(in super::super) async fn apply(&self, args: &RolloutArgs) -> anyhow::Result<()> {
-        let (mut canaries, mut others) = (Vec::new(), Vec::new());
-        for (at, database) in self.matching.databases.iter().enumerate() {
-            match args
-                .canary
-                .as_ref()
-                .is_some_and(|it| it.have(at, &database.name))
-            {
-                true => canaries.push(database.clone()),
-                false => others.push(database.clone()),
-            }
+        let tenants = self
+            .matching
+            .databases
+            .iter()
+            .filter(|it| !self.is_template(it));
+        let mut canaries = Vec::new();
+        if let Some(wanted) = &args.canary {
+            let chosen = tenants
+                .clone()
+                .enumerate()
+                .filter(|(at, it)| wanted.have(*at, &it.name));
+            canaries.extend(chosen.map(|(_, it)| it.clone()));
+            ensure!(
+                !canaries.is_empty() || tenants.count() == 0,
+                "--canary names none of the databases of '{}'",
+                self.matching.pattern
+            );
         }
-        ensure!(
-            args.canary.is_none() || !canaries.is_empty(),
-            "--canary names none of the databases of '{}'",
-            self.matching.pattern
-        );
         let tally = RefCell::<Tally>::default();
         let migrate = async |database: &MatchedDatabase| self.migrate(database, &tally).await;
         let mut outcomes = self
@@ -86,16 +87,14 @@ impl Many<'_> {
             .await;
         // One that was deleted has not shown that the files work.
         let have_canaries_failed = outcomes.done().count() < canaries.len();
+        let mut has_template = true;
         if have_canaries_failed || args.canary_only {
-            outcomes.extend(others.into_iter().map(|it| (it, Outcome::NotTried)));
+            self.stop(&mut outcomes);
         } else {
             let failures_max = args.max_failures as usize;
-            outcomes.extend(
-                self.matching
-                    .each(&others, "migrating", failures_max, &migrate)
-                    .await
-                    .0,
-            );
+            has_template = self
+                .template_then_others(&mut outcomes, "migrating", failures_max, &migrate)
+                .await?;
         }
 
         let tally = tally.take();
@@ -131,6 +130,7 @@ impl Many<'_> {
             !have_canaries_failed,
             "a canary was not migrated, so the command stopped. Mend the cause and apply again"
         );
+        ensure!(has_template, TEMPLATE_FAILED);
         ensure!(
             args.canary_only || outcomes.count_left() == 0,
             "{left} may be behind. Mend the cause and apply again, or leave out those that fail with --except"

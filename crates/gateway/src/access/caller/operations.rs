@@ -74,6 +74,7 @@ impl Caller<'_> {
                 self.check(id, rule.right)?
             }
             Target::Name(name) => self.check_name(name, rule.right)?,
+            Target::Template(from) => self.check_template(from)?,
             Target::Pattern(pattern) => self.check_pattern(pattern, rule.right)?,
             Target::Cluster(_) => self.check_everywhere(rule.right)?,
         }
@@ -86,9 +87,11 @@ impl Caller<'_> {
         match rule.target {
             Target::Copy(_, name) => self.check_name(name, Right::Administer),
             Target::Renamed(id, name) => self.check_new_name(id, name, call).await,
-            Target::Database(_) | Target::Name(_) | Target::Pattern(_) | Target::Cluster(_) => {
-                Ok(())
-            }
+            Target::Database(_)
+            | Target::Name(_)
+            | Target::Template(_)
+            | Target::Pattern(_)
+            | Target::Cluster(_) => Ok(()),
         }
     }
 
@@ -120,6 +123,7 @@ impl Caller<'_> {
             Target::Database(id) | Target::Renamed(id, _) => self.object(id),
             Target::Name(name) | Target::Cluster(name) => Object::named(name),
             Target::Pattern(pattern) => Object::named(&pattern.to_string()),
+            Target::Template(from) => Object::named(&from.name).out_of(Some(from.template.clone())),
             Target::Copy(source, name) => Object::named(name).out_of(self.guard.node.name(source)),
         }
     }

@@ -1,0 +1,56 @@
+//! `migrations undo` for a pattern: first the template, and then all others.
+
+use std::io::Write as _;
+
+use anyhow::ensure;
+use serde_json::json;
+use tidemark_client::MatchedDatabase;
+
+use super::{Many, TEMPLATE_FAILED};
+use crate::commands::matching::Outcomes;
+use crate::commands::migrations::undo::{recorded_name, require_file, undo};
+use crate::output::counted;
+use crate::terminal;
+
+impl Many<'_> {
+    pub(in super::super) async fn undo(&self, file: &str) -> anyhow::Result<()> {
+        let name = recorded_name(&self.folder, file);
+        let work = async |database: &MatchedDatabase| undo(&self.ledger_of(database), name).await;
+        let mut outcomes = Outcomes(Vec::new());
+        // Those that were written to are no reason to stop.
+        let has_template = self
+            .template_then_others(&mut outcomes, "undoing", usize::MAX, &work)
+            .await?;
+
+        let undone = outcomes.done().filter(|(_, is_undone)| **is_undone).count();
+        let not_applied = outcomes.done().count() - undone;
+        if undone == 0 && outcomes.count_left() == 0 {
+            require_file(&self.folder, name)?;
+        }
+        let mut out = terminal::stdout();
+        if self.args.json {
+            let report = json!({
+                "pattern": self.matching.pattern.to_string(),
+                "databases": outcomes.len(),
+                "undone": undone,
+                "not_applied": not_applied,
+                "others": outcomes.others_as_json(),
+            });
+            writeln!(out, "{report}")?;
+        } else {
+            write!(out, "{}", outcomes.describe_others())?;
+            let (all, others) = (
+                counted(outcomes.len() as u64, "database"),
+                outcomes.other_counts(),
+            );
+            writeln!(
+                out,
+                "{all}: {undone} undone, {not_applied} not applied{others}"
+            )?;
+        }
+        ensure!(has_template, TEMPLATE_FAILED);
+        let left = counted(outcomes.count_left(), "database");
+        ensure!(outcomes.count_left() == 0, "{left} may still have {name}");
+        Ok(())
+    }
+}

@@ -1,0 +1,194 @@
+//! Creates databases from templates: when a request asks for one, and on first use.
+//!
+//! A token may name a template. If a request with such a token is for a database that does not exist, the node that the client
+//! asked creates it before the handler runs. It sends the leader the same `PUT` that a client could send, so the leader checks the
+//! token too, and no protocol needs to know of first use.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde_json::json;
+use tidemark_protocol::d1::{CreateBody, check_name, malformed};
+use tidemark_protocol::node::DatabaseInfo;
+use tidemark_protocol::template::{FromTemplate, no_template};
+use tidemark_protocol::{CellId, Failure, FailureKind, Operation};
+use tidemark_router::Access;
+use tidemark_router::forwarder::{Effect, is_outage};
+use tokio::time::sleep;
+
+use crate::access::Caller;
+use crate::d1::databases::{check_own_cell, choose_cell, described, is_placed};
+use crate::d1::once::{Asked, once};
+use crate::gateway::{Gateway, Shared};
+use crate::http::envelope;
+use crate::http::header::FORWARDED_BY;
+use crate::http::options::RequestOptions;
+use crate::http::paths::{self, NamePath, OWN};
+use crate::metrics::Route;
+use crate::watch::relay::refusal;
+
+/// The time between two tries of a first use, as during an election.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Creates a database from the template that the body names.
+pub(crate) async fn create(gateway: Shared, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = &gateway.caller(Route::Create, &head);
+    let work = async {
+        let options = RequestOptions::read_open_ended(&head.headers)?;
+        let body = gateway.read_body(&head, body, &options).await?;
+        let asked = CreateBody::parse(&body.bytes)?;
+        let (gateway, wanted) = (&*gateway, asked.cell);
+        let (plain, from) = (&asked.clone().validate()?, &FromTemplate::new(asked)?);
+        let cell = place(gateway, caller, &head, from, wanted, &options).await?;
+        let work = |options| async move {
+            check_own_cell(gateway, plain, wanted)?;
+            let create = Operation::CreateFrom(from.clone());
+            caller.change(create, &options).await.map(described)
+        };
+        let asked = Asked::Create(&from.name);
+        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
+        let route = gateway.route_to(caller, cell);
+        route
+            .at_leader(&head, &body.bytes, Effect::Writes, &options, work)
+            .await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+/// Creates a database from the template of the request's token, unless it exists.
+pub(crate) async fn ensure(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Create, &head);
+    let work = async {
+        let options = RequestOptions::read_open_ended(&head.headers)?;
+        ensure_at_leader(&gateway, caller, &head, &paths::variables(path)?, &options).await
+    };
+    gateway.answer(caller, &head, work).await
+}
+
+async fn ensure_at_leader(
+    gateway: &Gateway,
+    caller: &Caller<'_>,
+    head: &Parts,
+    name: &str,
+    options: &RequestOptions,
+) -> Result<Response, Failure> {
+    let from = &FromTemplate::on_first_use(caller.require_template()?, name)?;
+    let cell = place(gateway, caller, head, from, None, options).await?;
+    let work = |options| async move {
+        let create = Operation::CreateFrom(from.clone());
+        let created = match caller.change::<DatabaseInfo>(create, &options).await {
+            Ok(_) => true,
+            Err(failure) if failure.kind == FailureKind::DatabaseExists => false,
+            Err(failure) => return Err(failure),
+        };
+        Ok(envelope::success(&json!({ "created": created }), None))
+    };
+    let route = gateway.route_to(caller, cell);
+    route
+        .at_leader(head, &Bytes::new(), Effect::Writes, options, work)
+        .await
+}
+
+/// Chooses the cell of the new database, within the template's jurisdiction. `wanted` is the one that the request names.
+async fn place(
+    gateway: &Gateway,
+    caller: &Caller<'_>,
+    head: &Parts,
+    from: &FromTemplate,
+    wanted: Option<CellId>,
+    options: &RequestOptions,
+) -> Result<CellId, Failure> {
+    caller.check_template(from)?;
+    if is_placed(gateway, head, options) {
+        return Ok(gateway.directory.own());
+    }
+    let found = gateway.directory.find(&from.template, options.deadline);
+    let template = found.await?.ok_or_else(|| no_template(&from.template))?;
+    choose_cell(gateway, &from.settings(&template.entry)?, wanted, options).await
+}
+
+/// Creates the database of a request whose token has a template, unless it exists. If this fails, the request has not run.
+pub(crate) fn on_first_use<'r>(
+    gateway: &'r Gateway,
+    caller: &'r Caller<'r>,
+    head: &'r Parts,
+) -> BoxFuture<'r, Result<(), Failure>> {
+    Box::pin(async move {
+        let is_first_node = !head.headers.contains_key(FORWARDED_BY);
+        let name = paths::database_of(head).filter(|_| is_first_node && uses_content(caller.route));
+        // The handler refuses what is wrong with the request.
+        let Some(name) = name.filter(|name| check_name(name).is_ok() && caller.may_name(&[name]))
+        else {
+            return Ok(());
+        };
+        let directory = &gateway.directory;
+        if gateway.names.resolve(&name).is_some() || directory.cached(&name).is_some() {
+            return Ok(());
+        }
+        // The request's id and its other options are those of its statements.
+        let mut options = RequestOptions::read(&HeaderMap::new())?;
+        if let Ok(own) = RequestOptions::read(&head.headers) {
+            options.deadline = own.deadline;
+        }
+        if directory.is_needed() && directory.find(&name, options.deadline).await?.is_some() {
+            return Ok(());
+        }
+        create_missing(gateway, caller, head, &name, &options).await
+    })
+}
+
+async fn create_missing(
+    gateway: &Gateway,
+    caller: &Caller<'_>,
+    head: &Parts,
+    name: &str,
+    options: &RequestOptions,
+) -> Result<(), Failure> {
+    let mut put = Request::put(format!("{OWN}databases/{name}"));
+    if let Some(token) = gateway.credential_with(head, None).token() {
+        put = put.header(AUTHORIZATION, format!("Bearer {token}"));
+    }
+    let put = put.body(()).map_err(|error| malformed(&error))?;
+    let (put, ()) = put.into_parts();
+    loop {
+        let mut failure = match ensure_at_leader(gateway, caller, &put, name, options).await {
+            Ok(response) if response.status().is_success() => return Ok(()),
+            Ok(response) => refusal(response, "templates").await,
+            Err(failure) => failure,
+        };
+        if failure.kind == FailureKind::Unknown {
+            let text = format!(
+                "database '{name}' may not be created yet, and the request did not run: {failure}"
+            );
+            failure = Failure::unavailable(text);
+        }
+        let may_pass = failure.kind == FailureKind::Unavailable && !is_outage(&failure);
+        if !may_pass || options.deadline.remaining() < 4 * PAUSE {
+            return Err(failure);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Whether a route reads or writes rows. The others must not create the database that they describe, change or delete.
+fn uses_content(route: Route) -> bool {
+    matches!(
+        route,
+        Route::Query
+            | Route::Raw
+            | Route::Binding
+            | Route::Hrana
+            | Route::Import
+            | Route::Changes
+            | Route::Live
+            | Route::CachedQuery
+    )
+}

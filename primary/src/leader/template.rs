@@ -1,0 +1,170 @@
+//! Creates a database as a copy of a template, which may be in another cell.
+//!
+//! Unlike a branch, the copy reserves its name before it reads the template. From then on, a list by pattern has it. A rollout
+//! migrates the template and then lists the databases, so each copy either has the migration or is in that list.
+//!
+//! The content always goes through the log, so the copy's history does not depend on the template's.
+
+use std::collections::HashSet;
+
+use parking_lot::Mutex;
+use tidemark_history::PastPages;
+use tidemark_host::{Deadline, poll_until};
+use tidemark_moves::past::Search;
+use tidemark_protocol::catalogue::Origin;
+use tidemark_protocol::node::DatabaseInfo;
+use tidemark_protocol::template::{FromTemplate, no_template};
+use tidemark_protocol::transaction::RECORD_BYTES_MAX;
+use tidemark_protocol::{Call, CatalogueEntry, CellId, Failure, FailureKind, Seq};
+
+use super::Leader;
+use super::create::{Reservation, logged_bytes, not_created};
+use crate::failures::{timed_out, within};
+use crate::sabotage;
+use crate::standstill::one_step;
+
+/// A template, and the cell that has it.
+struct Template {
+    cell: CellId,
+    entry: CatalogueEntry,
+}
+
+/// While a request holds this, others for the same name wait, instead of making copies of which only one can stay.
+struct Turn<'a> {
+    names: &'a Mutex<HashSet<String>>,
+    name: &'a str,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.names.lock().remove(self.name);
+    }
+}
+
+impl Leader<'_> {
+    pub(crate) async fn create_from(
+        &self,
+        from: FromTemplate,
+        call: Call,
+    ) -> Result<DatabaseInfo, Failure> {
+        let (deadline, request) = (Deadline::of(&call), call.request);
+        let _turn = self.take_turn(&from.name, one_step(deadline)).await?;
+        let before = self.created_before(&from.name, request);
+        if let Some(created) = within(one_step(deadline), before).await?? {
+            return Ok(created);
+        }
+        let ((), template) = tokio::try_join!(
+            self.check_not_deleted(&from),
+            self.find_template(&from.template, one_step(deadline))
+        )?;
+        let create = from.settings(&template.entry)?;
+        let mut early = None;
+        if sabotage::reads_template_first() {
+            early = Some(self.read_template(&template, deadline).await?);
+        }
+        let creation = self.list_unfinished(&create).await.map_err(not_created)?;
+        let reserved = match self.reserve_name(creation, request).await? {
+            Reservation::Granted(reserved) => reserved,
+            Reservation::Before(created) => return Ok(created),
+        };
+        let read = async {
+            match early {
+                Some(content) => Ok(content),
+                None => self.read_template(&template, deadline).await,
+            }
+        };
+        // Only now has the home certainly heard that an earlier database of this name is deleted.
+        let ((), content) = tokio::try_join!(self.check_not_deleted(&from), read)?;
+        let mut statements = Vec::new();
+        if let Some((origin, pages)) = content {
+            let written = self.write_content(reserved.database(), origin, pages, deadline);
+            statements.extend(written.await.map_err(not_created)?);
+        }
+        self.finish(reserved, &from.name, request, statements, false)
+            .await
+    }
+
+    async fn take_turn<'t>(
+        &'t self,
+        name: &'t str,
+        deadline: Deadline,
+    ) -> Result<Turn<'t>, Failure> {
+        let names = &self.copying_names;
+        let has_turn = poll_until(deadline.remaining(), || {
+            names.lock().insert(name.to_owned())
+        });
+        match has_turn.await {
+            true => Ok(Turn { names, name }),
+            false => Err(timed_out(deadline.limit)),
+        }
+    }
+
+    /// A new and empty database would hide that somebody has deleted a customer's by accident.
+    async fn check_not_deleted(&self, from: &FromTemplate) -> Result<(), Failure> {
+        let name = &from.name;
+        if !from.is_first_use || !self.cluster.was_deleted(self.term, name).await? {
+            return Ok(());
+        }
+        let text = format!(
+            "The database {name} was deleted, so it is not created on first use: undelete it, or create it from its template"
+        );
+        Err(Failure::new(FailureKind::NoDatabase, text))
+    }
+
+    async fn find_template(
+        &self,
+        name_or_id: &str,
+        deadline: Deadline,
+    ) -> Result<Template, Failure> {
+        let directory = &self.catalogue.directory;
+        if let Some(entry) = self.catalogue.require()?.find(name_or_id).cloned() {
+            let cell = directory.own();
+            return Ok(Template { cell, entry });
+        }
+        let found = match directory.has_cells() {
+            true => directory.find(name_or_id, deadline).await?,
+            false => None,
+        };
+        let found = found.ok_or_else(|| no_template(name_or_id))?;
+        let (cell, entry) = (found.cell, found.entry);
+        Ok(Template { cell, entry })
+    }
+
+    /// Returns the newest state of a template, unless it was never written to.
+    async fn read_template(
+        &self,
+        Template { cell, entry }: &Template,
+        deadline: Deadline,
+    ) -> Result<Option<(Origin, PastPages)>, Failure> {
+        let read = async {
+            let search = Search::new(&*self.history, one_step(deadline));
+            let found = search.newest(*cell, entry.uuid).await?;
+            let (database, position) = (found.stay.id, found.position);
+            if position.seq == Seq::ZERO {
+                return Ok(None);
+            }
+            let state = self.history.open_alone(&found, deadline).await?;
+            if logged_bytes(state.pages().hashes().len()) > RECORD_BYTES_MAX {
+                let text = format!(
+                    "it has more than the {RECORD_BYTES_MAX} bytes that the log takes at once; create a branch instead"
+                );
+                return Err(Failure::too_large(text));
+            }
+            Ok(Some((Origin { database, position }, state.pages().clone())))
+        };
+        let read: Result<_, Failure> = within(deadline, read).await?;
+        sabotage::wait_after_template().await;
+        read.map_err(|failure| {
+            let name = &entry.name;
+            match failure.kind == FailureKind::NoDatabase {
+                true => Failure::unavailable(format!(
+                    "the template '{name}' was moved or deleted meanwhile; nothing happened, try again"
+                )),
+                false => Failure {
+                    message: format!("the template '{name}' cannot be copied: {failure}"),
+                    ..failure
+                },
+            }
+        })
+    }
+}

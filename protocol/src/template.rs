@@ -1,0 +1,73 @@
+//! A request for a database that begins as a copy of another one, its *template*.
+
+use crate::catalogue::CatalogueEntry;
+use crate::d1::{CreateBody, ReadReplication, check_name, invalid_property};
+use crate::error::Failure;
+use crate::id::DatabaseId;
+use crate::node::CreateDatabase;
+
+/// A request whose properties are sound, as far as that can be known without the template.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FromTemplate {
+    /// The name or UUID of the template.
+    pub template: String,
+    /// The name of the new database.
+    pub name: String,
+    /// Nobody has asked for the database. A token with this template has named it, and it did not exist.
+    pub is_first_use: bool,
+    asked: CreateBody,
+}
+
+impl FromTemplate {
+    /// Checks the body of a request.
+    pub fn new(asked: CreateBody) -> Result<Self, Failure> {
+        let name = asked.clone().validate()?.name;
+        let template = asked.template.clone();
+        let template = template.ok_or_else(|| invalid_property("template", "Required"))?;
+        if template.parse::<DatabaseId>().is_err() && check_name(&template).is_err() {
+            return Err(no_template(&template));
+        }
+        Ok(Self {
+            template,
+            name,
+            is_first_use: false,
+            asked,
+        })
+    }
+
+    /// Returns the request for a database that a token has named.
+    pub fn on_first_use(template: &str, name: &str) -> Result<Self, Failure> {
+        let from = Self::new(CreateBody {
+            name: Some(name.to_owned()),
+            template: Some(template.to_owned()),
+            ..CreateBody::default()
+        })?;
+        Ok(Self {
+            is_first_use: true,
+            ..from
+        })
+    }
+
+    /// Returns the settings of the new database. It takes from the template those that the request leaves out, except its place.
+    pub fn settings(&self, template: &CatalogueEntry) -> Result<CreateDatabase, Failure> {
+        let mut asked = self.asked.clone();
+        if let Some(bound) = &template.jurisdiction
+            && asked.jurisdiction.get_or_insert_with(|| bound.clone()) != bound
+        {
+            let text = format!(
+                "the content of the template '{}' must stay in '{bound}'",
+                template.name
+            );
+            return Err(invalid_property("jurisdiction", text));
+        }
+        asked.size_limit = asked.size_limit.or(template.size_limit);
+        let replication = ReadReplication::from(template.replicated);
+        asked.read_replication.get_or_insert(replication);
+        asked.validate()
+    }
+}
+
+/// The failure for a template that does not exist. It must not pass for that of the database which a request names.
+pub fn no_template(template: &str) -> Failure {
+    invalid_property("template", format!("there is no database '{template}'"))
+}
