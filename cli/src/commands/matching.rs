@@ -80,18 +80,14 @@ async fn list(client: &Client, pattern: &NamePattern) -> anyhow::Result<Vec<Matc
 }
 
 impl Matching {
-    /// Lists the databases. Fails if there is none, unless the command has other work.
+    /// Lists the databases. Fails if there is none.
     pub(crate) async fn list(
         client: &Client,
         pattern: NamePattern,
         args: &MatchingArgs,
-        has_other_work: bool,
     ) -> anyhow::Result<Self> {
         let mut databases = list(client, &pattern).await?;
-        if databases.is_empty() {
-            ensure!(has_other_work, "no database matches '{pattern}'");
-            note!("warning: no database matches '{pattern}'");
-        }
+        ensure!(!databases.is_empty(), "no database matches '{pattern}'");
         for except in &args.except {
             if !databases.iter().any(|it| except.matches(&it.name)) {
                 note!("warning: --except '{except}' matches none of the databases of '{pattern}'");
@@ -99,7 +95,7 @@ impl Matching {
         }
         databases.retain(|it| args.keeps(it));
         ensure!(
-            has_other_work || !databases.is_empty(),
+            !databases.is_empty(),
             "--except leaves out all databases of '{pattern}'"
         );
         Ok(Self {

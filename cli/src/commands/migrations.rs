@@ -74,6 +74,7 @@ enum Command {
     /// Restore the state before a migration, where nothing was written after it
     Undo {
         /// The migration, as `list` shows it
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
         migration: String,
         #[command(flatten)]
         args: DatabaseArgs,

@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         check_select(combine, "--combine")?;
     }
     let client = args.nodes.client(args.deadline)?;
-    let matching = Matching::list(&client, args.pattern.clone(), &args.matching, false).await?;
+    let matching = Matching::list(&client, args.pattern.clone(), &args.matching).await?;
     let held = Cell::new(0);
     let ask = async |database: &MatchedDatabase| {
         // Outside a session the leader answers, so no replica fetches a copy.

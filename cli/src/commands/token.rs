@@ -216,6 +216,11 @@ fn create(args: CreateArgs) -> anyhow::Result<Created> {
             "the token has no rights: name databases with --read, --write, --schema or --administer, or use --query"
         );
     }
+    if args.template.is_some() && rights.keys().all(|it| *it == Right::Administer) {
+        bail!(
+            "--template is for databases that the token may use: name them with --read, --write or --schema"
+        );
+    }
     let key = SigningKey::read(&args.key)?;
     let now = SystemClock.unix_ms() / 1000;
     let id = random_hex();
@@ -283,6 +288,11 @@ mod tests {
         let query = [&words[..], &["--query", "SELECT ?", "--database", uuid]].concat();
         for (first, more, reason) in [
             (&query[..], &["--read", "shop"][..], "cannot be used with"),
+            (
+                &words,
+                &["--administer", "t-*", "--template", "t"],
+                "--write",
+            ),
             (&query, &["--params", "7"], "JSON array"),
             (&query, &["--params", "[{}]"], "params[0]"),
             (&words, &["--query", "SELECT 1"], "--database"),

@@ -130,18 +130,20 @@ pub(crate) fn on_first_use<'r>(
             return Ok(());
         };
         let directory = &gateway.directory;
-        if gateway.names.resolve(&name).is_some() || directory.cached(&name).is_some() {
+        if gateway.names.resolve(&name).is_some() || directory.cached_names(&name).is_some() {
             return Ok(());
         }
         // The request's id and its other options are those of its statements.
-        let mut options = RequestOptions::read(&HeaderMap::new())?;
-        if let Ok(own) = RequestOptions::read(&head.headers) {
+        let time = gateway.admission.limits().statements_deadline;
+        let mut options = RequestOptions::read_within(time, &HeaderMap::new())?;
+        if let Ok(own) = RequestOptions::read_within(time, &head.headers) {
             options.deadline = own.deadline;
         }
         if directory.is_needed() && directory.find(&name, options.deadline).await?.is_some() {
             return Ok(());
         }
-        create_missing(gateway, caller, head, &name, &options).await
+        let created = create_missing(gateway, caller, head, &name, &options).await;
+        created.map_err(|failure| not_run(&name, failure))
     })
 }
 
@@ -159,22 +161,38 @@ async fn create_missing(
     let put = put.body(()).map_err(|error| malformed(&error))?;
     let (put, ()) = put.into_parts();
     loop {
-        let mut failure = match ensure_at_leader(gateway, caller, &put, name, options).await {
+        let failure = match ensure_at_leader(gateway, caller, &put, name, options).await {
             Ok(response) if response.status().is_success() => return Ok(()),
             Ok(response) => refusal(response, "templates").await,
             Err(failure) => failure,
         };
-        if failure.kind == FailureKind::Unknown {
-            let text = format!(
-                "database '{name}' may not be created yet, and the request did not run: {failure}"
-            );
-            failure = Failure::unavailable(text);
-        }
-        let may_pass = failure.kind == FailureKind::Unavailable && !is_outage(&failure);
+        let may_pass = matches!(
+            failure.kind,
+            FailureKind::Unavailable | FailureKind::Unknown
+        ) && !is_outage(&failure);
         if !may_pass || options.deadline.remaining() < 4 * PAUSE {
             return Err(failure);
         }
         sleep(PAUSE).await;
+    }
+}
+
+/// Words the failure of a creation as that of the request which needed it. The outcome of that request is never unknown.
+fn not_run(name: &str, failure: Failure) -> Failure {
+    let begin = format!(
+        "the request did not run, because database '{name}' could not be created from the token's template"
+    );
+    if matches!(failure.kind, FailureKind::Unknown | FailureKind::Deadline) {
+        return Failure::unavailable(format!(
+            "{begin} in time: try again, or allow a longer deadline"
+        ));
+    }
+    match failure.kind == FailureKind::NoDatabase {
+        true => failure,
+        false => Failure {
+            message: format!("{begin}: {failure}"),
+            ..failure
+        },
     }
 }
 

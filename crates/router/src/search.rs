@@ -34,9 +34,8 @@ use tokio::time::{Instant, sleep};
 use super::forwarder::{Forwarded, InDoubt, Sent, ends_doubt, is_outage, unavailable};
 use super::leader_search::LeaderSearch;
 use super::{Attempt, DatabaseRoute, Routable};
-use crate::http::envelope;
-use crate::http::no_database;
 use crate::http::options::RequestOptions;
+use crate::http::{envelope, header, no_database};
 use crate::trace;
 
 /// The pause before each pointer beyond the first few.
@@ -439,7 +438,12 @@ impl<'r, R: Routable> Search<'r, R> {
             Sent::Answered(response) => {
                 self.doubt.take_if(|_| ends_doubt(&response, &options));
                 if let Some(database) = route.database {
-                    route.directory().remember(database, cell, None);
+                    // The leader of a cluster of one cell answers so itself, and gives no pointer.
+                    let failure = header::text(response.headers(), headers::FAILURE);
+                    match failure == Some(FailureKind::NoDatabase.name()) {
+                        true => route.directory().forget(database),
+                        false => route.directory().remember(database, cell, None),
+                    }
                 }
                 self.answered(response, waited)
             }

@@ -567,7 +567,10 @@ pub(super) fn not_created(failure: Failure) -> Failure {
     if failure.kind != FailureKind::Unknown {
         return failure;
     }
-    Failure::unavailable(format!("the database was not made: {}", failure.message))
+    tracing::warn!(%failure, "the creation of a database is given up");
+    Failure::unavailable(
+        "the database was not created, because a commit did not end in time: try again",
+    )
 }
 
 #[cfg(test)]

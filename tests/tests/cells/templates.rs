@@ -146,6 +146,9 @@ async fn copy_during_a_rollout(regions: &[(&str, usize)], is_sabotaged: bool) ->
     cells.create("template", 0).await;
     project.add("1_init.sql", SEED);
     let apply = "migrations apply t-* --template template";
+    let misspelt = project.fails(apply, &[]).await;
+    assert!(misspelt.err.contains("no database matches"), "{misspelt:?}");
+    cells.create("t-0", 0).await;
     project.ok(apply, &[]).await;
     project.add("2_more.sql", "ALTER TABLE plans ADD price");
 
@@ -365,16 +368,23 @@ async fn first_uses_at_all_nodes_create_one_database_and_none_after_its_deletion
             assert_eq!(reply.status, 200, "{line}: {}", reply.text);
             reply
         };
+        for node in &nodes {
+            let asked = ask(node, &service.tenant, "GET ~/t-1", Value::Null).await;
+            assert_eq!(asked.status, 404);
+        }
         for reply in join_all(nodes.iter().cycle().take(12).map(|node| insert(node))).await {
             assert_eq!(reply.status, 200, "{}", reply.text);
         }
         admin("DELETE ~/t-1", Value::Null).await;
         // A node that still remembers the database gives the usual answer.
-        for node in nodes.iter().chain(&nodes) {
-            assert_eq!(insert(node).await.status, 404);
+        for node in &nodes {
+            let says_why = async || {
+                let refused = insert(node).await;
+                assert_eq!(refused.status, 404, "{}", refused.text);
+                refused.text.contains("was deleted").then_some(())
+            };
+            wait::soon("the node says why it creates nothing", says_why).await;
         }
-        let refused = insert(nodes[0]).await;
-        assert!(refused.text.contains("was deleted"), "{}", refused.text);
         admin("POST ~/t-1/undelete", Value::Null).await;
         assert_eq!(insert(nodes[1]).await.status, 200);
         let rows = admin("POST ~/t-1/query", json!({ "sql": "SELECT * FROM plans" })).await;

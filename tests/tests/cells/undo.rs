@@ -72,7 +72,7 @@ async fn only_databases_without_later_writes_go_back() {
     let undo = "migrations undo migrations/2_drop.sql t-* --template template";
     let ran = project.fails(undo, &[]).await;
     for part in [
-        "failed, 1 database: t-branch\n  its history has no state from before",
+        "failed, 1 database: t-branch\n  its history has no state from just before",
         "failed, 2 databases: t-restored, t-written\n  it was written to after",
         "7 databases: 4 undone, 0 not applied, 3 failed\n",
     ] {
@@ -108,14 +108,18 @@ async fn migrations_go_back_from_the_last_on_and_never_over_a_write() {
     let (project, api) = (migrated(&cells, &["shop"]).await, cells.api(0).await);
     project.add("3_index.sql", "CREATE INDEX by_email ON users (email)");
     project.ok("migrations apply shop", &[]).await;
-    project.fails("migrations undo 2_drop.sql shop", &[]).await;
+    let early = project.fails("migrations undo 2_drop.sql shop", &[]).await;
+    assert!(
+        early.err.contains("3_index.sql was applied after"),
+        "{early:?}"
+    );
     for name in ["3_index.sql", "2_drop.sql"] {
         let ran = project.ok("migrations undo", &[name, "shop"]).await;
         assert_eq!(ran.out, format!("undid {name}\n"));
     }
     project.fails("migrations undo 1_init.sql shop", &[]).await;
     project.ok("migrations apply shop", &[]).await;
-    api.query("shop", "PRAGMA user_version = 7").ok().await;
+    api.query("shop", "ANALYZE").ok().await;
     let refused = project.fails("migrations undo 3_index.sql shop", &[]).await;
     assert!(refused.err.contains("written to after"), "{refused:?}");
 
@@ -144,4 +148,17 @@ async fn migrations_go_back_from_the_last_on_and_never_over_a_write() {
         }
     }
     assert_eq!(users(&api, "shop").await.as_array().unwrap().len(), 1 + 20);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_that_has_run_again_goes_back_to_the_state_before_its_last_run() {
+    let cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    let (project, api) = (migrated(&cells, &["shop"]).await, cells.api(0).await);
+    project.add("3_purge.sql", "DELETE FROM users");
+    for rows in 1..=3 {
+        project.ok("migrations apply shop", &[]).await;
+        project.ok("migrations undo 3_purge.sql shop", &[]).await;
+        assert_eq!(users(&api, "shop").await.as_array().unwrap().len(), rows);
+        api.query("shop", WRITE).ok().await;
+    }
 }

@@ -36,7 +36,7 @@ pub(super) struct Ledger {
     pub(super) sends_scripts: bool,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(PartialEq, Eq, Debug, Deserialize)]
 pub(super) struct Entry {
     pub(super) name: String,
     pub(super) applied_at: String,

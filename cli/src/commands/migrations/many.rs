@@ -30,8 +30,7 @@ use crate::terminal::note;
 /// A larger database is migrated by imports, which may take longer than a request.
 const SMALL_BYTES_MAX: u64 = 64 << 20;
 
-const TEMPLATE_FAILED: &str =
-    "the template was not changed, so the command stopped. Mend the cause and run it again";
+const TEMPLATE_FAILED: &str = "the command did not finish the template, so it went no further. Mend the cause and run it again";
 
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Many databases")]
@@ -104,8 +103,7 @@ impl<'a> Many<'a> {
             Some(name) => Some(find_template(&client, name).await?),
             None => None,
         };
-        let listed = Matching::list(&client, pattern.clone(), &many.matching, template.is_some());
-        let mut matching = listed.await?;
+        let mut matching = Matching::list(&client, pattern.clone(), &many.matching).await?;
         if !args.json {
             let count = counted(matching.databases.len() as u64, "database");
             note!(

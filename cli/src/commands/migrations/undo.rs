@@ -1,14 +1,18 @@
 //! `migrations undo` restores the state before a migration, but only if that loses no write.
 //!
-//! It finds the migration's own transaction in the history. That is the first one to have the record, around the time that the
-//! record gives. A later one may bring the record too, if it is a restore, but that can bring rows as well. The present state must
-//! have the content that this transaction left. The leader then restores only if the present state is still the newest.
+//! It goes back through the history until it finds the migration's own transaction. Every later one must have changed the table of
+//! migrations, as other migrations and their undoing do, and together they must have changed nothing. The leader then restores only
+//! if the present state is still the newest.
+//!
+//! A restore can bring a record too, and with it any rows. So a transaction counts as the migration's own only if it had begun by the
+//! second that the record gives, and no earlier state has that record. An undo waits for that second to end, so that the next run of
+//! the file gets another record.
 
-use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::Path;
+use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
 use tidemark_client::{Bookmark, Error, FailureKind, HistoryEntry, HistoryQuery, Past};
 use tidemark_protocol::Seq;
@@ -21,10 +25,8 @@ use crate::terminal;
 /// The numbers of transactions to look through. Most databases need only the first, short list.
 const LOOKED_AT: [usize; 2] = [20, 1000];
 const WRITTEN_SINCE: &str = "it was written to after this migration, and an undo would lose that. Write a new migration instead";
-const NOT_IN_HISTORY: &str = "its history has no state from before this migration, as in a copy or a branch that began with it. Write a new migration instead";
-/// Returns the content that the preview of a restore does not compare.
-const COUNTERS: &str = "SELECT json_array((SELECT json_group_object(name, seq) FROM sqlite_sequence), user_version, application_id) \
-    FROM pragma_user_version, pragma_application_id";
+const NOT_IN_HISTORY: &str = "its history has no state from just before this migration. That is so if the migration was its first write, \
+    is older than the history, or came with a template, a branch, an import or a baseline. Write a new migration instead";
 
 /// Returns the name under which a file is recorded. The shell may have put the folder before it.
 pub(super) fn recorded_name<'a>(folder: &Folder, file: &'a str) -> &'a str {
@@ -71,11 +73,25 @@ pub(super) async fn undo(ledger: &Ledger, name: &str) -> anyhow::Result<bool> {
         let Some(entry) = entries.iter().find(|it| it.name == name) else {
             return Ok(false);
         };
+        if let Some(last) = entries.last().filter(|it| it.name != name) {
+            bail!(
+                "{} was applied after this migration: undo that first",
+                last.name
+            );
+        }
         let own = find_transaction(ledger, entry, present).await?;
-        ensure!(
-            has_content_of(ledger, own.bookmark, present).await?,
-            WRITTEN_SINCE
-        );
+        if own.bookmark != present {
+            let differences = client
+                .preview_restore(uuid, Past::Bookmark(own.bookmark))
+                .await?;
+            ensure!(differences.is_empty(), WRITTEN_SINCE);
+        }
+        let is_same_second = client
+            .database(uuid)
+            .prepare("SELECT CURRENT_TIMESTAMP = ?");
+        if is_same_second.bind(&*entry.applied_at).first().await? == Some(true) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
         let before = own.previous_bookmark;
         match client
             .restore_database_if(uuid, Past::Bookmark(before), present)
@@ -93,69 +109,51 @@ pub(super) async fn undo(ledger: &Ledger, name: &str) -> anyhow::Result<bool> {
     Err(keeps_changing(&ledger.table))
 }
 
-/// Finds the transaction that has applied a migration.
+/// Finds the transaction that has applied a migration. Fails if anything but migrations and their undoing came after it.
 async fn find_transaction(
     ledger: &Ledger,
-    migration: &Entry,
+    record: &Entry,
     present: Bookmark,
 ) -> anyhow::Result<HistoryEntry> {
-    // The history has the time at which a transaction began. Both times sort as text, and the record's has whole seconds.
-    let second = migration.applied_at.replacen(' ', "T", 1);
-    let is_older = |it: &HistoryEntry| it.time < second;
-    let is_younger = |it: &HistoryEntry| it.time > second && !it.time.starts_with(&second);
+    let records_at = async |state| {
+        let records = ledger.read_at(Some(Past::Bookmark(state))).await;
+        records.map(Option::unwrap_or_default)
+    };
+    // Both kinds of time sort as text.
+    let second = record.applied_at.replacen(' ', "T", 1);
     for limit in LOOKED_AT {
         let query = HistoryQuery {
             until: Some(Past::Bookmark(present).into()),
             schema_only: false,
             limit,
         };
-        let mut history = ledger.client.database_history(&ledger.uuid, query).await?;
-        match history.iter().position(is_older) {
-            Some(at) => history.truncate(at + 1),
-            None if history.len() == limit => continue,
-            None => {}
-        }
-        for transaction in history.into_iter().rev().take_while(|it| !is_younger(it)) {
-            let after = names_at(ledger, transaction.bookmark).await?;
-            if after.contains(&migration.name) {
-                // A copy or a branch begins with its rows too.
-                ensure!(
-                    transaction.previous_bookmark.claimed().seq != Seq::ZERO,
-                    NOT_IN_HISTORY
-                );
-                let before = names_at(ledger, transaction.previous_bookmark).await?;
-                ensure!(
-                    after.difference(&before).eq([&migration.name]),
-                    NOT_IN_HISTORY
-                );
-                return Ok(transaction);
+        let history = ledger.client.database_history(&ledger.uuid, query).await?;
+        let (mut after, mut own, is_whole) =
+            (records_at(present).await?, None, history.len() < limit);
+        // The first transaction of an undeleted database only repeats its former state. That of a copy has rows too.
+        for transaction in history
+            .into_iter()
+            .filter(|it| it.previous_bookmark.claimed().seq != Seq::ZERO)
+        {
+            let before = records_at(transaction.previous_bookmark).await?;
+            let is_older = transaction.time < second;
+            if own.is_some() {
+                ensure!(!before.contains(record), WRITTEN_SINCE);
+            } else {
+                ensure!(before != after, WRITTEN_SINCE);
+                let is_in_time = is_older || transaction.time.starts_with(&second);
+                if is_in_time && after.iter().filter(|it| !before.contains(it)).eq([record]) {
+                    own = Some(transaction);
+                }
             }
+            if is_older {
+                return own.context(NOT_IN_HISTORY);
+            }
+            after = before;
         }
-        bail!(NOT_IN_HISTORY);
+        if is_whole {
+            return own.context(NOT_IN_HISTORY);
+        }
     }
-    bail!(WRITTEN_SINCE)
-}
-
-/// Whether the present state has the same schema and rows as a past one. It may, after later migrations were undone.
-async fn has_content_of(
-    ledger: &Ledger,
-    past: Bookmark,
-    present: Bookmark,
-) -> anyhow::Result<bool> {
-    if past == present {
-        return Ok(true);
-    }
-    let (client, uuid) = (&ledger.client, &ledger.uuid);
-    let counters = client.database(uuid).prepare(COUNTERS);
-    let counters_at = |state| counters.clone().at(Past::Bookmark(state)).first::<String>();
-    Ok(counters_at(past).await? == counters_at(present).await?
-        && client
-            .preview_restore(uuid, Past::Bookmark(past))
-            .await?
-            .is_empty())
-}
-
-async fn names_at(ledger: &Ledger, state: Bookmark) -> anyhow::Result<BTreeSet<String>> {
-    let entries = ledger.read_at(Some(Past::Bookmark(state))).await?;
-    Ok(entries.into_iter().flatten().map(|it| it.name).collect())
+    bail!(NOT_IN_HISTORY)
 }

@@ -69,12 +69,11 @@ impl Many<'_> {
         let mut canaries = Vec::new();
         if let Some(wanted) = &args.canary {
             let chosen = tenants
-                .clone()
                 .enumerate()
                 .filter(|(at, it)| wanted.have(*at, &it.name));
             canaries.extend(chosen.map(|(_, it)| it.clone()));
             ensure!(
-                !canaries.is_empty() || tenants.count() == 0,
+                !canaries.is_empty(),
                 "--canary names none of the databases of '{}'",
                 self.matching.pattern
             );
