@@ -26,7 +26,7 @@ use crate::terminal;
 const LOOKED_AT: [usize; 2] = [20, 1000];
 const WRITTEN_SINCE: &str = "it was written to after this migration, and an undo would lose that. Write a new migration instead";
 const NOT_IN_HISTORY: &str = "its history has no state from just before this migration. That is so if the migration was its first write, \
-    is older than the history, or came with a template, a branch, an import or a baseline. Write a new migration instead";
+    is older than the history, or came with a template, a branch, a dump or a baseline. Write a new migration instead";
 
 /// Returns the name under which a file is recorded. The shell may have put the folder before it.
 pub(super) fn recorded_name<'a>(folder: &Folder, file: &'a str) -> &'a str {
