@@ -6,7 +6,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use reqwest::Method;
 use serde_json::json;
-use tidemark_gateway::{GatewayConfig, Identity, Limits, ServeConfig};
+use tidemark_gateway::{
+    Claims, GatewayConfig, Identity, Limits, ServeConfig, SigningKey, TokenKeys,
+};
 use tidemark_host::budget::{Budget, Pool, Sizes};
 use tidemark_host::{Environment, SystemDisk, TcpConnector, ThreadPool};
 use tidemark_protocol::changes::{ChangeSource, ChangesRequest, Opened};
@@ -26,6 +28,8 @@ use tokio_util::sync::CancellationToken;
 
 const TOKEN: &str = "secret";
 const DATABASE: &str = "0192f3a4-5b6c-7d8e-9fa0-b1c2d3e4f506";
+/// This route takes no UUID, and needs a token with a template.
+const FIRST_USE: &str = "/tidemark/v1/databases/{database}";
 
 /// A node that has one database and fails at everything in one way.
 #[derive(Debug)]
@@ -166,7 +170,7 @@ impl Clock for Still {
 }
 
 /// Serves a node that fails like this.
-async fn serve(kind: FailureKind) -> Api {
+async fn serve(kind: FailureKind, key: &SigningKey) -> Api {
     let mut config = GatewayConfig::new(Identity {
         node: NodeId(1),
         region: "WEUR".parse().expect("a region"),
@@ -176,6 +180,11 @@ async fn serve(kind: FailureKind) -> Api {
     config.queries = Some(Arc::new(Failing(kind)));
     if kind != FailureKind::Forbidden {
         config.keyring.set_tokens(vec![TOKEN.to_owned()]);
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, key.public_pem()).expect("write the key");
+        config
+            .keyring
+            .set_keys(TokenKeys::read(file.path()).expect("a key"));
     }
     let mut sizes = Sizes::default();
     if kind == FailureKind::Overloaded {
@@ -215,6 +224,9 @@ async fn serve(kind: FailureKind) -> Api {
 
 /// The path of an operation on this database, or on one that there is not.
 fn path(operation: &Operation, kind: FailureKind) -> String {
+    if operation.path == FIRST_USE {
+        return FIRST_USE.replace("{database}", "tenant");
+    }
     let either = |is, one, other| if kind == is { one } else { other };
     let database = either(FailureKind::NoDatabase, "nope", DATABASE);
     let account = either(FailureKind::BadRequest, "a%20b", "acc");
@@ -229,6 +241,10 @@ fn path(operation: &Operation, kind: FailureKind) -> String {
     }
     if operation.method == Method::GET && (path.ends_with("/query") || path.ends_with("/live")) {
         return format!("{path}?sql=SELECT+1");
+    }
+    if path.ends_with("/restore_if") {
+        let newest = "00000001-00000000-00000029-04ab3c5d0000000000000abcd1e2f304";
+        return format!("{path}?timestamp=1&if_bookmark={newest}");
     }
     if path.ends_with("/restore") || path.ends_with("/preview") {
         return format!("{path}?timestamp=1");
@@ -254,6 +270,7 @@ fn body(operation: &Operation, kind: FailureKind) -> String {
     }
     match operation.path.rsplit('/').next() {
         Some("database" | "branch") => r#"{"name":"shop"}"#.to_owned(),
+        Some("databases") => r#"{"name":"tenant","template":"shop"}"#.to_owned(),
         Some("graphql") => json!({ "query": graphql }).to_string(),
         Some("import") => r#"{"action":"poll","current_bookmark":"x"}"#.to_owned(),
         Some("export") => r#"{"output_format":"polling"}"#.to_owned(),
@@ -272,8 +289,13 @@ fn body(operation: &Operation, kind: FailureKind) -> String {
 
 /// Asks so that it fails like this.
 async fn provoke(operation: &Operation, kind: FailureKind) -> tidemark_tests::Reply {
-    let api = serve(kind).await;
-    let bearer = format!("Bearer {TOKEN}");
+    let key = SigningKey::generate();
+    let api = serve(kind, &key).await;
+    let mut bearer = format!("Bearer {TOKEN}");
+    if operation.path == FIRST_USE {
+        let members = [("read", json!(["*"])), ("template", json!("shop"))];
+        bearer = format!("Bearer {}", key.sign_with(&Claims::default(), &members));
+    }
     let named = if kind == FailureKind::NoDatabase {
         "nope"
     } else {
@@ -358,7 +380,7 @@ async fn every_failure_that_is_described_occurs() {
 
 #[tokio::test]
 async fn node_that_is_not_ready_answers_as_described() {
-    let api = serve(FailureKind::Unavailable).await;
+    let api = serve(FailureKind::Unavailable, &SigningKey::generate()).await;
     let reply = api.get("/ready").await.expect("the node answers");
     assert_eq!(reply.status, 503);
     let checked = Description::of_this_build().check(&Method::GET, "/ready", &reply);
