@@ -1,5 +1,5 @@
-# Each change gets the quick tests and the lints. Each night the whole gate runs with a new seed, and the dependencies are
-# checked for advisories.
+# Each change gets the quick tests and the lints. Each night the whole gate runs with a new seed, the decoders are fuzzed, and
+# the dependencies are checked for advisories.
 name: CI
 
 on:
@@ -71,6 +71,18 @@ jobs:
           export TIDEMARK_SEED=${SEED:-$SRANDOM}
           echo "To repeat this run: TIDEMARK_SEED=$TIDEMARK_SEED .ci/run" | tee -a "$GITHUB_STEP_SUMMARY"
           .ci/run
+
+  fuzzing:
+    name: Each fuzz target for a minute
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUST" --profile minimal && rustup default "$RUST"
+      - run: tests/fuzz/run 60
 
   advisories:
     name: Advisories of the dependencies
