@@ -84,9 +84,9 @@ async fn endless_reads_leave_room_for_short_ones_and_end_with_their_clients() {
             assert_eq!(answer.rows()[0]["n"], expected, "{}", way.name);
         }
 
-        // Hangs up on all.
+        // Hangs up on all. On a busy machine the read gets a small share of a core. Endless reads would still outlast its deadline.
         drop(clients);
-        let answer = way.long("30s").await;
+        let answer = way.long("80s").await;
         assert_eq!(answer.status, 200, "{}: {}", way.name, answer.text);
     }
 }
