@@ -130,13 +130,16 @@ fn check_found_with(options: &[&str], point: &str, words: &[&str]) {
 #[test]
 fn clusters_that_answer_before_they_commit_are_found() {
     // Most seeds fail earlier, because their clients cannot go on. Every change of the timing changes which seeds get as far as
-    // a read that lacks an acknowledged write.
+    // a read or a final state that lacks an acknowledged write. The others take up to a minute each, so begin with one that does.
     let shows_lost_write = |seed: u32| {
         let args = format!("--once --seed {seed} --work 15 --break sabotage::gate");
         let (succeeded, text) = sim(&Vec::from_iter(args.split(' ')));
-        !succeeded && text.contains("had been acknowledged")
+        !succeeded
+            && ["had been acknowledged", "lost: value"]
+                .iter()
+                .any(|it| text.contains(it))
     };
-    assert!((1..=40).any(shows_lost_write));
+    assert!((5..=44).any(shows_lost_write));
 }
 
 #[test]
