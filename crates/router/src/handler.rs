@@ -1,5 +1,5 @@
 //! Routes the requests that have no SQL. A handler passes its work as a closure, which may run more than once: it has done
-//! nothing if it fails for lack of the database.
+//! nothing if it fails for lack of the database or of the lead.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,9 +9,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use tidemark_protocol::{Failure, FailureKind, RequestId};
+use tidemark_protocol::{Failure, FailureKind, Node, RequestId};
 
-use super::forwarder::{Effect, Outgoing};
+use super::forwarder::{Effect, Outgoing, is_outage};
 use super::{Attempt, DatabaseRoute, ExtraRetry, Routable};
 use crate::http::options::RequestOptions;
 
@@ -19,6 +19,7 @@ type Running<'r> = BoxFuture<'r, Result<Attempt<Response>, Failure>>;
 type Work<'r> = Box<dyn Fn(RequestOptions) -> Running<'r> + Send + 'r>;
 
 struct Handler<'r, const NEEDS_LEADER: bool> {
+    node: &'r dyn Node,
     head: &'r Parts,
     body: &'r Bytes,
     effect: Effect,
@@ -40,6 +41,7 @@ impl DatabaseRoute<'_> {
         A: Into<Attempt<Response>>,
     {
         let mut handler = Handler::<true> {
+            node: self.node(),
             head,
             body,
             effect,
@@ -64,6 +66,7 @@ impl DatabaseRoute<'_> {
         }
         let (effect, work) = (Effect::Reads, boxed(work));
         let mut handler = Handler::<false> {
+            node: self.node(),
             head,
             body,
             effect,
@@ -101,8 +104,17 @@ where
     Box::new(move |options| Box::pin(work(options).ok_into()))
 }
 
+impl<const NEEDS_LEADER: bool> Handler<'_, NEEDS_LEADER> {
+    /// Whether the work did nothing because this node no longer leads, so that the next leader can do it.
+    fn has_lost_lead(&self, failure: &Failure) -> bool {
+        failure.kind == FailureKind::Unavailable
+            && !is_outage(failure)
+            && (self.node.upstream().is_some() || self.node.ready().is_err())
+    }
+}
+
 impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
-    /// A failure of the work is final.
+    /// A failure of the work is final, unless the database or the lead has gone elsewhere.
     type Output = Result<Response, Failure>;
 
     const NEEDS_LEADER: bool = NEEDS_LEADER;
@@ -118,6 +130,7 @@ impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
             Ok(Attempt::InCell(cell)) => Attempt::InCell(cell),
             Ok(Attempt::UnknownDatabase) => Attempt::UnknownDatabase,
             Err(failure) if failure.kind == FailureKind::NoDatabase => return Err(failure),
+            Err(failure) if NEEDS_LEADER && self.has_lost_lead(&failure) => return Err(failure),
             Err(failure) => Attempt::Done(Err(failure)),
         })
     }

@@ -257,6 +257,11 @@ impl Health for Primary {
         self.tracker.contact.election_wait()
     }
 
+    async fn confirm_lead(&self, limit: Duration) -> Result<(), Failure> {
+        self.confirmed_leader(Deadline::after(limit)).await?;
+        Ok(())
+    }
+
     fn has_caught_up(&self) -> bool {
         self.caught_up.load(Ordering::Relaxed)
     }

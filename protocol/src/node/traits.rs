@@ -185,6 +185,12 @@ pub trait Health: Send + Sync {
         Duration::ZERO
     }
 
+    /// Fails unless a majority confirms that this node still leads. Its catalogue then has all that was acknowledged before.
+    async fn confirm_lead(&self, limit: Duration) -> Result<(), Failure> {
+        let _ = limit;
+        self.ready()
+    }
+
     /// Whether a voter has caught up with its cell since it started, so that another voter may stop. A replica always has.
     fn has_caught_up(&self) -> bool {
         true

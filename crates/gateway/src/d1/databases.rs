@@ -1,7 +1,8 @@
 //! Creates, finds, lists, changes and deletes databases.
 //!
 //! The leader of the database's cell answers these requests, and the home's leader answers lists. If the leader cannot be
-//! reached, a node answers reads from its own catalogue, but lists only if that has all databases.
+//! reached, a node answers reads from its own catalogue, but lists only if that has all databases. A read that asks
+//! to be linearizable fails instead.
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request};
@@ -19,7 +20,7 @@ use tidemark_protocol::d1::{
 };
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Deleted, ListDatabases};
 use tidemark_protocol::placement::{CellId, Cells, Destination};
-use tidemark_protocol::{DatabaseId, Failure, Operation, Right, headers};
+use tidemark_protocol::{DatabaseId, Failure, Freshness, Operation, Right, headers};
 use tidemark_router::Access;
 use tidemark_router::forwarder::Effect;
 use tracing::warn;
@@ -273,9 +274,14 @@ pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -
             ))
         };
         let (body, half) = (Bytes::new(), call.options.halved()?);
+        let confirmed = |options: RequestOptions| async move {
+            let health = &call.gateway.health;
+            health.confirm_lead(options.remaining()?).await?;
+            describe(options).await
+        };
         let asked = call
             .route()
-            .at_leader(&head, &body, Effect::Reads, &half, describe);
+            .at_leader(&head, &body, Effect::Reads, &half, confirmed);
         match asked.await {
             Err(failure) if failure.kind.retryable() && may_describe(call) => {
                 // The leader's catalogue may have a database that this node's lacks.
@@ -292,7 +298,8 @@ pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -
 /// Whether this node may answer in place of a leader. A node of another cell would take the answer for the leader's.
 fn may_describe(call: &DatabaseCall<'_>) -> bool {
     let is_held = || call.gateway.names.resolve(&call.database).is_some();
-    !call.gateway.directory.is_needed() || (!call.options.forwarded && is_held())
+    call.options.freshness != Freshness::Linearizable
+        && (!call.gateway.directory.is_needed() || (!call.options.forwarded && is_held()))
 }
 
 /// A database with the properties that `fields` of the query string names, or all.
@@ -341,36 +348,43 @@ pub(crate) async fn list(
             return list_deleted(&gateway, caller, &head, &part, (page, per_page)).await;
         }
         let options = RequestOptions::read(&head.headers)?;
-        match gateway
-            .route_to(caller, CellId::HOME)
-            .forward_read(&head, &options)
-            .await
-        {
-            Ok(Some(response)) => return Ok(response),
-            Ok(None) => {}
-            Err(failure) if gateway.directory.is_needed() => return Err(failure),
-            Err(failure) => warn!(%failure, "looking into this node's own catalogue"),
-        }
-        let offset = (page - 1).saturating_mul(per_page);
         let wanted = ListDatabases {
             name: asked.name,
-            offset,
+            offset: (page - 1).saturating_mul(per_page),
             limit: per_page,
         };
-        let found = options.within_deadline(caller.databases(wanted)).await?;
-        let databases: Vec<_> = found
-            .databases
-            .into_iter()
-            .map(|info| shown(&DatabaseSummary::from(info), &head.uri))
-            .collect();
-        let count = databases.len() as u64;
-        let info = ResultInfo {
-            page,
-            per_page,
-            count,
-            total_count: found.total,
+        let (gateway, head) = (&*gateway, &head);
+        let listed = &|| async {
+            let found = caller.databases(wanted.clone());
+            let found = options.within_deadline(found).await?;
+            let databases: Vec<_> = found
+                .databases
+                .into_iter()
+                .map(|info| shown(&DatabaseSummary::from(info), &head.uri))
+                .collect();
+            let info = ResultInfo {
+                page,
+                per_page,
+                count: databases.len() as u64,
+                total_count: found.total,
+            };
+            Ok(envelope::success(&databases, Some(&info)))
         };
-        Ok(envelope::success(&databases, Some(&info)))
+        let confirmed = |options: RequestOptions| async move {
+            gateway.health.confirm_lead(options.remaining()?).await?;
+            listed().await
+        };
+        let (body, half) = (Bytes::new(), options.halved()?);
+        let route = gateway.route_to(caller, CellId::HOME);
+        let asked = route.at_leader(head, &body, Effect::Reads, &half, confirmed);
+        let may_be_old = options.freshness != Freshness::Linearizable;
+        match asked.await {
+            Err(failure) if may_be_old && !gateway.directory.is_needed() => {
+                warn!(%failure, "looking into this node's own catalogue");
+                listed().await
+            }
+            answer => answer,
+        }
     };
     gateway.answer(caller, &head, work).await
 }
