@@ -165,6 +165,15 @@ impl Access {
         builder
     }
 
+    /// Returns the access with which all nodes of the cluster at `url` are asked.
+    pub(crate) fn with_token_for(&self, url: &str) -> Self {
+        let token = self.token_for(url).cloned();
+        Self {
+            token,
+            ..self.clone()
+        }
+    }
+
     /// The URL may be one that a node has named, such as its leader's.
     fn token_for(&self, url: &str) -> Option<&Secret> {
         let saved = self.saved.as_ref().filter(|saved| saved.is_for(url));

@@ -1,5 +1,5 @@
 //! The subcommands of the program, one module each. `transfer` has both `import` and `export`. `matching` serves those that
-//! take a pattern of names.
+//! take a pattern of names, and `every_node` those that ask all nodes.
 
 pub(crate) mod audit;
 pub(crate) mod cell;
@@ -10,6 +10,7 @@ pub(crate) mod completions;
 pub(crate) mod convert;
 pub(crate) mod db;
 pub(crate) mod dev;
+mod every_node;
 pub(crate) mod health;
 pub(crate) mod login;
 mod matching;
@@ -21,5 +22,6 @@ pub(crate) mod serve;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod transfer;
+pub(crate) mod usage;
 pub(crate) mod verify;
 pub(crate) mod wan;

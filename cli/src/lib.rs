@@ -26,7 +26,7 @@ use tidemark_protocol::node::Role;
 pub use crate::access::use_configuration_folder;
 use crate::commands::{
     audit, cell, cells, changes, cluster, completions, db, dev, health, login, migrations, query,
-    recover, serve, token, top, transfer, verify, wan,
+    recover, serve, token, top, transfer, usage, verify, wan,
 };
 use crate::progress::during;
 use crate::terminal::note;
@@ -61,6 +61,8 @@ enum Command {
     Shell(shell::Args),
     /// Run one SELECT on all databases of a pattern, and combine their rows
     Query(query::Args),
+    /// Collect the usage of all databases, for billing
+    Usage(usage::Args),
     /// Create, list and apply numbered SQL files, as wrangler does
     Migrations(migrations::Args),
     /// Create, list, delete, branch and restore databases
@@ -138,6 +140,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Logout) => login::logout(),
             Some(Command::Shell(args)) => shell::run(args).await,
             Some(Command::Query(args)) => query::run(args).await,
+            Some(Command::Usage(args)) => usage::run(args).await,
             Some(Command::Migrations(args)) => migrations::run(args).await,
             Some(Command::Import(args)) => transfer::import(args).await,
             Some(Command::Export(args)) => transfer::export(args).await,

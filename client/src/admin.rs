@@ -7,6 +7,7 @@ use reqwest::header::HeaderMap;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::FailureKind;
+use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, NO_ROUTE, ReadReplication};
 use tidemark_protocol::node::{NodeStatus, Verification};
@@ -50,6 +51,9 @@ pub struct DatabaseInfo {
     /// The bytes that its file may grow to, if it has a limit of its own. A list leaves it out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
+    /// What tokens may do with it, if it is suspended. A list leaves it out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<DatabaseAccess>,
     /// Where the data may lie.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jurisdiction: Option<String>,
@@ -164,14 +168,9 @@ impl Client {
         name_or_uuid: &str,
         bytes: Option<u64>,
     ) -> Result<DatabaseInfo, Error> {
-        let path = self.database_path(name_or_uuid, None)?;
-        let mut call = self.plain(Method::PATCH, path, Effect::Possible);
-        call.body = Some(
-            serde_json::json!({ "size_limit": bytes })
-                .to_string()
-                .into(),
-        );
-        let edited: DatabaseInfo = self.call(&call).await?.result()?;
+        let edited = self
+            .edit(name_or_uuid, &serde_json::json!({ "size_limit": bytes }))
+            .await?;
         if edited.size_limit != bytes {
             let text = format!(
                 "database '{}' exists, but its size limit was not set, because its leader runs a version before 0.3.0: upgrade the nodes, and then set it",
@@ -180,6 +179,36 @@ impl Client {
             return Err(Error::failed(FailureKind::BadRequest, text));
         }
         Ok(edited)
+    }
+
+    /// Suspends a database, or ends that. It limits all tokens but those that may administer the database.
+    pub async fn set_access(
+        &self,
+        name_or_uuid: &str,
+        access: DatabaseAccess,
+    ) -> Result<DatabaseInfo, Error> {
+        let edited = self
+            .edit(name_or_uuid, &serde_json::json!({ "access": access }))
+            .await?;
+        if edited.access.unwrap_or_default() != access {
+            let text = format!(
+                "database '{}' was not suspended, because its leader runs a version before 0.3.0: upgrade the nodes",
+                edited.name
+            );
+            return Err(Error::failed(FailureKind::BadRequest, text));
+        }
+        Ok(edited)
+    }
+
+    async fn edit(
+        &self,
+        name_or_uuid: &str,
+        change: &serde_json::Value,
+    ) -> Result<DatabaseInfo, Error> {
+        let path = self.database_path(name_or_uuid, None)?;
+        let mut call = self.plain(Method::PATCH, path, Effect::Possible);
+        call.body = Some(change.to_string().into());
+        self.call(&call).await?.result()
     }
 
     /// Makes a database that begins with what `source`, a name or UUID, holds, or held at a moment. From then on the two are

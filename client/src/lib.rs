@@ -113,6 +113,7 @@ mod client;
 mod connection;
 mod database;
 mod discovery;
+mod erasure;
 mod error;
 mod hrana;
 mod liveness;
@@ -136,6 +137,7 @@ mod transport;
 mod unread_rows;
 mod watch;
 
+pub use tidemark_protocol::attributes::DatabaseAccess;
 pub use tidemark_protocol::cell::{
     CellRefusal, CellRefusalCode, RemoveAnswer, RemoveRequest, TransferAnswer, TransferRequest,
 };
@@ -145,6 +147,7 @@ pub use tidemark_protocol::changes::{
 pub use tidemark_protocol::contract::Past;
 pub use tidemark_protocol::d1::{ReadReplication, ReplicationMode};
 pub use tidemark_protocol::dump::DumpOptions;
+pub use tidemark_protocol::erasure::{Branches, Erasure, NamedDatabase, Remains};
 pub use tidemark_protocol::exact_json::ExactJson;
 pub use tidemark_protocol::load::{DatabaseLoad, Load, LoadOrder, LoadReport};
 pub use tidemark_protocol::node::{
@@ -152,7 +155,8 @@ pub use tidemark_protocol::node::{
     RevokedToken, Role, SchemaChange, SchemaEdit, SchemaEditKind, Verification,
 };
 pub use tidemark_protocol::pattern::MatchedDatabase;
-pub use tidemark_protocol::placement::{CellId, MoveState, MoveStatus};
+pub use tidemark_protocol::placement::{CellId, MoveReport, MoveState, MoveStatus};
+pub use tidemark_protocol::usage::{DatabaseUsage, Usage, UsageOfDay};
 pub use tidemark_protocol::{
     Bookmark, Delivered, FailureKind, Moment, MomentError, OnMiss, RequestId, ShortBookmark,
     Statement, Value, Why,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use tidemark_protocol::FailureKind;
-use tidemark_protocol::placement::{CellId, Destination, MoveState, MoveStatus};
+use tidemark_protocol::placement::{CellId, Destination, MoveReport, MoveState, MoveStatus};
 use tokio::time::{sleep, timeout};
 
 use crate::client::Client;
@@ -64,6 +64,11 @@ impl Client {
 
     /// Reports where a database is, and how far its newest move has come.
     pub async fn move_status(&self, name_or_uuid: &str) -> Result<MoveStatus, Error> {
+        Ok(self.last_move(name_or_uuid).await?.status)
+    }
+
+    /// Like [`Client::move_status`], with the time of that move.
+    pub async fn last_move(&self, name_or_uuid: &str) -> Result<MoveReport, Error> {
         let path = self.database_path(name_or_uuid, Some("move"))?;
         self.call(&self.plain(Method::GET, path, Effect::None))
             .await?

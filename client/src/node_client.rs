@@ -11,9 +11,11 @@ use tidemark_protocol::cell::{
     TransferRequest,
 };
 use tidemark_protocol::cluster::{CLUSTER_PATH, ClusterMap};
+use tidemark_protocol::erasure::{Erasure, REMAINS_PATH, Remains};
 use tidemark_protocol::headers::LEADER;
 use tidemark_protocol::load::{LOAD_PATH, LoadOrder, LoadReport};
 use tidemark_protocol::node::RevokedToken;
+use tidemark_protocol::usage::{USAGE_PATH, UsageOfDay};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -155,6 +157,17 @@ impl NodeClient {
     /// Makes all nodes of the cluster refuse a signed token from now on.
     pub async fn revoke_token(&self, token: &RevokedToken) -> Result<RevokedToken, NodeError> {
         result(self.post(REVOKED_PATH, token)).await
+    }
+
+    /// Returns what the node has counted on the first day that has any usage, from a day such as `2026-12-31` on.
+    pub async fn usage(&self, since: Option<&str>) -> Result<UsageOfDay, NodeError> {
+        let query = since.map(|day| format!("?since={day}")).unwrap_or_default();
+        result(self.request(Method::GET, &format!("{USAGE_PATH}{query}"))).await
+    }
+
+    /// Has the node remove what it still has of an erased database, and returns what is left there and in its backup.
+    pub async fn remove_remains(&self, erasure: &Erasure) -> Result<Remains, NodeError> {
+        result(self.post(REMAINS_PATH, erasure)).await
     }
 
     /// Returns the revoked tokens that have not expired.

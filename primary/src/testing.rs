@@ -176,6 +176,7 @@ pub(crate) async fn database_in(
         jurisdiction: jurisdiction.map(str::to_owned),
         replicated: true,
         size_limit: None,
+        attributes: Default::default(),
     };
     let created = primary.create(create, None).await.unwrap();
     primary

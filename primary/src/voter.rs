@@ -8,6 +8,7 @@
 #[cfg(test)]
 mod budget_tests;
 mod copies;
+mod erasure;
 mod export;
 mod follower_copy;
 mod node;
@@ -67,6 +68,8 @@ pub struct Primary {
     shipper: Arc<Shipper>,
     /// Whether this voter has caught up since it started. It stays true, or one large transaction would make all voters unready.
     caught_up: AtomicBool,
+    /// It is notified when something of an erased database was found here.
+    remains_found: tokio::sync::Notify,
     stop: CancellationToken,
     tasks: Tasks,
 }
@@ -221,6 +224,7 @@ impl Primary {
             membership,
             shipper,
             caught_up: AtomicBool::new(false),
+            remains_found: tokio::sync::Notify::new(),
             stop,
             tasks: Tasks::default(),
         })

@@ -23,6 +23,7 @@ use self::hidden::HIDDEN;
 pub use self::hidden::Hidden;
 pub use self::origin::Origin;
 pub use self::reader::{CatalogueReader, CatalogueReading};
+use crate::attributes::Attributes;
 use crate::bookmark::BookmarkKey;
 use crate::embedded::Generations;
 use crate::error::Failure;
@@ -98,6 +99,11 @@ pub const ORIGIN: &str = "origin/";
 /// What the key of a setting begins with that has a database's [`CatalogueEntry::size_limit`]; the rest is its local id. It
 /// stays as long as the record of the database's deletion.
 pub const SIZE_LIMIT: &str = "size_limit/";
+/// What the key of a setting begins with that has a database's [`Attributes`] as JSON; the rest is its local id. It stays as
+/// long as the record of the database's deletion.
+pub const ATTRIBUTES: &str = "attributes/";
+/// Setting: the number of the newest row of the table `erasures`. A cell that has erased nothing has neither.
+pub const ERASURES: &str = "erasures";
 /// What the key of a setting begins with that has the region of a member; the rest is the member's incarnation.
 pub const REGION: &str = "region/";
 /// Setting: the number of this cell, as an integer. A cluster of one cell has none.
@@ -132,6 +138,9 @@ pub struct CatalogueEntry {
     /// The bytes that its file may grow to. Without this, the default of its cell holds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
+    /// Who may use it, and where its content came from.
+    #[serde(default, skip_serializing_if = "Attributes::is_empty")]
+    pub attributes: Attributes,
 }
 
 impl CatalogueEntry {
@@ -204,6 +213,7 @@ struct Rest {
     members: BTreeMap<NodeId, MemberEntry>,
     regions: BTreeMap<Incarnation, Region>,
     changes: Option<u64>,
+    erasures: u64,
     cells: Option<Arc<Cells>>,
     /// By identifier: when they expire.
     revoked: BTreeMap<String, Option<u64>>,
@@ -328,6 +338,11 @@ impl Catalogue {
     /// [`CHANGES_SCHEMA`].
     pub fn changes(&self) -> Option<u64> {
         self.rest.changes
+    }
+
+    /// The number of the newest erasure that this cell has recorded, or 0.
+    pub fn erasures(&self) -> u64 {
+        self.rest.erasures
     }
 
     /// The entry of a database, by its local id.

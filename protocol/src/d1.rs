@@ -13,10 +13,9 @@ mod tests;
 
 pub use account::{ACCOUNT, Account, Membership, TokenStatus, User};
 pub use binding::{parse_binding, write_binding_failure, write_exec_failure};
-pub(crate) use database::parsed;
 pub use database::{
     BranchBody, CreateBody, Database, DatabaseSummary, EditBody, NAME_BYTES_MAX, ReadReplication,
-    ReplicationMode, UndeleteBody, check_name, invalid_property, malformed,
+    ReplicationMode, UndeleteBody, check_name, invalid_property, malformed, parsed,
 };
 pub use envelope::{
     ENVELOPE_HEAD, ENVELOPE_TAIL, Envelope, ErrorItem, Meta, ResultInfo, StatementResult, Timings,

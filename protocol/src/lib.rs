@@ -6,6 +6,7 @@
 
 #![warn(missing_docs)]
 
+pub mod attributes;
 pub mod bookmark;
 pub mod catalogue;
 pub mod cell;
@@ -19,6 +20,7 @@ pub mod d1;
 pub mod dump;
 pub mod embedded;
 pub mod env;
+pub mod erasure;
 pub mod error;
 pub mod exact_json;
 pub mod headers;
@@ -42,6 +44,7 @@ pub mod template;
 pub mod terminal;
 pub mod trace;
 pub mod transaction;
+pub mod usage;
 pub mod value;
 
 pub use bookmark::{Bookmark, BookmarkError, BookmarkKey};

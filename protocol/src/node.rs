@@ -23,6 +23,7 @@ pub use self::status::{
     Role, Verification,
 };
 pub use self::traits::{Admin, Health, Lists, Names, Node, Sql};
+use crate::attributes::Restrictions;
 use crate::bookmark::Bookmark;
 use crate::connection_state::ConnectionState;
 use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
@@ -172,6 +173,9 @@ pub struct DatabaseInfo {
     /// The bytes that its file may grow to, if it has a limit of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
+    /// What limits its tokens.
+    #[serde(flatten)]
+    pub restrictions: Restrictions,
     /// Bytes of the file on this node.
     pub file_size: u64,
     /// User tables on this node.

@@ -229,6 +229,17 @@ pub struct MoveStatus {
     pub reason: Option<String>,
 }
 
+/// A [`MoveStatus`] with its time.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MoveReport {
+    /// The newest move.
+    #[serde(flatten)]
+    pub status: MoveStatus,
+    /// When it began, ended or failed, in ISO 8601. A move that failed is on record for eight days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_at: Option<String>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

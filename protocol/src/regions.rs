@@ -137,6 +137,7 @@ mod tests {
             jurisdiction: jurisdiction.map(str::to_owned),
             replicated: true,
             size_limit: None,
+            attributes: Default::default(),
         }
     }
 

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
+use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Catalogue, CatalogueEntry, DatabaseId, Epoch, LocalId, Position};
 use tokio::sync::Notify;
@@ -59,6 +60,9 @@ pub(crate) struct Demand {
     /// Notified when cells or settings become known, and when there is something to look up.
     pub(crate) work: Notify,
 }
+
+/// A copy that signed tokens use is looked up again after this time.
+const RESTRICTIONS_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A copy that may be read.
 pub(crate) struct Serving {
@@ -105,6 +109,19 @@ impl Demand {
         look: impl FnOnce(&CatalogueEntry) -> R,
     ) -> Option<R> {
         Some(look(&self.table.read().of_uuid(uuid)?.listing.entry))
+    }
+
+    /// Returns the restrictions of a copy, and has them fetched again if they are old. A source announces changes, but not to a
+    /// replica that is away at that moment.
+    pub(crate) fn restrictions(&self, uuid: DatabaseId) -> Option<Restrictions> {
+        let table = self.table.read();
+        let held = table.of_uuid(uuid)?;
+        let (id, restrictions) = (held.id(), held.listing.entry.attributes.restrictions);
+        if held.checked.elapsed() >= RESTRICTIONS_AGE_MAX {
+            drop(table);
+            self.check(id, |held| held.checked = Instant::now());
+        }
+        Some(restrictions)
     }
 
     pub(crate) fn uuid_of(&self, database: LocalId) -> Option<DatabaseId> {

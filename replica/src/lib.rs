@@ -33,6 +33,7 @@ mod copy;
 mod copy_set;
 mod copy_status;
 mod demand;
+mod erasure;
 mod export;
 mod freshness;
 mod inspect;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::cluster::Counted;
 use tidemark_protocol::node::{
@@ -25,7 +26,7 @@ use crate::copy::DatabaseCopy;
 use crate::demand::Serving;
 use crate::replica::Replica;
 use crate::state::ReplicaState;
-use crate::{export, lag, read};
+use crate::{erasure, export, lag, read};
 
 const NO_POSITION: Position = Position {
     epoch: Epoch(0),
@@ -49,6 +50,9 @@ impl Admin for Replica {
             Operation::Export(database, options, output) => {
                 let export = export::export(&self.state, database, options, call, output);
                 export.await?.into()
+            }
+            Operation::RemoveRemains(erased) => {
+                erasure::remove_remains(&self.state, erased).await?.into()
             }
             _ => return Err(Failure::needs_leader()),
         })
@@ -196,6 +200,13 @@ impl Names for Replica {
     fn name(&self, database: DatabaseId) -> Option<String> {
         let name = |entry: &CatalogueEntry| entry.name.clone();
         listed(&self.state, database, name).or_else(|| self.state.demand.entry(database, name))
+    }
+
+    fn restrictions(&self, database: DatabaseId) -> Restrictions {
+        let listed = listed(&self.state, database, |it| it.attributes.restrictions);
+        listed
+            .or_else(|| self.state.demand.restrictions(database))
+            .unwrap_or_default()
     }
 
     fn uuid_of(&self, database: LocalId) -> DatabaseId {
@@ -356,6 +367,7 @@ async fn infos(
         jurisdiction: entry.jurisdiction,
         replicated: entry.replicated,
         size_limit: entry.size_limit,
+        restrictions: entry.attributes.restrictions,
         file_size,
         num_tables,
         primary_region: far(entry.id).unwrap_or(&primary_region).clone(),

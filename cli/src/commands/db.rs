@@ -3,9 +3,11 @@
 mod backups;
 mod display;
 mod double_quotes;
+mod edit;
+mod erase;
+mod follow;
 mod moves;
 mod restore;
-mod size_limit;
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -57,12 +59,14 @@ enum Command {
     },
     /// Show a database's size, settings and current bookmark
     Info(OptionalDatabase),
-    /// Change how large a database may grow
-    Edit(size_limit::Args),
+    /// Change how large a database may grow, or suspend it
+    Edit(edit::Args),
     /// Show or set whether a database takes "misspelt" columns for strings
     DoubleQuotes(double_quotes::Args),
     /// Move a database to another region while it is in use
     Move(moves::Args),
+    /// Move databases to the region from which their writes come
+    Follow(follow::Args),
     /// Delete a database
     Delete {
         /// Name or UUID
@@ -71,6 +75,8 @@ enum Command {
         #[arg(long, short)]
         yes: bool,
     },
+    /// Delete a database for good, with its history and its backups
+    Erase(erase::Args),
     /// Bring back a deleted database
     Undelete {
         /// Name or UUID. A name means the database that was deleted last
@@ -115,7 +121,7 @@ struct CreateArgs {
     #[arg(long)]
     no_replicas: bool,
     /// Refuse writes that make it larger than this, such as 1GiB [default: the voters' --database-size]
-    #[arg(long, value_name = "SIZE", value_parser = size_limit::parse)]
+    #[arg(long, value_name = "SIZE", value_parser = edit::parse_size_limit)]
     size_limit: Option<SizeLimit>,
 }
 
@@ -170,6 +176,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Edit(args) => databases.edit(args).await,
         Command::DoubleQuotes(args) => databases.double_quotes(args).await,
         Command::Move(args) => databases.move_database(args).await,
+        Command::Follow(args) => databases.follow(args).await,
+        Command::Erase(args) => databases.erase(args).await,
         Command::Delete { database, yes } => databases.delete(&database, yes).await,
         Command::Undelete { database, new_name } => {
             databases.undelete(&database, new_name.as_deref()).await

@@ -191,6 +191,7 @@ impl Cluster {
             jurisdiction: entry.jurisdiction,
             replicated: entry.replicated,
             size_limit: entry.size_limit,
+            restrictions: entry.attributes.restrictions,
             file_size: PAGE_SIZE as u64,
             num_tables: 0,
             primary_region: region.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::RaftMetrics;
+use tidemark_host::poll_until;
 use tokio::time::timeout;
 
 use crate::consensus::{Inner, stopped};
@@ -12,12 +13,17 @@ use crate::{Consensus, LogIndex, WaitError};
 
 /// Pause before a persist is requested again. openraft ignores the request while an earlier persist runs.
 const PERSIST_AGAIN: Duration = Duration::from_millis(100);
+/// Before an erasure, a leader waits this long for the voters that lack entries. They need a manifest afterwards.
+const FOLLOWERS_WAIT: Duration = Duration::from_secs(5);
+/// The time that the flush after a purge may take.
+const FLUSH_WAIT: Duration = Duration::from_secs(10);
 
 /// Which durable entries a purge leaves in the log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Keep {
     ForOthers,
-    Nothing,
+    /// Only those after this index.
+    After(u64),
 }
 
 impl Consensus {
@@ -35,7 +41,39 @@ impl Consensus {
     /// Like [`Consensus::snapshot`], but keeps no entries for other voters. So this node never again sends one that it
     /// has applied by now.
     pub async fn purge_applied(&self, within: Duration) -> Result<(), WaitError> {
-        self.compact(Keep::Nothing, within).await.map(drop)
+        self.compact(Keep::After(u64::MAX), within).await.map(drop)
+    }
+
+    /// Removes every entry that the log has now from its files, also from those that are kept for reuse.
+    pub async fn erase_log(&self, within: Duration) -> Result<(), WaitError> {
+        let inner = &*self.inner;
+        let late = |waited| WaitError::Deadline {
+            action: "removing old entries from the log",
+            waited,
+        };
+        let (offset, last) = inner.log.begin_erasure().map_err(|_| WaitError::Stopped)?;
+        if let Some(last) = last {
+            let has_last = |id: &Option<LogId>| id.is_some_and(|id| id.index >= last);
+            let is_sent = |metrics: &RaftMetrics<Cell>| {
+                metrics
+                    .replication
+                    .iter()
+                    .flat_map(BTreeMap::values)
+                    .all(has_last)
+            };
+            // A voter that is away must not keep the entries here.
+            let _ = timeout(FOLLOWERS_WAIT, inner.wait_for(is_sent)).await;
+            let applied = timeout(
+                within,
+                inner.wait_for(|metrics| has_last(&metrics.last_applied)),
+            );
+            applied.await.map_err(|_| late(within))??;
+            self.compact(Keep::After(last), within).await?;
+        }
+        match poll_until(FLUSH_WAIT, || inner.log.is_erased_before(offset)).await {
+            true => Ok(()),
+            false => Err(late(FLUSH_WAIT)),
+        }
     }
 
     async fn compact(&self, keep: Keep, within: Duration) -> Result<Option<LogIndex>, WaitError> {
@@ -107,7 +145,10 @@ impl Inner {
     /// Returns the last entry that this node need not keep, for itself or for others.
     fn purgeable(&self, keep: Keep, metrics: &RaftMetrics<Cell>) -> Option<u64> {
         let durable = metrics.snapshot?.index;
-        if keep == Keep::Nothing || metrics.membership_config.nodes().count() <= 1 {
+        if let Keep::After(index) = keep {
+            return Some(durable.min(index));
+        }
+        if metrics.membership_config.nodes().count() <= 1 {
             return Some(durable);
         }
         let kept = durable.checked_sub(self.log_entries_kept);

@@ -4,12 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use tidemark_directory::Directory;
+use tidemark_host::DiskPath;
 use tidemark_protocol::changes::ChangeSource;
 use tidemark_protocol::live::QuerySource;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{NodeId, Region, Regions};
 
-use crate::access::{AuditTrail, Keyring};
+use crate::access::{AuditTrail, Keyring, SigningKey};
 use crate::http::cors::Origin;
 use crate::limits::Limits;
 use crate::transfer::Spool;
@@ -50,6 +51,10 @@ pub struct GatewayConfig {
     pub spool: Option<Arc<Spool>>,
     /// Keeps the audit trail in files. Without it, only the log has the entries.
     pub audit: Option<AuditTrail>,
+    /// The folder for the usage of databases. Without it, none is counted.
+    pub usage: Option<DiskPath>,
+    /// Signs the tokens that Turso's Platform API mints.
+    pub signing_key: Option<Arc<SigningKey>>,
     /// The node's knowledge of cells. Without it, the cluster has one.
     pub directory: Option<Arc<Directory>>,
     /// The jurisdictions of the regions, for choosing the cell of a new database.
@@ -71,6 +76,8 @@ impl GatewayConfig {
             limits: Limits::default(),
             spool: None,
             audit: None,
+            usage: None,
+            signing_key: None,
             directory: None,
             regions: Regions::default(),
             changes: None,

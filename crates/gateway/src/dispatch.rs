@@ -22,6 +22,7 @@ use crate::hrana;
 use crate::http::compression::Compressor;
 use crate::http::cors::{self, Origin};
 use crate::http::sockets::Sockets;
+use crate::usage::UsageCounter;
 use crate::watch::get;
 
 /// The routes of a node, as [`crate::serve()`] takes them.
@@ -51,6 +52,10 @@ impl Dispatch {
 
     pub(crate) fn budget(&self) -> &Arc<Budget> {
         &self.gateway.environment.budget
+    }
+
+    pub(crate) fn usage(&self) -> Option<Arc<UsageCounter>> {
+        self.gateway.guard.usage.clone()
     }
 
     pub(crate) fn sockets(&self) -> &Sockets {

@@ -21,7 +21,7 @@ use tidemark_protocol::changes::ChangeSource;
 use tidemark_protocol::live::QuerySource;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    DatabaseId, Failure, FailureKind, Health, Names, Node, Region, Regions, headers, node,
+    DatabaseId, Failure, FailureKind, Health, Names, Node, NodeId, Region, Regions, headers, node,
 };
 use tidemark_router::forwarder::{Forwarder, check_cluster};
 use tidemark_router::trace;
@@ -30,7 +30,7 @@ use tracing::{Instrument, error, warn};
 
 use crate::access::audit::{Audit, Principal};
 
-use crate::access::{Authenticator, Caller, Guard, Permissions, TokenPermit};
+use crate::access::{Authenticator, Caller, Guard, Permissions, SigningKey, TokenPermit};
 use crate::admin::map::CellMaps;
 use crate::bookmark_cache::BookmarkCache;
 use crate::config::GatewayConfig;
@@ -45,6 +45,7 @@ use crate::metrics::{Metrics, Route};
 use crate::statistics::Statistics;
 use crate::templates::on_first_use;
 use crate::transfer::Transfers;
+use crate::usage::UsageCounter;
 use crate::watch::backlog::Backlog;
 use crate::watch::tokens::Tokens;
 
@@ -89,6 +90,7 @@ pub(crate) struct Gateway {
     pub(crate) forwarder: Forwarder,
     pub(crate) directory: Arc<Directory>,
     pub(crate) maps: CellMaps,
+    pub(crate) node: NodeId,
     pub(crate) region: Region,
     pub(crate) regions: Regions,
     pub(crate) environment: Environment,
@@ -101,6 +103,7 @@ pub(crate) struct Gateway {
     pub(crate) transfers: Arc<Transfers>,
     pub(crate) bookmarks: BookmarkCache,
     pub(crate) authenticator: Authenticator,
+    pub(crate) signing_key: Option<Arc<SigningKey>>,
     served_by: HeaderValue,
     /// The base URL that this node advertises, if it has one.
     pub(crate) url: Option<String>,
@@ -123,12 +126,15 @@ impl Gateway {
             )
         });
         let audit = Audit::new(config.audit, Arc::clone(&environment.clock));
+        let usage = config
+            .usage
+            .map(|folder| UsageCounter::new(folder, &identity, &environment));
         let metrics = Metrics::register(&mut registry);
         let budget = Arc::clone(&environment.budget);
         let served_by = HeaderValue::try_from(identity.to_string())
             .expect("regions and identifiers are plain ASCII");
         Self {
-            guard: Guard::new(Arc::clone(&node), &limits, audit),
+            guard: Guard::new(Arc::clone(&node), &limits, audit, usage),
             names: node.clone(),
             health: node.clone(),
             admission: Admission::new(limits, &environment),
@@ -144,15 +150,18 @@ impl Gateway {
             forwarder: Forwarder::new(
                 node,
                 identity.node,
+                &identity.region,
                 &directory,
                 &environment,
                 metrics.forwarded.clone(),
             ),
             directory,
             maps: CellMaps::default(),
+            node: identity.node,
             region: identity.region,
             regions: config.regions,
             authenticator: Authenticator::new(config.keyring, &config.urls),
+            signing_key: config.signing_key,
             served_by,
             url: config.urls.into_iter().next(),
             environment,
@@ -227,7 +236,7 @@ impl Gateway {
         let now = self.environment.clock.unix_ms();
         let is_revoked = |token: &str| self.names.is_revoked(token);
         let (who, permissions) = self.authenticator.check(head, now, is_revoked);
-        self.guard.caller(route, who, permissions)
+        self.guard.caller(route, who, permissions).entered_at(head)
     }
 
     /// Returns the caller of a request that carries an upload or download link instead of a token.

@@ -39,6 +39,7 @@ mod hrana;
 mod http;
 mod limits;
 mod metrics;
+mod platform;
 mod router;
 mod serve;
 mod sql_request;
@@ -46,6 +47,7 @@ mod statistics;
 
 mod templates;
 mod transfer;
+mod usage;
 mod watch;
 
 pub use access::{

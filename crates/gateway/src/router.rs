@@ -11,11 +11,14 @@ use prometheus_client::registry::Registry;
 use tidemark_host::Environment;
 use tidemark_protocol::d1::ErrorItem;
 use tidemark_protocol::d1::NO_ROUTE;
+use tidemark_protocol::erasure::REMAINS_PATH;
 use tidemark_protocol::load::LOAD_PATH;
+use tidemark_protocol::usage::USAGE_PATH;
 use tidemark_protocol::{Failure, Node};
 
 use crate::admin::{
-    audit, console, copies, index_advice, load, matching, monitoring, openapi, revocation, status,
+    audit, console, copies, erasure, index_advice, load, matching, monitoring, openapi, revocation,
+    status,
 };
 use crate::config::GatewayConfig;
 use crate::d1::transfer::{download, export, import, upload};
@@ -27,7 +30,7 @@ use crate::hrana::{dump, embedded};
 use crate::http::envelope;
 use crate::http::paths::{HEALTH, READY};
 use crate::metrics::Route;
-use crate::{templates, watch};
+use crate::{platform, templates, usage, watch};
 
 /// D1's code for a method that a path does not have.
 const NO_METHOD: u32 = 7001;
@@ -148,6 +151,10 @@ fn entries() -> Vec<Entry> {
         post("/tidemark/v1/tokens/revoked", revocation::revoke),
         get("/tidemark/v1/audit", audit::list),
         get(LOAD_PATH, load::measure),
+        get(USAGE_PATH, usage::report),
+        get("/tidemark/v1/erasures/{database}", erasure::find),
+        post("/tidemark/v1/erasures/{database}", erasure::erase),
+        post(REMAINS_PATH, erasure::remains),
         put("/tidemark/v1/uploads/{secret}", upload::upload),
         get("/tidemark/v1/downloads/{secret}", download::download),
         get("/tidemark/v1/openapi.json", openapi::description),
@@ -190,7 +197,9 @@ pub fn router(
         .fallback(no_route)
         .method_not_allowed_fallback(no_method)
         .with_state(Arc::clone(&gateway));
-    Dispatch::new(gateway, router, origins)
+    // Turso describes its Platform API itself.
+    let platform = platform::routes(&gateway, &router);
+    Dispatch::new(gateway, router.merge(platform), origins)
 }
 
 /// A function per method that makes an [`Entry`] of a path and a handler.

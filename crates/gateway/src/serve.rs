@@ -113,6 +113,14 @@ pub async fn serve<L: Listen>(
     let closing = dispatch.sockets().closing.clone();
     // Sockets have tasks of their own, which must also end if this future is dropped.
     let _closes = closing.clone().drop_guard();
+    let usage = dispatch.usage();
+    if let Some(usage) = usage.clone() {
+        tokio::spawn(
+            closing
+                .clone()
+                .run_until_cancelled_owned(usage.save_each_minute()),
+        );
+    }
     let service = Service {
         dispatch,
         way: None,
@@ -188,6 +196,10 @@ pub async fn serve<L: Listen>(
         );
         cut.cancel();
         connections.wait().await;
+    }
+    if let Some(usage) = usage {
+        // A disk that hangs must not keep the node from stopping.
+        let _ = timeout(config.drain, usage.save_or_warn()).await;
     }
 }
 

@@ -30,7 +30,8 @@ pub trait Databases: Send + Sync + 'static {
         None
     }
 
-    /// Whether this voter may store the history of a database. It may not if it is outside a deleted one's jurisdiction.
+    /// Whether this voter may store the history of a database. It may not if that was erased, or if it is outside a
+    /// deleted one's jurisdiction.
     async fn may_hold(&self, _database: LocalId) -> Result<bool, Failure> {
         Ok(true)
     }

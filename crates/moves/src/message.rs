@@ -5,6 +5,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidemark_cells::GenerationRange;
 use tidemark_cells::answers::AnswerRow;
+use tidemark_protocol::attributes::Attributes;
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::{CatalogueEntry, CellId, Failure, LocalId, Position};
 
@@ -78,6 +79,8 @@ pub(crate) struct Belongings {
     pub(crate) replicated: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) size_limit: Option<u64>,
+    #[serde(default, skip_serializing_if = "Attributes::is_empty")]
+    pub(crate) attributes: Attributes,
     pub(crate) epoch_ends: Vec<EpochEnd>,
     /// Those of its embedded replicas. The source issues none after the decision.
     pub(crate) generations: Option<GenerationRange>,

@@ -106,6 +106,7 @@ impl Leader {
         Ok(Belongings {
             replicated: entry.replicated,
             size_limit: entry.size_limit,
+            attributes: entry.attributes.clone(),
             answers,
             epoch_ends: catalogue.epoch_ends(row.source),
             generations: GenerationRange::of(

@@ -2,7 +2,9 @@
 
 use tidemark_cells::moves_table::{self, MoveRow};
 use tidemark_cells::{answers, integer, statement, text};
-use tidemark_protocol::catalogue::{EpochEnd, Hidden, ORIGIN, READ_WHOLE_AGAIN, SIZE_LIMIT};
+use tidemark_protocol::catalogue::{
+    ATTRIBUTES, EpochEnd, Hidden, ORIGIN, READ_WHOLE_AGAIN, SIZE_LIMIT,
+};
 use tidemark_protocol::{CatalogueEntry, CellId, LocalId, Position, Statement, Value};
 
 use crate::message::Belongings;
@@ -12,6 +14,8 @@ pub(crate) const LEAVING_MAX: u64 = 256;
 pub(crate) const DELETED: &str = "the database was deleted";
 /// How long the row of an attempt stays at least. No message is as late as that.
 pub(crate) const KEPT_MS: u64 = 24 * 3600 * 1000;
+/// How long that of a failed attempt stays. `tidemark db follow` waits a week after it, and a backup needs it to remove the copy.
+const FAILED_KEPT_MS: u64 = 8 * KEPT_MS;
 
 /// Step 1 at the source. It does nothing if the database is gone or leaving, or too many others are leaving.
 pub(crate) fn leave(
@@ -119,6 +123,11 @@ pub(crate) fn open(
         let key = text(format!("{SIZE_LIMIT}{database}"));
         statements.push(statement(&set, [text(database), key, integer(bytes)]));
     }
+    if !belongings.attributes.is_empty() {
+        let key = text(format!("{ATTRIBUTES}{database}"));
+        let attributes = text(belongings.attributes.to_json());
+        statements.push(statement(&set, [text(database), key, attributes]));
+    }
     if !belongings.epoch_ends.is_empty() {
         statements.push(statement(READ_WHOLE_AGAIN, []));
     }
@@ -173,8 +182,9 @@ pub(crate) fn expire(has_deletions: bool, now_ms: u64) -> Vec<Statement> {
         "DELETE FROM settings WHERE key >= 'ended/' AND key < 'ended0' \
          AND substr(key, 7, 36) IN (SELECT {local} FROM moves WHERE at_ms < ? AND {is_gone})"
     );
+    let longer_ms = FAILED_KEPT_MS - KEPT_MS;
     let rows = format!(
-        "DELETE FROM moves WHERE at_ms < ? AND (state IN ('refused', 'dropped') OR {is_gone})"
+        "DELETE FROM moves WHERE at_ms < ?1 AND (state IN ('refused', 'dropped') AND at_ms < ?1 - {longer_ms} OR {is_gone})"
     );
     let before = now_ms.saturating_sub(KEPT_MS);
     [ends, rows]

@@ -264,6 +264,14 @@ impl Feed {
         self.withhold(database, Withheld::Dropped);
     }
 
+    /// Makes the replicas that lack this cell's catalogue look a database up again. They then subscribe anew.
+    pub fn announce_edit(&self, database: LocalId) {
+        let all = self.subscribers();
+        for subscriber in all.iter().filter(|it| !it.has_catalogue()) {
+            subscriber.withhold(database, Withheld::Dropped);
+        }
+    }
+
     /// Ends all subscriptions to a database. Each subscriber hears of it before the answer to any probe that is confirmed later.
     pub fn withhold(&self, database: LocalId, why: Withheld) {
         for subscriber in self.subscribers() {

@@ -44,7 +44,7 @@ use tidemark_protocol::crc::CrcError;
 use tidemark_protocol::env::Random;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    ClusterId, Failure, FailureKind, Health, Node, NodeId, RequestId, headers,
+    ClusterId, Failure, FailureKind, Health, Node, NodeId, Region, RequestId, headers,
 };
 use tokio::time::{sleep, timeout};
 use tower_http::timeout::TimeoutBody;
@@ -58,7 +58,7 @@ use self::unreachable::UnreachableNodes;
 use self::withdrawable_body::withdrawable;
 use crate::http::envelope::FAULTS;
 use crate::http::header::{
-    CLUSTER, FORWARDED_BY, NODE_ACCEPT_ENCODING, SEC_FETCH_SITE, ZSTD, forwarded_host,
+    CLUSTER, ENTRY_REGION, FORWARDED_BY, NODE_ACCEPT_ENCODING, SEC_FETCH_SITE, ZSTD, forwarded_host,
 };
 use crate::http::options::{RequestOptions, deadline_passed};
 use crate::http::{HEALTH, crc, decompression, header};
@@ -179,6 +179,7 @@ pub struct Forwarder {
     client: HttpClient<Body>,
     pub(crate) node: Arc<dyn Node>,
     id: NodeId,
+    region: HeaderValue,
     pub(crate) directory: Arc<Directory>,
     random: Arc<dyn Random>,
     /// Counts the requests that were sent.
@@ -190,6 +191,7 @@ impl Forwarder {
     pub fn new(
         node: Arc<dyn Node>,
         id: NodeId,
+        region: &Region,
         directory: &Arc<Directory>,
         environment: &Environment,
         forwarded: Counter,
@@ -203,6 +205,7 @@ impl Forwarder {
             client: HttpClient::new(Arc::clone(&environment.connector), options),
             node,
             id,
+            region: HeaderValue::try_from(region.as_str()).expect("plain ASCII"),
             directory: Arc::clone(directory),
             random: Arc::clone(&environment.random),
             forwarded,
@@ -386,6 +389,7 @@ impl Forwarder {
             out.insert(REQUEST_ID, plain(request.to_string()));
         }
         out.insert(FORWARDED_BY, plain(self.id.to_string()));
+        out.insert(ENTRY_REGION, self.region.clone());
         out.insert(NODE_ACCEPT_ENCODING, ZSTD);
         out.remove(CLUSTER);
         if let Some(cluster) = route.node().cluster() {

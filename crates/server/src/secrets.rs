@@ -4,9 +4,10 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context as _;
-use tidemark_gateway::{Keyring, TokenKeys};
+use tidemark_gateway::{Keyring, SigningKey, TokenKeys};
 use tidemark_net::ClusterSecret;
 use tracing::{info, warn};
 
@@ -19,6 +20,8 @@ pub struct Secrets {
     pub cluster: ClusterSecret,
     /// The tokens and keys that admit clients.
     pub(crate) clients: Keyring,
+    /// The key that mints tokens. It is read only at the start.
+    pub(crate) signing_key: Option<Arc<SigningKey>>,
     /// The one token that is given directly.
     token: Option<Secret>,
     files: [Option<File>; 4],
@@ -55,9 +58,14 @@ impl Secrets {
             });
             file.transpose().context(kind.setting())
         };
+        let signing_key = config.token_signing_key.as_deref().map(SigningKey::read);
         let secrets = Self {
             cluster: ClusterSecret::default(),
             clients: Keyring::default(),
+            signing_key: signing_key
+                .transpose()
+                .context("token-signing-key")?
+                .map(Arc::new),
             token: config.token.clone(),
             files: [
                 open(Kind::ClusterSecret, &config.cluster_secret_file)?,

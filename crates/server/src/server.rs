@@ -29,6 +29,8 @@ use crate::secrets::Secrets;
 
 /// The folder of the audit trail, in the data directory.
 const AUDIT: &str = "audit";
+/// The folder of the databases' usage, in the data directory.
+const USAGE: &str = "usage";
 
 /// Everything that a node starts from.
 #[derive(Debug)]
@@ -43,7 +45,7 @@ pub struct Setup<'a> {
     pub address: SocketAddr,
     /// The node's threads, clock, randomness and network.
     pub environment: Environment,
-    /// A simulated node has neither a spool nor an audit trail, since those work outside the environment.
+    /// A simulated node has neither a spool nor an audit trail, since those work outside the environment. It counts no usage.
     pub is_simulated: bool,
 }
 
@@ -322,6 +324,7 @@ impl Setup<'_> {
             changes: Some(Arc::new(changes)),
             queries: Some(Arc::new(queries)),
             keyring: self.secrets.clients.clone(),
+            signing_key: self.secrets.signing_key.clone(),
             urls: self.own_urls().collect(),
             origins: config.origins.clone(),
             limits: config.limits(),
@@ -334,6 +337,7 @@ impl Setup<'_> {
             gateway.spool = Some(spool.context("empty the folder of files in transit")?);
             let audit = AuditTrail::open(&self.data().join(AUDIT));
             gateway.audit = Some(audit.context("open the audit trail")?);
+            gateway.usage = Some(self.data().join(USAGE));
         }
         Ok(tidemark_gateway::router(
             node,

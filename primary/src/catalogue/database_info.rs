@@ -29,6 +29,7 @@ pub(crate) fn describe(
         jurisdiction: entry.jurisdiction.clone(),
         replicated: entry.replicated,
         size_limit: entry.size_limit,
+        restrictions: entry.attributes.restrictions,
         file_size: PAGE_SIZE as u64,
         num_tables: 0,
         primary_region: leader_region.unwrap_or_else(|| catalogue.primary_region().clone()),

@@ -4,6 +4,7 @@
 //! databases that were deleted.
 
 mod database_info;
+pub(crate) mod erasures;
 pub(crate) mod last_positions;
 mod pending_branch;
 
@@ -16,13 +17,14 @@ use tidemark_directory::Directory;
 use tidemark_engine::{Control, Database, ReadError};
 use tidemark_history::Archive;
 use tidemark_host::Deadline;
+use tidemark_protocol::attributes::Attributes;
 use tidemark_protocol::catalogue::{
-    CatalogueReader, CatalogueReading, Deletion, DeletionReader, SIZE_LIMIT,
+    ATTRIBUTES, CatalogueReader, CatalogueReading, Deletion, DeletionReader, SIZE_LIMIT,
 };
 use tidemark_protocol::render::{RowCollector, RowShape};
 use tidemark_protocol::{
-    Catalogue, DatabaseId, Execute, Failure, FailureKind, LocalId, Position, RequestId, Rights,
-    Seq, Statement, Term, Value,
+    Catalogue, CatalogueEntry, DatabaseId, Execute, Failure, FailureKind, LocalId, Position,
+    RequestId, Rights, Seq, Statement, Term, Value,
 };
 use tidemark_replication::Shipper;
 use tokio::sync::{OnceCell, watch};
@@ -48,6 +50,15 @@ pub(crate) fn set_size_limit(database: LocalId, limit: Option<u64>) -> Statement
     }
 }
 
+/// Returns the statement that gives a listed database these attributes, unless it has some.
+pub(crate) fn add_attributes(database: LocalId, attributes: &Attributes) -> Statement {
+    let add = "INSERT OR IGNORE INTO settings(key, value) SELECT ? || uuid, ? FROM databases WHERE uuid = ?";
+    statement(
+        add,
+        [text(ATTRIBUTES), text(attributes.to_json()), text(database)],
+    )
+}
+
 /// The effect of a newer catalogue.
 struct Adopted {
     new: Arc<Catalogue>,
@@ -55,6 +66,8 @@ struct Adopted {
     gone: Vec<LocalId>,
     /// Databases in this one that may be new.
     listed: Vec<LocalId>,
+    /// The databases whose restrictions have changed.
+    restricted: Vec<LocalId>,
 }
 
 #[derive(Debug)]
@@ -176,7 +189,12 @@ impl CatalogueView {
                 return unread.map(drop);
             }
         };
-        let Adopted { new, gone, listed } = self.adopt(reading);
+        let Adopted {
+            new,
+            gone,
+            listed,
+            restricted,
+        } = self.adopt(reading);
         *read_at = Some(position);
         if let Some(cells) = new.cells() {
             self.tracker.check.require();
@@ -188,6 +206,9 @@ impl CatalogueView {
         }
         for database in gone {
             self.databases.remove(database);
+        }
+        for database in restricted {
+            self.databases.context.feed.announce_edit(database);
         }
         let mut unlisted = Vec::from_iter(installed);
         unlisted.retain(|id| *id != LocalId::CATALOGUE && new.get(*id).is_none());
@@ -228,6 +249,8 @@ impl CatalogueView {
         match (reading, &mut *current) {
             (CatalogueReading::Changes(changes), Some(current)) => {
                 self.shipper.jurisdictions.change(&changes);
+                let entries = changes.databases().filter_map(|(_, entry)| entry);
+                let restricted = with_other_restrictions(current, entries);
                 Arc::make_mut(current).apply(&changes);
                 let (listed, gone): (Vec<_>, Vec<_>) =
                     changes.databases().partition(|(_, entry)| entry.is_some());
@@ -236,6 +259,7 @@ impl CatalogueView {
                     new: Arc::clone(current),
                     gone: ids(gone),
                     listed: ids(listed),
+                    restricted,
                 }
             }
             (CatalogueReading::Whole(new), current) => {
@@ -247,6 +271,10 @@ impl CatalogueView {
                 Adopted {
                     gone: gone.map(|entry| entry.id).collect(),
                     listed: new.entries().map(|entry| entry.id).collect(),
+                    restricted: old
+                        .iter()
+                        .flat_map(|old| with_other_restrictions(old, new.entries()))
+                        .collect(),
                     new,
                 }
             }
@@ -270,6 +298,18 @@ impl CatalogueView {
         }
         Ok(())
     }
+}
+
+/// Returns the databases that the `old` catalogue lists with other restrictions than these entries have.
+fn with_other_restrictions<'e>(
+    old: &Catalogue,
+    entries: impl Iterator<Item = &'e CatalogueEntry>,
+) -> Vec<LocalId> {
+    let differs = |entry: &&CatalogueEntry| {
+        let before = old.get(entry.id);
+        before.is_some_and(|it| it.attributes.restrictions != entry.attributes.restrictions)
+    };
+    entries.filter(differs).map(|entry| entry.id).collect()
 }
 
 /// Reads the changes since the `known` position and count of changes, or else the whole catalogue. Returns `None` before

@@ -23,6 +23,7 @@ use tidemark_protocol::{Failure, FailureKind, LocalId, Position};
 use tokio_util::sync::CancellationToken;
 
 use self::past_states::copy_routes;
+use crate::catalogue::erasures;
 use crate::config::PrimaryConfig;
 use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;
@@ -147,6 +148,12 @@ impl Databases for PastStates {
     async fn may_hold(&self, database: LocalId) -> Result<bool, Failure> {
         if database == LocalId::CATALOGUE || self.databases.has(database) {
             return Ok(true);
+        }
+        if erasures::newest_number(&self.catalogue, &[database])
+            .await?
+            .is_some()
+        {
+            return Ok(false);
         }
         let (regions, own) = (&self.config.regions, &self.config.region);
         match PastStates::jurisdiction(self, database).await {

@@ -2,14 +2,17 @@
 
 use tidemark_cells::answers::{self, AnswerRow};
 use tidemark_cells::{is_unmet, note_deleted_by, require_owned};
-use tidemark_protocol::catalogue::{ORIGIN, REVOKED};
+use tidemark_protocol::attributes::Attributes;
+use tidemark_protocol::catalogue::{ATTRIBUTES, ORIGIN, REVOKED};
 use tidemark_protocol::node::{
     DatabaseInfo, Deleted, EditDatabase, Outcome, RevokedToken, SizeLimit,
 };
 use tidemark_protocol::{DatabaseId, Failure, LocalId, RequestId, Statement, Value};
 
 use super::Leader;
-use crate::catalogue::{describe, integer, remove_setting, set_size_limit, statement, text};
+use crate::catalogue::{
+    add_attributes, describe, integer, remove_setting, set_size_limit, statement, text,
+};
 use crate::pipeline::WriteResult;
 
 /// Expired tokens are refused without a record.
@@ -18,6 +21,10 @@ const FORGET_EXPIRED: &str =
 /// A revocation never becomes shorter, so a late retry cannot undo a later one. 0 stands for a token that never expires.
 const REVOKE: &str = "INSERT INTO settings(key, value) VALUES (?, ?) ON CONFLICT(key) DO UPDATE \
     SET value = excluded.value WHERE value <> 0 AND (excluded.value = 0 OR excluded.value > value)";
+
+/// Each edit works on the stored value, so two at the same time both count.
+const RESTRICT: &str = "UPDATE settings SET value = json_set(value, '$.access', coalesce(?, value ->> 'access', 'full'), \
+    '$.token_generation', coalesce(value ->> 'token_generation', 0) + ?) WHERE key = ?";
 
 impl Leader<'_> {
     pub(crate) async fn delete(
@@ -95,7 +102,7 @@ impl Leader<'_> {
             (entry.clone(), info)
         };
         if edit != EditDatabase::default() {
-            // Nodes read a size limit again only if the database's row was updated.
+            // Nodes read a size limit and attributes again only if the database's row was updated.
             let sql = "UPDATE databases SET replicated = coalesce(?, replicated) WHERE uuid = ?";
             let replicated = edit
                 .replicated
@@ -105,6 +112,18 @@ impl Leader<'_> {
             if let Some(SizeLimit(limit)) = edit.size_limit {
                 info.size_limit = limit;
                 statements.push(set_size_limit(database, limit));
+            }
+            if edit.access.is_some() || edit.rotates_tokens {
+                let restrictions = &mut info.restrictions;
+                restrictions.access = edit.access.unwrap_or(restrictions.access);
+                restrictions.token_generation += u32::from(edit.rotates_tokens);
+                let access = edit.access.map_or(Value::Null, |it| text(it.name()));
+                let (rotations, key) = (
+                    integer(edit.rotates_tokens.into()),
+                    format!("{ATTRIBUTES}{database}"),
+                );
+                statements.push(add_attributes(database, &Attributes::default()));
+                statements.push(statement(RESTRICT, [access, rotations, text(key)]));
             }
             statements.extend(self.record_answer(request, &entry, &Outcome::Edited(info.clone())));
             self.write_if_owned((database, uuid), statements, request)
@@ -182,6 +201,8 @@ mod tests {
         let edit = EditDatabase {
             replicated: Some(false),
             size_limit: None,
+            access: None,
+            rotates_tokens: false,
         };
         let (gave, deleted, edited) = tokio::join!(
             leader.write_catalogue(vec![give], None),

@@ -64,7 +64,8 @@ impl Leader<'_> {
             }
         }
         Ok(Plan::Create(NewDatabase {
-            create: with_settings_of(entry, name),
+            create: with_settings_of(entry, name, entry.attributes.of_branch(source)),
+            source,
             request,
             origin: (position.seq != Seq::ZERO).then_some(Origin { database, position }),
             is_present: at.is_none(),

@@ -21,6 +21,7 @@ use tidemark_archive::Link;
 use tidemark_cells::{Claimed, name_exists};
 use tidemark_history::PastPages;
 use tidemark_host::{Deadline, timestamp};
+use tidemark_protocol::attributes::Attributes;
 use tidemark_protocol::catalogue::{FORMER, Former, ORIGIN, Origin, SIZE_LIMIT};
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Outcome};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
@@ -31,7 +32,9 @@ use tidemark_protocol::{
 use tokio::sync::RwLockReadGuard;
 
 use super::{Leader, LeaderResources};
-use crate::catalogue::{describe, set_setting, set_size_limit, statement, text};
+use crate::catalogue::{
+    add_attributes, describe, erasures, set_setting, set_size_limit, statement, text,
+};
 use crate::failures::{not_leading, within};
 use crate::history::present_not_kept;
 use crate::standstill::{for_commit, while_moving};
@@ -49,6 +52,8 @@ pub(crate) enum Plan {
 pub(crate) struct NewDatabase {
     pub(super) create: CreateDatabase,
     pub(super) request: Option<RequestId>,
+    /// The database that it is a branch of, or that it was before its deletion.
+    pub(super) source: DatabaseId,
     /// This is `None` for an empty database.
     pub(super) origin: Option<Origin>,
     /// Whether the client asked for whichever state is the newest.
@@ -171,6 +176,7 @@ impl<'a> Leader<'a> {
             jurisdiction: create.jurisdiction,
             replicated: create.replicated,
             size_limit: create.size_limit,
+            attributes: create.attributes,
         };
         let region = self.membership.region_of_leader();
         let created = describe(&*self.catalogue.require()?, &entry, region);
@@ -191,6 +197,9 @@ impl<'a> Leader<'a> {
                 .size_limit
                 .map(|bytes| set_size_limit(id, Some(bytes))),
         );
+        if !entry.attributes.is_empty() {
+            statements.push(add_attributes(id, &entry.attributes));
+        }
         statements.extend(origin.map(|origin| set_setting(ORIGIN, id, origin)));
         let listed = self.commit_name(&entry, created, statements, request).await;
         drop(placement);
@@ -384,7 +393,7 @@ impl<'a> Leader<'a> {
         deadline: Deadline,
     ) -> Result<(Creation<'a>, Option<Statement>), Failure> {
         let Some(origin) = new.origin else {
-            return Ok((self.list_unfinished(&new.create).await?, None));
+            return Ok((self.list_copy(new).await?, None));
         };
         let (catalogue, archive) = (self.catalogue.require()?, self.history.archive()?);
         let pages = match &new.content {
@@ -404,7 +413,7 @@ impl<'a> Leader<'a> {
         if is_large && new.content.is_none() && self.consensus.all_read_copies().await {
             let room = &self.context.disk_room;
             room.check_copy(&self.consensus, bytes as u64)?;
-            let creation = self.list_unfinished(&new.create).await?;
+            let creation = self.list_copy(new).await?;
             let link = Link {
                 database: creation.database,
                 origin,
@@ -423,7 +432,7 @@ impl<'a> Leader<'a> {
             Some(fetched) => fetched,
             None => within(deadline, content).await??.into(),
         };
-        let creation = self.list_unfinished(&new.create).await?;
+        let creation = self.list_copy(new).await?;
         let recorded = self
             .write_content(creation.database, origin, content, deadline)
             .await?;
@@ -452,6 +461,13 @@ impl<'a> Leader<'a> {
         }
         let is_large = self.consensus.is_interleaved(logged_bytes(pages));
         Ok(is_large.then(|| set_setting(ORIGIN, database, origin)))
+    }
+
+    /// Step 1, for a copy of another database. An erasure of that one either fails this, or finds the copy listed.
+    async fn list_copy(&self, new: &NewDatabase) -> Result<Creation<'a>, Failure> {
+        let creation = self.list_unfinished(&new.create).await?;
+        erasures::refuse_erased(&self.catalogue, new.source).await?;
+        Ok(creation)
     }
 
     pub(super) async fn list_unfinished(
@@ -526,13 +542,18 @@ impl<'a> Leader<'a> {
 }
 
 /// The request for a database that has the settings of `entry`.
-pub(crate) fn with_settings_of(entry: &CatalogueEntry, name: String) -> CreateDatabase {
+pub(crate) fn with_settings_of(
+    entry: &CatalogueEntry,
+    name: String,
+    attributes: Attributes,
+) -> CreateDatabase {
     CreateDatabase {
         name,
         primary_location_hint: entry.primary_location_hint.clone(),
         jurisdiction: entry.jurisdiction.clone(),
         replicated: entry.replicated,
         size_limit: entry.size_limit,
+        attributes,
     }
 }
 

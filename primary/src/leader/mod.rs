@@ -12,6 +12,7 @@ mod admin;
 mod branch;
 mod create;
 mod embedded;
+pub(crate) mod erase;
 mod import;
 mod index_advice;
 mod interactive;

@@ -46,7 +46,7 @@ impl Leader<'_> {
         if let Some(created) = self.created_before(&name, request).await? {
             return Ok(Plan::Done(created));
         }
-        let create = with_settings_of(&entry, name);
+        let create = with_settings_of(&entry, name, entry.attributes.of_undeleted(uuid));
         // A leader outside the jurisdiction may have no history of it.
         self.config.regions.check(&create, &self.config.region)?;
         let last = self.history.last_state(&entry).await?;
@@ -76,6 +76,7 @@ impl Leader<'_> {
         Ok(Plan::Create(NewDatabase {
             is_present: false,
             create,
+            source: uuid,
             request,
             origin: content,
             content: None,

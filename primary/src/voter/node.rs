@@ -9,8 +9,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use tidemark_cells::{moves_table, text};
 use tidemark_host::{Deadline, poll_until};
 use tidemark_moves::past::Search;
+use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::cluster::Counted;
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
@@ -168,6 +170,11 @@ impl Lists for Primary {
         catalogue.map_or_else(Vec::new, |catalogue| catalogue.revoked().collect())
     }
 
+    async fn last_move_ms(&self, database: DatabaseId) -> Result<Option<u64>, Failure> {
+        let newest = moves_table::newest(&*self.catalogue, "uuid = ?1", text(database));
+        Ok(newest.await?.map(|row| row.at_ms))
+    }
+
     async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
         // What is committed holds in any term, so this node need not lead.
         if self.catalogue.get().is_none() {
@@ -206,6 +213,14 @@ impl Names for Primary {
     fn name(&self, database: DatabaseId) -> Option<String> {
         let catalogue = self.catalogue.get()?;
         Some(catalogue.owned(catalogue.local(database))?.name.clone())
+    }
+
+    fn restrictions(&self, database: DatabaseId) -> Restrictions {
+        let catalogue = self.context.catalogue.read();
+        let entry = catalogue.as_ref().and_then(|it| it.get(it.local(database)));
+        entry
+            .map(|it| it.attributes.restrictions)
+            .unwrap_or_default()
     }
 
     fn uuid_of(&self, database: LocalId) -> DatabaseId {

@@ -93,6 +93,15 @@ impl Primary {
                 within(deadline, leader.cluster.matching(&pattern, &after)).await?
             }),
             Operation::Revoke(token) => boxed(async move { leader().await?.revoke(token).await }),
+            Operation::FindErasure(database) => boxed(async move {
+                within(deadline, leader().await?.find_erasure(&database, deadline)).await?
+            }),
+            Operation::Erase(id, branches) => {
+                boxed(async move { leader().await?.erase(id, branches, deadline).await })
+            }
+            Operation::RemoveRemains(erasure) => {
+                boxed(async move { within(deadline, self.remains(erasure.local_ids)).await? })
+            }
         }
     }
 

@@ -8,18 +8,19 @@ use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use tidemark_cells::{Operations, Voter};
 use tidemark_directory::not_leader;
 use tidemark_net::{require_certificate, unauthorized};
 use tidemark_replication::stream::STREAM_PATH;
 use tidemark_replication::stream::ancestry::PATH_SUFFIX;
 
-use super::Primary;
+use super::{Primary, erasure};
 use crate::cells::operations::VoterDatabases;
 use crate::compat::origin_routes;
 use crate::databases::ImageServer;
 use crate::history::history_routes;
+use crate::leader::erase::CELL_PATH;
 
 impl Primary {
     /// Returns the routes for replicas, other voters and `tidemark cell`.
@@ -38,6 +39,7 @@ impl Primary {
         let mut of_nodes = Router::new()
             .route(STREAM_PATH, get(stream))
             .route(&format!("{STREAM_PATH}{PATH_SUFFIX}"), get(ancestry))
+            .route(CELL_PATH, post(erasure::answer_home))
             .with_state(Arc::clone(self))
             .merge(self.history.rpc.routes())
             .merge(self.membership.node_routes())

@@ -40,6 +40,7 @@ impl Primary {
             voter.stop_serving();
         });
         tasks.spawn("purge the log", this().persist_as_the_log_grows());
+        tasks.spawn("remove erased databases", this().remove_erased());
         let repairer = Repairer {
             node: config.node,
             databases: Arc::clone(&self.databases),

@@ -28,6 +28,7 @@ pub(crate) async fn database(cell: &Cell) -> DatabaseId {
         jurisdiction: None,
         replicated: true,
         size_limit: None,
+        attributes: Default::default(),
     };
     let id = Some(RequestId::from_bytes([1; 16]));
     let db = eventually("the database is made", async || {

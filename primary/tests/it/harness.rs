@@ -111,6 +111,7 @@ pub(crate) async fn create(primary: &Primary, name: &str) -> DatabaseId {
         jurisdiction: None,
         replicated: true,
         size_limit: None,
+        attributes: Default::default(),
     };
     primary.create(create, None).await.unwrap().uuid
 }

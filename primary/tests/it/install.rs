@@ -44,6 +44,7 @@ async fn create(cell: &Cell, name: &str) -> DatabaseId {
         jurisdiction: None,
         replicated: true,
         size_limit: None,
+        attributes: Default::default(),
     };
     let (_, leader) = cell.leader().await;
     leader.create(create, None).await.unwrap().uuid

@@ -22,6 +22,7 @@ async fn database(cell: &Cell) -> DatabaseId {
         jurisdiction: None,
         replicated: true,
         size_limit: None,
+        attributes: Default::default(),
     };
     let id = Some(RequestId::from_bytes([1; 16]));
     let (_, leader) = cell.leader().await;

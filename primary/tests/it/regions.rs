@@ -64,6 +64,7 @@ async fn create_in(primary: &Primary, jurisdiction: &str) -> Result<DatabaseInfo
         jurisdiction: Some(jurisdiction.to_owned()),
         replicated: true,
         size_limit: None,
+        attributes: Default::default(),
     };
     primary.create(create, None).await
 }

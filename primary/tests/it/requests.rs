@@ -77,6 +77,7 @@ async fn create_repeated_under_its_request_id_finds_the_database() {
         jurisdiction: None,
         replicated: true,
         size_limit: None,
+        attributes: Default::default(),
     };
     let id = Some(RequestId::from_bytes([5; 16]));
     let first = primary.create(create.clone(), id).await.unwrap();

@@ -211,6 +211,8 @@ async fn database_that_is_no_longer_replicated_is_dropped_before_the_next_answer
         let edit = EditDatabase {
             replicated: Some(replicated),
             size_limit: None,
+            access: None,
+            rotates_tokens: false,
         };
         primary
             .ask::<DatabaseInfo>(Operation::Edit(database, edit), None)

@@ -1,7 +1,7 @@
 //! The catalogue's table of deleted databases. No node keeps it in memory, and the first deletion creates it.
 
 use super::reader::{bad_row, entry};
-use super::{CatalogueEntry, CatalogueError, Origin, SIZE_LIMIT};
+use super::{ATTRIBUTES, CatalogueEntry, CatalogueError, Origin, SIZE_LIMIT};
 use crate::id::LocalId;
 use crate::render::RowCollector;
 use crate::value::{Statement, Value};
@@ -62,12 +62,13 @@ impl Deletion {
             Value::Text(self.entry.name.clone()),
         ];
         let forget = "DELETE FROM deletions WHERE deleted_ms < ?";
-        let forget_limits = format!(
-            "DELETE FROM settings WHERE key IN (SELECT '{SIZE_LIMIT}' || uuid FROM deletions WHERE deleted_ms < ?)"
+        let forget_settings = format!(
+            "DELETE FROM settings WHERE key IN (SELECT '{SIZE_LIMIT}' || uuid FROM deletions WHERE deleted_ms < ?1 \
+             UNION ALL SELECT '{ATTRIBUTES}' || uuid FROM deletions WHERE deleted_ms < ?1)"
         );
         [
             statement(SCHEMA, Vec::new()),
-            statement(&forget_limits, vec![time(horizon_ms)]),
+            statement(&forget_settings, vec![time(horizon_ms)]),
             statement(forget, vec![time(horizon_ms)]),
             statement(&insert, row),
         ]
@@ -138,7 +139,7 @@ impl DeletionReader {
             };
             let sql = format!(
                 "SELECT deleted_ms, was_empty, origin, (SELECT value FROM settings WHERE key = '{SIZE_LIMIT}' || uuid), \
-                 {ENTRY}, public, coalesce(number, 0) FROM deletions \
+                 (SELECT value FROM settings WHERE key = '{ATTRIBUTES}' || uuid), {ENTRY}, public, coalesce(number, 0) FROM deletions \
                  LEFT JOIN ({moves}) ON target = uuid WHERE coalesce(?, uuid) IN (uuid, public)"
             );
             let only = only.map_or(Value::Null, |uuid| Value::Text(uuid.to_string()));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{
     BOOKMARK_KEY, CELL, CHANGES, Catalogue, CatalogueChanges, CatalogueEntry, CatalogueError,
-    EMBEDDED, Ends, EpochEnd, FORMER, Former, MemberEntry, ORIGIN, OWN_CELL, Origin,
+    EMBEDDED, ERASURES, Ends, EpochEnd, FORMER, Former, MemberEntry, ORIGIN, OWN_CELL, Origin,
     PRIMARY_REGION, REGION, REVOKED, Rest,
 };
 use crate::bookmark::BookmarkKey;
@@ -16,15 +16,17 @@ use crate::render::{AnswerLimit, ResultSink};
 use crate::value::{Statement, Value, ValueRef};
 
 const READ_SETTINGS: &str = "SELECT key, value FROM settings";
-/// All settings but those of [`EpochEnd`] and the size limits: `0` is the character after `/`.
-const READ_FEW_SETTINGS: &str = "SELECT key, value FROM settings WHERE key < 'ended/' \
+/// All settings but those of which each database may have one: `0` is the character after `/`.
+const READ_FEW_SETTINGS: &str = "SELECT key, value FROM settings WHERE key < 'attributes/' \
+                                 UNION ALL SELECT key, value FROM settings WHERE key >= 'attributes0' AND key < 'ended/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'ended0' AND key < 'size_limit/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'size_limit0'";
 const READ_MEMBERS: &str = "SELECT node, incarnation, url, joined_at, left_at FROM members";
 /// The columns are not named, because a cluster of one cell lacks the last two.
-const READ_DATABASES: &str =
-    "SELECT (SELECT value FROM settings WHERE key = 'size_limit/' || uuid), * FROM databases";
-const READ_CHANGED: &str = "SELECT changes.uuid, (SELECT value FROM settings WHERE key = 'size_limit/' || changes.uuid), databases.* \
+const READ_DATABASES: &str = "SELECT (SELECT value FROM settings WHERE key = 'size_limit/' || uuid), \
+                              (SELECT value FROM settings WHERE key = 'attributes/' || uuid), * FROM databases";
+const READ_CHANGED: &str = "SELECT changes.uuid, (SELECT value FROM settings WHERE key = 'size_limit/' || changes.uuid), \
+                            (SELECT value FROM settings WHERE key = 'attributes/' || changes.uuid), databases.* \
                             FROM changes LEFT JOIN databases ON databases.uuid = changes.uuid \
                             WHERE number > ? ORDER BY number";
 
@@ -118,6 +120,7 @@ impl Catalogue {
             members: BTreeMap::new(),
             regions: BTreeMap::new(),
             changes: None,
+            erasures: 0,
             cells: None,
             revoked: BTreeMap::new(),
             embedded: BTreeMap::new(),
@@ -173,6 +176,7 @@ fn rest(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<Rest, Catalog
         members: by_node,
         regions: settings.iter().filter_map(|row| region(row)).collect(),
         changes,
+        erasures: find(ERASURES).and_then(number).map_or(0, u64::from),
         cells: find(OWN_CELL).map(|own| cells(own, settings)).transpose()?,
         revoked,
         embedded,
@@ -290,11 +294,12 @@ fn listed(row: &[Value]) -> Result<CatalogueEntry, CatalogueError> {
     entry(row).ok_or_else(|| bad_row(row))
 }
 
-/// Reads a database's size limit, followed by its row.
+/// Reads a database's size limit and attributes, followed by its row.
 pub(super) fn entry(row: &[Value]) -> Option<CatalogueEntry> {
     let (
         [
             size_limit,
+            attributes,
             id,
             name,
             created_at,
@@ -315,6 +320,10 @@ pub(super) fn entry(row: &[Value]) -> Option<CatalogueEntry> {
         primary_location_hint: text(hint),
         jurisdiction: text(jurisdiction),
         replicated: *replicated != Value::Integer(0),
+        attributes: match text(attributes) {
+            Some(json) => serde_json::from_str(&json).ok()?,
+            None => Default::default(),
+        },
         size_limit: match size_limit {
             Value::Integer(bytes) => u64::try_from(*bytes).ok(),
             Value::Null | Value::Real(_) | Value::Text(_) | Value::Blob(_) => None,
@@ -327,7 +336,7 @@ fn changed(row: &[Value]) -> Result<(LocalId, Option<Arc<CatalogueEntry>>), Cata
     let (id, row) = row.split_first().ok_or_else(|| bad_row(row))?;
     let id: Option<LocalId> = text(id).and_then(|id| id.parse().ok());
     let id = id.ok_or_else(|| bad_row(row))?;
-    let entry = if row.get(1) == Some(&Value::Null) {
+    let entry = if row.get(2) == Some(&Value::Null) {
         None
     } else {
         Some(Arc::new(listed(row)?))

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::attributes::{Attributes, DatabaseAccess, Restrictions, is_default};
 use crate::error::Failure;
 use crate::id::{DatabaseId, Region};
 use crate::node::{CreateDatabase, DatabaseInfo, EditDatabase, SizeLimit};
@@ -68,6 +69,9 @@ pub struct Database {
     /// The bytes that its file may grow to, if it has a limit of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
+    /// What limits its tokens.
+    #[serde(flatten)]
+    pub restrictions: Restrictions,
     /// Region of the primary.
     pub running_in_region: String,
     /// Region of the cell's first leader.
@@ -114,6 +118,7 @@ impl From<DatabaseInfo> for Database {
             jurisdiction: info.jurisdiction,
             read_replication: info.replicated.into(),
             size_limit: info.size_limit,
+            restrictions: info.restrictions,
             running_in_region: info.primary_region.to_string(),
             created_in_region: info.first_region.into(),
             primary_location_hint: info.primary_location_hint,
@@ -178,6 +183,12 @@ pub struct EditBody {
         skip_serializing_if = "Option::is_none"
     )]
     pub size_limit: Option<SizeLimit>,
+    /// What tokens without the right `administer` may do with the database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<DatabaseAccess>,
+    /// Whether to end all tokens that nodes have minted for the database so far.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rotate_tokens: bool,
 }
 
 /// Tells `null` from a missing property.
@@ -222,6 +233,8 @@ impl EditBody {
         check_size_limit(self.size_limit.and_then(|SizeLimit(bytes)| bytes))?;
         Ok(EditDatabase {
             size_limit: self.size_limit,
+            access: self.access,
+            rotates_tokens: self.rotate_tokens,
             replicated: read_replication.map(|given| given.mode == ReplicationMode::Auto),
         })
     }
@@ -278,7 +291,8 @@ impl BranchBody {
     }
 }
 
-pub(crate) fn parsed<'b, T: Deserialize<'b>>(body: &'b [u8]) -> Result<T, Failure> {
+/// Reads the JSON object of a request's body.
+pub fn parsed<'b, T: Deserialize<'b>>(body: &'b [u8]) -> Result<T, Failure> {
     let read = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
     // Serde would take a list for the values of an object.
     match body.trim_ascii_start() {
@@ -319,6 +333,7 @@ impl CreateBody {
         check_size_limit(self.size_limit)?;
         Ok(CreateDatabase {
             size_limit: self.size_limit,
+            attributes: Attributes::default(),
             name,
             primary_location_hint,
             jurisdiction: self.jurisdiction,

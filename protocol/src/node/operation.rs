@@ -5,9 +5,11 @@ use std::fs::File;
 use serde::{Deserialize, Serialize};
 
 use super::{HistoryQuery, Moment, RevokedToken};
+use crate::attributes::{Attributes, DatabaseAccess};
 use crate::bookmark::Bookmark;
 use crate::dump::{DumpOptions, DumpOutput};
 use crate::embedded::Wanted;
+use crate::erasure::{Branches, Erasure};
 use crate::id::DatabaseId;
 use crate::pattern::NamePattern;
 use crate::placement::MoveAction;
@@ -62,6 +64,12 @@ pub enum Operation {
     Match(NamePattern, String),
     /// Revokes a signed token.
     Revoke(RevokedToken),
+    /// Reports on the erasure of a database, by name or UUID, and changes nothing. Only the home does this. Returns the `Erasure`.
+    FindErasure(String),
+    /// Deletes a database, and has every cell remove all its past. Only the home does this. Returns the `Erasure`.
+    Erase(DatabaseId, Option<Branches>),
+    /// Has any node remove what it still has of erased databases. Returns the `Remains`.
+    RemoveRemains(Erasure),
 }
 
 /// Says who may ask for an operation, and what the audit trail records of it.
@@ -96,6 +104,9 @@ pub enum Target<'o> {
     Pattern(&'o NamePattern),
     /// Something of this name that concerns all databases. The caller needs the right on all of them.
     Cluster(&'o str),
+    /// A database with its former UUIDs and its branches. Their names may have had other owners, so the caller needs the right on
+    /// all databases.
+    Lineage(DatabaseId),
 }
 
 /// What an operation gives out of a database's content, past the checks of SQL. A text names the operation in a refusal.
@@ -119,7 +130,7 @@ impl Operation {
     pub fn rule(&self) -> Rule<'_> {
         use Gives::{Nothing, Pages, Past, PastRows, Rows};
         use Right::{Administer, Read, Schema, Write};
-        use Target::{Cluster, Copy, Database, Name, Pattern, Renamed, Template};
+        use Target::{Cluster, Copy, Database, Lineage, Name, Pattern, Renamed, Template};
 
         let (right, target, gives, event) = match self {
             Self::Create(create) => (Administer, Name(&create.name), Nothing, Some("create")),
@@ -154,17 +165,24 @@ impl Operation {
             Self::Branch(id, _, name) => (Read, Copy(*id, name), Pages("a branch"), Some("branch")),
             Self::Match(pattern, _) => (Read, Pattern(pattern), Nothing, None),
             Self::Revoke(token) => (Administer, Cluster(&token.id), Nothing, Some("revoke")),
+            Self::FindErasure(name) => (Administer, Cluster(name), Nothing, None),
+            Self::Erase(id, _) => (Administer, Lineage(*id), Nothing, Some("erase")),
+            Self::RemoveRemains(erasure) => (Administer, Cluster(&erasure.database.name), Nothing, None),
         };
         Rule { right, target, gives, event }
     }
 }
 
 impl Target<'_> {
-    /// Returns the database, unless the target is a name, a pattern or the cluster.
+    /// Returns the database, if the target is a single one.
     pub fn database(self) -> Option<DatabaseId> {
         match self {
             Self::Database(id) | Self::Copy(id, _) | Self::Renamed(id, _) => Some(id),
-            Self::Name(_) | Self::Template(_) | Self::Pattern(_) | Self::Cluster(_) => None,
+            Self::Name(_)
+            | Self::Template(_)
+            | Self::Pattern(_)
+            | Self::Cluster(_)
+            | Self::Lineage(_) => None,
         }
     }
 }
@@ -182,6 +200,8 @@ pub struct CreateDatabase {
     pub replicated: bool,
     /// The bytes that its file may grow to, in place of the cell's default.
     pub size_limit: Option<u64>,
+    /// What a branch or an undeleted database takes over from its source.
+    pub attributes: Attributes,
 }
 
 /// How large a database's file may grow. In JSON it is a number of bytes, or `null` for the default of the database's cell.
@@ -195,4 +215,8 @@ pub struct EditDatabase {
     pub replicated: Option<bool>,
     /// How large its file may grow.
     pub size_limit: Option<SizeLimit>,
+    /// What tokens without the right `administer` may do with it.
+    pub access: Option<DatabaseAccess>,
+    /// Whether to end the tokens that name its present generation.
+    pub rotates_tokens: bool,
 }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryEntry, Verification};
 use crate::bookmark::Bookmark;
 use crate::embedded::Pulled;
+use crate::erasure::{Erasure, Remains};
 use crate::index_advice::IndexAdvice;
 use crate::pattern::MatchedDatabase;
 use crate::placement::MoveStatus;
@@ -22,6 +23,8 @@ pub enum Performed {
     Database(DatabaseInfo),
     /// What is left of a deleted database.
     Deleted(Deleted),
+    /// What is on record about an erasure.
+    Erasure(Erasure),
     /// An export.
     Exported(Exported),
     /// Entries of the history of a database.
@@ -36,6 +39,8 @@ pub enum Performed {
     Preview(Preview),
     /// What an embedded replica has pulled.
     Pulled(Pulled),
+    /// What a node still has of erased databases.
+    Remains(Remains),
     /// The replicas of a database.
     Replicas(DatabaseReplicas),
     /// What a restore did.

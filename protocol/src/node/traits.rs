@@ -11,6 +11,7 @@ use super::{
     Call, DatabaseInfo, DatabaseList, DeletedDatabase, Execute, Executed, FirstAnswer,
     ListDatabases, NodeStatus, Operation, Performed, RefusedSource, ReplicaStatus, RevokedToken,
 };
+use crate::attributes::Restrictions;
 use crate::cluster::Counted;
 use crate::contract::Why;
 use crate::error::Failure;
@@ -93,6 +94,12 @@ pub trait Lists: Send + Sync {
         Err(Failure::needs_leader())
     }
 
+    /// Returns when a move of a database last began, ended or failed, in milliseconds since 1970.
+    async fn last_move_ms(&self, database: DatabaseId) -> Result<Option<u64>, Failure> {
+        let _ = database;
+        Ok(None)
+    }
+
     /// Returns the answer to an earlier try of an operation, if this cell has it.
     async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
         let _ = request;
@@ -115,6 +122,12 @@ pub trait Names: Send + Sync {
     fn name(&self, database: DatabaseId) -> Option<String> {
         let _ = database;
         None
+    }
+
+    /// Looks up in memory what limits the tokens of a database.
+    fn restrictions(&self, database: DatabaseId) -> Restrictions {
+        let _ = database;
+        Restrictions::default()
     }
 
     /// Looks up in memory the UUID of the database that the engine knows by this local id.

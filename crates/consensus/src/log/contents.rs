@@ -37,6 +37,8 @@ pub(crate) struct Contents {
     /// Offset after the last delta, even a truncated one.
     deltas_end: u64,
     whole: WholeOffsets,
+    /// The end of the records when the last purged segment was dropped.
+    dropped_at: u64,
     /// The pages that this process wrote to the open segment.
     encoder: Encoder,
     changes: Changes,
@@ -80,6 +82,8 @@ pub(crate) struct Changes {
     pub(super) steps: Vec<Step>,
     /// Offsets of the segments that can be removed once the steps are durable, oldest first.
     pub(super) purged: Vec<u64>,
+    /// No file of a segment that begins before this offset may be kept for reuse.
+    pub(super) erased_before: Option<u64>,
 }
 
 pub(super) enum Step {
@@ -107,6 +111,7 @@ impl Contents {
             end: begins,
             synced: begins,
             deltas_end: begins,
+            dropped_at: begins,
             whole: WholeOffsets::default(),
             encoder: Encoder::default(),
             changes: Changes::default(),
@@ -192,6 +197,19 @@ impl Contents {
         Ok(())
     }
 
+    /// Begins a segment in a new file, and has all earlier ones deleted once they are purged. Returns its offset.
+    pub(crate) fn begin_erasure(&mut self) -> io::Result<u64> {
+        self.begin_segment()?;
+        self.changes.erased_before = Some(self.open);
+        self.drop_purged_segments();
+        Ok(self.open)
+    }
+
+    /// Whether the files of all segments before this offset are gone.
+    pub(crate) fn is_erased_before(&self, offset: u64) -> bool {
+        self.closed.front().is_none_or(|it| it.begins >= offset) && self.synced >= self.dropped_at
+    }
+
     fn begin_segment(&mut self) -> io::Result<()> {
         self.close_segment();
         self.index_record(&Record::State(self.state.clone()), None)?;
@@ -203,6 +221,7 @@ impl Contents {
         let is_purged = |segment: &Closed| segment.last <= self.state.purged;
         while let Some(segment) = self.closed.front().filter(|segment| is_purged(segment)) {
             self.changes.purged.push(segment.begins);
+            self.dropped_at = self.end;
             self.closed.pop_front();
         }
     }

@@ -44,6 +44,8 @@ pub(crate) struct Files {
     /// Encoded records that come after those in the file.
     buffer: Vec<u8>,
     spares: Vec<DiskPath>,
+    /// Segments that begin before this offset may have erased data, so they do not become spares.
+    erased_before: u64,
     synced: Synced,
     /// Keeps other processes out of the directory.
     _lock: DiskFile,
@@ -83,6 +85,7 @@ impl Files {
             },
             buffer: Vec::new(),
             spares: Vec::new(),
+            erased_before: 0,
             synced: Synced::begin(directory, begins + length)?,
             _lock: lock,
         })
@@ -90,7 +93,15 @@ impl Files {
 
     /// Makes the changes durable. Blocks.
     pub(crate) fn write(&mut self, changes: Changes) -> io::Result<()> {
-        let Changes { steps, purged } = changes;
+        let Changes {
+            steps,
+            purged,
+            erased_before,
+        } = changes;
+        if let Some(offset) = erased_before {
+            self.erased_before = offset;
+            self.remove_spares()?;
+        }
         let allows_deltas = steps.iter().any(|step| match step {
             Step::Begin(state) | Step::Write(Record::State(state)) => state.has_deltas(),
             Step::Write(_) => false,
@@ -183,13 +194,24 @@ impl Files {
         let has_room = self.directory.space().is_ok_and(|it| it.for_growth() > 0);
         for &begins in purged {
             let path = segment::path(&self.directory, begins);
-            if has_room && self.spares.len() < SPARES_MAX && !disposal::has_other_names(&path)? {
+            let may_stay = has_room && begins >= self.erased_before;
+            if may_stay && self.spares.len() < SPARES_MAX && !disposal::has_other_names(&path)? {
                 let spare = path.with_extension(segment::SPARE);
                 path.rename(&spare)?;
                 self.spares.push(spare);
             } else {
                 disposal::unlink(&path, &mut unnamed)?;
             }
+        }
+        self.directory.sync()?;
+        disposal::free(unnamed);
+        Ok(())
+    }
+
+    fn remove_spares(&mut self) -> io::Result<()> {
+        let mut unnamed = Vec::new();
+        for spare in std::mem::take(&mut self.spares) {
+            disposal::unlink(&spare, &mut unnamed)?;
         }
         self.directory.sync()?;
         disposal::free(unnamed);

@@ -221,6 +221,24 @@ impl LogStore {
         self.write("upgrade the log", |log, _| log.enable_deltas())
     }
 
+    /// See [`Contents::begin_erasure`]. Also returns the index of the last entry before the new segment.
+    pub(crate) fn begin_erasure(&self) -> io::Result<(u64, Option<u64>)> {
+        let mut begun = (0, None);
+        self.write("begin a segment", |log, _| {
+            begun = (
+                log.begin_erasure()?,
+                log.state().last.map(|last| last.index),
+            );
+            Ok(())
+        })?;
+        Ok(begun)
+    }
+
+    /// See [`Contents::is_erased_before`].
+    pub(crate) fn is_erased_before(&self, offset: u64) -> bool {
+        self.shared.state.lock().log.is_erased_before(offset)
+    }
+
     /// See [`Contents::growth`].
     pub(crate) fn growth(&self) -> u64 {
         self.shared.state.lock().log.growth()

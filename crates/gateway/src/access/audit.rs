@@ -182,6 +182,9 @@ impl Audit {
                 // An undeleted database had no name before.
                 event.object.name.clone_from(&info.name);
             }
+            if let Ok(Performed::Erasure(erasure)) = &done {
+                event.object.name.clone_from(&erasure.database.name);
+            }
             done
         }
     }

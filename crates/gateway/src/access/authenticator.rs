@@ -102,6 +102,11 @@ impl Authenticator {
         }
     }
 
+    /// Whether one of this node's keys has signed a token. A node that asks for no tokens accepts any.
+    pub(crate) fn accepts(&self, token: &str) -> bool {
+        self.keyring.is_empty() || self.keyring.signed(token.as_bytes()).is_ok()
+    }
+
     /// Whether `Host` names this node, or is absent.
     fn is_own_host(&self, headers: &HeaderMap) -> bool {
         headers.get_all(HOST).iter().all(|host| {

@@ -6,6 +6,7 @@
 mod lists;
 mod names;
 mod operations;
+mod restrictions;
 mod sql;
 
 use std::borrow::Cow;
@@ -13,19 +14,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::http::request::Parts;
 use parking_lot::Mutex;
 use tidemark_host::Deadline;
 use tidemark_protocol::pattern::NamePattern;
 use tidemark_protocol::template::FromTemplate;
+use tidemark_protocol::usage::Usage;
 use tidemark_protocol::{
-    Call, DatabaseId, Failure, FailureKind, Freshness, Node, RequestId, Right, Rights,
+    Call, DatabaseId, Failure, FailureKind, Freshness, Node, Region, RequestId, Right, Rights,
 };
 
+use self::restrictions::KnownRights;
 use super::audit::{Audit, Object, Principal};
 use super::transaction_owners::Owners;
 use super::{Credential, Grants, RateLimit};
+use crate::http::header::{self, ENTRY_REGION};
 use crate::limits::Limits;
 use crate::metrics::Route;
+use crate::usage::UsageCounter;
 
 /// What the token of a request allows.
 #[derive(Clone, Debug)]
@@ -40,6 +46,7 @@ pub(crate) enum Permissions {
 pub(crate) struct Guard {
     node: Arc<dyn Node>,
     pub(crate) audit: Audit,
+    pub(crate) usage: Option<Arc<UsageCounter>>,
     rate_limit: RateLimit,
     owners: Owners,
     /// Time that SQLite may work on the statements of one request.
@@ -47,10 +54,16 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(node: Arc<dyn Node>, limits: &Limits, audit: Audit) -> Self {
+    pub(crate) fn new(
+        node: Arc<dyn Node>,
+        limits: &Limits,
+        audit: Audit,
+        usage: Option<Arc<UsageCounter>>,
+    ) -> Self {
         Self {
             node,
             audit,
+            usage,
             rate_limit: RateLimit::new(limits),
             owners: Owners::default(),
             sql_time_max: limits.sql_time_max,
@@ -70,6 +83,7 @@ impl Guard {
             who,
             permissions,
             cached: Mutex::new(None),
+            entry: None,
             refused: OnceLock::new(),
             is_refusal_audited: AtomicBool::new(false),
         }
@@ -79,7 +93,17 @@ impl Guard {
     pub(crate) fn attach(&self, detached: Detached) -> Caller<'_> {
         Caller {
             cached: Mutex::new(detached.cached),
+            entry: detached.entry,
             ..self.caller(detached.route, detached.who, detached.permissions)
+        }
+    }
+
+    /// Counts usage of a database that came by way of the region `entry`, or else directly.
+    pub(crate) fn count_usage(&self, database: DatabaseId, entry: Option<&Region>, usage: &Usage) {
+        if let Some(counter) = &self.usage {
+            counter.count(database, entry, usage, || {
+                self.node.name(database).unwrap_or_default()
+            });
         }
     }
 
@@ -107,7 +131,9 @@ pub(crate) struct Caller<'g> {
     pub(crate) who: Principal,
     permissions: Result<Permissions, Failure>,
     /// A signed token's rights on the database that the request named last, since each call needs them.
-    cached: Mutex<Option<(DatabaseId, Rights)>>,
+    cached: Mutex<Option<KnownRights>>,
+    /// The region of the node that has forwarded the request.
+    entry: Option<Region>,
     /// The request has named a database without the right that it needs. This replaces its handler's answer.
     refused: OnceLock<Failure>,
     /// The audit trail has recorded a refusal of this request.
@@ -120,7 +146,8 @@ pub(crate) struct Detached {
     who: Principal,
     permissions: Result<Permissions, Failure>,
     /// If the database moves away, its name can no longer be looked up here.
-    cached: Option<(DatabaseId, Rights)>,
+    cached: Option<KnownRights>,
+    entry: Option<Region>,
 }
 
 impl Caller<'_> {
@@ -130,7 +157,18 @@ impl Caller<'_> {
             who: self.who.clone(),
             permissions: self.permissions.clone(),
             cached: *self.cached.lock(),
+            entry: self.entry.clone(),
         }
+    }
+
+    /// Notes the region in which the request of this head has entered the cluster.
+    pub(crate) fn entered_at(mut self, head: &Parts) -> Self {
+        self.entry = entry_region(head);
+        self
+    }
+
+    pub(crate) fn count_usage(&self, database: DatabaseId, usage: &Usage) {
+        self.guard.count_usage(database, self.entry.as_ref(), usage);
     }
 
     pub(crate) fn is_admitted(&self) -> bool {
@@ -164,10 +202,9 @@ impl Caller<'_> {
     fn rights_of<'a>(&self, database: DatabaseId, name: impl FnOnce() -> Cow<'a, str>) -> Rights {
         self.rights_by(|grants| {
             let mut cached = self.cached.lock();
-            cached.take_if(|(known, _)| *known != database);
-            cached
-                .get_or_insert_with(|| (database, grants.of(database, name)))
-                .1
+            cached.take_if(|known| known.database != database);
+            let find = || self.restricted(grants, database, grants.of(database, name));
+            cached.get_or_insert_with(find).rights
         })
     }
 
@@ -189,7 +226,9 @@ impl Caller<'_> {
         if self.rights(database).has(right) {
             return Ok(());
         }
-        Err(self.refuse(Failure::lacks(right), || Some(self.object(database))))
+        Err(self.refuse(self.explained(Failure::lacks(right)), || {
+            Some(self.object(database))
+        }))
     }
 
     /// Fails unless the caller has this right on a database of this name.
@@ -298,6 +337,11 @@ impl Caller<'_> {
     fn object(&self, database: DatabaseId) -> Object {
         Object::database(self.guard.node.name(database), database)
     }
+}
+
+/// Returns the region of the node that has forwarded a request.
+pub(crate) fn entry_region(head: &Parts) -> Option<Region> {
+    header::parsed(&head.headers, ENTRY_REGION)
 }
 
 fn only_present(what: &str) -> Failure {

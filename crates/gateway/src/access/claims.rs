@@ -2,8 +2,8 @@
 //!
 //! libSQL's own claims are understood, so that tokens for its server work here: `id` and `a`, or `p` instead of both.
 //! The claim `tidemark` overrides them all; it has patterns, and more kinds of rights. With `"history": false` in it,
-//! the token opens only the present state. With `"template"`, its databases are created on first use. A node that does
-//! not know a member of that claim refuses the token.
+//! the token opens only the present state. With `"template"`, its databases are created on first use. With `"generation"`,
+//! it ends when the tokens of its database are rotated. A node that does not know a member of that claim refuses the token.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -114,6 +114,7 @@ struct OwnClaim {
     query: Option<serde_json::Value>,
     history: Option<bool>,
     template: Option<String>,
+    generation: Option<u32>,
     #[serde(flatten)]
     rights: BTreeMap<Right, Vec<String>>,
 }
@@ -153,6 +154,8 @@ pub(crate) struct Grants {
     pub(super) opens_history: bool,
     /// The database that the others are copied from, if they do not exist when they are used.
     pub(super) template: Option<String>,
+    /// The token has no rights on a database whose tokens were rotated more often than this.
+    pub(super) generation: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -207,6 +210,7 @@ impl PresentedClaims {
             rights: self.rights(),
             opens_history: history.unwrap_or(true),
             template: self.tidemark.as_ref().and_then(|own| own.template.clone()),
+            generation: self.tidemark.as_ref().and_then(|own| own.generation),
         }
     }
 
@@ -260,6 +264,7 @@ impl Grants {
             // The answers that a node still keeps are open to it. The route refuses to rebuild others.
             opens_history: true,
             template: None,
+            generation: None,
         }
     }
 

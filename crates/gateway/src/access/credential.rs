@@ -75,6 +75,12 @@ impl Credential {
         !matches!(&self.signed, Ok(Some(signed)) if !signed.opens_history())
     }
 
+    /// Returns when the token expires, in milliseconds since 1970.
+    pub(crate) fn expires_ms(&self) -> Option<u64> {
+        let signed = self.signed.as_ref().ok()?.as_ref()?;
+        Some(signed.until_ms).filter(|it| *it != u64::MAX)
+    }
+
     /// Returns the claim of a token for one query, and its expiry in milliseconds since 1970.
     pub(crate) fn query(&self) -> Option<(&QueryClaim, u64)> {
         let signed = self.signed.as_ref().ok()?.as_ref()?;

@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod console;
 pub(crate) mod copies;
+pub(crate) mod erasure;
 pub(crate) mod index_advice;
 pub(crate) mod load;
 pub(crate) mod map;

@@ -3,8 +3,9 @@
 use axum::extract::Request;
 use axum::response::Response;
 use serde_json::{Map, Value};
+use tidemark_host::timestamp;
 use tidemark_protocol::d1::{invalid_property, malformed};
-use tidemark_protocol::placement::{Destination, MoveAction, MoveStatus};
+use tidemark_protocol::placement::{Destination, MoveAction, MoveReport, MoveStatus};
 use tidemark_protocol::{Failure, Operation};
 use tidemark_router::forwarder::Effect;
 
@@ -45,9 +46,14 @@ async fn answer(
         let action = action(call.body())?;
         let (call, action) = (&call, &action);
         let work = |options| async move {
-            let operation = Operation::Move(call.resolved(&options)?, action.clone());
+            let database = call.resolved(&options)?;
+            let operation = Operation::Move(database, action.clone());
             let status: MoveStatus = caller.change(operation, &options).await?;
-            Ok(envelope::success(&status, None))
+            let mut changed_at = None;
+            if *action == MoveAction::Status {
+                changed_at = caller.last_move_ms(database).await?.map(timestamp);
+            }
+            Ok(envelope::success(&MoveReport { status, changed_at }, None))
         };
         let asked = match action {
             MoveAction::Status => {

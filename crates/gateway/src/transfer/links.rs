@@ -157,6 +157,15 @@ impl<F: Clone> Links<F> {
         }
     }
 
+    /// Forgets the files of a database. The name of a download begins with its database's UUID.
+    pub(crate) fn forget(&mut self, database: DatabaseId) {
+        let uuid = database.to_string();
+        self.slots.retain(|_, slot| slot.database != database);
+        self.uploads.retain(|(of, _), _| *of != database);
+        self.downloads
+            .retain(|_, (download, _)| !download.name.starts_with(&uuid));
+    }
+
     /// Forgets what is too old.
     pub(crate) fn expire(&mut self, now: Instant) {
         self.slots.retain(|_, slot| now < slot.expires);

@@ -146,8 +146,8 @@ impl Consumer {
                 returns_at,
             },
             source: None,
+            registration: Registration::new(gateway, credential, &database, &alarm)?,
             search: Search::new(gateway, database),
-            registration: Registration::new(gateway, credential, &alarm)?,
             alarm,
             throttle: Throttle::default(),
         }))
@@ -220,6 +220,7 @@ impl Consumer {
             Item::Changes { cursor, rows, json } => {
                 self.throttle
                     .count(&self.search.gateway, &self.registration, rows);
+                self.search.count_usage(rows, json.len());
                 let etags = Vec::new();
                 Ok(Message::Data {
                     json,

@@ -32,12 +32,14 @@ use tidemark_router::{Attempt, Routable};
 
 use self::cache_control::{CacheControl, Lifetime};
 use self::parameters::{Parameters, Query};
+use super::tokens::check_restrictions;
 use crate::access::{Caller, Credential};
 use crate::gateway::{Gateway, Shared};
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, NamePath};
 use crate::http::{cors, envelope, header};
 use crate::metrics::Route;
+use crate::usage;
 
 /// Carries `Cache-Control` between nodes. Any client can ask as a node does, and no cache must keep what it then gets: the
 /// answer may be compressed in a way that only nodes undo.
@@ -71,7 +73,9 @@ pub(crate) async fn run(
         // The request gets no further than to hear of its mistake.
         Err(_) => credential.for_its_database(),
     };
-    let caller = &gateway.caller_of(Route::CachedQuery, &credential);
+    let caller = &gateway
+        .caller_of(Route::CachedQuery, &credential)
+        .entered_at(&head);
     let work = async {
         let (database, query) = (database?, query?);
         paths::check_database(&database)?;
@@ -150,6 +154,10 @@ impl Routable for Get<'_> {
         match queries.read(read).await? {
             ReadOutcome::Answer(answer) => {
                 caller.count_rows(database, answer.tally.rows_read);
+                caller.count_usage(
+                    database,
+                    &usage::of_answer(&answer.tally, answer.body.json.len()),
+                );
                 Ok(Attempt::Done(self.respond(database, answer)))
             }
             ReadOutcome::Forward(why) => Ok(Attempt::Forward(why)),
@@ -192,6 +200,7 @@ impl Get<'_> {
             () = gateway.sockets.closing.cancelled() => Err(unavailable("this node is stopping")),
         };
         gateway.recheck(&mut self.credential.clone())?;
+        check_restrictions(gateway, self.credential, self.database)?;
         response
     }
 

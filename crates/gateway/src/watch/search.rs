@@ -14,17 +14,18 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use tidemark_host::{Backoff, jitter};
 use tidemark_protocol::d1::malformed;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Right, Why};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Region, RequestId, Right, Why};
 use tidemark_router::forwarder::{Outgoing, Upgrades};
 use tidemark_router::{Access, Attempt, Routable};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::relay::Relay;
-use crate::access::{Caller, Credential};
+use crate::access::{Caller, Credential, entry_region};
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{OWN, no_database};
 use crate::metrics::Route;
+use crate::usage;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -76,6 +77,8 @@ pub(super) struct Search<O: Open> {
     pub(super) uuid: Option<DatabaseId>,
     /// The subscriber is another node, which does all further searching itself.
     pub(super) is_for_node: bool,
+    /// The region of that node.
+    entry: Option<Region>,
     /// When the source was found, or this node was last tried in its place.
     tried_at: Instant,
     /// When the source sent its first message.
@@ -100,6 +103,7 @@ impl<O: Open> Search<O> {
             name,
             uuid: None,
             is_for_node: false,
+            entry: None,
             tried_at: Instant::now(),
             works_since: None,
             outage: None,
@@ -113,6 +117,17 @@ impl<O: Open> Search<O> {
             .map_or_else(|| self.name.clone(), |uuid| uuid.to_string())
     }
 
+    /// Counts what a source at this node has read and sent for the subscriber.
+    pub(super) fn count_usage(&self, rows: u64, bytes: usize) {
+        if let Some(uuid) = self.uuid {
+            self.gateway.guard.count_usage(
+                uuid,
+                self.entry.as_ref(),
+                &usage::sent(rows, bytes as u64),
+            );
+        }
+    }
+
     /// Finds the first source, within the subscriber's request. The inner error tells another node where to ask instead.
     pub(super) async fn first(
         &mut self,
@@ -123,6 +138,7 @@ impl<O: Open> Search<O> {
     ) -> Result<Result<Found<O::Local>, Response>, Failure> {
         let options = RequestOptions::read(&head.headers)?;
         self.is_for_node = options.forwarded;
+        self.entry = entry_region(head);
         let mut opening = Opening::new(&self.gateway, caller, &self.name, wanted, credential)?;
         // Clients would not try again after 408.
         let late = |mut failure: Failure| {

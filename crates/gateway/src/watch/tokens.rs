@@ -1,4 +1,4 @@
-//! Counts the subscriptions of each token, and ends them when the token is no longer valid.
+//! Counts the subscriptions of each token, and ends them when the token is no longer valid or their database is suspended.
 //!
 //! One task checks each token twice a second, however many subscribers share it. It runs only while there are any. It also
 //! ends all subscriptions when the server stops.
@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::access::Credential;
 use crate::gateway::Gateway;
+use crate::metrics::Route;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A subscriber that is further over its rate gets 429, because a longer pause would look like a dead connection.
@@ -35,13 +36,20 @@ struct Table {
 struct Token {
     text: Arc<str>,
     credential: Mutex<Credential>,
-    alarms: Mutex<BTreeMap<u64, Arc<Notify>>>,
+    subscriptions: Mutex<BTreeMap<u64, Arc<Subscription>>>,
+}
+
+struct Subscription {
+    /// Its name or UUID.
+    database: Box<str>,
+    alarm: Arc<Notify>,
     failure: OnceLock<Failure>,
 }
 
 /// One socket, watch or stream of a token.
 pub(super) struct Registration {
     token: Arc<Token>,
+    subscription: Arc<Subscription>,
     number: u64,
     credential: Credential,
 }
@@ -51,6 +59,7 @@ impl Registration {
     pub(super) fn new(
         gateway: &Arc<Gateway>,
         mut credential: Credential,
+        database: &str,
         alarm: &Arc<Notify>,
     ) -> Result<Self, Failure> {
         check(gateway, &mut credential)?;
@@ -66,22 +75,27 @@ impl Registration {
             Arc::new(Token {
                 text,
                 credential: Mutex::new(credential.clone()),
-                alarms: Mutex::default(),
-                failure: OnceLock::new(),
+                subscriptions: Mutex::default(),
             })
         });
-        let mut alarms = token.alarms.lock();
+        let mut subscriptions = token.subscriptions.lock();
         let max = gateway.admission.limits().token_subscriptions_max;
-        if alarms.len() >= max && credential.owner().is_some() {
+        if subscriptions.len() >= max && credential.owner().is_some() {
             let text = format!(
                 "this token has {max} sockets, watches and streams at this node, which is its limit"
             );
             return Err(Failure::overloaded(text));
         }
-        alarms.insert(number, Arc::clone(alarm));
+        let subscription = Arc::new(Subscription {
+            database: database.into(),
+            alarm: Arc::clone(alarm),
+            failure: OnceLock::new(),
+        });
+        subscriptions.insert(number, Arc::clone(&subscription));
         let token = Arc::clone(token);
         Ok(Self {
             token,
+            subscription,
             number,
             credential,
         })
@@ -93,19 +107,51 @@ impl Registration {
 
     /// Fails once the subscription must end.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        self.token.failure.get().cloned().map_or(Ok(()), Err)
+        self.subscription.failure.get().cloned().map_or(Ok(()), Err)
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.token.alarms.lock().remove(&self.number);
+        self.token.subscriptions.lock().remove(&self.number);
     }
 }
 
 fn check(gateway: &Gateway, credential: &mut Credential) -> Result<(), Failure> {
     let checked = gateway.recheck(credential);
     checked.inspect_err(|failure| gateway.guard.audit.refuse(&credential.who(), None, failure))
+}
+
+/// Fails if a restriction of a database that this node holds shuts the token out. Otherwise the node that holds it checks that.
+pub(super) fn check_restrictions(
+    gateway: &Gateway,
+    credential: &Credential,
+    database: &str,
+) -> Result<(), Failure> {
+    let Some(database) = gateway.names.resolve(database) else {
+        return Ok(());
+    };
+    let caller = gateway.caller_of(Route::Live, &credential.clone().for_its_database());
+    caller.check_restrictions(database)
+}
+
+/// Ends all subscriptions of a token that has failed its check, or else those that a restriction forbids.
+fn end_refused(gateway: &Gateway, token: &Token, checked: &Result<(), Failure>) {
+    let credential = token.credential.lock();
+    let mut by_database = BTreeMap::new();
+    let subscriptions = token.subscriptions.lock();
+    for subscription in subscriptions.values() {
+        let database = &*subscription.database;
+        let allowed = by_database.entry(database).or_insert_with(|| {
+            checked
+                .clone()
+                .and_then(|()| check_restrictions(gateway, &credential, database))
+        });
+        if let Err(failure) = allowed {
+            subscription.failure.get_or_init(|| failure.clone());
+            subscription.alarm.notify_one();
+        }
+    }
 }
 
 async fn check_all(gateway: Arc<Gateway>) {
@@ -117,7 +163,9 @@ async fn check_all(gateway: Arc<Gateway>) {
             .is_none();
         let tokens: Vec<_> = {
             let mut table = table.lock();
-            table.tokens.retain(|_, it| !it.alarms.lock().is_empty());
+            table
+                .tokens
+                .retain(|_, it| !it.subscriptions.lock().is_empty());
             if table.tokens.is_empty() {
                 table.is_checked = false;
                 return;
@@ -131,12 +179,11 @@ async fn check_all(gateway: Arc<Gateway>) {
                 )),
                 false => check(&gateway, &mut token.credential.lock()),
             };
-            if let Err(failure) = checked {
+            if checked.is_err() {
                 // Once it has left the table, no subscriber can join it and miss the alarm.
                 table.lock().tokens.remove(&token.text);
-                token.failure.get_or_init(|| failure);
-                token.alarms.lock().values().for_each(|it| it.notify_one());
             }
+            end_refused(&gateway, &token, &checked);
             // After a change of keys, each check verifies a signature.
             consume_budget().await;
         }

@@ -40,6 +40,7 @@ async fn create_answers_the_whole_object() {
         jurisdiction: None,
         replicated: true,
         size_limit: None,
+        attributes: Default::default(),
     };
     assert_eq!(
         server.node.created(),

@@ -233,6 +233,7 @@ fn info(uuid: &str, name: &str) -> DatabaseInfo {
         jurisdiction: None,
         replicated: true,
         size_limit: None,
+        restrictions: Default::default(),
         file_size: 8192,
         num_tables: 2,
         primary_region: region(),
@@ -523,6 +524,7 @@ impl Double {
                 jurisdiction: create.jurisdiction.clone(),
                 replicated: create.replicated,
                 size_limit: create.size_limit,
+                restrictions: Default::default(),
                 ..info("aaaaaaaa-0000-7000-8000-000000000001", &create.name)
             };
             state.created.push((create, request));

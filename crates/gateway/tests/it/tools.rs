@@ -35,6 +35,8 @@ async fn replication_is_changed_by_put_and_patch() {
             EditDatabase {
                 replicated,
                 size_limit: None,
+                access: None,
+                rotates_tokens: false,
             },
             Some(KNOWN.parse().unwrap()),
         )

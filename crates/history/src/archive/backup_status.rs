@@ -14,7 +14,7 @@ use super::files::{failed, remove_if_present};
 use super::{Archive, HistoryError};
 
 /// This file holds the name of the folder's backup.
-const NAME_FILE: &str = "copy";
+pub(super) const NAME_FILE: &str = "copy";
 
 /// This file lists the stores of the last start, one a line.
 const STORES_FILE: &str = "copy-places";
@@ -42,6 +42,8 @@ pub(crate) struct UploadStatus {
     pub(crate) stopped: Gauge,
     /// Counts the old objects that the store did not remove in the last pass.
     pub(crate) unremoved: Gauge,
+    /// It is 1 if the store did not remove objects with erased data in the last pass.
+    pub(crate) keeps_erased: Gauge,
     pub(crate) batches: watch::Sender<NeededBatches>,
 }
 

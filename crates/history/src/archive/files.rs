@@ -36,6 +36,11 @@ impl Archive {
         taken.map_err(|_| HistoryError::Stopped)
     }
 
+    /// Tells a running restore test that files or objects may be missing from now on.
+    pub(crate) fn note_removal(&self) {
+        self.shared.removals.fetch_add(1, Ordering::AcqRel);
+    }
+
     /// Counts the sweeps that removed files.
     pub(crate) fn removals(&self) -> usize {
         self.shared.removals.load(Ordering::Acquire)

@@ -96,7 +96,7 @@ impl Archive {
         link: Link,
         horizon_ms: u64,
     ) -> Result<(), HistoryError> {
-        let (database, origin) = (link.database, link.origin);
+        let origin = link.origin;
         let is_expired = self.read(origin.database, move |parent| {
             let folder = parent.directory();
             let deleted_ms =
@@ -107,6 +107,12 @@ impl Archive {
         if !is_expired.await? {
             return Ok(());
         }
+        self.detach(link).await
+    }
+
+    /// Replaces a link by an image.
+    pub(super) async fn detach(&self, link: Link) -> Result<(), HistoryError> {
+        let (database, origin) = (link.database, link.origin);
         let (directory, scratch) = (self.directory(database), self.scratch(database));
         let alone = Arc::clone(&self.reading).write_owned().await;
         let shared = Arc::clone(&self.shared);

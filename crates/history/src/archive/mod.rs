@@ -8,7 +8,7 @@
 //! 2. The [`writer`] compresses some seconds of transactions at once into the files of `tidemark_archive`, and notes in
 //!    the [`ends_file`] how far they go.
 //! 3. The files are synced before the log is purged ([`Archive::sync`]). After a crash, the log replays the rest.
-//! 4. [`retention`] removes what is too old, and more when the disk gets full.
+//! 4. [`retention`] removes what is too old, and more when the disk gets full. [`erasure`] removes whole histories at once.
 //! 5. [`restore_test`] regularly rebuilds the states and compares their checksums.
 //! 6. [`backfill`] gets from other members what this voter missed. A recovered cell begins with the history of the lost one
 //!    ([`inherit`]).
@@ -25,6 +25,7 @@ mod branch_file;
 mod coverage;
 pub(crate) mod disk_space;
 mod ends_file;
+mod erasure;
 mod error;
 mod files;
 mod idle;
@@ -64,6 +65,7 @@ use self::backup_status::BackupStatus;
 use self::coverage::Coverage;
 pub use self::coverage::history_is_whole;
 use self::ends_file::EndsFile;
+pub(crate) use self::erasure::Erased;
 pub use self::error::HistoryError;
 pub(crate) use self::files::remove_if_present;
 pub use self::inherit::{RestoredCell, inherit_history};
@@ -125,6 +127,9 @@ pub struct Archive {
     scratches: AtomicUsize,
     /// Readers of files share this lock. A sweep holds it exclusively.
     reading: Arc<RwLock<()>>,
+    /// This lock is held during a sweep or an erasure, because each reads the links anew.
+    removing: tokio::sync::Mutex<()>,
+    erased: parking_lot::Mutex<Erased>,
     past_states: PastStates,
     /// This lock is held while a past state is rebuilt.
     rebuilding: Arc<tokio::sync::Mutex<()>>,
@@ -193,6 +198,8 @@ impl Archive {
             beginning: tokio::sync::Mutex::default(),
             scratches: AtomicUsize::new(0),
             reading: Arc::default(),
+            removing: tokio::sync::Mutex::default(),
+            erased: parking_lot::Mutex::default(),
             past_states: PastStates::default(),
             rebuilding: Arc::default(),
             tests,

@@ -350,4 +350,13 @@ impl Archive {
             let _ = self.on_thread(move || drop(dropped)).await;
         }
     }
+
+    /// Drops the cached states of a database.
+    pub(super) async fn forget_past_states(&self, database: LocalId) -> Result<(), HistoryError> {
+        let dropped: Vec<_> = {
+            let mut cached = self.past_states.cached.lock();
+            cached.extract_if(.., |it| it.key.0 == database).collect()
+        };
+        self.on_thread(move || drop(dropped)).await
+    }
 }

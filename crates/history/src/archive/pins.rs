@@ -55,23 +55,28 @@ impl RetentionPins {
 
     /// Returns the oldest pinned state of a database.
     pub(super) fn oldest(&self, database: LocalId, databases: &dyn Databases) -> Option<Position> {
-        let (requested, listed) = (self.requested(), self.listed.borrow());
-        let requested = requested.iter().map(|(origin, _)| origin);
+        let requested = self.requested();
+        let requested = requested.iter().map(|(origin, _)| *origin);
         let requested = requested.filter(|origin| origin.database == database);
+        let linked = self.links_to(database).into_iter().map(|link| link.origin);
+        let all = requested
+            .chain(self.awaited(database, databases))
+            .chain(linked);
+        all.map(|origin| origin.position).min_by(Position::age)
+    }
+
+    /// Returns the states of a database that listed branches need, because they lack their content.
+    pub(super) fn awaited(&self, database: LocalId, databases: &dyn Databases) -> Vec<Origin> {
         let is_empty = |branch| {
             databases
                 .position(branch)
                 .is_none_or(|at| at.seq == Seq::ZERO)
         };
+        let listed = self.listed.borrow();
         let listed = listed.iter().flatten();
-        let listed =
+        let awaited =
             listed.filter(|(branch, origin)| origin.database == database && is_empty(*branch));
-        let all = requested.chain(listed.map(|(_, origin)| origin));
-        let linked = self.links_to(database).into_iter().map(|link| link.origin);
-        all.copied()
-            .chain(linked)
-            .map(|origin| origin.position)
-            .min_by(Position::age)
+        awaited.map(|(_, origin)| *origin).collect()
     }
 
     /// Returns the links that lead to the history of `parent`.

@@ -71,6 +71,7 @@ impl Archive {
         if !self.pins.are_known().await {
             return;
         }
+        let _alone = self.removing.lock().await;
         let folders = match self.pin_links().await {
             Ok(folders) => folders,
             Err(HistoryError::Stopped) => return,

@@ -1,7 +1,8 @@
 //! Uploads a node's history to its backup, for as long as the node runs.
 //!
 //! 1. A *pass* compares all files with the store and uploads what is missing. Then it removes what has been obsolete for a
-//!    day ([`obsolete_objects`]). There is one pass at the start, and one each day.
+//!    day ([`obsolete_objects`]). There is one pass at the start, and one each day. An erasure is followed by a pass too,
+//!    which at once removes the objects of the erased databases, and all earlier batches.
 //! 2. During and between passes, the uploader sends the new bytes every few seconds. It syncs them first: the backup must
 //!    not have bytes that a power cut takes from the local files.
 //! 3. After the bytes, it uploads how far their histories go now ([`ends`]).
@@ -32,7 +33,7 @@ use super::object_names::{
 use super::store::Remaining;
 use super::{BackupError, BackupStore, ends, io};
 use crate::Databases;
-use crate::archive::{Archive, HistoryError, SyncedFiles};
+use crate::archive::{Archive, Erased, HistoryError, SyncedFiles};
 
 /// The time between two uploads of new bytes.
 const UPLOAD_EVERY: Duration = Duration::from_secs(10);
@@ -40,6 +41,8 @@ const UPLOAD_EVERY: Duration = Duration::from_secs(10);
 const PASS_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// The time between two passes while a database is not uploaded because its jurisdiction is unknown.
 const AGAIN_EVERY: Duration = Duration::from_secs(3600);
+/// The pass after an erasure waits for so many times as long as the last pass took, so that erasures share their passes.
+const ERASURE_WAIT_FACTOR: u32 = 20;
 /// A longer range becomes an object of its own.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
 /// The pause after a failure of the store grows from the first value to the second.
@@ -122,6 +125,8 @@ pub(super) struct Uploader {
     /// Counts the bytes of all batches so far.
     batch_bytes: u64,
     looked: Instant,
+    /// The number of the newest erasure that a pass has seen.
+    seen_erasure: u64,
 }
 
 /// The objects in the store.
@@ -170,6 +175,7 @@ impl Uploader {
             rounds: 0,
             batch_bytes: 0,
             looked: Instant::now(),
+            seen_erasure: 0,
             archive,
         })
     }
@@ -187,24 +193,37 @@ impl Uploader {
         }
         retry.end();
         loop {
+            let began = Instant::now();
             self.pass().await?;
-            let passed = Instant::now();
-            while passed.elapsed() < self.pass_after() {
+            let (passed, took) = (Instant::now(), began.elapsed());
+            let is_erased = self.archive.backup_erasure().await? >= self.seen_erasure;
+            while passed.elapsed() < self.pass_after(took, is_erased) {
                 sleep(UPLOAD_EVERY).await;
                 self.upload_changes().await?;
             }
         }
     }
 
-    fn pass_after(&self) -> Duration {
+    /// Returns the time between the last pass and the next. `is_erased` says whether the last one has removed all that it should.
+    fn pass_after(&self, took: Duration, is_erased: bool) -> Duration {
+        if self.archive.erased().number > self.seen_erasure {
+            return AGAIN_EVERY.min(took * ERASURE_WAIT_FACTOR);
+        }
         let is_lacking = self.name_prefixes.values().any(Option::is_none);
-        if is_lacking { AGAIN_EVERY } else { PASS_EVERY }
+        if is_lacking || !is_erased {
+            AGAIN_EVERY
+        } else {
+            PASS_EVERY
+        }
     }
 
     /// Compares all files with the store, uploads what it lacks, and removes obsolete objects.
     pub(super) async fn pass(&mut self) -> Result<(), TaskError> {
         let (first_batch, bytes_before) = (self.next_batch(), self.batch_bytes);
-        let stored = self.stored().await?;
+        // No later batch has anything of these, because their local files are gone.
+        let erased = self.archive.erased();
+        self.seen_erasure = erased.number;
+        let mut stored = self.stored().await?;
         let databases = self.archive.histories().await?;
         if self.ahead.is_none() {
             self.ahead = Some(databases.iter().copied().collect());
@@ -269,7 +288,64 @@ impl Uploader {
         if !stored.is_complete {
             self.create(COMPLETE, Bytes::new()).await?;
         }
+        self.remove_erased(&mut stored, &here, &erased).await?;
         self.remove_obsolete(stored, &here).await
+    }
+
+    /// Removes the objects of erased databases and of cancelled moves. After a new erasure it removes the batches from before this
+    /// pass too, unless a restore test fails: then one of them may be what saves another database.
+    async fn remove_erased(
+        &mut self,
+        stored: &mut Stored,
+        here: &HashSet<String>,
+        erased: &Erased,
+    ) -> Result<(), TaskError> {
+        let gone = stored.files.keys().filter(|file| !here.contains(*file));
+        let mut unwanted = HashSet::new();
+        for database in HashSet::<_>::from_iter(gone.filter_map(|file| database_of(file))) {
+            if erased.databases.contains(&database)
+                || self.databases.is_cancelled_copy(database).await
+            {
+                unwanted.insert(database);
+            }
+        }
+        let is_unwanted =
+            |file: &String| database_of(file).is_some_and(|it| unwanted.contains(&it));
+        let files = stored.files.extract_if(.., |file, _| is_unwanted(file));
+        let mut names = Vec::from_iter(files.flat_map(|(_, parts)| parts).map(|part| part.name));
+        let ends_erasure = erased.number > self.archive.backup_erasure().await?
+            && self.archive.failed_backups().await?.is_empty();
+        if ends_erasure {
+            let batches = stored.batches.extract_if(.., |(name, _)| is_batch(name));
+            names.extend(batches.map(|(name, _)| name));
+            self.archive.note_removal();
+        }
+        let Remaining { count, error } = self.remove_while_uploading(names).await?;
+        self.archive
+            .upload_status()
+            .keeps_erased
+            .set(i64::from(count > 0));
+        if let Some(error) = error {
+            tracing::warn!(
+                objects = count,
+                error = with_causes(&error),
+                "the store did not remove objects that have erased data"
+            );
+        } else if ends_erasure && count == 0 {
+            self.archive.note_backup_erasure(erased.number).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_while_uploading(&mut self, names: Vec<String>) -> Result<Remaining, TaskError> {
+        let store = self.store.clone();
+        let mut removal = pin!(remove(&store, names));
+        loop {
+            match timeout(UPLOAD_EVERY, &mut removal).await {
+                Ok(left) => return Ok(left),
+                Err(_) => self.upload_changes().await?,
+            }
+        }
     }
 
     /// Removes objects that are superseded or too old. It removes none while a database fails its restore test, because an
@@ -287,14 +363,7 @@ impl Uploader {
         }
         let moment = (self.archive.now_ms(), self.archive.retention_ms());
         let old = obsolete_objects(stored, here, &mut self.gone, moment);
-        let store = self.store.clone();
-        let mut removal = pin!(remove(&store, old));
-        let Remaining { count, error } = loop {
-            match timeout(UPLOAD_EVERY, &mut removal).await {
-                Ok(left) => break left,
-                Err(_) => self.upload_changes().await?,
-            }
-        };
+        let Remaining { count, error } = self.remove_while_uploading(old).await?;
         let unremoved = &self.archive.upload_status().unremoved;
         unremoved.set(i64::try_from(count).unwrap_or(i64::MAX));
         if let Some(error) = error {

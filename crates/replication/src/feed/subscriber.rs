@@ -70,6 +70,10 @@ impl Subscriber {
         }
     }
 
+    pub(super) fn has_catalogue(&self) -> bool {
+        self.state.lock().followed.contains(&LocalId::CATALOGUE)
+    }
+
     /// Resolves when there may be something to send.
     pub(crate) async fn wait_for_changes(&self) {
         self.wake.notified().await;

@@ -212,6 +212,12 @@ settings! {
     #[arg(long, env = "TIDEMARK_TOKEN_KEY_FILE", value_name = "FILE")]
     token_key_file: PathBuf => token_key_file: Option<PathBuf> = None;
 
+    /// Private key with which Turso's Platform API mints tokens, in PEM
+    ///
+    /// Give it to the voters of the home cell, and add its public part to --token-key-file at all nodes.
+    #[arg(long, env = "TIDEMARK_TOKEN_SIGNING_KEY", value_name = "FILE")]
+    token_signing_key: PathBuf => token_signing_key: Option<PathBuf> = None;
+
     /// Accepted values of a signed token's claim `aud`
     ///
     /// A token that has this claim must name one of them.

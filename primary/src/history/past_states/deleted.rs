@@ -20,7 +20,7 @@ use tidemark_protocol::{
 use tokio::time::{sleep, timeout};
 
 use super::{PastStates, still_fetching};
-use crate::catalogue::{last_positions, read_deletions};
+use crate::catalogue::{erasures, last_positions, read_deletions};
 
 /// How long to wait until the catalogue lists a database that has files here.
 const CATALOGUE_WAIT: Duration = Duration::from_secs(30);
@@ -294,6 +294,11 @@ impl PastStates {
         let has_enough = deletions.iter().any(is_enough);
         deletions.extend(self.look_up_all(others, has_enough).await?);
         deletions.retain(is_meant);
+        // A name must not pass to an earlier database because the last one was erased.
+        if name.is_none() {
+            let erased = erasures::local_ids(&self.catalogue).await?;
+            deletions.retain(|it| !erased.contains(&it.entry.id));
+        }
         deletions.sort_by_key(|it| (it.deleted_ms, it.entry.id.to_bytes()));
 
         let listed = deletions.into_iter().rev().map(|it| DeletedDatabase {
@@ -308,6 +313,7 @@ impl PastStates {
 
     /// Looks up a database that a client deleted in this cell.
     pub(crate) async fn deleted_as(&self, uuid: DatabaseId) -> Result<Deletion, Failure> {
+        erasures::refuse_erased(&self.catalogue, uuid).await?;
         let is_meant = |it: &Deletion| it.entry.uuid == uuid && it.entry.hidden().is_none();
         let first = LocalId::first(uuid);
         let recorded = self.recorded(Some(first)).await?;
@@ -360,7 +366,7 @@ impl PastStates {
         last.await.map_err(unreadable)
     }
 
-    async fn recorded(&self, only: Option<LocalId>) -> Result<Vec<Deletion>, Failure> {
+    pub(crate) async fn recorded(&self, only: Option<LocalId>) -> Result<Vec<Deletion>, Failure> {
         let handle = self.databases.handle(LocalId::CATALOGUE).await?;
         let context = &self.databases.context;
         let read = context.on_sql_thread(move || read_deletions(handle.database(), only));

@@ -118,7 +118,12 @@ async fn retry_beside_its_first_try_is_answered_with_the_database_that_exists() 
     let leader = primary.resources.leader().unwrap();
     for number in 1..=20 {
         let (name, request) = (format!("new-{number}"), RequestId::from_bytes([number; 16]));
-        let create = || leader.create(with_settings_of(&entry, name.clone()), Some(request));
+        let create = || {
+            leader.create(
+                with_settings_of(&entry, name.clone(), Default::default()),
+                Some(request),
+            )
+        };
         let (first, retry) = tokio::join!(create(), create());
         let uuid = primary.resolve(&name).unwrap();
         assert_eq!((first.unwrap().uuid, retry.unwrap().uuid), (uuid, uuid));

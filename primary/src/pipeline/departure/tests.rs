@@ -101,6 +101,8 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
     let edit = EditDatabase {
         replicated: Some(false),
         size_limit: None,
+        access: None,
+        rotates_tokens: false,
     };
     let cells = Cells {
         own: CellId::HOME,

@@ -133,6 +133,11 @@ impl Caller<'_> {
         Ok(deleted)
     }
 
+    pub(crate) async fn last_move_ms(&self, database: DatabaseId) -> Result<Option<u64>, Failure> {
+        self.check(database, Right::Administer)?;
+        self.guard.node.last_move_ms(database).await
+    }
+
     pub(crate) fn revoked(&self) -> Result<Vec<RevokedToken>, Failure> {
         self.check_everywhere(Right::Administer)?;
         Ok(self.guard.node.revoked())

@@ -95,7 +95,7 @@ impl Access for Caller<'_> {
     }
 
     fn refuse_name(&self, name_or_id: &str) -> Failure {
-        let failure = Failure::lacks(required_right(self.route));
+        let failure = self.explained(Failure::lacks(required_right(self.route)));
         self.refuse(failure, || Some(Object::named(name_or_id)))
     }
 

@@ -1,5 +1,8 @@
 //! Performs a caller's operations, each by its [`Rule`].
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use tidemark_host::Deadline;
 use tidemark_protocol::node::{Gives, Performed, Rule, Target};
 use tidemark_protocol::{
@@ -10,6 +13,7 @@ use tidemark_router::outcome::await_outcome;
 use super::Caller;
 use crate::access::audit::Object;
 use crate::http::options::RequestOptions;
+use crate::usage;
 
 impl Caller<'_> {
     /// Performs an operation that changes nothing. `T` is the type of its result.
@@ -45,19 +49,21 @@ impl Caller<'_> {
 
     async fn perform(
         &self,
-        operation: Operation,
+        mut operation: Operation,
         deadline: Deadline,
         request: Option<RequestId>,
     ) -> Result<Performed, Failure> {
+        let sent = count_output(&mut operation);
         let rule = operation.rule();
-        let rights = rule.target.database().map(|it| self.rights(it));
+        let database = rule.target.database();
+        let rights = database.map(|it| self.rights(it));
         let call = deadline.call(rights.unwrap_or(Rights::NONE), request);
         self.check_rule(rule, call).await?;
         let event = rule
             .event
             .map(|action| (action, self.object_of(rule.target)));
         let work = self.guard.node.perform(call, operation);
-        match event {
+        let performed = match event {
             Some((action, object)) => {
                 self.guard
                     .audit
@@ -65,7 +71,17 @@ impl Caller<'_> {
                     .await
             }
             None => work.await,
+        };
+        let used = match (&performed, sent) {
+            (Ok(Performed::Answer(import)), _) if !import.repeated => {
+                Some(usage::of_answer(&import.tally, 0))
+            }
+            (_, sent) => sent.map(|bytes| usage::sent(0, bytes.load(Ordering::Relaxed))),
+        };
+        if let Some((database, used)) = database.zip(used) {
+            self.count_usage(database, &used);
         }
+        performed
     }
 
     async fn check_rule(&self, rule: Rule<'_>, call: Call) -> Result<(), Failure> {
@@ -76,7 +92,7 @@ impl Caller<'_> {
             Target::Name(name) => self.check_name(name, rule.right)?,
             Target::Template(from) => self.check_template(from)?,
             Target::Pattern(pattern) => self.check_pattern(pattern, rule.right)?,
-            Target::Cluster(_) => self.check_everywhere(rule.right)?,
+            Target::Cluster(_) | Target::Lineage(_) => self.check_everywhere(rule.right)?,
         }
         match rule.gives {
             Gives::Nothing | Gives::Rows => {}
@@ -91,7 +107,8 @@ impl Caller<'_> {
             | Target::Name(_)
             | Target::Template(_)
             | Target::Pattern(_)
-            | Target::Cluster(_) => Ok(()),
+            | Target::Cluster(_)
+            | Target::Lineage(_) => Ok(()),
         }
     }
 
@@ -120,11 +137,31 @@ impl Caller<'_> {
     /// Returns the object of an operation's audit event.
     fn object_of(&self, target: Target<'_>) -> Object {
         match target {
-            Target::Database(id) | Target::Renamed(id, _) => self.object(id),
+            Target::Database(id) | Target::Renamed(id, _) | Target::Lineage(id) => self.object(id),
             Target::Name(name) | Target::Cluster(name) => Object::named(name),
             Target::Pattern(pattern) => Object::named(&pattern.to_string()),
             Target::Template(from) => Object::named(&from.name).out_of(Some(from.template.clone())),
             Target::Copy(source, name) => Object::named(name).out_of(self.guard.node.name(source)),
         }
     }
+}
+
+/// Has the bytes counted that an operation writes to its output, if it has one.
+fn count_output(operation: &mut Operation) -> Option<Arc<AtomicU64>> {
+    let (Operation::Export(.., output)
+    | Operation::ExportPast(.., output)
+    | Operation::Pull(.., output)) = operation
+    else {
+        return None;
+    };
+    let (sent, mut write) = (
+        Arc::<AtomicU64>::default(),
+        std::mem::replace(output, Box::new(|_| false)),
+    );
+    let counted = Arc::clone(&sent);
+    *output = Box::new(move |piece| {
+        counted.fetch_add(piece.len() as u64, Ordering::Relaxed);
+        write(piece)
+    });
+    Some(sent)
 }

@@ -7,6 +7,7 @@ use futures_util::future::Either;
 use tidemark_host::Deadline;
 use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
 use tidemark_protocol::node::Answer;
+use tidemark_protocol::usage::Usage;
 use tidemark_protocol::{
     DatabaseId, Execute, Executed, Failure, FailureKind, RequestId, Right, Statement,
 };
@@ -15,6 +16,7 @@ use super::Caller;
 use crate::access::audit::Principal;
 use crate::access::transaction_owners::{Holder, Transaction};
 use crate::http::options::RequestOptions;
+use crate::usage;
 
 impl Caller<'_> {
     /// Returns a request for [`Self::execute`], under the contract and the deadline of `options`.
@@ -56,12 +58,13 @@ impl Caller<'_> {
             }
         });
         // Only SQLite knows which rights the statements need.
-        done.map_err(
-            move |failure| match failure.kind == FailureKind::Forbidden {
-                true => self.refuse(failure, || Some(self.object(database))),
+        done.map_err(move |failure| {
+            self.count_failure(database, &failure);
+            match failure.kind == FailureKind::Forbidden {
+                true => self.refuse(self.explained(failure), || Some(self.object(database))),
                 false => failure,
-            },
-        )
+            }
+        })
     }
 
     /// A write transaction blocks other writers, so beginning one needs the right to write. The node checks the
@@ -98,6 +101,13 @@ impl Caller<'_> {
             allowed.and_then(|()| holder.map_or(Ok(false), |holder| self.may_take(&step, holder)));
         let (is_new, allowed) = (matches!(is_new, Ok(true)), is_new.map(drop));
         let done = if_allowed(allowed, move || self.guard.node.step(step));
+        let done = done.map_ok(move |mut result| {
+            if let StepResult::Refused { failure, .. } = &mut result {
+                self.count_failure(database, failure);
+                *failure = self.explained(failure.clone());
+            }
+            result
+        });
         done.inspect_ok(move |result| {
             if let StepResult::Answer(answer) = result {
                 self.count(database, answer);
@@ -152,11 +162,27 @@ impl Caller<'_> {
         is_new.map_err(|failure| self.refuse(failure, || Some(self.object(step.database))))
     }
 
-    /// Counts the rows that the request has read.
+    /// Counts a request for the rate limit and for the usage.
     fn count(&self, database: DatabaseId, answer: &Answer) {
-        // A repeated answer was counted the first time.
-        if !answer.repeated {
+        // A repeated answer was counted the first time. BEGIN and COMMIT are no statements here.
+        if !answer.repeated && answer.tally.statements > 0 {
             self.count_rows(database, answer.tally.rows_read);
+            self.count_usage(
+                database,
+                &usage::of_answer(&answer.tally, answer.results.len()),
+            );
+        }
+    }
+
+    /// Counts a failure that the statements themselves have caused.
+    fn count_failure(&self, database: DatabaseId, failure: &Failure) {
+        if matches!(
+            failure.kind,
+            FailureKind::Sql | FailureKind::TooLarge | FailureKind::Deadline
+        ) {
+            let mut usage = Usage::default();
+            usage.failures = 1;
+            self.count_usage(database, &usage);
         }
     }
 }

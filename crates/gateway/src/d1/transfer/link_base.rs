@@ -24,7 +24,7 @@ pub(super) enum Purpose {
 
 /// The scheme, host and path prefix of a client's links.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct LinkBase {
+pub(crate) struct LinkBase {
     scheme: &'static str,
     host: Authority,
     prefix: String,
@@ -32,7 +32,7 @@ pub(super) struct LinkBase {
 
 impl LinkBase {
     /// Reads them from the client's headers.
-    pub(super) fn back(headers: &HeaderMap) -> Result<Self, Failure> {
+    pub(crate) fn back(headers: &HeaderMap) -> Result<Self, Failure> {
         let name = if headers.contains_key(&FORWARDED_HOST) {
             FORWARDED_HOST
         } else {
@@ -56,6 +56,11 @@ impl LinkBase {
                 Err(Failure::bad_request(text))
             }
         }
+    }
+
+    /// Returns the host with the prefix.
+    pub(crate) fn without_scheme(&self) -> String {
+        format!("{}{}", self.host, self.prefix)
     }
 
     pub(super) fn url(&self, purpose: Purpose, secret: Secret, cell: CellId) -> String {

@@ -30,7 +30,7 @@ pub(crate) mod download;
 mod encoding;
 pub(crate) mod export;
 pub(crate) mod import;
-mod link_base;
+pub(crate) mod link_base;
 mod moved;
 mod report;
 mod routing;

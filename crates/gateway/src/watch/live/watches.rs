@@ -106,6 +106,7 @@ impl Watches {
         self.own = Some(Registration::new(
             &self.search.gateway,
             credential,
+            &self.search.database(),
             &self.alarm,
         )?);
         Ok(())
@@ -140,7 +141,12 @@ impl Watches {
         credential: Credential,
     ) -> Result<(), Failure> {
         message.token = credential.token().map(str::to_owned);
-        let registration = Registration::new(&self.search.gateway, credential, &self.alarm)?;
+        let registration = Registration::new(
+            &self.search.gateway,
+            credential,
+            &self.search.database(),
+            &self.alarm,
+        )?;
         // A relayed watch must have the same size at the leader, whatever its ETag is by then.
         let sized = (
             &message.sql,
@@ -297,6 +303,7 @@ impl Watches {
         let message = match update {
             Update::RowsRead(shares) => {
                 for (id, rows) in shares {
+                    self.search.count_usage(rows, 0);
                     if let Some(watched) = self.watches.get(&id) {
                         self.throttle
                             .count(&self.search.gateway, &watched.registration, rows);
@@ -305,6 +312,7 @@ impl Watches {
                 return Ok(None);
             }
             Update::State(state) => {
+                self.search.count_usage(0, state.json.len());
                 // The answers may be for several tokens, which share the rows evenly.
                 for watched in state
                     .etags

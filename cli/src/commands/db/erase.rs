@@ -1,0 +1,150 @@
+//! `tidemark db erase` removes a database with all its past, and reports what nodes and backups still have of it.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use futures_util::future::join_all;
+use serde_json::json;
+use tidemark_client::{Branches, Erasure, NodeClient, Remains};
+use tokio::time::{Instant, sleep};
+
+use super::Databases;
+use crate::commands::every_node::{EveryNode, Node};
+use crate::output::{counted, first_few};
+use crate::progress::during;
+use crate::terminal::note;
+
+/// The time between two rounds of questions to the nodes.
+const PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Args {
+    /// Name or UUID. If no database has the name, it means the one that was deleted last
+    database: String,
+    /// Erase its branches too
+    #[arg(long)]
+    with_branches: bool,
+    /// Keep its branches, with all that they have copied. Deleted branches are erased in any case
+    #[arg(long, conflicts_with = "with_branches")]
+    keep_branches: bool,
+    /// Only report what is left of a database that was erased
+    #[arg(long, conflicts_with_all = ["with_branches", "keep_branches", "yes"])]
+    status: bool,
+    /// How long to wait until no node and no backup has anything left [default: 2m, or 0s with --status]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    wait: Option<Duration>,
+    /// Do not ask at a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Databases {
+    pub(super) async fn erase(&self, args: Args) -> anyhow::Result<()> {
+        let mut erasure =
+            during("asking all cells", self.client.find_erasure(&args.database)).await?;
+        let (name, uuid) = (
+            erasure.database.name.clone(),
+            erasure.database.uuid.to_string(),
+        );
+        if !args.status {
+            erasure = self.erase_found(&args, &erasure).await?;
+        }
+        ensure!(
+            erasure.is_erased,
+            "{name} ({uuid}) is not erased, or its erasure has not reached every cell"
+        );
+        let wait = args
+            .wait
+            .unwrap_or(Duration::from_secs(if args.status { 0 } else { 120 }));
+        let (asked, left) = during(
+            "waiting for nodes and backups",
+            self.remains(&erasure, wait),
+        )
+        .await?;
+
+        let mut lines = Vec::from_iter(
+            erasure
+                .erased
+                .iter()
+                .map(|it| format!("erased {} ({})", it.name, it.uuid)),
+        );
+        lines.extend(
+            erasure
+                .branches
+                .iter()
+                .map(|it| format!("kept the branch {} ({})", it.name, it.uuid)),
+        );
+        lines.extend(left.iter().map(|place| format!("left: {place}")));
+        if left.is_empty() {
+            lines.push(format!(
+                "nothing is left on {} and in their backups",
+                counted(asked as u64, "node")
+            ));
+        }
+        let document = json!({
+            "database": erasure.database,
+            "erased": erasure.erased,
+            "branches": erasure.branches,
+            "nodes": asked,
+            "left": left,
+        });
+        self.print(&document, lines.join("\n"))?;
+        let again = self.nodes.command_line(&["db", "erase", &uuid, "--status"]);
+        ensure!(
+            left.is_empty(),
+            "{name} cannot come back, but some of it is left. To look again: {again}"
+        );
+        Ok(())
+    }
+
+    async fn erase_found(&self, args: &Args, found: &Erasure) -> anyhow::Result<Erasure> {
+        let (name, uuid) = (&found.database.name, found.database.uuid.to_string());
+        let names = first_few(&Vec::from_iter(found.branches.iter().map(|it| &it.name)));
+        let branches = match (args.with_branches, args.keep_branches) {
+            (true, _) => Some(Branches::Erase),
+            (_, true) => Some(Branches::Keep),
+            _ if found.branches.is_empty() => None,
+            _ => bail!(
+                "{name} has branches, which began with its content: {names}. Add --with-branches or --keep-branches"
+            ),
+        };
+        if !args.yes {
+            let too = (args.with_branches && !names.is_empty())
+                .then(|| format!(" and its branches {names}"));
+            self.confirm(&format!(
+                "Erase {name}{} for good, with all history and backups,",
+                too.unwrap_or_default()
+            ))
+            .await?;
+        }
+        let erased = during("erasing", self.client.erase_database(&uuid, branches)).await;
+        Ok(erased.inspect_err(|_| note!("to try again, name the database by its UUID, {uuid}"))?)
+    }
+
+    /// Asks all nodes until none has anything left or the time is over. Returns their number, and what is left.
+    async fn remains(
+        &self,
+        erasure: &Erasure,
+        wait: Duration,
+    ) -> anyhow::Result<(usize, Vec<String>)> {
+        let began = Instant::now();
+        loop {
+            let all = EveryNode::find(&self.nodes).await?;
+            let ask = async |node: &Node| {
+                let question = async |client: &NodeClient| client.remove_remains(erasure).await;
+                let places = match all.ask(node, question, |it: &Remains| &it.node).await {
+                    Ok(remains) => remains.places,
+                    Err(error) => vec![format!("It could not be asked: {error:#}")],
+                };
+                Vec::from_iter(places.iter().map(|place| format!("{node}: {place}")))
+            };
+            let nodes = all.nodes();
+            let mut left = join_all(nodes.iter().map(ask)).await.concat();
+            left.extend(all.cells_away());
+            if left.is_empty() || began.elapsed() >= wait {
+                return Ok((nodes.len(), left));
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Finds all nodes of a cluster, for commands that must ask each of them.
+
+use std::fmt;
+
+use anyhow::{Context as _, bail, ensure};
+use tidemark_client::{NodeClient, NodeError};
+use tidemark_protocol::cluster::ClusterMap;
+
+use crate::access::{NodeArgs, Nodes, explain};
+
+/// The nodes that the leaders know now. A replica that is not connected is not among them.
+pub(crate) struct EveryNode {
+    pub(crate) map: ClusterMap,
+    given: Nodes,
+}
+
+/// A node that is to be asked.
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    /// Its id, in hexadecimal.
+    pub(crate) id: String,
+    pub(crate) region: String,
+    pub(crate) url: Option<String>,
+}
+
+impl fmt::Display for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node {} in {}", self.id, self.region)
+    }
+}
+
+impl EveryNode {
+    /// Asks the given nodes for the map of the cluster, until one has it from a leader.
+    pub(crate) async fn find(args: &NodeArgs) -> anyhow::Result<Self> {
+        let given = args.resolve()?;
+        let mut failure = None;
+        for url in &given.urls {
+            let client = given.access.node(url)?;
+            match client.cluster_map().await {
+                Ok(map) if map.complete || map.cells.iter().any(|it| it.away) => {
+                    return Ok(Self { map, given });
+                }
+                Ok(_) => failure = Some(anyhow::anyhow!("{url} reaches no leader")),
+                Err(error) => failure = Some(explain(&client, error)),
+            }
+        }
+        Err(failure
+            .expect("there is a URL")
+            .context("list the nodes of the cluster"))
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<Node> {
+        let nodes = self.map.nodes.iter().map(|it| Node {
+            id: it.node.to_string(),
+            region: it.region.to_string(),
+            url: it.url.clone(),
+        });
+        nodes.collect()
+    }
+
+    /// Names each cell whose replicas are unknown, because it has no leader.
+    pub(crate) fn cells_away(&self) -> Vec<String> {
+        let away = self.map.cells.iter().filter(|it| it.away);
+        away.map(|it| {
+            format!(
+                "cell {} has no leader, so its replicas are not known",
+                it.id
+            )
+        })
+        .collect()
+    }
+
+    /// Asks one node. `answered_by` finds the node's id in the answer, because its URL may lead to another node.
+    pub(crate) async fn ask<T>(
+        &self,
+        node: &Node,
+        question: impl AsyncFn(&NodeClient) -> Result<T, NodeError>,
+        answered_by: impl Fn(&T) -> &str,
+    ) -> anyhow::Result<T> {
+        let url = node
+            .url
+            .as_deref()
+            .context("it has no URL: start it with --advertise")?;
+        let first = &self.given.urls[0];
+        if first.starts_with("https:") && !url.starts_with("https:") {
+            bail!("its URL {url} has no TLS, so the token is not sent there");
+        }
+        let client = self.given.access.with_token_for(first).node(url)?;
+        let answer = question(&client)
+            .await
+            .map_err(|error| explain(&client, error))?;
+        let other = answered_by(&answer);
+        ensure!(
+            other == node.id,
+            "its URL {url} leads to node {other}: give each node an --advertise of its own"
+        );
+        Ok(answer)
+    }
+}

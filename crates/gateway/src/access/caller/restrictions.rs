@@ -1,0 +1,113 @@
+//! Applies a database's restrictions to the rights of a signed token. A token that may administer the database is exempt, so
+//! migrations and exports reach a suspended one.
+
+use tidemark_protocol::attributes::DatabaseAccess;
+use tidemark_protocol::node::Performed;
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right, Rights};
+
+use super::Caller;
+use crate::access::Grants;
+use crate::access::audit::Object;
+
+/// A signed token's rights on one database.
+#[derive(Clone, Copy)]
+pub(super) struct KnownRights {
+    pub(super) database: DatabaseId,
+    pub(super) rights: Rights,
+    /// Why it has fewer than it was granted.
+    reason: Option<&'static str>,
+}
+
+impl Caller<'_> {
+    pub(super) fn restricted(
+        &self,
+        grants: &Grants,
+        database: DatabaseId,
+        granted: Rights,
+    ) -> KnownRights {
+        let mut known = KnownRights {
+            database,
+            rights: granted,
+            reason: None,
+        };
+        if granted == Rights::NONE || granted.has(Right::Administer) {
+            return known;
+        }
+        let restrictions = self.guard.node.restrictions(database);
+        let (rights, reason) = match restrictions.access {
+            _ if grants
+                .generation
+                .is_some_and(|it| it < restrictions.token_generation) =>
+            {
+                (
+                    Rights::NONE,
+                    "The tokens of this database were rotated, so this one no longer opens it",
+                )
+            }
+            access @ DatabaseAccess::Read => (
+                access.limit(granted),
+                "The database is suspended: it can only be read",
+            ),
+            access @ (DatabaseAccess::Full | DatabaseAccess::None) => {
+                (access.limit(granted), "The database is suspended")
+            }
+        };
+        (known.rights, known.reason) = (rights, (rights != granted).then_some(reason));
+        known
+    }
+
+    /// Gives a refusal for lack of a right its true reason, if that is a restriction of the database which was named last.
+    pub(super) fn explained(&self, failure: Failure) -> Failure {
+        match self.cached.lock().and_then(|it| it.reason) {
+            Some(reason) if failure.kind == FailureKind::Forbidden => {
+                Failure::new(failure.kind, reason)
+            }
+            Some(_) | None => failure,
+        }
+    }
+
+    /// Fails if a restriction has taken away the right to read a database. It records nothing.
+    pub(crate) fn check_restrictions(&self, database: DatabaseId) -> Result<(), Failure> {
+        let may_read = self.rights(database).has(Right::Read);
+        match self.cached.lock().and_then(|it| it.reason) {
+            Some(reason) if !may_read => Err(Failure::new(FailureKind::Forbidden, reason)),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Fails unless the caller may mint a token with this right, on one database or else on all.
+    pub(crate) fn check_minting(
+        &self,
+        database: Option<(DatabaseId, &str)>,
+        right: Right,
+    ) -> Result<(), Failure> {
+        for right in [Right::Administer, right] {
+            let Some((uuid, name)) = database else {
+                self.check_everywhere(right)?;
+                continue;
+            };
+            if !self
+                .rights_by(|grants| grants.on(&[name, &uuid.to_string()]))
+                .has(right)
+            {
+                return Err(self.refuse(Failure::lacks(right), || Some(Object::named(name))));
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that the token with this identifier was minted.
+    pub(crate) async fn audit_minting(&self, database: Option<(DatabaseId, &str)>, token: String) {
+        let object = database.map_or_else(
+            || Object::named("*"),
+            |(uuid, name)| Object::database(Some(name.to_owned()), uuid),
+        );
+        let minted = std::future::ready(Ok(Performed::Nothing(())));
+        // The result is the one that was passed in.
+        let _ = self
+            .guard
+            .audit
+            .audited("mint", self.who.clone(), object.out_of(Some(token)), minted)
+            .await;
+    }
+}

@@ -1,0 +1,199 @@
+//! Counts the usage of each database at this node, for billing.
+//!
+//! A request counts at the node that runs it, for the region of the node that the client asked. A repeated answer does not count.
+//! The counts wait in memory until the next whole minute, and are then added to the file of their day ([`files`]). So a crash loses
+//! at most a minute, and nothing counts twice. Only what is on disk is reported, so a reported total never shrinks.
+
+mod files;
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, Request};
+use axum::response::Response;
+use foldhash::fast::RandomState;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use tidemark_host::{DiskPath, Environment, on_thread};
+use tidemark_protocol::d1::{invalid_property, malformed};
+use tidemark_protocol::render::Tally;
+use tidemark_protocol::usage::{DatabaseUsage, Usage, UsageOfDay};
+use tidemark_protocol::{DatabaseId, Failure, NodeId, Region, Right};
+use tokio::time::sleep;
+
+use self::files::{Day, Files};
+use crate::config::Identity;
+use crate::gateway::Shared;
+use crate::http::envelope;
+use crate::http::options::RequestOptions;
+use crate::metrics::Route;
+
+const MINUTE_MS: u64 = 60_000;
+/// Requests for different databases seldom wait for the same lock.
+const SHARDS: usize = 16;
+/// A database has at most this many regions in a day. The header that names the region is not authenticated.
+const REGIONS_MAX: usize = 32;
+
+type Counts = HashMap<DatabaseId, DatabaseUsage, RandomState>;
+
+/// The usage of one node's databases.
+pub(crate) struct UsageCounter {
+    node: NodeId,
+    region: Region,
+    environment: Environment,
+    unsaved: [Mutex<Counts>; SHARDS],
+    files: Mutex<Files>,
+}
+
+impl UsageCounter {
+    pub(crate) fn new(
+        folder: DiskPath,
+        identity: &Identity,
+        environment: &Environment,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            node: identity.node,
+            region: identity.region.clone(),
+            environment: environment.clone(),
+            unsaved: Default::default(),
+            files: Mutex::new(Files::new(folder, Day::of(environment.clock.unix_ms()))),
+        })
+    }
+
+    /// Counts usage that came by way of the region `entry`, or else directly. `name` looks up the database's name.
+    pub(crate) fn count(
+        &self,
+        database: DatabaseId,
+        entry: Option<&Region>,
+        usage: &Usage,
+        name: impl FnOnce() -> String,
+    ) {
+        let mut counts = self.unsaved[database.tag() as usize % SHARDS].lock();
+        let counted = counts.entry(database).or_insert_with(|| DatabaseUsage {
+            uuid: database,
+            name: name(),
+            regions: Vec::new(),
+        });
+        add(counted, entry.unwrap_or(&self.region), usage);
+    }
+
+    /// Saves the counts at each whole minute, so also at midnight. It never returns.
+    pub(crate) async fn save_each_minute(self: Arc<Self>) {
+        loop {
+            let now_ms = self.environment.clock.unix_ms();
+            sleep(Duration::from_millis(MINUTE_MS - now_ms % MINUTE_MS)).await;
+            self.save_or_warn().await;
+        }
+    }
+
+    pub(crate) async fn save_or_warn(self: &Arc<Self>) {
+        if let Err(error) = self.after_saving(|_| Ok(())).await {
+            tracing::warn!(%error, "the usage of databases could not be saved");
+        }
+    }
+
+    /// Saves the counts, and then runs `read`.
+    async fn after_saving<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Files) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let counter = Arc::clone(self);
+        let done = on_thread(&*self.environment.threads, move || {
+            let mut files = counter.files.lock();
+            let take = || {
+                let shards = counter.unsaved.iter();
+                Vec::from_iter(shards.flat_map(|it| std::mem::take(&mut *it.lock()).into_values()))
+            };
+            files.save(take, Day::of(counter.environment.clock.unix_ms()))?;
+            read(&files)
+        });
+        done.await
+            .unwrap_or_else(|| Err(io::Error::other("the node is stopping")))
+    }
+
+    /// Returns the usage of the first day from `since` on that has any.
+    async fn report(self: &Arc<Self>, since: Option<Day>) -> io::Result<UsageOfDay> {
+        let node = self.node.to_string();
+        self.after_saving(move |files| {
+            let mut days = files.days()?.into_iter().filter(|day| Some(*day) >= since);
+            let day = days.next();
+            Ok(UsageOfDay {
+                node,
+                day: day.map(|it| it.to_string()),
+                next_day: days.next().map(|it| it.to_string()),
+                databases: day
+                    .map(|it| files.read(it))
+                    .transpose()?
+                    .unwrap_or_default(),
+            })
+        })
+        .await
+    }
+}
+
+/// Returns the usage of statements that have run, and whose answer has this many bytes.
+pub(crate) fn of_answer(tally: &Tally, bytes: usize) -> Usage {
+    let mut usage = sent(tally.rows_read, bytes as u64);
+    (usage.reads, usage.writes) = (u64::from(!tally.wrote), u64::from(tally.wrote));
+    usage.rows_written = tally.rows_written;
+    usage.sql_us = tally.duration.as_secs() * 1_000_000 + u64::from(tally.duration.subsec_micros());
+    usage
+}
+
+/// Returns the usage of a stream or an export, which is no request of its own.
+pub(crate) fn sent(rows_read: u64, bytes: u64) -> Usage {
+    let mut usage = Usage::default();
+    (usage.rows_read, usage.bytes_sent) = (rows_read, bytes);
+    usage
+}
+
+fn add(counted: &mut DatabaseUsage, region: &Region, usage: &Usage) {
+    let regions = &mut counted.regions;
+    match regions.iter().position(|(known, _)| known == region) {
+        Some(place) => regions[place].1.add(usage),
+        None if regions.len() >= REGIONS_MAX => regions[0].1.add(usage),
+        None => regions.push((region.clone(), *usage)),
+    }
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Parameters {
+    since: Option<String>,
+}
+
+/// Reports what this node has counted on one day. The request is never forwarded.
+pub(crate) async fn report(
+    gateway: Shared,
+    query: Result<Query<Parameters>, QueryRejection>,
+    request: Request,
+) -> Response {
+    let (head, _) = request.into_parts();
+    let caller = &gateway.caller(Route::Audit, &head);
+    let work = async {
+        caller.check_everywhere(Right::Administer)?;
+        let Query(asked) = query.map_err(|rejection| malformed(&rejection.body_text()))?;
+        let since = asked.since.map(|text| {
+            let reason = format!("'{text}' is not a day such as 2026-12-31");
+            Day::parse(&text).ok_or_else(|| invalid_property("since", reason))
+        });
+        let (since, options) = (since.transpose()?, RequestOptions::read(&head.headers)?);
+        let counter = gateway.guard.usage.as_ref();
+        let counter = counter.ok_or_else(|| Failure::bad_request("this node counts no usage"))?;
+        let report = async {
+            let unread = |error| {
+                Failure::unavailable(format!(
+                    "this node's usage cannot be saved or read: {error}"
+                ))
+            };
+            counter.report(since).await.map_err(unread)
+        };
+        Ok(envelope::success(
+            &options.within_deadline(report).await?,
+            None,
+        ))
+    };
+    gateway.answer(caller, &head, work).await
+}

@@ -1,0 +1,227 @@
+//! Keeps the usage in one file for each day. A line is a [`DatabaseUsage`] in JSON, and the lines of a database add up.
+//!
+//! Each save appends what has changed, and syncs it. A file that has grown to several times its sum is replaced by that sum.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Write};
+
+use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::tz::Offset;
+use tidemark_host::{DiskPath, Mode, if_there};
+use tidemark_protocol::usage::DatabaseUsage;
+
+use super::add;
+
+/// The files of so many days before today are kept.
+const DAYS_KEPT: usize = 35;
+/// A file is summed up when it has grown to this many times its last sum, and to [`SUMMED_BYTES_MIN`].
+const GROWTH_MAX: u64 = 4;
+const SUMMED_BYTES_MIN: u64 = 1 << 20;
+
+/// A day in UTC.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, derive_more::Display)]
+pub(super) struct Day(Date);
+
+impl Day {
+    pub(super) fn of(unix_ms: u64) -> Self {
+        let time = i64::try_from(unix_ms)
+            .ok()
+            .and_then(|ms| Timestamp::from_millisecond(ms).ok());
+        Self(
+            Offset::UTC
+                .to_datetime(time.unwrap_or(Timestamp::MAX))
+                .date(),
+        )
+    }
+
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        text.parse()
+            .ok()
+            .map(Self)
+            .filter(|day| day.to_string() == text)
+    }
+}
+
+/// The folder of the files. All its methods block.
+pub(super) struct Files {
+    folder: DiskPath,
+    /// The counts that are not saved yet are of this day.
+    day: Day,
+    /// The size of that day's file when it was last summed up.
+    summed_bytes: u64,
+}
+
+impl Files {
+    pub(super) fn new(folder: DiskPath, today: Day) -> Self {
+        Self {
+            folder,
+            day: today,
+            summed_bytes: 0,
+        }
+    }
+
+    fn path(&self, day: Day) -> DiskPath {
+        self.folder.join(day.to_string())
+    }
+
+    /// Saves the counts that `take` gives up. On a full disk it does not take them. After any other failure they are lost, because
+    /// some of them may be in the file.
+    pub(super) fn save(
+        &mut self,
+        take: impl FnOnce() -> Vec<DatabaseUsage>,
+        today: Day,
+    ) -> io::Result<()> {
+        if self
+            .folder
+            .parent()
+            .is_some_and(|it| it.space().is_ok_and(|space| space.for_growth() == 0))
+        {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        let (day, counts) = (std::mem::replace(&mut self.day, today), take());
+        if counts.is_empty() {
+            return Ok(());
+        }
+        let (path, mut lines) = (self.path(day), Vec::new());
+        // A crash may have left half a line.
+        lines.push(b'\n');
+        write_lines(&counts, &mut lines)?;
+        let is_new = !path.try_exists()?;
+        if is_new {
+            self.folder.create_dir_all()?;
+            self.summed_bytes = 0;
+        }
+        let mut file = path.open_with(Mode {
+            may_fail: true,
+            ..Mode::APPEND.or_create()
+        })?;
+        file.write_all(&lines)?;
+        file.sync_all()?;
+        if is_new {
+            self.folder.sync()?;
+            self.folder.parent().map_or(Ok(()), |it| it.sync())?;
+            self.remove_old(day)?;
+        }
+        if file.size()? > SUMMED_BYTES_MIN.max(GROWTH_MAX * self.summed_bytes) {
+            let sum = self.read(day)?;
+            path.try_replace_with(|out| write_lines(&sum, out))?;
+            self.summed_bytes = path.size()?;
+        }
+        Ok(())
+    }
+
+    /// Counts the days that have a file, so that a clock which has jumped ahead removes nothing.
+    fn remove_old(&self, today: Day) -> io::Result<()> {
+        let earlier = self.days()?.into_iter().rev().filter(|day| *day < today);
+        for day in earlier.skip(DAYS_KEPT) {
+            self.path(day).remove_file()?;
+        }
+        Ok(())
+    }
+
+    /// Lists the days that have a file, oldest first.
+    pub(super) fn days(&self) -> io::Result<Vec<Day>> {
+        let paths = if_there(self.folder.list())?.unwrap_or_default();
+        let mut days = Vec::from_iter(paths.iter().filter_map(|path| Day::parse(path.name())));
+        days.sort_unstable();
+        Ok(days)
+    }
+
+    /// Returns the sums of a day.
+    pub(super) fn read(&self, day: Day) -> io::Result<Vec<DatabaseUsage>> {
+        let (path, mut sums) = (self.path(day), BTreeMap::new());
+        for line in BufReader::new(path.open()?).split(b'\n') {
+            let line = line?;
+            let Ok(DatabaseUsage {
+                uuid,
+                name,
+                regions,
+            }) = serde_json::from_slice(&line)
+            else {
+                if !line.is_empty() {
+                    tracing::warn!(path = %path.display(), "a line of usage is cut off or damaged, and does not count");
+                }
+                continue;
+            };
+            let empty = || DatabaseUsage {
+                uuid,
+                name: String::new(),
+                regions: Vec::new(),
+            };
+            let sum = sums.entry(uuid).or_insert_with(empty);
+            // A request may have ended after its database had gone.
+            if !name.is_empty() {
+                sum.name = name;
+            }
+            regions
+                .iter()
+                .for_each(|(region, usage)| add(sum, region, usage));
+        }
+        Ok(sums.into_values().collect())
+    }
+}
+
+fn write_lines(databases: &[DatabaseUsage], out: &mut dyn Write) -> io::Result<()> {
+    for database in databases {
+        let mut line = serde_json::to_vec(database)?;
+        line.push(b'\n');
+        out.write_all(&line)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use tidemark_host::TempDir;
+    use tidemark_protocol::DatabaseId;
+
+    use super::*;
+    use crate::usage::sent;
+
+    const DAY_MS: u64 = 24 * 3600 * 1000;
+
+    fn counts(databases: u8) -> Vec<DatabaseUsage> {
+        let one = |number| DatabaseUsage {
+            uuid: DatabaseId::from_bytes([number; 16]),
+            name: format!("tenant-{number}"),
+            regions: vec![("weur".parse().unwrap(), sent(1, 10))],
+        };
+        (1..=databases).map(one).collect()
+    }
+
+    /// At stake: a bill that is too high or too low after a file was summed up, or after a crash in the middle of a line.
+    #[test]
+    fn sums_survive_summing_up_and_half_a_line() {
+        let (home, today) = (TempDir::new().unwrap(), Day::of(DAY_MS));
+        let mut files = Files::new(home.path().join("usage"), today);
+        for _ in 0..40 {
+            files.save(|| counts(250), today).unwrap();
+        }
+        let path = files.path(today);
+        assert!(path.size().unwrap() < SUMMED_BYTES_MIN);
+        path.open_with(Mode::APPEND)
+            .unwrap()
+            .write_all(b"{\"uuid\":\"01")
+            .unwrap();
+        let mut files = Files::new(home.path().join("usage"), today);
+        files.save(|| counts(250), today).unwrap();
+        let sums = files.read(today).unwrap();
+        assert_eq!(sums.len(), 250);
+        assert!(sums.iter().all(|it| it.regions[0].1 == sent(41, 410)));
+    }
+
+    #[test]
+    fn last_minute_of_a_day_counts_for_that_day_and_old_days_go() {
+        let home = TempDir::new().unwrap();
+        let mut files = Files::new(home.path().join("usage"), Day::of(0));
+        for day in 1..=40 {
+            files.save(|| counts(1), Day::of(day * DAY_MS)).unwrap();
+        }
+        let kept = Vec::from_iter((4..40).map(|day| Day::of(day * DAY_MS)));
+        assert_eq!(files.days().unwrap(), kept);
+        assert_eq!(kept[0].to_string(), "1970-01-05");
+    }
+}

@@ -1,0 +1,141 @@
+//! Removes the histories of erased databases at once, and tells the uploader of them.
+//!
+//! A branch that stays gets an image of its own first, because its history may begin with a link to an erased one.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use tidemark_host::TempDir;
+use tidemark_protocol::LocalId;
+
+use super::files::failed;
+use super::{Archive, HistoryError};
+use crate::Databases;
+
+/// This file has the number of the newest erasure of which the backup has nothing left.
+const BACKUP_FILE: &str = "copy-erased";
+
+/// The erased databases whose local histories are gone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Erased {
+    /// The number of the newest erasure among them.
+    pub(crate) number: u64,
+    pub(crate) databases: Arc<HashSet<LocalId>>,
+}
+
+impl Archive {
+    /// Removes the histories of `erased`, which are all erased databases up to the erasure of this number. The log must no longer
+    /// have their transactions. After a failure, call it again.
+    pub async fn erase(
+        &self,
+        databases: &dyn Databases,
+        number: u64,
+        erased: HashSet<LocalId>,
+    ) -> Result<(), HistoryError> {
+        if !self.pins.are_known().await {
+            return Err(HistoryError::Busy);
+        }
+        let _alone = self.removing.lock().await;
+        let mut found = self.histories().await?;
+        found.retain(|database| erased.contains(database));
+        if !found.is_empty() {
+            self.pin_links().await?;
+        }
+        // A link may lead through several erased histories, so none goes before all links are replaced.
+        for database in &found {
+            if databases.has(*database) || !self.pins.awaited(*database, databases).is_empty() {
+                return Err(HistoryError::Busy);
+            }
+            for link in self.pins.links_to(*database) {
+                if !erased.contains(&link.database) {
+                    self.detach(link).await?;
+                }
+            }
+        }
+        for database in found {
+            self.remove_history(database).await?;
+        }
+        let databases = Arc::new(erased);
+        *self.erased.lock() = Erased { number, databases };
+        Ok(())
+    }
+
+    async fn remove_history(&self, database: LocalId) -> Result<(), HistoryError> {
+        let closed = self.ask(move |writer| writer.close(database));
+        closed.await.map_err(|_| HistoryError::Stopped)?;
+        self.image_written(database).await;
+        let (directory, scratch) = (self.directory(database), self.scratch(database));
+        let alone = Arc::clone(&self.reading).write_owned().await;
+        self.note_removal();
+        let removed = self.on_thread(move || {
+            // It is declared first, so it is removed after the lock is released, or else at the next start.
+            let scratch = TempDir::at(scratch);
+            let _alone = alone;
+            let renamed = directory.rename_durably(scratch.path());
+            renamed.map_err(|error| failed("remove", &directory, error))
+        });
+        removed.await??;
+        let noted = self.ask(move |writer| writer.note_expired(database));
+        noted.await.map_err(|_| HistoryError::Stopped)?;
+        tracing::info!(%database, "the history of an erased database was removed");
+        self.forget_past_states(database).await
+    }
+
+    /// Whether the folder has a history or a temporary file of one of these databases.
+    pub async fn has_any(&self, databases: &[LocalId]) -> Result<bool, HistoryError> {
+        let (root, ids) = (
+            self.root.clone(),
+            Vec::from_iter(databases.iter().map(LocalId::to_string)),
+        );
+        let found = self.on_thread(move || {
+            let paths = root.list().map_err(|error| failed("list", &root, error))?;
+            Ok(paths
+                .iter()
+                .any(|path| ids.iter().any(|id| path.name().starts_with(id))))
+        });
+        found.await?
+    }
+
+    pub(crate) fn erased(&self) -> Erased {
+        self.erased.lock().clone()
+    }
+
+    /// Returns the number of the newest erasure of which the backup has nothing left, or 0.
+    pub async fn backup_erasure(&self) -> Result<u64, HistoryError> {
+        let path = self.root.join(BACKUP_FILE);
+        let noted = self.on_thread(move || path.read_to_string().ok()?.trim().parse().ok());
+        Ok(noted.await?.unwrap_or(0))
+    }
+
+    pub(crate) async fn note_backup_erasure(&self, number: u64) -> Result<(), HistoryError> {
+        let path = self.root.join(BACKUP_FILE);
+        let noted = self.on_thread(move || {
+            let written = path.replace(format!("{number}\n").as_bytes());
+            written.map_err(|error| failed("write", &path, error))
+        });
+        Ok(noted.await??)
+    }
+
+    /// Whether this folder's history has ever been uploaded.
+    pub fn has_had_backup(&self) -> bool {
+        self.root.join(super::backup_status::NAME_FILE).exists()
+    }
+
+    /// Returns what keeps the uploader from removing objects, if anything is known to.
+    pub async fn backup_obstacle(&self) -> Result<Option<&'static str>, HistoryError> {
+        let status = self.upload_status();
+        Ok(if status.stopped.get() != 0 {
+            Some("the store fails or refuses")
+        } else if !self.failed_backups().await?.is_empty() {
+            Some(
+                "a restore test of the backup fails, so objects that other databases share are kept",
+            )
+        } else if status.keeps_erased.get() != 0 {
+            Some(
+                "the store did not remove the objects, as when they are locked; the voter asks again each hour",
+            )
+        } else {
+            None
+        })
+    }
+}

@@ -1,0 +1,241 @@
+//! Erases a database: deletes it, and marks every local id that it ever had. Each voter then removes what it has of these.
+//!
+//! The home's leader asks all cells, and keeps no state of its own. It repeats three steps until nothing is left to do, so a request
+//! that failed halfway is finished by the next one:
+//!
+//! 1. It gathers the records of the database, of its former UUIDs and of its branches ([`family`]).
+//! 2. It has each of them deleted that exists and is not to be kept.
+//! 3. When none is listed any more, every cell marks its records. A cell without any marks the UUIDs, because its log may be older
+//!    than its records.
+//!
+//! A branch or an undeletion that runs meanwhile is either refused by the mark, or is listed before it and found by the next round.
+
+mod family;
+mod records;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tidemark_host::Deadline;
+use tidemark_protocol::erasure::{Branches, Erasure, NamedDatabase};
+use tidemark_protocol::{CellId, DatabaseId, Failure, FailureKind, LocalId};
+use tokio::time::sleep;
+
+use self::family::Family;
+use super::Leader;
+use crate::catalogue::erasures::{self, Record, State};
+
+/// The leaders of other cells take a [`Question`] here.
+pub(crate) const CELL_PATH: &str = "/tidemark/v1/cell/erasure";
+/// The time between two rounds while a move or a creation ends.
+const PAUSE: Duration = Duration::from_millis(200);
+/// A refusal names this many branches.
+const NAMED_MAX: usize = 10;
+
+/// What the home asks a cell. The answer is a list of records, which is empty after a change.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Question {
+    /// Lists the records of the databases that have or had this name or UUID.
+    Find(String),
+    /// Lists the records in which any of these UUIDs occurs.
+    Relatives(BTreeSet<DatabaseId>),
+    /// Deletes those of these databases that the cell owns.
+    Delete(BTreeSet<DatabaseId>),
+    /// Marks these databases as erased.
+    Mark(Vec<NamedDatabase>),
+}
+
+impl Leader<'_> {
+    pub(crate) async fn find_erasure(
+        &self,
+        name_or_id: &str,
+        deadline: Deadline,
+    ) -> Result<Erasure, Failure> {
+        let database = self.find_erasable(name_or_id, deadline).await?;
+        Ok(self.family(database, deadline).await?.report())
+    }
+
+    pub(crate) async fn erase(
+        &self,
+        uuid: DatabaseId,
+        branches: Option<Branches>,
+        deadline: Deadline,
+    ) -> Result<Erasure, Failure> {
+        let mut has_begun = false;
+        let erased = self
+            .erase_in_rounds(uuid, branches, deadline, &mut has_begun)
+            .await;
+        erased.map_err(|failure| match has_begun {
+            true => Failure::new(
+                FailureKind::Unknown,
+                format!("the erasure has begun and is not complete, so repeat it: {failure}"),
+            ),
+            false => failure,
+        })
+    }
+
+    async fn erase_in_rounds(
+        &self,
+        uuid: DatabaseId,
+        branches: Option<Branches>,
+        deadline: Deadline,
+        has_begun: &mut bool,
+    ) -> Result<Erasure, Failure> {
+        let database = self.find_erasable(&uuid.to_string(), deadline).await?;
+        let mut marked = BTreeSet::new();
+        loop {
+            let family = self.family(database.clone(), deadline).await?;
+            if branches.is_none() {
+                refuse_branches(&family.report())?;
+            }
+            let doomed = family.doomed(branches);
+            let in_state = |state| {
+                family
+                    .uuids_in(state)
+                    .intersection(&doomed)
+                    .copied()
+                    .collect()
+            };
+            let visible: BTreeSet<_> = in_state(State::Visible);
+            let question = if !visible.is_empty() {
+                Question::Delete(visible)
+            } else if !in_state(State::Invisible).is_empty() {
+                if deadline.remaining() < 4 * PAUSE {
+                    let text = "a move or the creation of a branch has not ended: try again";
+                    return Err(Failure::unavailable(text));
+                }
+                sleep(PAUSE).await;
+                continue;
+            } else if !in_state(State::Gone).is_empty() || !doomed.is_subset(&marked) {
+                marked.extend(&doomed);
+                Question::Mark(family.named(&doomed))
+            } else {
+                return Ok(family.report());
+            };
+            *has_begun = true;
+            self.ask_cells(&question, deadline).await?;
+        }
+    }
+
+    /// Finds the database of a name or UUID: the one that exists, or else the one that was deleted last.
+    async fn find_erasable(
+        &self,
+        name_or_id: &str,
+        deadline: Deadline,
+    ) -> Result<NamedDatabase, Failure> {
+        let records = self
+            .ask_cells(&Question::Find(name_or_id.to_owned()), deadline)
+            .await?;
+        let exists = |it: &Record| matches!(it.state, State::Visible | State::Invisible);
+        let found = records
+            .iter()
+            .max_by_key(|it| (it.state == State::Visible, exists(it), it.deleted_ms));
+        let found = found.map(|it| NamedDatabase::new(it.uuid, &it.name));
+        found.ok_or_else(|| {
+            let text = format!("no cell has a record of a database {name_or_id}, whether it exists, was deleted or was erased");
+            Failure::new(FailureKind::NoDatabase, text)
+        })
+    }
+
+    /// Step 1.
+    async fn family(&self, database: NamedDatabase, deadline: Deadline) -> Result<Family, Failure> {
+        let mut uuids = BTreeSet::from([database.uuid]);
+        loop {
+            let records = self
+                .ask_cells(&Question::Relatives(uuids.clone()), deadline)
+                .await?;
+            let family = Family::new(database.clone(), records);
+            if family.all().is_subset(&uuids) {
+                return Ok(family);
+            }
+            uuids.extend(family.all());
+        }
+    }
+
+    /// Asks every cell, and fails unless all answer.
+    async fn ask_cells(
+        &self,
+        question: &Question,
+        deadline: Deadline,
+    ) -> Result<Vec<Record>, Failure> {
+        if deadline.has_passed() {
+            return Err(crate::failures::timed_out(deadline.limit));
+        }
+        let directory = &self.catalogue.directory;
+        let cells = directory.cells();
+        let others = cells.iter().flat_map(|it| it.living()).map(|it| it.id);
+        let others = Vec::from_iter(others.filter(|cell| *cell != CellId::HOME));
+        let soon = Deadline::after(deadline.remaining() / 4 * 3);
+        let ask = |cell| async move {
+            let answer = directory
+                .call::<Vec<Record>>(cell, CELL_PATH, question, soon)
+                .await;
+            answer.map_err(|failure| {
+                Failure::unavailable(format!(
+                    "an erasure needs every cell, at version 0.3.0 or later, and cell {cell} did not answer: {failure}"
+                ))
+            })
+        };
+        let mut records = try_join_all(others.into_iter().map(ask)).await?.concat();
+        records.extend(self.answer_erasure(question).await?);
+        Ok(records)
+    }
+
+    /// Answers a question for this cell.
+    pub(crate) async fn answer_erasure(&self, question: &Question) -> Result<Vec<Record>, Failure> {
+        match question {
+            Question::Find(name_or_id) => return self.records_named(name_or_id).await,
+            Question::Relatives(uuids) => return self.records_about(uuids).await,
+            Question::Delete(uuids) => {
+                for uuid in uuids {
+                    match self.delete(*uuid, None).await {
+                        // It is in another cell, or has just moved there.
+                        Err(failure) if failure.kind == FailureKind::NoDatabase => {}
+                        deleted => _ = deleted?,
+                    }
+                }
+            }
+            Question::Mark(databases) => {
+                let uuids = BTreeSet::from_iter(databases.iter().map(|it| it.uuid));
+                let mut records = self.records_about(&uuids).await?;
+                records.retain(|it| uuids.contains(&it.uuid));
+                // The first record of a local id counts.
+                records.extend(databases.iter().map(|it| {
+                    Record::new(
+                        LocalId::first(it.uuid),
+                        it.uuid,
+                        &it.name,
+                        &Default::default(),
+                    )
+                }));
+                self.write_catalogue(erasures::mark(records), None).await?;
+                self.catalogue.refresh_after_write().await?;
+            }
+        }
+        Ok(Vec::new())
+    }
+}
+
+/// Fails if databases exist that began with the content of the one that is to be erased.
+fn refuse_branches(erasure: &Erasure) -> Result<(), Failure> {
+    let count = erasure.branches.len();
+    if count == 0 {
+        return Ok(());
+    }
+    let mut names = Vec::from_iter(
+        erasure
+            .branches
+            .iter()
+            .take(NAMED_MAX)
+            .map(|it| it.name.clone()),
+    );
+    names.extend((count > NAMED_MAX).then(|| format!("and {} more", count - NAMED_MAX)));
+    Err(Failure::bad_request(format!(
+        "database '{}' has branches, which began with its content: {}. Say whether to erase or to keep them",
+        erasure.database.name,
+        names.join(", ")
+    )))
+}

@@ -1,0 +1,175 @@
+//! Removes what this voter has of the databases that its catalogue marks as erased, and reports what is left.
+//!
+//! The files of a copy go with its deletion. After that comes the log, because a replay would bring the history back. Then comes the
+//! history, and last the backup, which the uploader cleans. Each step can be repeated, and a start repeats those that have not ended.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::to_bytes;
+use axum::extract::{Request, State};
+use axum::response::Response;
+use tidemark_cells::Voter as _;
+use tidemark_directory::{not_leader, reply};
+use tidemark_history::Databases as _;
+use tidemark_host::Deadline;
+use tidemark_host::data_directory::ARCHIVE;
+use tidemark_net::unauthorized;
+use tidemark_protocol::contract::DEADLINE_DEFAULT;
+use tidemark_protocol::erasure::Remains;
+use tidemark_protocol::{CellId, Failure, LocalId, headers, with_causes};
+use tokio::time::sleep;
+
+use super::Primary;
+use crate::catalogue::erasures;
+use crate::failures::within;
+
+/// This file has the number of the newest erasure of which the log has nothing left.
+const LOG_FILE: &str = "log.erased";
+/// The time for each step of removing entries from the log.
+const LOG_WAIT: Duration = Duration::from_secs(60);
+/// The least time between two rounds, so that erasures share the checkpoint which each round takes.
+const PAUSE: Duration = Duration::from_secs(2);
+/// The time after a round that has failed.
+const FAILED_PAUSE: Duration = Duration::from_secs(10);
+/// A round follows after this time in any case. A history that was being fetched from another voter may have arrived.
+const AGAIN_AFTER: Duration = Duration::from_secs(1800);
+const QUESTION_BYTES_MAX: usize = 16 << 20;
+
+impl Primary {
+    /// Runs a round after each erasure. It never returns.
+    pub(super) async fn remove_erased(self: Arc<Self>) {
+        let mut position = self.catalogue.position.subscribe();
+        let newest = || self.catalogue.get().map_or(0, |it| it.erasures());
+        let mut done = 0;
+        let rounds = async {
+            loop {
+                tokio::select! {
+                    biased;
+                    // The voter holds the sender. The guard of the value must not be held while the catalogue is read.
+                    _ = async { while newest() <= done && position.changed().await.is_ok() {} } => {}
+                    () = self.remains_found.notified(), if done > 0 => {}
+                    () = sleep(AGAIN_AFTER), if done > 0 => {}
+                }
+                let number = newest();
+                match self.remove_up_to(number).await {
+                    Ok(()) => done = number,
+                    Err(failure) => {
+                        tracing::warn!(%failure, "files of erased databases remain; trying again");
+                        done = 0;
+                        sleep(FAILED_PAUSE).await;
+                    }
+                }
+                sleep(PAUSE).await;
+            }
+        };
+        self.stop.run_until_cancelled(rounds).await;
+    }
+
+    async fn remove_up_to(&self, number: u64) -> Result<(), Failure> {
+        if self.erased_in_log().await? < number {
+            // After a start, the copy of the catalogue may be ahead of the log.
+            self.history.caught_up().await;
+            self.consensus.erase_log(LOG_WAIT).await.map_err(failed)?;
+            let path = self.config.directory.join(LOG_FILE);
+            let note = move || path.replace(format!("{number}\n").as_bytes());
+            self.context.on_sql_thread(note).await?.map_err(failed)?;
+        }
+        let Some(archive) = &self.history.archive else {
+            return Ok(());
+        };
+        let erased = erasures::local_ids(&self.catalogue).await?;
+        archive
+            .erase(&*self.history, number, erased)
+            .await
+            .map_err(failed)
+    }
+
+    async fn erased_in_log(&self) -> Result<u64, Failure> {
+        let path = self.config.directory.join(LOG_FILE);
+        let read = move || path.read_to_string().ok()?.trim().parse().ok();
+        Ok(self.context.on_sql_thread(read).await?.unwrap_or(0))
+    }
+
+    /// Lists what this voter and its backup still have of these local ids.
+    pub(super) async fn remains(&self, ids: Vec<LocalId>) -> Result<Remains, Failure> {
+        let mut remains = Remains::default();
+        let Some(number) = erasures::newest_number(&self.catalogue, &ids).await? else {
+            remains
+                .places
+                .push("It has not learnt of the erasure yet.".to_owned());
+            return Ok(remains);
+        };
+        let copies = Vec::from_iter(ids.iter().map(|id| self.databases.directory(*id)));
+        let own_archive = self.config.directory.join(ARCHIVE);
+        let folder = self.config.archive.clone().unwrap_or(own_archive);
+        let histories = Vec::from_iter(ids.iter().map(|id| folder.join(id.to_string())));
+        let (has_copy, has_history) = (self.context)
+            .on_sql_thread(move || {
+                let has_copy = copies
+                    .iter()
+                    .any(|it| it.exists() || it.with_extension("deleted").exists());
+                (has_copy, histories.iter().any(|it| it.exists()))
+            })
+            .await?;
+        let places = &mut remains.places;
+        places.extend(has_copy.then(|| "It has a copy of the database.".to_owned()));
+        if self.erased_in_log().await? < number {
+            places.push("Its log may have transactions.".to_owned());
+        }
+        let Some(archive) = &self.history.archive else {
+            let text = "It has a history from before that was turned off: remove the folder";
+            places.extend(has_history.then(|| format!("{text} '{}'.", folder.display())));
+            return Ok(remains);
+        };
+        if archive.has_any(&ids).await.map_err(failed)? {
+            places.push("It has the history.".to_owned());
+            self.remains_found.notify_one();
+        }
+        if archive.backup_erasure().await.map_err(failed)? >= number {
+            return Ok(remains);
+        }
+        if let Some(store) = &self.config.backup {
+            let why = archive.backup_obstacle().await.map_err(failed)?;
+            let why = why
+                .map(|why| format!(", because {why}"))
+                .unwrap_or_default();
+            places.push(format!("Its backup in {store} may have the history{why}."));
+        } else if archive.has_had_backup() {
+            places.push("It made a backup earlier, which it no longer reaches: remove that backup, and then the file 'copy' of its history's folder.".to_owned());
+        }
+        Ok(remains)
+    }
+}
+
+/// Answers the home's question about an erasure, if this node leads the cell that is meant.
+pub(super) async fn answer_home(State(primary): State<Arc<Primary>>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    if primary.config.cluster_secret.admit(&head.headers).is_none() {
+        return unauthorized();
+    }
+    let meant = head
+        .headers
+        .get(headers::CELL)
+        .and_then(|it| it.to_str().ok()?.parse::<CellId>().ok());
+    if meant != Some(primary.catalogue.directory.own()) {
+        return not_leader(None);
+    }
+    if primary.tracker.term().is_none() {
+        return not_leader(primary.catalogue.other_leader());
+    }
+    let deadline = Deadline::after(DEADLINE_DEFAULT);
+    let answer = async move {
+        let body = within(deadline, to_bytes(body, QUESTION_BYTES_MAX))
+            .await?
+            .map_err(failed)?;
+        let question = serde_json::from_slice(&body).map_err(failed)?;
+        let leader = primary.confirmed_leader(deadline).await?;
+        leader.answer_erasure(&question).await
+    };
+    reply(answer.await)
+}
+
+fn failed(error: impl std::error::Error + 'static) -> Failure {
+    Failure::unavailable(with_causes(&error))
+}

@@ -1,0 +1,44 @@
+//! Removes what a replica still has of erased databases, when an administrator asks.
+//!
+//! A followed copy goes with its deletion. A paused one would go only at its next look-up, and one that was set aside never.
+
+use std::io;
+use std::sync::Arc;
+
+use tidemark_host::data_directory::{SET_ASIDE, copy_in};
+use tidemark_host::{DiskPath, if_there};
+use tidemark_protocol::erasure::{Erasure, Remains};
+use tidemark_protocol::{Failure, LocalId};
+
+use crate::state::ReplicaState;
+
+pub(crate) async fn remove_remains(
+    state: &Arc<ReplicaState>,
+    erasure: Erasure,
+) -> Result<Remains, Failure> {
+    let (data, mut ids) = (state.config.directory.clone(), erasure.local_ids);
+    ids.retain(|id| erasure.is_erased && !id.is_internal());
+    ids.iter().for_each(|id| state.demand.refresh(*id));
+    let has_copy = state
+        .on_disk_thread(move || remove_set_aside(&data, &ids))
+        .await;
+    let has_copy = has_copy.map_err(|error| {
+        Failure::internal(format!("cannot remove a copy that was set aside: {error}"))
+    })?;
+    let mut remains = Remains::default();
+    remains
+        .places
+        .extend(has_copy.then(|| "It has a copy of the database.".to_owned()));
+    Ok(remains)
+}
+
+/// Returns whether any of these databases still has a copy that is not set aside.
+fn remove_set_aside(data: &DiskPath, ids: &[LocalId]) -> io::Result<bool> {
+    for folder in if_there(data.join(SET_ASIDE).list())?.unwrap_or_default() {
+        for id in ids {
+            if_there(copy_in(&folder, *id).remove_dir_all())?;
+        }
+    }
+    let mut copies = ids.iter().map(|id| copy_in(data, *id));
+    Ok(copies.any(|it| it.exists() || it.with_extension("deleted").exists()))
+}
