@@ -205,6 +205,15 @@ async fn user_works_for_a_day_at_a_desk_and_on_a_phone() {
     }
 }
 
+/// At stake: one database is found among many, and none passes for current that lacks a migration or did not answer.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_databases_are_searched_sorted_and_checked_for_migrations() {
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    if let Some(script) = Script::start("all", &cluster.primary.url()).await {
+        script.ends().await;
+    }
+}
+
 /// At stake: the grid reaches every row, and an edit changes exactly what the user saw and meant.
 #[tokio::test(flavor = "multi_thread")]
 async fn grid_scrolls_through_a_million_rows_and_edits_awkward_tables() {

@@ -2,7 +2,7 @@
 //
 //   #/cluster    #/databases    #/db/shop/query    #/db/shop/tables/orders?sort=placed
 
-const GLOBAL = ["cluster", "databases", "load"] as const;
+const GLOBAL = ["cluster", "databases", "all", "load"] as const;
 const PAGES = [...GLOBAL, "tables", "schema", "query", "history", "slow", "stale"] as const;
 
 export type Page = (typeof PAGES)[number];

@@ -9,6 +9,10 @@ const EVERY_MS = 1000;
 const SAMPLES_MAX = 300;
 /** A node may take this long to have the map drawn. */
 const WAIT_MS = 2500;
+/** The status has about 160 bytes for each database, so a node with many is asked less often. */
+const STATUS_MS_PER_DATABASE = 0.5;
+/** The wait for a status that was too large for the usual one. */
+const LONG_WAIT_MS = 30_000;
 /** Who is gone for longer than this is forgotten. */
 const FORGOTTEN_MS = 300_000;
 
@@ -20,7 +24,7 @@ export const cluster = {
   map: null,
   /** When each known node was last on a complete map, and what it was like: by node. */
   known: new Map(),
-  /** The databases, the catalogue left out. @type {{ name: string, uuid: string, position?: { seq: number } }[]} */
+  /** The databases, in the order of their names and without the catalogue. @type {{ name: string, uuid: string, position?: { seq: number } }[]} */
   databases: [],
   /** Seconds since the epoch, oldest first. */
   times: [],
@@ -28,7 +32,7 @@ export const cluster = {
   lags: new Map(),
   commitRates: [],
   queryRates: [],
-  /** Per database: commits per second, one per time. */
+  /** Per database that had commits: commits per second, one per time. */
   databaseRates: new Map(),
   /** What is wrong, if something is. */
   trouble: null,
@@ -39,6 +43,10 @@ let early = [];
 let last = null;
 /** When a complete map was seen last. */
 let newest = 0;
+let statusDueAt = 0;
+let statusWait = WAIT_MS;
+/** The last status gave these sequence numbers at this time, and these commits per second since the one before. */
+let progress = { now: 0, seqs: new Map(), rates: new Map() };
 
 /** A voter that has not answered for this long is worth a word. Heartbeats are far more frequent. */
 const SILENT_MS = 1500;
@@ -84,7 +92,7 @@ export async function watch() {
 async function look() {
   const headers = { "tidemark-deadline": "2s" };
   const looks = [
-    ask("/tidemark/v1/status", { headers, wait: WAIT_MS }).then(takeStatus),
+    performance.now() < statusDueAt ? null : ask("/tidemark/v1/status", { headers, wait: statusWait }).then(takeStatus),
     ask("/tidemark/v1/cluster", { headers, wait: WAIT_MS }),
     send("/metrics?family=tidemark_http_requests", { wait: WAIT_MS }),
   ];
@@ -92,6 +100,10 @@ async function look() {
   const now = Date.now() / 1000;
   cluster.trouble = null;
   if (status.status === "rejected") cluster.trouble = status.reason.message;
+  if (status.status === "rejected") {
+    progress.rates.clear();
+    statusWait = status.reason.status === 0 && map.status === "fulfilled" ? LONG_WAIT_MS : WAIT_MS;
+  }
   if (map.status === "fulfilled") take(map.value.result, now);
   else cluster.trouble ??= map.reason.message;
   const queries = metrics.status === "fulfilled" ? queriesIn(metrics.value.text) : null;
@@ -101,8 +113,20 @@ async function look() {
 
 async function takeStatus({ headers, result }) {
   cluster.here = served(headers.get("tidemark-served-by")) ?? cluster.here;
-  cluster.databases = await allDatabases(result);
+  statusDueAt = performance.now() + result.databases.length * STATUS_MS_PER_DATABASE;
+  takeProgress(result.databases, Date.now() / 1000);
+  cluster.databases = (await allDatabases(result)).sort((a, b) => (a.name < b.name ? -1 : 1));
   for (const listener of early.splice(0)) listener();
+}
+
+function takeProgress(databases, now) {
+  const seqs = new Map(databases.map(({ uuid, position }) => [uuid, position.seq]));
+  const rates = new Map();
+  for (const [uuid, seq] of seqs) {
+    const commits = seq - (progress.seqs.get(uuid) ?? seq);
+    if (commits > 0) rates.set(uuid, commits / (now - progress.now));
+  }
+  progress = { now, seqs, rates };
 }
 
 function take(map, now) {
@@ -133,8 +157,7 @@ function take(map, now) {
 function sample(now, queries) {
   const { map } = cluster;
   const complete = map?.complete ? map : null;
-  const seqs = new Map(cluster.databases.filter(({ position }) => position).map(({ uuid, position }) => [uuid, position.seq]));
-  const next = { now, queries, commits: complete?.commits, by: complete?.drawn_by, seqs };
+  const next = { now, queries, commits: complete?.commits, by: complete?.drawn_by };
   const seconds = last ? now - last.now : null;
   const per = (to, from) => (to == null || from == null || !seconds ? null : Math.max(to - from, 0) / seconds);
 
@@ -146,9 +169,7 @@ function sample(now, queries) {
   for (const { node, seen } of cluster.known.values()) {
     if (node.role === "replica" && complete && seen === now) set(lineOf(cluster.lags, node.node), node.lag_ms);
   }
-  for (const [uuid, seq] of seqs) {
-    set(lineOf(cluster.databaseRates, uuid), per(seq, last?.seqs.get(uuid)) ?? 0);
-  }
+  for (const [uuid, rate] of progress.rates) set(lineOf(cluster.databaseRates, uuid), rate);
   last = next;
 }
 

@@ -1,11 +1,11 @@
 // The list of databases: size, tables, and what is committed to each.
 
-import { address, go } from "./address.js";
+import { address, go, href } from "./address.js";
 import { ask, databasesPath } from "./api.js";
 import { cluster, onDatabases, onLook } from "./cluster.js";
 import { $, el, say, svg } from "./dom.js";
 import { bytes, count, counted, rate } from "./format.js";
-import { unlisted } from "./listing.js";
+import { firstFew, keepListed, unlisted } from "./listing.js";
 import { showPlacement } from "./placement.js";
 
 /** Sizes are asked for one by one; of more databases than this, only names and activity are shown. */
@@ -14,6 +14,8 @@ const SIZES_EVERY_MS = 10_000;
 /** Points of the little curve: seconds. */
 const CURVE_POINTS = 60;
 const CURVE = { width: 60, height: 18 };
+/** The words for each `access` in the description of a suspended database. */
+const SUSPENDED = { read: "suspended: read only", none: "suspended: no access" };
 
 const list = $("database-list");
 const sizes = new Map();
@@ -26,6 +28,8 @@ let expected;
 let rows = new Map();
 let sizing = false;
 let sizedAt = 0;
+
+keepListed(chosen);
 
 /** The database that queries go to, by name. */
 export const database = () => chosen;
@@ -51,6 +55,8 @@ export function expect(name) {
 export function choose(name) {
   if (name === chosen) return;
   chosen = name;
+  keepListed(name);
+  touch();
   told = true;
   sessionStorage.setItem("tidemark-database", name);
   show();
@@ -64,24 +70,29 @@ onLook(() => {
 });
 
 function show() {
-  const databases = [...cluster.databases].sort((a, b) => (a.name < b.name ? -1 : 1));
+  const databases = firstFew(cluster.databases);
+  const missing = unlisted(cluster.databases.length);
   const isKnown = databases.some(({ name }) => name === chosen);
   if (isKnown) expected = undefined;
+  const mayExist = chosen === expected || (chosen !== null && missing > 0);
   // An address that names a missing database must not lead to another one.
-  if (!isKnown && chosen !== expected && !address().database && databases.length > 0) return choose(databases[0].name);
+  if (!isKnown && !mayExist && !address().database && databases.length > 0) return choose(databases[0].name);
   if (!told && chosen) {
     told = true;
     for (const listener of listeners) listener(chosen);
   }
-  const more = unlisted(databases.length);
+  const more = cluster.databases.length - databases.length + missing;
   const names = [more, ...databases.map(({ name, uuid }) => `${name} ${uuid}`)].join("\n");
   if (list.dataset.names !== names) {
     list.dataset.names = names;
     rows = new Map(databases.map(({ name, uuid }) => [uuid, row(name)]));
     list.replaceChildren(...[...rows.values()].map(({ item }) => item));
     if (databases.length === 0) list.append(el("li.hint", {}, "There are none yet."));
-    if (more > 0) list.append(el("li.hint", {}, `And ${count(more)} more. To open one, put its name into the page's address.`));
+    if (more > 0) list.append(el("li.hint", {}, el("a", { href: href({ page: "all" }) }, `And ${count(more)} more.`)));
   }
+  const suspension = SUSPENDED[sizes.get(databaseId())?.access];
+  $("suspended").hidden = !suspension;
+  $("suspended").title = suspension ?? "";
   for (const listed of databases) {
     const { uuid, name, position, damaged } = listed;
     const { button, detail, curve, now, place } = rows.get(uuid);
@@ -90,7 +101,7 @@ function show() {
     else button.removeAttribute("aria-current");
     const size = sizes.get(uuid);
     const known = size ? `${bytes(size.file_size)}, ${counted(size.num_tables, "table")}` : position ? `at ${count(position.seq)}` : "";
-    say(detail, damaged ? `damaged: ${damaged}` : known);
+    say(detail, damaged ? `damaged: ${damaged}` : [known, SUSPENDED[size?.access]].filter(Boolean).join(", "));
     const rates = (cluster.databaseRates.get(uuid) ?? []).slice(-CURVE_POINTS);
     const newest = rates.at(-1) ?? 0;
     say(now, newest > 0 ? `${rate(newest)}/s` : "");
@@ -123,10 +134,12 @@ async function measure() {
   sizing = true;
   sizedAt = Date.now();
   try {
-    for (const { uuid, cell } of cluster.databases.slice(0, SIZED_MAX)) {
+    const open = cluster.databases.filter(({ name }) => name === chosen);
+    for (const { uuid, cell } of new Set([...open, ...cluster.databases.slice(0, SIZED_MAX)])) {
       if (cluster.map?.cells?.some(({ id, away }) => away && id === cell)) continue;
       const { result } = await ask(databasesPath(`/${uuid}`));
       sizes.set(uuid, result);
+      if (uuid === open[0]?.uuid) show();
     }
     show();
   } catch {

@@ -1,10 +1,10 @@
 // Adds the databases that this node has no copy of: those of other cells, and those that nobody has read here.
 
-import { ask, databasesPath } from "./api.js";
+import { type ApiError, ask, databasePath, databasesPath } from "./api.js";
 
 const EVERY_MS = 3000;
-/** A database beyond these is opened by its address. */
-const LISTED_MAX = 1000;
+/** The others are on the page of all databases. */
+const LISTED_MAX = 100;
 
 export interface Database {
   uuid: string;
@@ -24,14 +24,37 @@ interface Status {
 let listed: Database[] = [];
 let total = 0;
 let askedAt = 0;
+/** The name of the open database, which is listed even if it is not among the first. */
+let open: string | null = null;
+let refused: string | null = null;
+
+export function keepListed(name: string | null): void {
+  open = name;
+  refused = null;
+}
+
+/** Returns the first databases and the open one. The menu and the page of databases show only these. */
+export const firstFew = <Named extends { name: string }>(databases: Named[]): Named[] =>
+  databases.filter(({ name }, index) => index < LISTED_MAX || name === open);
 
 async function refresh(): Promise<void> {
   askedAt = Date.now();
   const options = { headers: { "tidemark-deadline": "2s" }, wait: EVERY_MS };
   // The last list stays. The top of the page reports a cell that is away.
   const reply = await ask(databasesPath(`?per_page=${LISTED_MAX}`), options).catch(() => null);
-  listed = reply?.result ?? listed;
-  if (reply) total = JSON.parse(reply.text).result_info.total_count;
+  if (!reply) return;
+  const page: Database[] = reply.result;
+  total = JSON.parse(reply.text).result_info.total_count;
+  const name = open;
+  const isOpen = (database: Database) => database.name === name;
+  if (name && name !== refused && page.length < total && !page.some(isOpen)) {
+    const described = await ask(databasePath(name), options).catch((error: ApiError) => error);
+    if ("result" in described) page.push(described.result);
+    // A token without the right is not tried again: each refusal is audited.
+    else if (described.status === 403) refused = name;
+    else if (described.status !== 404) page.push(...listed.filter(isOpen));
+  }
+  listed = page;
 }
 
 /** Returns how many databases are missing from a list of this length. */

@@ -4,8 +4,12 @@ import { address, amend, go, href, needsDatabase, onAddress, type Page } from ".
 import { cluster, onDatabases, onLook } from "./cluster.js";
 import { choose, database, onChoice } from "./databases.js";
 import { $, el, icon, refill, say } from "./dom.js";
+import { firstFew, unlisted } from "./listing.js";
 import { onSchema } from "./query.js";
 import type { Table } from "./schema.js";
+
+/** The value of the first choice among many databases. No database has this name. */
+const MORE = "*";
 
 const switcher = $<HTMLSelectElement>("database");
 const search = $<HTMLInputElement>("table-search");
@@ -61,9 +65,12 @@ export function showPlace(): void {
 
 function listDatabases(): void {
   const open = database();
-  const names = [...new Set([...cluster.databases.map(({ name }) => name), ...(open ? [open] : [])])].sort();
+  const few = firstFew(cluster.databases);
+  const names = [...new Set([...few.map(({ name }) => name), ...(open ? [open] : [])])].sort();
+  if (few.length < cluster.databases.length || unlisted(few.length) > 0) names.unshift(MORE);
   if (names.join() !== Array.from(switcher.options, ({ value }) => value).join()) {
-    switcher.replaceChildren(...names.map((name) => el("option", { value: name }, name)));
+    const option = (name: string) => el("option", { value: name }, name === MORE ? "All databases…" : name);
+    switcher.replaceChildren(...names.map(option));
   }
   if (open && switcher.value !== open) switcher.value = open;
   switcher.hidden = names.length === 0;
@@ -91,6 +98,7 @@ onSchema((found, failure) => {
 onDatabases(showPlace);
 onLook(listDatabases);
 switcher.addEventListener("change", () => {
+  if (switcher.value === MORE) return go({ page: "all" });
   const { page } = address();
   go({ page: needsDatabase(page) ? page : "tables", database: switcher.value });
 });

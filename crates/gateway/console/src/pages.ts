@@ -3,6 +3,7 @@
 import "./core.js";
 import "./table/page.js";
 import "./history.js";
+import "./all/page.js";
 import "./load.js";
 import "./slow.js";
 import "./stale.js";
