@@ -3,61 +3,35 @@
 import { Bookmark, type Constraint } from "./bookmark.js";
 import type { ChangeEvent } from "./change.js";
 import type { ChangesOptions } from "./changes.js";
+import { type ConnectionOptions, connection } from "./connection.js";
 import { refused } from "./error.js";
 import { LiveSocket } from "./live.js";
-import { Nodes } from "./nodes.js";
 import { type ExecResult, objects, type Result } from "./result.js";
 import { Statement } from "./statement.js";
 import { forgotten, Target } from "./target.js";
-import { type Fetch, Transport } from "./transport.js";
 import type { Form } from "./values.js";
 import { dialer, type SocketClass } from "./websocket.js";
 
-const DEADLINE_DEFAULT_MS = 10_000;
-const DEADLINE_MAX_MS = 120_000;
-
 /** Which database, and where. */
-export interface Options {
-  /** Base URL of a node, any of the cluster. Of several the next is asked when one fails. */
-  url: string | readonly string[];
+export interface Options extends ConnectionOptions {
   /** Name or id of the database. */
   database: string;
-  /** The bearer token. By default none is sent. */
-  token?: string | undefined;
-  /** Milliseconds that a request may take, retries included: up to 120,000, by default 10,000. */
-  deadline?: number | undefined;
   /**
    * `d1`, the default: numbers and blobs as D1's binding has them, for which drivers are made. `exact`: integers with all
    * 64 bits, as `bigint` where a number cannot hold them, and blobs as `Uint8Array`.
    */
   values?: Form | undefined;
-  /** What sends the requests. By default the program's own `fetch`. */
-  fetch?: Fetch | undefined;
   /** The class that opens the socket of live queries, such as that of the package `ws`. By default the runtime's. */
   WebSocket?: SocketClass | undefined;
 }
 
 /** A database. Nothing is sent before the first statement runs. */
 export function connect(options: Options): Database {
-  const { url, database, token, deadline = DEADLINE_DEFAULT_MS, values: form = "d1" } = options;
+  const { database, token, values: form = "d1" } = options;
   if (typeof database !== "string" || database === "") throw refused("D1_ERROR", "database: neither a name nor an id");
-  if (!(deadline > 0 && deadline <= DEADLINE_MAX_MS)) {
-    throw refused("D1_ERROR", `deadline: ${deadline} ms is not above 0 and up to ${DEADLINE_MAX_MS}`);
-  }
   if (form !== "d1" && form !== "exact") throw refused("D1_ERROR", `values: '${form}' is neither 'd1' nor 'exact'`);
-  const headers = {
-    ...(token !== undefined && { authorization: `Bearer ${token}` }),
-    ...(form === "exact" && { "tidemark-values": form }),
-  };
-  try {
-    new Headers(headers);
-  } catch {
-    throw refused("D1_ERROR", "token: it has characters that a header cannot hold");
-  }
-  // Called without an object before it: browsers refuse a `fetch` that is called as somebody's method.
-  const send: Fetch = options.fetch ?? ((input, init) => fetch(input, init));
-  const nodes = new Nodes(typeof url === "string" ? [url] : url);
-  const transport = new Transport(nodes, send);
+  const { nodes, fetch: send, transport, headers, deadline } = connection(options);
+  if (form === "exact") headers["tidemark-values"] = form;
   let socket: LiveSocket | undefined;
   const live = () => {
     socket ??= new LiveSocket({ nodes, dial: dialer(send, options.WebSocket), database, token, form, deadline });

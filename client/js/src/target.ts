@@ -3,24 +3,19 @@
 import type { Bookmark } from "./bookmark.js";
 import type { ChangeEvent } from "./change.js";
 import { type ChangesOptions, changes } from "./changes.js";
+import type { Connection } from "./connection.js";
 import { TidemarkError } from "./error.js";
 import type { LiveSocket } from "./live.js";
-import type { Nodes } from "./nodes.js";
 import { type Element, isElement } from "./result.js";
-import type { Fetch, Reply, Transport } from "./transport.js";
+import type { Call, Reply } from "./transport.js";
 import { decode, type Form } from "./values.js";
 import type { Query, Watch } from "./watch.js";
 
 /** What all requests to a database have in common. */
-export interface Settings {
-  nodes: Nodes;
-  fetch: Fetch;
-  transport: Transport;
+export interface Settings extends Connection {
   /** Returns the database's one socket. */
   live: () => LiveSocket;
   database: string;
-  headers: Record<string, string>;
-  deadline: number;
   form: Form;
 }
 
@@ -56,7 +51,7 @@ export class Target {
   ): Promise<T> {
     const { transport, database, headers, deadline, form } = this.#settings;
     const path = `/d1/${encodeURIComponent(database)}/${route}?resultsFormat=ROWS_AND_COLUMNS`;
-    const call = { path, body, headers, deadline, session: this.#session, prefix };
+    const call: Call = { method: "POST", path, body, headers, deadline, session: this.#session, prefix };
     return transport.call(call, (reply) => read(elements(reply, form), reply.request));
   }
 

@@ -27,6 +27,8 @@ const ANSWER_TRIP_MAX_MS = 500;
 /** Silence of a node before it is asked for a sign of life, if there are others, and the time for that to come. */
 const SILENCE_MS = 500;
 const LIFE_WAIT_MS = 1000;
+/** The longest that a node works on a request that names no deadline. */
+const LONG_WORK_MAX_MS = 24 * 3600 * 1000;
 /** Characters of the longest answer to take: above the server's own bound, so that this only stops a stranger. */
 export const ANSWER_MAX = 128 << 20;
 
@@ -35,11 +37,16 @@ export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 
 /** The same at every try. */
 export interface Call {
+  method: "GET" | "POST" | "PATCH" | "DELETE";
   path: string;
-  body: string;
+  body: string | null;
   headers: Record<string, string>;
   /** Milliseconds, retries included. */
   deadline: number;
+  /** Whether the node works for as long as it makes progress. The deadline then only ends the retries. */
+  isOpenEnded?: boolean;
+  /** Says what a failed try means for this call, if that is not the same as for SQL. */
+  interpret?: (miss: Miss) => Miss;
   session: Bookmark | undefined;
   /** How D1's binding begins the text of an error. May quote what failed. */
   prefix: (text: number | undefined) => string;
@@ -76,9 +83,10 @@ export class Transport {
     let told = 0;
     for (let attempts = 1; ; attempts += 1) {
       const node = this.#nodes.preferred;
-      const outcome = await this.#attempt(call, node, request, until);
-      if (typeof outcome === "string") return read({ text: outcome, attempts, request });
+      const answer = await this.#attempt(call, node, request, until);
+      if (typeof answer === "string") return read({ text: answer, attempts, request });
 
+      const outcome = call.interpret?.(answer) ?? answer;
       if (outcome.kind === "unknown") tries.doubt = outcome;
       untrusted = outcome.untrusted ? untrusted + 1 : 0;
       if (isRetryable(outcome) && untrusted < this.#nodes.count) {
@@ -116,7 +124,8 @@ export class Transport {
 
   /** The text of a successful answer, or why there is none. */
   async #attempt(call: Call, node: string, request: string, until: number): Promise<string | Miss> {
-    const left = until - performance.now();
+    const left = call.isOpenEnded ? LONG_WORK_MAX_MS : until - performance.now();
+    const forNode = Math.max(1, Math.floor(left - Math.min(left / 10, ANSWER_TRIP_MAX_MS)));
     const aborter = new AbortController();
     const ended = new AbortController();
     const timeLimit = setTimeout(() => aborter.abort(new Error(`no answer within ${Math.round(left)} ms`)), left);
@@ -124,13 +133,13 @@ export class Transport {
     let hasRun = false;
     try {
       const response = await this.#fetch(node + call.path, {
-        method: "POST",
+        method: call.method,
         body: call.body,
         headers: {
           ...call.headers,
           ...(call.session && { "x-cf-d1-session-commit-token": call.session.constraint }),
           "content-type": "application/json",
-          "tidemark-deadline": `${Math.max(1, Math.floor(left - Math.min(left / 10, ANSWER_TRIP_MAX_MS)))}ms`,
+          ...(!call.isOpenEnded && { "tidemark-deadline": `${forNode}ms` }),
           "tidemark-request-id": request,
         },
         // A node never redirects; following one would carry the token to a stranger.

@@ -1,0 +1,262 @@
+/**
+ * Creates, lists, suspends and erases databases, for a program that has one for each customer.
+ *
+ * ```ts
+ * import { connectAdmin } from "tidemark-client/admin";
+ *
+ * const admin = connectAdmin({ url: "http://127.0.0.1:8787", token: "secret" });
+ * const { uuid } = await admin.createDatabase("tenant-42", { template: "template" });
+ * ```
+ *
+ * @module
+ */
+
+import { type Connection, type ConnectionOptions, connection, DEADLINE_MAX_MS } from "./connection.js";
+import { refused, TidemarkError } from "./error.js";
+import type { Miss } from "./failure.js";
+import type { Call, Reply } from "./transport.js";
+
+export type { ConnectionOptions };
+
+/** Nodes accept any name for the account. */
+const D1_DATABASES = "/client/v4/accounts/tidemark/d1/database";
+const DATABASES = "/tidemark/v1/databases";
+const ERASURES = "/tidemark/v1/erasures";
+/** A node answers with this text if it does not know a path. */
+const NO_ROUTE = "No route for that URI";
+const PREFIX = "D1_ERROR";
+
+/** What a token may do with a database, unless it may administer that database. */
+export type Access = "full" | "read" | "none";
+
+export interface CreateOptions {
+  /**
+   * The name or UUID of the database that it begins as a copy of. It also gets that one's jurisdiction, and its size
+   * limit unless you set one. The deadline then does not apply: the call waits while the leader makes progress.
+   */
+  template?: string | undefined;
+  /** The region in which it should take writes, such as `weur`. Without a cell there, the cluster chooses another. */
+  location?: string | undefined;
+  /** Where its data may lie, such as `eu`. */
+  jurisdiction?: string | undefined;
+  /** The bytes that its file may grow to, in place of its cell's default. */
+  sizeLimit?: number | undefined;
+}
+
+export interface EraseOptions {
+  /** What becomes of its branches. Without this, a database that has branches is not erased. */
+  branches?: "erase" | "keep" | undefined;
+}
+
+export interface NamedDatabase {
+  uuid: string;
+  name: string;
+}
+
+/** A database as the cluster describes it. */
+export interface DatabaseInfo extends NamedDatabase {
+  /** When it was created, in ISO 8601. */
+  created_at: string;
+  /** The bytes of its file. */
+  file_size: number;
+  num_tables: number;
+  /** The region in which it takes writes. */
+  running_in_region: string;
+  /** Where its data may lie, if that is restricted. */
+  jurisdiction?: string | null;
+  /** The bytes that its file may grow to, if it has a limit of its own. */
+  size_limit?: number;
+  /** What tokens may do with it, if it is suspended. */
+  access?: Access;
+}
+
+/** A database whose name matches a pattern. */
+export interface MatchedDatabase extends NamedDatabase {
+  /** If this is set, the database may not answer yet, and it may never come to exist. */
+  is_being_created: boolean;
+}
+
+/** What the cluster has on record about the erasure of a database. */
+export interface Erasure {
+  database: NamedDatabase;
+  /** Whether every cell has recorded it as erased. Nodes and backups may still be removing it. */
+  is_erased: boolean;
+  /** All that is erased: the database, its former UUIDs, and its branches. */
+  erased: NamedDatabase[];
+  /** The databases that still exist and began with its content. */
+  branches: NamedDatabase[];
+}
+
+/** A successful answer of the REST API. */
+interface Envelope<T> {
+  result: T;
+  messages?: { message: string }[];
+}
+
+/** One request to the REST API. */
+interface Operation extends Pick<Call, "method" | "path">, Partial<Pick<Call, "deadline" | "isOpenEnded" | "prefix">> {
+  body?: object;
+  /** What the request does, if nodes before 0.3.0 lack its path. */
+  newFeature?: string;
+}
+
+/** Returns the object that manages a cluster's databases. Nothing is sent before its first call. */
+export function connectAdmin(options: ConnectionOptions): Admin {
+  return new Admin(connection(options));
+}
+
+/** Manages the databases of a cluster. A parameter `database` is a name or a UUID. */
+export class Admin {
+  readonly #connection: Connection;
+
+  /** @internal */
+  constructor(connection: Connection) {
+    this.#connection = connection;
+  }
+
+  /** Creates a database. If only its size limit cannot be set, the error says that the database exists. */
+  async createDatabase(name: string, options: CreateOptions = {}): Promise<DatabaseInfo> {
+    const { template, location, jurisdiction, sizeLimit } = options;
+    if (sizeLimit !== undefined) checkSize(sizeLimit);
+    const body = { name, template, primary_location_hint: location, jurisdiction, size_limit: sizeLimit };
+    const route =
+      template === undefined
+        ? { path: D1_DATABASES }
+        : { path: DATABASES, deadline: DEADLINE_MAX_MS, isOpenEnded: true, newFeature: "copy a template" };
+    return this.#send({ method: "POST", body, ...route }, ({ result }: Envelope<DatabaseInfo>) => {
+      if (sizeLimit === undefined || result.size_limit !== undefined) return result;
+      // An earlier version has ignored the limit. The leader may be another by now.
+      return this.#edit(
+        result.uuid,
+        "size_limit",
+        sizeLimit,
+        `${PREFIX}: '${name}' exists, but without its size limit`,
+      );
+    });
+  }
+
+  async describeDatabase(database: string): Promise<DatabaseInfo> {
+    const path = pathOf(D1_DATABASES, database);
+    return this.#send({ method: "GET", path }, ({ result }: Envelope<DatabaseInfo>) => result);
+  }
+
+  /**
+   * Lists the databases whose names match a pattern, in which `*` stands for any text. The list has every such database
+   * that exists throughout the call, in the order of their names. The token must be allowed to read all names that can
+   * match.
+   */
+  async listDatabases(pattern: string): Promise<MatchedDatabase[]> {
+    const listAfter = (earlier: MatchedDatabase[]): Promise<MatchedDatabase[]> => {
+      const after = earlier.at(-1)?.name ?? "";
+      const path = `${DATABASES}?${new URLSearchParams({ pattern, after })}`;
+      const operation: Operation = { method: "GET", path, newFeature: "list by a pattern" };
+      return this.#send(operation, ({ result: page }: Envelope<MatchedDatabase[]>) => {
+        const last = page.at(-1);
+        if (last === undefined) return earlier;
+        if (last.name <= after) throw refused(PREFIX, `the list does not advance beyond '${after}'`);
+        return listAfter(earlier.concat(page));
+      });
+    };
+    return listAfter([]);
+  }
+
+  /** Sets the bytes that a database's file may grow to. With `null`, the default of its cell holds again. */
+  async setSizeLimit(database: string, bytes: number | null): Promise<DatabaseInfo> {
+    if (bytes !== null) checkSize(bytes);
+    return this.#edit(database, "size_limit", bytes);
+  }
+
+  /** Suspends a database, or ends that. It limits all tokens but those that may administer the database. */
+  async setAccess(database: string, access: Access): Promise<DatabaseInfo> {
+    if (!["full", "read", "none"].includes(access)) {
+      throw refused(PREFIX, `access: '${access}' is not 'full', 'read' or 'none'`);
+    }
+    return this.#edit(database, "access", access);
+  }
+
+  /** Deletes a database. There is a warning if it may be impossible to undelete, as when the history is off. */
+  async deleteDatabase(database: string): Promise<{ warnings: string[] }> {
+    return this.#send({ method: "DELETE", path: pathOf(D1_DATABASES, database) }, ({ messages = [] }) => ({
+      warnings: messages.map(({ message }) => message),
+    }));
+  }
+
+  /**
+   * Deletes a database for good, with its history and its backups. The token must administer all databases.
+   *
+   * It returns when every cell has recorded the erasure, which may take two minutes. After a failure, call the error's
+   * `retry` or give the UUID, because the name may have passed to another database.
+   */
+  async eraseDatabase(database: string, { branches }: EraseOptions = {}): Promise<Erasure> {
+    const newFeature = "erase a database";
+    return this.#send({ method: "GET", path: pathOf(ERASURES, database), newFeature }, (found: Envelope<Erasure>) => {
+      const path = pathOf(ERASURES, found.result.database.uuid);
+      const operation: Operation = { method: "POST", path, body: { branches }, deadline: DEADLINE_MAX_MS, newFeature };
+      return this.#send(operation, ({ result }: Envelope<Erasure>) => result);
+    });
+  }
+
+  /** Changes one setting. An earlier version answers with success although it ignores the setting. */
+  #edit(
+    database: string,
+    setting: "size_limit" | "access",
+    value: Access | number | null,
+    prefix = PREFIX,
+  ): Promise<DatabaseInfo> {
+    const path = pathOf(D1_DATABASES, database);
+    const operation: Operation = { method: "PATCH", path, body: { [setting]: value }, prefix: () => prefix };
+    return this.#send(operation, ({ result }: Envelope<DatabaseInfo>) => {
+      const settings = { size_limit: result.size_limit ?? null, access: result.access ?? "full" };
+      if (settings[setting] === value) return result;
+      const reason = `the leader of '${result.name}' runs a version before 0.3.0, which ignores ${setting}: upgrade the nodes, and then set it`;
+      const retry = () => this.#edit(database, setting, value, prefix);
+      throw new TidemarkError(prefix, reason, { outcome: "failed", kind: "bad_request", retry });
+    });
+  }
+
+  /** Sends a request. Whatever follows its answer belongs into `next`, so that an error's `retry` does that too. */
+  async #send<Result, T>(operation: Operation, next: (answer: Envelope<Result>) => T | Promise<T>): Promise<T> {
+    const { transport, headers, deadline } = this.#connection;
+    const call: Call = {
+      headers,
+      deadline,
+      session: undefined,
+      prefix: () => PREFIX,
+      ...operation,
+      body: operation.body === undefined ? null : JSON.stringify(operation.body),
+      interpret: (miss) => interpret(operation, miss),
+    };
+    return transport.call(call, (reply) => next(envelope(operation, reply)));
+  }
+}
+
+function interpret({ method, newFeature }: Operation, miss: Miss): Miss {
+  // A question that stays unanswered has still changed nothing.
+  if (method === "GET" && miss.kind === "unknown") return { ...miss, kind: "unavailable" };
+  if (newFeature === undefined || miss.reason !== NO_ROUTE) return miss;
+  // The status alone would say that a database is missing.
+  const reason = `a node runs a version before 0.3.0, which cannot ${newFeature}: upgrade it`;
+  return { kind: "bad_request", reason, wait: 0 };
+}
+
+function envelope<Result>({ method }: Operation, { text, request }: Reply): Envelope<Result> {
+  try {
+    const answer = JSON.parse(text);
+    if (answer.success === true && "result" in answer) return answer;
+  } catch {
+    // The error below quotes the text.
+  }
+  const reason = `request ${request} was answered, but not by a node: ${text.slice(0, 200)}`;
+  throw new TidemarkError(PREFIX, reason, { outcome: method === "GET" ? "failed" : "unknown", request });
+}
+
+/** Escaping would not do, because a URL resolves `..` even then. */
+function pathOf(base: string, database: string): string {
+  if (typeof database === "string" && /^[\w-]+$/.test(database)) return `${base}/${database}`;
+  throw refused(PREFIX, `'${database}' is neither a name nor a UUID: want ASCII letters, digits, '-' and '_'`);
+}
+
+/** JSON would turn `NaN` into `null`, which removes the limit. */
+function checkSize(bytes: number): void {
+  if (!Number.isSafeInteger(bytes)) throw refused(PREFIX, `size limit: ${bytes} is not a whole number of bytes`);
+}

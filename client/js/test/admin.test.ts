@@ -1,0 +1,194 @@
+/** At stake: a program that manages its customers' databases changes the right one, once, and is told the truth. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { connect, TidemarkError } from "tidemark-client";
+import { connectAdmin, type DatabaseInfo, type Erasure } from "tidemark-client/admin";
+import { newDatabase, PRIMARY, REPLICA } from "./cluster.js";
+
+const MEGABYTE = 1 << 20;
+const admin = connectAdmin({ url: REPLICA, deadline: 60_000 });
+
+const named = (purpose: string) => `${purpose}-${process.pid}`;
+const success = (result: unknown, messages: object[] = []) => Response.json({ success: true, result, messages });
+const through = (fetch: (url: string, init: RequestInit) => Promise<Response>, deadline = 60_000) =>
+  connectAdmin({ url: PRIMARY, fetch, deadline });
+
+async function failure(promise: Promise<unknown>): Promise<TidemarkError> {
+  const error = await promise.then(
+    () => assert.fail("it succeeded"),
+    (error: unknown) => error,
+  );
+  assert.ok(error instanceof TidemarkError, String(error));
+  return error;
+}
+
+/** Sends a request without the settings that a leader before 0.3.0 ignores. */
+function withoutNewSettings(url: string, init: RequestInit): Promise<Response> {
+  const { size_limit: _limit, access: _access, ...known } = JSON.parse(String(init.body));
+  return fetch(url, { ...init, body: JSON.stringify(known) });
+}
+
+test("a database is created, described, limited, suspended and deleted", async () => {
+  const name = named("managed");
+  const created = await admin.createDatabase(name, { location: "enam", sizeLimit: MEGABYTE });
+  assert.deepEqual([created.name, created.size_limit, created.running_in_region], [name, MEGABYTE, "ENAM"]);
+  assert.ok(Date.parse(created.created_at) > 0 && created.file_size >= 0 && created.num_tables === 0);
+  const taken = await failure(admin.createDatabase(name));
+  assert.deepEqual([taken.outcome, taken.kind], ["failed", "database_exists"]);
+
+  const db = connect({ url: PRIMARY, database: name });
+  const fill = () => db.exec(`CREATE TABLE large AS SELECT zeroblob(${MEGABYTE})`);
+  await assert.rejects(fill(), /SQLITE_FULL/);
+  assert.equal((await admin.setSizeLimit(name, 4 * MEGABYTE)).size_limit, 4 * MEGABYTE);
+  await fill();
+  assert.equal((await admin.setSizeLimit(created.uuid, null)).size_limit, undefined);
+
+  for (const access of ["read", "none", "full"] as const) {
+    await admin.setAccess(name, access);
+    assert.equal((await admin.describeDatabase(name)).access ?? "full", access);
+  }
+  assert.deepEqual(await admin.deleteDatabase(name), { warnings: [] });
+  assert.equal((await failure(admin.describeDatabase(name))).kind, "no_database");
+});
+
+test("a copy has its template's rows, and the node gets no deadline for it", async () => {
+  const template = await newDatabase("template");
+  await connect({ url: PRIMARY, database: template }).exec("CREATE TABLE plans AS SELECT 'free' AS name");
+  const hasty = through((url, init) => {
+    assert.equal(new Headers(init.headers).get("tidemark-deadline"), null);
+    return fetch(url, init);
+  }, 1);
+  const copy = await hasty.createDatabase(named("copy"), { template, sizeLimit: MEGABYTE });
+  assert.equal(copy.size_limit, MEGABYTE);
+  assert.equal(
+    await connect({ url: PRIMARY, database: copy.uuid }).prepare("SELECT * FROM plans").first("name"),
+    "free",
+  );
+  await assert.rejects(admin.createDatabase(named("orphan"), { template: "missing" }), /template.*'missing'/);
+});
+
+test("the location and the jurisdiction reach the node", async () => {
+  for (const options of [{ location: "nowhere" }, { jurisdiction: "nowhere" }]) {
+    assert.match((await failure(admin.createDatabase(named("placed"), options))).message, /location|jurisdiction/);
+  }
+});
+
+test("a list has all pages, also if it is retried in the middle", async () => {
+  const names = ["a", "b", "c"].map((letter) => `${named("listed")}-${letter}`);
+  for (const name of names) await admin.createDatabase(name);
+  let pages = 0;
+  const paged = through(async (url, init) => {
+    pages += 1;
+    if (pages === 2) return new Response(null, { status: 403 });
+    const { result } = (await (await fetch(url, init)).json()) as { result: unknown[] };
+    return success(result.slice(0, 1));
+  });
+  const pattern = `${named("listed")}-*`;
+  const listed = await admin.listDatabases(pattern);
+  assert.deepEqual(
+    listed.map(({ name, is_being_created }) => [name, is_being_created]),
+    names.map((name) => [name, false]),
+  );
+  assert.deepEqual(await (await failure(paged.listDatabases(pattern))).retry(), listed);
+  await assert.rejects(through(async () => success(listed)).listDatabases(pattern), /does not advance/);
+  assert.equal((await failure(admin.listDatabases("a&b"))).kind, "bad_request");
+});
+
+test("a change whose first answer is lost counts once", async () => {
+  const seen = new Set<string | null>();
+  const lossy = through(async (url, init) => {
+    const id = new Headers(init.headers).get("tidemark-request-id");
+    const answer = await fetch(url, init);
+    if (seen.has(id)) return answer;
+    seen.add(id);
+    await answer.text();
+    throw new Error("the connection broke");
+  });
+  const [template, copy] = [named("lossy"), named("lossy-copy")];
+  await lossy.createDatabase(template);
+  await lossy.createDatabase(copy, { template });
+  await lossy.setAccess(copy, "none");
+  await lossy.deleteDatabase(copy);
+  assert.ok((await lossy.eraseDatabase(template)).is_erased);
+});
+
+test("without an answer from a node, a change is unknown and a question has failed", async () => {
+  for (const answer of [() => Promise.reject(new Error("the connection broke")), async () => new Response("<html>")]) {
+    const cut = through(answer, 100);
+    assert.equal((await failure(cut.deleteDatabase("any"))).outcome, "unknown");
+    assert.equal((await failure(cut.describeDatabase("any"))).outcome, "failed");
+    assert.equal((await failure(cut.eraseDatabase("any"))).outcome, "failed");
+  }
+});
+
+test("an erasure that is retried spares the next database of that name", async () => {
+  const name = await newDatabase("erased");
+  let isRefused = true;
+  const hindered = through(async (url, init) =>
+    init.method === "POST" && isRefused ? new Response(null, { status: 403 }) : fetch(url, init),
+  );
+  const { uuid } = await admin.describeDatabase(name);
+  const error = await failure(hindered.eraseDatabase(name));
+  await admin.deleteDatabase(name);
+  const next = await admin.createDatabase(name);
+  isRefused = false;
+  assert.deepEqual(((await error.retry()) as Erasure).erased, [{ name, uuid }]);
+  assert.equal((await admin.describeDatabase(name)).uuid, next.uuid);
+});
+
+test("a database with branches is erased only if the call says what becomes of them", async () => {
+  for (const branches of ["keep", "erase"] as const) {
+    const [name, branch] = [await newDatabase(`trunk-${branches}`), named(`branch-${branches}`)];
+    const path = `/client/v4/accounts/tests/d1/database/${name}/branch`;
+    const branched = await fetch(PRIMARY + path, { method: "POST", body: JSON.stringify({ name: branch }) });
+    assert.equal(branched.status, 200, await branched.text());
+    assert.equal((await failure(admin.eraseDatabase(name))).outcome, "failed");
+    assert.ok((await admin.eraseDatabase(name, { branches })).is_erased);
+    assert.equal((await admin.listDatabases(branch)).length, branches === "keep" ? 1 : 0);
+  }
+});
+
+test("a setting that an earlier leader ignores is no success", async () => {
+  const name = named("earlier");
+  const earlier = through(withoutNewSettings);
+  const created = earlier.createDatabase(name, { sizeLimit: MEGABYTE });
+  await assert.rejects(created, /exists, but without its size limit: .* before 0\.3\.0/);
+  await assert.rejects(earlier.setSizeLimit(name, MEGABYTE), /before 0\.3\.0, which ignores size_limit/);
+  await assert.rejects(earlier.setAccess(name, "none"), /before 0\.3\.0, which ignores access/);
+
+  const upgraded = through((url, init) => (init.method === "POST" ? withoutNewSettings : fetch)(url, init));
+  const limited: DatabaseInfo = await upgraded.createDatabase(named("upgraded"), { sizeLimit: MEGABYTE });
+  assert.equal(limited.size_limit, MEGABYTE);
+});
+
+test("a node that lacks a path is not taken for a missing database", async () => {
+  const earlier = through((url, init) => fetch(url.replace("/tidemark/v1/", "/tidemark/v0/"), init));
+  const calls = [
+    earlier.createDatabase("any", { template: "any" }),
+    earlier.listDatabases("*"),
+    earlier.eraseDatabase("any"),
+  ];
+  for (const error of await Promise.all(calls.map(failure))) {
+    assert.deepEqual([error.outcome, error.kind], ["failed", "bad_request"]);
+    assert.match(error.message, /a node runs a version before 0\.3\.0, which cannot/);
+  }
+});
+
+test("a deletion returns the node's warnings", async () => {
+  const warned = through(async () => success(null, [{ code: 0, message: "The history is off." }]));
+  assert.deepEqual(await warned.deleteDatabase("any"), { warnings: ["The history is off."] });
+});
+
+test("what would reach another path or remove a limit by accident is not sent", async () => {
+  const unsent = through(async () => success({}));
+  const calls = [
+    ...["", "..", "a/b", "a?b", undefined as never].map((name) => unsent.deleteDatabase(name)),
+    ...[Number.NaN, Number.POSITIVE_INFINITY, undefined as never].map((bytes) => unsent.setSizeLimit("any", bytes)),
+    unsent.createDatabase("any", { sizeLimit: Number.NaN }),
+    unsent.setAccess("any", undefined as never),
+  ];
+  for (const error of await Promise.all(calls.map(failure))) {
+    assert.deepEqual([error.outcome, error.kind, error.request], ["failed", undefined, undefined]);
+  }
+});
