@@ -15,6 +15,7 @@ mod npm_project;
 mod python;
 mod recipes;
 mod schemathesis;
+mod tenants;
 
 /// The `tidemark` program as cargo built it for these tests.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_tidemark-node");
