@@ -2,3 +2,4 @@
 
 mod clients;
 pub(crate) mod embedded;
+mod platform;
