@@ -326,7 +326,7 @@ fn contains(content: &[u8], part: &[u8]) -> bool {
 }
 
 /// All files below a folder. A running node may remove some meanwhile.
-fn files(folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let below = |path: PathBuf| {
         if path.is_dir() {

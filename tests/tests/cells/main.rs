@@ -1,5 +1,6 @@
 //! End-to-end tests of clusters with several cells, of moves, and of replicas that hold few databases or feed others.
 
+mod erasure;
 mod in_use;
 mod joining;
 mod many;
@@ -12,11 +13,14 @@ mod past;
 mod project;
 mod retries;
 mod routing;
+mod service;
+mod suspension;
 mod templates;
 mod tenants;
 mod transactions;
 mod under_load;
 mod undo;
+mod usage;
 mod users;
 
 /// The `tidemark` program as cargo built it for these tests.

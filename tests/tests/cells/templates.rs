@@ -2,37 +2,19 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
-
 use futures_util::future::join_all;
 use futures_util::{SinkExt as _, StreamExt as _};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tempfile::NamedTempFile;
-use tidemark_gateway::{Claims, SigningKey};
-use tidemark_protocol::Right;
-use tidemark_tests::{Api, Cells, Node, Point, Reply, wait};
+use tidemark_tests::{Cells, Node, Point, Reply, wait};
 
 use crate::PROGRAM;
 use crate::names::{listed, send};
 use crate::project::Project;
+use crate::service::{SEED, Service, ask};
 
 const COPIES: &str = "/tidemark/v1/databases";
-const SEED: &str = "CREATE TABLE plans (name TEXT); INSERT INTO plans VALUES ('free')";
 const HELD: &str = "primary::after_template";
-
-async fn ask(node: &Node, token: &str, line: &str, body: Value) -> Reply {
-    let (method, path) = line.split_once(' ').unwrap();
-    let (path, token) = (path.replace('~', &Api::path("")), format!("Bearer {token}"));
-    let (api, headers) = (node.api(), [("authorization", token.as_str())]);
-    let body = if body.is_null() {
-        String::new()
-    } else {
-        body.to_string()
-    };
-    let sent = api.send(method.parse().unwrap(), &path, &headers, body);
-    sent.await.unwrap()
-}
 
 async fn copy(node: &Node, body: Value) -> Reply {
     let api = node.api();
@@ -225,59 +207,6 @@ async fn a_crash_during_a_copy_leaves_the_name_free() {
 }
 
 /// A cluster with tokens, two replicas and a template.
-struct Service {
-    cells: Cells,
-    root: String,
-    /// It may write to `t-*`, and has the template.
-    tenant: String,
-    _keys: NamedTempFile,
-}
-
-impl Service {
-    async fn start(regions: &[(&str, usize)]) -> Self {
-        let (key, keys) = (SigningKey::generate(), NamedTempFile::new().unwrap());
-        std::fs::write(&keys, key.public_pem()).unwrap();
-        let flags = ["--token-key-file", &keys.path().display().to_string()];
-        let mut cells = Cells::with_flags(PROGRAM, regions, &flags).await;
-        cells.add_replica("WEUR", 0, &[]).await;
-        cells.add_replica("APAC", 0, &["--copies", "asked"]).await;
-        let claims = |rights: &[Right], names: &str| Claims {
-            tidemark: Some(BTreeMap::from_iter(
-                rights.iter().map(|it| (*it, vec![names.to_owned()])),
-            )),
-            ..Claims::default()
-        };
-        let root = key.sign(&claims(&Right::ALL, "*"));
-        let tenant = key.sign_with(
-            &claims(&[Right::Write], "t-*"),
-            &[("template", "template".into())],
-        );
-        let home = &cells.voters[0][0];
-        ask(home, &root, "POST ~", json!({ "name": "template" })).await;
-        let seeded = ask(home, &root, "POST ~/template/query", json!({ "sql": SEED })).await;
-        assert_eq!(seeded.status, 200, "{}", seeded.text);
-        Self {
-            cells,
-            root,
-            tenant,
-            _keys: keys,
-        }
-    }
-
-    async fn names(&self) -> Vec<String> {
-        let list = ask(
-            &self.cells.voters[0][0],
-            &self.root,
-            "GET ~?name=t-",
-            Value::Null,
-        )
-        .await;
-        let all = list.json["result"].as_array().unwrap().iter();
-        all.map(|it| it["name"].as_str().unwrap().to_owned())
-            .collect()
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn first_use_creates_a_database_in_every_protocol() {
     let service = Service::start(&[("ENAM", 1)]).await;

@@ -47,7 +47,7 @@ const FROM_TEMPLATE: &str = r#"{"name":"shop-2","template":"shop"}"#;
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the description, below [`DATABASES`] where it begins with a dot, with a body that it understands.
-const TABLE: [(&str, &str, &str, Needs); 80] = [
+const TABLE: [(&str, &str, &str, Needs); 84] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -184,6 +184,10 @@ const TABLE: [(&str, &str, &str, Needs); 80] = [
         Everywhere,
     ),
     ("GET", "/tidemark/v1/audit", "", Everywhere),
+    ("GET", "/tidemark/v1/usage", "", Everywhere),
+    ("GET", "/tidemark/v1/erasures/{database}", "", Everywhere),
+    ("POST", "/tidemark/v1/erasures/{database}", "", Everywhere),
+    ("POST", "/tidemark/v1/remains", "", Everywhere),
     ("GET", "/tidemark/v1/load?seconds=1", "", Everywhere),
     // What is in the link is the token.
     ("PUT", "/tidemark/v1/uploads/{secret}", "", Nothing),

@@ -288,6 +288,7 @@ async fn the_rest(walk: &mut Walk, node: &Node) {
         "/tidemark/v1/tokens/revoked",
         "/tidemark/v1/audit?limit=1000",
         "/tidemark/v1/load?seconds=1",
+        "/tidemark/v1/usage?since=2026-01-01",
         "/tidemark/v1/openapi.json",
         "/health",
         "/ready",
@@ -306,6 +307,16 @@ async fn the_rest(walk: &mut Walk, node: &Node) {
             assert_eq!(reply.status, 200, "{path}: {}", reply.text);
         }
     }
+    let erasure = format!(
+        "/tidemark/v1/erasures/{}",
+        node.api().create("forgotten").await
+    );
+    assert_eq!(walk.get(node, &erasure).await.status, 200);
+    let erased = walk.post(node, &erasure, json!({})).await.json["result"].take();
+    assert_eq!(
+        walk.post(node, "/tidemark/v1/remains", erased).await.status,
+        200
+    );
     let revoked = json!({ "id": "0123", "expires": 4_000_000_000_u64 });
     let revoked = walk
         .post(node, "/tidemark/v1/tokens/revoked", revoked)

@@ -228,7 +228,12 @@ fn path(operation: &Operation, kind: FailureKind) -> String {
         return FIRST_USE.replace("{database}", "tenant");
     }
     let either = |is, one, other| if kind == is { one } else { other };
-    let database = either(FailureKind::NoDatabase, "nope", DATABASE);
+    let takes_uuid = operation.path.contains("/erasures/");
+    let database = either(
+        FailureKind::NoDatabase,
+        if takes_uuid { DATABASE } else { "nope" },
+        DATABASE,
+    );
     let account = either(FailureKind::BadRequest, "a%20b", "acc");
     let path = operation.path.replace("{database}", database);
     let path = path.replace("{secret}", &"0".repeat(32));
@@ -282,6 +287,10 @@ fn body(operation: &Operation, kind: FailureKind) -> String {
             r#"{"batch":{"steps":[{"stmt":{"sql":"SELECT 1"}}]}}"#.to_owned()
         }
         Some("move") => r#"{"cell":1}"#.to_owned(),
+        Some("remains") => {
+            let database = json!({ "name": "shop", "uuid": DATABASE });
+            json!({ "database": database, "is_erased": true, "erased": [], "branches": [], "local_ids": [] }).to_string()
+        }
         Some("revoked") => r#"{"id":"0123"}"#.to_owned(),
         _ => r#"{"sql":"SELECT 1"}"#.to_owned(),
     }
@@ -327,13 +336,15 @@ async fn provoke(operation: &Operation, kind: FailureKind) -> tidemark_tests::Re
 }
 
 /// Failures that this node cannot have.
-const ELSEWHERE: [(&str, &str); 4] = [
+const ELSEWHERE: [(&str, &str); 6] = [
     // Of a file on its way: the gateway's own tests have them.
     ("/tidemark/v1/uploads/{secret}", "deadline"),
     ("/tidemark/v1/uploads/{secret}", "too_large"),
     ("/tidemark/v1/uploads/{secret}", "internal"),
     // Of the disk.
     ("/tidemark/v1/audit", "internal"),
+    ("/tidemark/v1/usage", "deadline"),
+    ("/tidemark/v1/usage", "unavailable"),
 ];
 
 #[tokio::test]

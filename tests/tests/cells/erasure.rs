@@ -1,0 +1,325 @@
+//! An erased database is in no file of any node or backup, and all others keep their past.
+
+#![allow(clippy::unwrap_used)]
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use tidemark_tests::{Api, Cells, Reply, program, wait};
+
+use crate::PROGRAM;
+use crate::in_use::files;
+use crate::project::Project;
+
+const MARKER: &str = "forget-me-forget-me-forget-me-4711";
+/// The uploader looks for work every ten seconds.
+const UPLOAD_WAIT: Duration = Duration::from_secs(90);
+
+/// Whether these bytes have the marker, also within a zstd frame.
+fn has_marker(bytes: &[u8]) -> bool {
+    let is_in = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(MARKER);
+    let mut frames =
+        (0..bytes.len()).filter(|at| bytes[*at..].starts_with(&[0x28, 0xb5, 0x2f, 0xfd]));
+    is_in(bytes)
+        || frames.any(|at| {
+            let mut unpacked = Vec::new();
+            // What was unpacked before an error counts too.
+            let _ = zstd::Decoder::new(&bytes[at..])
+                .unwrap()
+                .single_frame()
+                .read_to_end(&mut unpacked);
+            is_in(&unpacked)
+        })
+}
+
+fn traces(folder: &Path) -> Vec<PathBuf> {
+    let mut found = files(folder);
+    found.retain(|path| {
+        !path.ends_with("reserve") && has_marker(&std::fs::read(path).unwrap_or_default())
+    });
+    found
+}
+
+async fn ask(api: &Api, method: Method, rest: &str, body: Value) -> Reply {
+    api.send(method, &Api::path(rest), &[], body.to_string())
+        .await
+        .unwrap()
+}
+
+async fn done(api: &Api, method: Method, rest: &str, body: Value) -> Value {
+    let mut reply = ask(api, method, rest, body).await;
+    assert_eq!(reply.status, 200, "{rest}: {}", reply.text);
+    reply.json["result"].take()
+}
+
+async fn write(api: &Api, database: &str, text: &str) -> String {
+    let sql =
+        format!("CREATE TABLE IF NOT EXISTS notes (text); INSERT INTO notes VALUES ('{text}')");
+    api.query(database, &sql).ok().await.bookmark()
+}
+
+async fn notes_at(api: &Api, database: &str, bookmark: &str) -> Value {
+    let query = api.query(database, "SELECT count(*) AS n FROM notes");
+    query
+        .header("tidemark-read", &format!("at={bookmark}"))
+        .ok()
+        .await
+        .rows()[0]["n"]
+        .clone()
+}
+
+/// Starts a cell whose first voter has a backup, and returns the folder of that.
+async fn add_cell(cells: &mut Cells, region: &str, voters: usize) -> PathBuf {
+    let (cell, store) = (
+        cells.plan_cell(region, voters, &["--checkpoint-every=4MiB"]),
+        cells.directory().join(region),
+    );
+    cells.voters[cell][0].add_arguments([format!("--archive=file://{}", store.display())]);
+    cells.start_cell(cell).await;
+    store
+}
+
+async fn is_uploaded(store: &Path) {
+    wait::until("the backup has the marker", UPLOAD_WAIT, async || {
+        traces(store).pop()
+    })
+    .await;
+}
+
+/// Restores all databases from a backup, and returns their folder.
+async fn restore(cells: &Cells, store: &Path) -> PathBuf {
+    let (from, to) = (
+        format!("file://{}", store.display()),
+        store.with_extension("recovered"),
+    );
+    let mut recover = std::process::Command::new(&cells.program);
+    let ran = program::run(
+        recover.args(["recover", &from, "--data"]).arg(&to),
+        wait::SOON,
+    )
+    .await
+    .unwrap();
+    assert!(ran.success(), "{ran:?}");
+    to
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn marker_that_was_moved_branched_and_undeleted_is_erased_from_every_disk_and_backup() {
+    let mut cells = Cells::start(PROGRAM, &[]).await;
+    let stores = [
+        add_cell(&mut cells, "ENAM", 3).await,
+        add_cell(&mut cells, "WEUR", 1).await,
+    ];
+    cells.add_replica("APAC", 0, &["--pin", "tenant*"]).await;
+    cells
+        .add_replica("OC", 0, &["--copies", "asked", "--pin", "tenant*"])
+        .await;
+    let api = cells.replicas[0].api();
+    let (first, _) = (
+        cells.create("tenant", 0).await,
+        cells.create("other", 0).await,
+    );
+    let mut past = Vec::new();
+    for cell in [0, 1, 0, 1] {
+        for (database, text) in [("tenant", MARKER), ("other", "mine")] {
+            cells.move_to(database, cell).await;
+            let bookmark = write(&api, database, text).await;
+            past.extend((database == "other").then_some(bookmark));
+        }
+        // This fills segments, so that some become spares.
+        api.query(
+            "tenant",
+            "CREATE TABLE IF NOT EXISTS big AS SELECT zeroblob(5000000)",
+        )
+        .ok()
+        .await;
+    }
+    for (source, name) in [("tenant", "tenant-old"), ("tenant-old", "tenant-test")] {
+        done(
+            &api,
+            Method::POST,
+            &format!("{source}/branch"),
+            json!({ "name": name }),
+        )
+        .await;
+    }
+    cells.move_to("tenant-test", 0).await;
+    for name in ["tenant-old", "tenant"] {
+        done(&api, Method::DELETE, name, Value::Null).await;
+    }
+    let uuid = done(&api, Method::POST, "tenant/undelete", json!({})).await["uuid"].take();
+    let uuid = uuid.as_str().unwrap();
+    write(&api, "tenant", MARKER).await;
+    done(
+        &api,
+        Method::POST,
+        "tenant/export",
+        json!({ "output_format": "polling" }),
+    )
+    .await;
+    for store in &stores {
+        is_uploaded(store).await;
+    }
+    for node in cells.nodes() {
+        let has_copy = async || {
+            let read = node
+                .api()
+                .query("tenant", "SELECT * FROM notes")
+                .bookmark("first-unconstrained");
+            read.ok().await;
+            traces(&node.data()).pop()
+        };
+        wait::soon("the node has the marker", has_copy).await;
+    }
+
+    let project = Project::new(&cells.replicas[0]);
+    let refused = project.fails("db erase tenant", &[]).await;
+    assert!(
+        refused
+            .err
+            .contains("branches, which began with its content: tenant-test."),
+        "{refused:?}"
+    );
+    let by_route = api
+        .send(
+            Method::POST,
+            &format!("/tidemark/v1/erasures/{uuid}"),
+            &[],
+            "",
+        )
+        .await
+        .unwrap();
+    assert!(
+        by_route.status == 400 && by_route.text.contains("tenant-test"),
+        "{}",
+        by_route.text
+    );
+    assert!(
+        project
+            .fails("db erase tenant --status", &[])
+            .await
+            .err
+            .contains("is not erased")
+    );
+
+    let away = if cells.leader(0).await == 2 { 1 } else { 2 };
+    cells.voters[0][away].kill();
+    let partial = project
+        .fails("db erase tenant --with-branches --wait 0s", &[])
+        .await;
+    assert!(
+        partial
+            .out
+            .contains(&format!("left: node {}", Cells::voter_id(0, away))),
+        "{partial:?}"
+    );
+    for database in ["tenant", "tenant-old", "tenant-test", &first, uuid] {
+        let refused = ask(
+            &api,
+            Method::POST,
+            &format!("{database}/undelete"),
+            json!({}),
+        )
+        .await;
+        assert!(
+            refused.text.contains("was erased"),
+            "{database}: {}",
+            refused.text
+        );
+    }
+    let deleted = api
+        .get(&format!("{}?deleted=true", Api::path("")))
+        .await
+        .unwrap();
+    assert_eq!(deleted.json["result"], json!([]));
+
+    cells.voters[0][away].start();
+    let report = project
+        .ok("db erase --status --json --wait 150s", &[uuid])
+        .await
+        .json();
+    assert_eq!(
+        (&report["nodes"], report["erased"].as_array().unwrap().len()),
+        (&json!(6), 4),
+        "{report}"
+    );
+    assert_eq!(traces(cells.directory()), Vec::<PathBuf>::new());
+
+    // A replay of the logs must bring nothing back either.
+    for cell in 0..2 {
+        cells.kill_cell(cell);
+        cells.start_cell(cell).await;
+    }
+    for (count, bookmark) in (1..).zip(&past) {
+        assert_eq!(notes_at(&api, "other", bookmark).await, count);
+    }
+    project.ok("db erase --json", &[uuid]).await;
+    for store in &stores {
+        restore(&cells, store).await;
+    }
+    assert_eq!(traces(cells.directory()), Vec::<PathBuf>::new());
+}
+
+/// At stake: the history of a large branch begins with a link to its parent's.
+#[tokio::test(flavor = "multi_thread")]
+async fn large_branch_that_is_kept_has_its_whole_past_and_nothing_later_of_its_parent() {
+    let mut cells = Cells::start(PROGRAM, &[]).await;
+    let store = add_cell(&mut cells, "ENAM", 1).await;
+    let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
+    api.create("tenant").await;
+    write(&api, "tenant", "shared").await;
+    api.query("tenant", "CREATE TABLE big AS SELECT zeroblob(17000000)")
+        .ok()
+        .await;
+    done(
+        &api,
+        Method::POST,
+        "tenant/branch",
+        json!({ "name": "kept" }),
+    )
+    .await;
+    let past = [
+        write(&api, "kept", "one").await,
+        write(&api, "kept", "two").await,
+    ];
+    write(&api, "tenant", MARKER).await;
+    is_uploaded(&store).await;
+    let has_link = || {
+        files(&cells.voters[0][0].data())
+            .iter()
+            .any(|it| it.extension().is_some_and(|it| it == "origin"))
+    };
+    assert!(has_link());
+
+    let report = project
+        .ok("db erase tenant --keep-branches --wait 150s", &[])
+        .await;
+    assert!(
+        report.out.contains("kept the branch kept") && !has_link(),
+        "{report:?}"
+    );
+    assert_eq!(
+        [
+            notes_at(&api, "kept", &past[0]).await,
+            notes_at(&api, "kept", &past[1]).await
+        ],
+        [2, 3]
+    );
+    let recovered = restore(&cells, &store).await;
+    assert!(
+        files(&recovered)
+            .iter()
+            .any(|it| it.ends_with("main.db") && it.metadata().unwrap().len() > 17_000_000)
+    );
+    assert_eq!(traces(cells.directory()), Vec::<PathBuf>::new());
+
+    // A new database of the name has nothing to do with the erased one.
+    api.create("tenant").await;
+    let bookmark = write(&api, "tenant", "new").await;
+    done(&api, Method::DELETE, "tenant", Value::Null).await;
+    done(&api, Method::POST, "tenant/undelete", json!({})).await;
+    assert_eq!(notes_at(&api, "tenant", &bookmark).await, 1);
+}

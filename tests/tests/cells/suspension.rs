@@ -1,0 +1,212 @@
+//! A suspension and a rotation of tokens hold at every node, wherever the database goes.
+
+#![allow(clippy::unwrap_used)]
+
+use futures_util::{SinkExt as _, StreamExt as _};
+use serde_json::{Value, json};
+use tidemark_tests::{Node, Reply, wait};
+
+use crate::project::Project;
+use crate::service::{Service, ask};
+
+const READ: &str = "GET /tidemark/v1/databases/t-1/query?sql=SELECT+name+FROM+plans";
+const PLATFORM: &str = "/v1/organizations/any/databases";
+
+async fn write(node: &Node, token: &str) -> Reply {
+    ask(
+        node,
+        token,
+        "POST ~/t-1/query",
+        json!({ "sql": "INSERT INTO plans VALUES ('paid')" }),
+    )
+    .await
+}
+
+/// Waits until reads and writes get these statuses at every node, and each refusal has this text.
+async fn holds(service: &Service, token: &str, statuses: [u16; 2], text: &str) {
+    for node in service.cells.nodes() {
+        let is_so = async || {
+            let replies = [
+                ask(node, token, READ, Value::Null).await,
+                write(node, token).await,
+            ];
+            let is_explained = replies
+                .iter()
+                .all(|it| it.status == 200 || it.text.contains(text));
+            (is_explained && replies.map(|it| it.status) == statuses).then_some(())
+        };
+        wait::soon(&format!("{} answers {statuses:?}", node.name()), is_so).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn suspension_holds_at_all_nodes_through_a_move_and_an_undeletion_and_ends_sockets() {
+    let service = Service::start(&[("ENAM", 1), ("WEUR", 1)]).await;
+    let (project, tenant) = (Project::new(&service.cells.voters[0][0]), &service.tenant);
+    let run = async |line| project.ok(line, &["--token", &service.root]).await;
+    holds(&service, tenant, [200, 200], "").await;
+    let mut sockets = Vec::new();
+    for node in service.cells.nodes() {
+        let url = node.url().replacen("http", "ws", 1) + "/tidemark/v1/databases/t-1/live";
+        let (mut socket, _) = tokio_tungstenite::connect_async(url).await.unwrap();
+        let watch = json!({ "type": "watch", "id": 1, "sql": "SELECT 'ready'", "token": tenant });
+        socket.send(watch.to_string().into()).await.unwrap();
+        sockets.push(socket);
+    }
+    let mut each_gets = async |text: &str| {
+        for socket in &mut sockets {
+            let found = async {
+                while !socket
+                    .next()
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .to_string()
+                    .contains(text)
+                {}
+            };
+            tokio::time::timeout(wait::SOON, found).await.unwrap();
+        }
+    };
+    each_gets("ready").await;
+
+    run("db edit t-1 --access read").await;
+    holds(
+        &service,
+        tenant,
+        [200, 403],
+        "suspended: it can only be read",
+    )
+    .await;
+    run("db edit t-1 --access none").await;
+    holds(&service, tenant, [403, 403], "suspended").await;
+    each_gets("suspended").await;
+    holds(&service, &service.root, [200, 200], "").await;
+
+    for line in [
+        "db move t-1 --to weur",
+        "db delete t-1",
+        "db undelete t-1",
+        "db branch t-1 t-2",
+    ] {
+        run(line).await;
+    }
+    assert_eq!(run("db info t-1 --json").await.json()["access"], "none");
+    assert_eq!(
+        run("db info t-2 --json").await.json()["access"],
+        Value::Null
+    );
+    holds(&service, tenant, [403, 403], "suspended").await;
+    run("db edit t-1 --access full").await;
+    holds(&service, tenant, [200, 200], "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn minted_token_opens_one_database_until_its_tokens_are_rotated() {
+    let service = Service::start(&[("ENAM", 1), ("WEUR", 1)]).await;
+    let (replica, root) = (&service.cells.replicas[1], &service.root);
+    let platform = async |token: &str, line: &str, body| {
+        ask(replica, token, &line.replace('@', PLATFORM), body).await
+    };
+    let seed = json!({ "type": "database", "value": "template" });
+    let made = platform(
+        root,
+        "POST @",
+        json!({ "name": "t-1", "location": "weur", "seed": seed }),
+    )
+    .await;
+    assert_eq!(
+        made.json["database"]["primaryRegion"], "weur",
+        "{}",
+        made.text
+    );
+    let mint = async |query: &str| {
+        let minted = platform(
+            root,
+            &format!("POST @/t-1/auth/tokens?{query}"),
+            Value::Null,
+        )
+        .await;
+        minted.json["jwt"].as_str().expect(&minted.text).to_owned()
+    };
+    let (full, reader) = (
+        mint("expiration=2w").await,
+        mint("authorization=read-only").await,
+    );
+    holds(&service, &full, [200, 200], "").await;
+    holds(&service, &reader, [200, 403], "right").await;
+    for (token, line, body, status, text) in [
+        (&full, "GET @/template", Value::Null, 403, "right"),
+        (
+            &full,
+            "POST @/t-1/auth/tokens",
+            Value::Null,
+            403,
+            "administer",
+        ),
+        (
+            &service.tenant,
+            "POST /v1/groups/default/auth/tokens",
+            Value::Null,
+            403,
+            "administer",
+        ),
+        (
+            &"none".to_owned(),
+            "GET @",
+            Value::Null,
+            401,
+            "Authentication",
+        ),
+        (root, "POST @", json!({ "name": "t-1" }), 409, "exists"),
+        (
+            root,
+            "POST @",
+            json!({ "name": "x", "is_schema": true }),
+            400,
+            "is_schema",
+        ),
+        (
+            root,
+            "POST @",
+            json!({ "name": "x", "group": "eu" }),
+            400,
+            "the group 'eu'",
+        ),
+        (root, "POST @/t-1/wakeup", Value::Null, 400, "wakeup"),
+        (root, "GET @/x", Value::Null, 404, "x"),
+    ] {
+        let refused = platform(token, line, body).await;
+        let says = refused.json["error"]
+            .as_str()
+            .is_some_and(|it| it.contains(text));
+        assert!(
+            refused.status == status && says,
+            "{line}: {} {}",
+            refused.status,
+            refused.text
+        );
+    }
+
+    assert_eq!(
+        platform(root, "POST @/t-1/auth/rotate", Value::Null)
+            .await
+            .status,
+        200
+    );
+    holds(&service, &full, [403, 403], "rotated").await;
+    let project = Project::new(replica);
+    project.ok("db move t-1 --to enam --token", &[root]).await;
+    holds(&service, &full, [403, 403], "rotated").await;
+    for token in [&mint("").await, &service.tenant] {
+        holds(&service, token, [200, 200], "").await;
+    }
+    let blocked = platform(
+        root,
+        "PATCH @/t-1/configuration",
+        json!({ "block_writes": true, "size_limit": "1mb" }),
+    )
+    .await;
+    assert_eq!(blocked.json["size_limit"], "1000000", "{}", blocked.text);
+    holds(&service, &service.tenant, [200, 403], "suspended").await;
+}
