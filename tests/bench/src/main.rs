@@ -40,6 +40,7 @@ mod postgres;
 mod rate;
 mod rate_limiter;
 mod read_your_writes;
+mod rollout;
 mod secured;
 mod server;
 mod sizes;
@@ -203,6 +204,8 @@ enum What {
     Neighbours(neighbours::Args),
     /// Many tenants are written and read within little memory.
     Tenants(tenants::Args),
+    /// All tenants are migrated and queried, beside the requests of another one.
+    Rollout(rollout::Args),
     /// Databases, branches and streams come and go for hours: memory, file handles, threads and disk.
     Churn(churn::Args),
     /// Start time and memory.
@@ -395,6 +398,7 @@ async fn main() -> anyhow::Result<()> {
         What::Changes(args) => changes::run(args).await,
         What::Neighbours(args) => neighbours::run(args).await,
         What::Tenants(args) => tenants::run(args).await,
+        What::Rollout(args) => rollout::run(args).await,
         What::Churn(args) => churn::run(args).await,
         What::Footprint => lag::footprint().await,
         What::Density {
