@@ -194,10 +194,10 @@ async fn minted_token_opens_one_database_until_its_tokens_are_rotated() {
             .status,
         200
     );
-    holds(&service, &full, [403, 403], "rotated").await;
+    holds(&service, &full, [401, 401], "rotated").await;
     let project = Project::new(replica);
     project.ok("db move t-1 --to enam --token", &[root]).await;
-    holds(&service, &full, [403, 403], "rotated").await;
+    holds(&service, &full, [401, 401], "rotated").await;
     for token in [&mint("").await, &service.tenant] {
         holds(&service, token, [200, 200], "").await;
     }

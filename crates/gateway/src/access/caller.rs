@@ -25,6 +25,7 @@ use tidemark_protocol::{
 };
 
 use self::restrictions::KnownRights;
+pub(crate) use self::restrictions::is_suspension;
 use super::audit::{Audit, Object, Principal};
 use super::transaction_owners::Owners;
 use super::{Credential, Grants, RateLimit};

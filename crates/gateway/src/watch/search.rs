@@ -20,7 +20,7 @@ use tidemark_router::{Access, Attempt, Routable};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::relay::Relay;
-use crate::access::{Caller, Credential, entry_region};
+use crate::access::{Caller, Credential, entry_region, is_suspension};
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{OWN, no_database};
@@ -199,10 +199,12 @@ impl<O: Open> Search<O> {
         }
     }
 
-    /// Words the failure of a search whose token has had a source before. A right by name ends only with the database.
+    /// Words the failure of a search whose token has had a source before. A right by name ends only with the database or its suspension.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         match self.uuid {
-            Some(_) if failure.kind == FailureKind::Forbidden => no_database(&self.name),
+            Some(_) if failure.kind == FailureKind::Forbidden && !is_suspension(&failure) => {
+                no_database(&self.name)
+            }
             Some(_) | None => failure,
         }
     }

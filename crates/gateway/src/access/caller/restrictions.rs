@@ -9,13 +9,44 @@ use super::Caller;
 use crate::access::Grants;
 use crate::access::audit::Object;
 
+const SUSPENDED: &str = "The database is suspended";
+
 /// A signed token's rights on one database.
 #[derive(Clone, Copy)]
 pub(super) struct KnownRights {
     pub(super) database: DatabaseId,
     pub(super) rights: Rights,
     /// Why it has fewer than it was granted.
-    reason: Option<&'static str>,
+    reason: Option<Reason>,
+}
+
+#[derive(Clone, Copy)]
+enum Reason {
+    Rotated,
+    OnlyRead,
+    Suspended,
+}
+
+impl From<Reason> for Failure {
+    fn from(reason: Reason) -> Self {
+        match reason {
+            // Programs get a new token after this status.
+            Reason::Rotated => Self::new(
+                FailureKind::Unauthenticated,
+                "The tokens of this database were rotated, so this one no longer opens it",
+            ),
+            Reason::OnlyRead => Self::new(
+                FailureKind::Forbidden,
+                format!("{SUSPENDED}: it can only be read"),
+            ),
+            Reason::Suspended => Self::new(FailureKind::Forbidden, SUSPENDED),
+        }
+    }
+}
+
+/// Whether this node or another has refused a request because its database is suspended.
+pub(crate) fn is_suspension(failure: &Failure) -> bool {
+    failure.message.contains(SUSPENDED)
 }
 
 impl Caller<'_> {
@@ -39,17 +70,11 @@ impl Caller<'_> {
                 .generation
                 .is_some_and(|it| it < restrictions.token_generation) =>
             {
-                (
-                    Rights::NONE,
-                    "The tokens of this database were rotated, so this one no longer opens it",
-                )
+                (Rights::NONE, Reason::Rotated)
             }
-            access @ DatabaseAccess::Read => (
-                access.limit(granted),
-                "The database is suspended: it can only be read",
-            ),
+            access @ DatabaseAccess::Read => (access.limit(granted), Reason::OnlyRead),
             access @ (DatabaseAccess::Full | DatabaseAccess::None) => {
-                (access.limit(granted), "The database is suspended")
+                (access.limit(granted), Reason::Suspended)
             }
         };
         (known.rights, known.reason) = (rights, (rights != granted).then_some(reason));
@@ -58,21 +83,19 @@ impl Caller<'_> {
 
     /// Gives a refusal for lack of a right its true reason, if that is a restriction of the database which was named last.
     pub(super) fn explained(&self, failure: Failure) -> Failure {
-        match self.cached.lock().and_then(|it| it.reason) {
-            Some(reason) if failure.kind == FailureKind::Forbidden => {
-                Failure::new(failure.kind, reason)
-            }
-            Some(_) | None => failure,
-        }
+        let reason = self.cached.lock().and_then(|it| it.reason);
+        reason
+            .filter(|_| failure.kind == FailureKind::Forbidden)
+            .map_or(failure, Failure::from)
     }
 
     /// Fails if a restriction has taken away the right to read a database. It records nothing.
     pub(crate) fn check_restrictions(&self, database: DatabaseId) -> Result<(), Failure> {
         let may_read = self.rights(database).has(Right::Read);
-        match self.cached.lock().and_then(|it| it.reason) {
-            Some(reason) if !may_read => Err(Failure::new(FailureKind::Forbidden, reason)),
-            Some(_) | None => Ok(()),
-        }
+        let reason = self.cached.lock().and_then(|it| it.reason);
+        reason
+            .filter(|_| !may_read)
+            .map_or(Ok(()), |it| Err(it.into()))
     }
 
     /// Fails unless the caller may mint a token with this right, on one database or else on all.
