@@ -340,6 +340,18 @@ impl Catalogue {
         self.rest.changes
     }
 
+    /// Returns the databases that this catalogue lists with other restrictions than these entries have.
+    pub fn with_other_restrictions<'e>(
+        &self,
+        entries: impl Iterator<Item = &'e CatalogueEntry>,
+    ) -> Vec<LocalId> {
+        let differs = |entry: &&CatalogueEntry| {
+            let before = self.get(entry.id);
+            before.is_some_and(|it| it.attributes.restrictions != entry.attributes.restrictions)
+        };
+        entries.filter(differs).map(|entry| entry.id).collect()
+    }
+
     /// The number of the newest erasure that this cell has recorded, or 0.
     pub fn erasures(&self) -> u64 {
         self.rest.erasures

@@ -57,6 +57,15 @@ pub struct Erasure {
     pub erased: Vec<NamedDatabase>,
     /// The databases that exist and began with its content: its branches, and any other that was undeleted from it.
     pub branches: Vec<NamedDatabase>,
+    /// Other deleted databases that had its name, and are not erased.
+    #[serde(default)]
+    pub namesakes: Vec<NamedDatabase>,
+    /// When the first of `erased` was created, in milliseconds since 1970.
+    #[serde(default)]
+    pub created_ms: u64,
+    /// When the last of them was deleted.
+    #[serde(default)]
+    pub deleted_ms: u64,
     /// The ids under which nodes and backups have kept the files of `erased`.
     pub local_ids: Vec<LocalId>,
 }
@@ -69,6 +78,9 @@ impl Erasure {
             is_erased: false,
             erased: Vec::new(),
             branches: Vec::new(),
+            namesakes: Vec::new(),
+            created_ms: 0,
+            deleted_ms: 0,
             local_ids: Vec::new(),
         }
     }

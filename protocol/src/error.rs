@@ -229,5 +229,13 @@ impl Failure {
 /// An error and its causes as one sentence, with colons between them.
 pub fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+    // Some errors have their cause in their own text.
+    causes
+        .map(ToString::to_string)
+        .fold(error.to_string(), |text, cause| {
+            match text.ends_with(&cause) {
+                true => text,
+                false => format!("{text}: {cause}"),
+            }
+        })
 }

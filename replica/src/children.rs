@@ -22,6 +22,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_host::budget::Pool;
+use tidemark_protocol::LocalId;
 use tidemark_protocol::node::ReplicaStatus;
 use tidemark_protocol::placement::CellId;
 use tidemark_replication::{Feed, ShipperMetrics};
@@ -62,6 +63,12 @@ impl Children {
     pub(crate) fn of(&self, stream: &CellStream) -> Vec<ReplicaStatus> {
         let feed = self.feeds.lock().get(&stream.cell).and_then(Weak::upgrade);
         feed.map_or_else(Vec::new, |feed| feed.replicas())
+    }
+
+    /// Makes the children that lack the catalogue of this cell look a database up again.
+    pub(crate) fn announce_edit(&self, stream: &CellStream, database: LocalId) {
+        let feed = self.feeds.lock().get(&stream.cell).and_then(Weak::upgrade);
+        feed.inspect(|feed| feed.announce_edit(database));
     }
 
     /// Returns each child once, with the sum of its streams.

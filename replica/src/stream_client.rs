@@ -373,6 +373,10 @@ impl StreamClient {
             SourceMessage::ImageEnd { database } => self.deliver(database, Command::ImageEnd),
             SourceMessage::Dropped { database } => {
                 self.state.demand.dropped(database);
+                self.state
+                    .resources
+                    .children
+                    .announce_edit(&self.stream, database);
                 self.deliver(database, Command::Dropped);
             }
             SourceMessage::NotYet { database } => self.deliver(database, Command::NotYet),

@@ -112,9 +112,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             .map(|it| &*it.collected_at);
         match during("collecting", collect(&all, node, last, &database)).await {
             Ok(()) => collected += 1,
-            Err(error) if all.nodes().iter().any(|it| it.id == node.id) => problems.push(format!("{node}: {error:#}")),
+            Err(error) if all.nodes().iter().any(|it| it.id == node.id) => {
+                problems.push(format!("{node}: {error:#}"))
+            }
             Err(error) => problems.push(format!(
-                "{node} is no longer in the cluster: {error:#}. If it has left for good, add --forget {}",
+                "{node} is not connected: {error:#}. If it has left for good, add --forget {}",
                 node.id
             )),
         }

@@ -20,7 +20,7 @@ use tidemark_router::trace;
 use tidemark_router::{Attempt, Routable};
 use tokio::task::spawn_blocking;
 
-use crate::access::Caller;
+use crate::access::{Caller, Purpose};
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
@@ -127,10 +127,16 @@ impl Routable for SqlRequest<'_> {
         let request = options.request.filter(|_| is_query);
         let mut execute = caller.statements(database, statements, request, options)?;
         (execute.shape, execute.rules) = (self.shape, self.rules);
-        let answer = match await_outcome(execute.call.limit, caller.execute(execute)).await? {
-            Executed::Answer(answer) => answer,
-            Executed::Forward(why) => return Ok(Attempt::Forward(why)),
+        let purpose = if is_query {
+            Purpose::Client
+        } else {
+            Purpose::Gateway
         };
+        let answer =
+            match await_outcome(execute.call.limit, caller.execute_for(purpose, execute)).await? {
+                Executed::Answer(answer) => answer,
+                Executed::Forward(why) => return Ok(Attempt::Forward(why)),
+            };
         if let Some(query) = &query {
             gateway.count_query(database, query, &answer);
         }

@@ -28,7 +28,9 @@ pub(crate) struct Record {
     pub(crate) uuid: DatabaseId,
     pub(crate) name: String,
     pub(crate) state: State,
-    /// When a client deleted it, in milliseconds since 1970.
+    /// When it was created, in milliseconds since 1970.
+    pub(crate) created_ms: Option<u64>,
+    /// When a client deleted it.
     pub(crate) deleted_ms: Option<u64>,
     /// The UUIDs that it had before it was undeleted, as far as they are known.
     pub(crate) former: Vec<DatabaseId>,
@@ -55,6 +57,7 @@ impl Record {
             uuid,
             name: name.to_owned(),
             state: State::Gone,
+            created_ms: None,
             deleted_ms: None,
             former: Vec::from_iter(attributes.first_uuid),
             ancestors: attributes.ancestors.clone(),

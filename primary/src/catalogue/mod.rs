@@ -23,8 +23,8 @@ use tidemark_protocol::catalogue::{
 };
 use tidemark_protocol::render::{RowCollector, RowShape};
 use tidemark_protocol::{
-    Catalogue, CatalogueEntry, DatabaseId, Execute, Failure, FailureKind, LocalId, Position,
-    RequestId, Rights, Seq, Statement, Term, Value,
+    Catalogue, DatabaseId, Execute, Failure, FailureKind, LocalId, Position, RequestId, Rights,
+    Seq, Statement, Term, Value,
 };
 use tidemark_replication::Shipper;
 use tokio::sync::{OnceCell, watch};
@@ -250,7 +250,7 @@ impl CatalogueView {
             (CatalogueReading::Changes(changes), Some(current)) => {
                 self.shipper.jurisdictions.change(&changes);
                 let entries = changes.databases().filter_map(|(_, entry)| entry);
-                let restricted = with_other_restrictions(current, entries);
+                let restricted = current.with_other_restrictions(entries);
                 Arc::make_mut(current).apply(&changes);
                 let (listed, gone): (Vec<_>, Vec<_>) =
                     changes.databases().partition(|(_, entry)| entry.is_some());
@@ -273,7 +273,7 @@ impl CatalogueView {
                     listed: new.entries().map(|entry| entry.id).collect(),
                     restricted: old
                         .iter()
-                        .flat_map(|old| with_other_restrictions(old, new.entries()))
+                        .flat_map(|old| old.with_other_restrictions(new.entries()))
                         .collect(),
                     new,
                 }
@@ -298,18 +298,6 @@ impl CatalogueView {
         }
         Ok(())
     }
-}
-
-/// Returns the databases that the `old` catalogue lists with other restrictions than these entries have.
-fn with_other_restrictions<'e>(
-    old: &Catalogue,
-    entries: impl Iterator<Item = &'e CatalogueEntry>,
-) -> Vec<LocalId> {
-    let differs = |entry: &&CatalogueEntry| {
-        let before = old.get(entry.id);
-        before.is_some_and(|it| it.attributes.restrictions != entry.attributes.restrictions)
-    };
-    entries.filter(differs).map(|entry| entry.id).collect()
 }
 
 /// Reads the changes since the `known` position and count of changes, or else the whole catalogue. Returns `None` before

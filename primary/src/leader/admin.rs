@@ -23,8 +23,9 @@ const REVOKE: &str = "INSERT INTO settings(key, value) VALUES (?, ?) ON CONFLICT
     SET value = excluded.value WHERE value <> 0 AND (excluded.value = 0 OR excluded.value > value)";
 
 /// Each edit works on the stored value, so two at the same time both count.
-const RESTRICT: &str = "UPDATE settings SET value = json_set(value, '$.access', coalesce(?, value ->> 'access', 'full'), \
-    '$.token_generation', coalesce(value ->> 'token_generation', 0) + ?) WHERE key = ?";
+const RESTRICT: &str = "UPDATE settings SET value = json_set(value, \
+    '$.access', iif(?1 IS NULL OR coalesce(value ->> 'access', 'full') IS ?2, coalesce(value ->> 'access', 'full'), ?1), \
+    '$.token_generation', coalesce(value ->> 'token_generation', 0) + ?3) WHERE key = ?4";
 
 impl Leader<'_> {
     pub(crate) async fn delete(
@@ -115,15 +116,19 @@ impl Leader<'_> {
             }
             if edit.access.is_some() || edit.rotates_tokens {
                 let restrictions = &mut info.restrictions;
-                restrictions.access = edit.access.unwrap_or(restrictions.access);
+                let wanted = edit
+                    .access
+                    .filter(|_| edit.unless_access != Some(restrictions.access));
+                restrictions.access = wanted.unwrap_or(restrictions.access);
                 restrictions.token_generation += u32::from(edit.rotates_tokens);
-                let access = edit.access.map_or(Value::Null, |it| text(it.name()));
+                let [access, unless] = [edit.access, edit.unless_access]
+                    .map(|it| it.map_or(Value::Null, |it| text(it.name())));
                 let (rotations, key) = (
                     integer(edit.rotates_tokens.into()),
                     format!("{ATTRIBUTES}{database}"),
                 );
                 statements.push(add_attributes(database, &Attributes::default()));
-                statements.push(statement(RESTRICT, [access, rotations, text(key)]));
+                statements.push(statement(RESTRICT, [access, unless, rotations, text(key)]));
             }
             statements.extend(self.record_answer(request, &entry, &Outcome::Edited(info.clone())));
             self.write_if_owned((database, uuid), statements, request)
@@ -202,6 +207,7 @@ mod tests {
             replicated: Some(false),
             size_limit: None,
             access: None,
+            unless_access: None,
             rotates_tokens: false,
         };
         let (gave, deleted, edited) = tokio::join!(

@@ -55,7 +55,25 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Erasure, Failure> {
         let database = self.find_erasable(name_or_id, deadline).await?;
-        Ok(self.family(database, deadline).await?.report())
+        self.report(&self.family(database, deadline).await?, deadline)
+            .await
+    }
+
+    /// An earlier database of the name may have been the same customer's, so the report names it.
+    async fn report(&self, family: &Family, deadline: Deadline) -> Result<Erasure, Failure> {
+        let mut erasure = family.report();
+        let named = self
+            .ask_cells(&Question::Find(erasure.database.name.clone()), deadline)
+            .await?;
+        let is_other = |it: &&Record| {
+            it.state == State::Gone && it.deleted_ms.is_some() && !family.all().contains(&it.uuid)
+        };
+        let namesakes = named
+            .iter()
+            .filter(is_other)
+            .map(|it| NamedDatabase::new(it.uuid, &it.name));
+        erasure.namesakes = namesakes.collect();
+        Ok(erasure)
     }
 
     pub(crate) async fn erase(
@@ -113,7 +131,7 @@ impl Leader<'_> {
                 marked.extend(&doomed);
                 Question::Mark(family.named(&doomed))
             } else {
-                return Ok(family.report());
+                return self.report(&family, deadline).await;
             };
             *has_begun = true;
             self.ask_cells(&question, deadline).await?;
@@ -175,7 +193,7 @@ impl Leader<'_> {
                 .await;
             answer.map_err(|failure| {
                 Failure::unavailable(format!(
-                    "an erasure needs every cell, at version 0.3.0 or later, and cell {cell} did not answer: {failure}"
+                    "an erasure needs every cell, and cell {cell} is away or runs a version before 0.3.0: {failure}"
                 ))
             })
         };
@@ -234,7 +252,7 @@ fn refuse_branches(erasure: &Erasure) -> Result<(), Failure> {
     );
     names.extend((count > NAMED_MAX).then(|| format!("and {} more", count - NAMED_MAX)));
     Err(Failure::bad_request(format!(
-        "database '{}' has branches, which began with its content: {}. Say whether to erase or to keep them",
+        "database '{}' has branches, or was undeleted as another database: {}. Say whether to erase or to keep them",
         erasure.database.name,
         names.join(", ")
     )))

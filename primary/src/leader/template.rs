@@ -11,11 +11,12 @@ use parking_lot::Mutex;
 use tidemark_history::PastPages;
 use tidemark_host::{Deadline, poll_until};
 use tidemark_moves::past::Search;
+use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::DatabaseInfo;
 use tidemark_protocol::template::{FromTemplate, no_template};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
-use tidemark_protocol::{Call, CatalogueEntry, CellId, Failure, FailureKind, Seq};
+use tidemark_protocol::{Call, CatalogueEntry, CellId, Failure, FailureKind, Right, Seq};
 
 use super::Leader;
 use super::create::{Reservation, logged_bytes, not_created};
@@ -57,6 +58,12 @@ impl Leader<'_> {
             self.check_not_deleted(&from),
             self.find_template(&from.template, one_step(deadline))
         )?;
+        if template.entry.attributes.restrictions.access == DatabaseAccess::None
+            && !call.rights.has(Right::Administer)
+        {
+            let text = format!("The template '{}' is suspended", from.template);
+            return Err(Failure::new(FailureKind::Forbidden, text));
+        }
         let create = from.settings(&template.entry)?;
         let mut early = None;
         if sabotage::reads_template_first() {

@@ -16,7 +16,7 @@ use tidemark_host::Deadline;
 use tidemark_host::data_directory::ARCHIVE;
 use tidemark_net::unauthorized;
 use tidemark_protocol::contract::DEADLINE_DEFAULT;
-use tidemark_protocol::erasure::Remains;
+use tidemark_protocol::erasure::{Erasure, Remains};
 use tidemark_protocol::{CellId, Failure, LocalId, headers, with_causes};
 use tokio::time::sleep;
 
@@ -78,6 +78,8 @@ impl Primary {
         let Some(archive) = &self.history.archive else {
             return Ok(());
         };
+        // After a gap, the history's last catalogue may still list them. A recovery would then miss their content.
+        self.history.keep_last_state(LocalId::CATALOGUE).await?;
         let erased = erasures::local_ids(&self.catalogue).await?;
         archive
             .erase(&*self.history, number, erased)
@@ -91,10 +93,10 @@ impl Primary {
         Ok(self.context.on_sql_thread(read).await?.unwrap_or(0))
     }
 
-    /// Lists what this voter and its backup still have of these local ids.
-    pub(super) async fn remains(&self, ids: Vec<LocalId>) -> Result<Remains, Failure> {
-        let mut remains = Remains::default();
-        let Some(number) = erasures::newest_number(&self.catalogue, &ids).await? else {
+    /// Lists what this voter and its backup still have of erased databases.
+    pub(super) async fn remains(&self, erasure: &Erasure) -> Result<Remains, Failure> {
+        let (mut remains, ids) = (Remains::default(), &erasure.local_ids);
+        let Some(number) = erasures::newest_number(&self.catalogue, ids).await? else {
             remains
                 .places
                 .push("It has not learnt of the erasure yet.".to_owned());
@@ -122,21 +124,37 @@ impl Primary {
             places.extend(has_history.then(|| format!("{text} '{}'.", folder.display())));
             return Ok(remains);
         };
-        if archive.has_any(&ids).await.map_err(failed)? {
+        if archive.has_any(ids).await.map_err(failed)? {
             places.push("It has the history.".to_owned());
             self.remains_found.notify_one();
         }
-        if archive.backup_erasure().await.map_err(failed)? >= number {
+        let is_cleaned = archive.backup_erasure().await.map_err(failed)? >= number;
+        let Some(store) = &self.config.backup else {
+            let text = "It made a backup earlier, which it no longer reaches: remove that backup, and then the file 'copy' of its history's folder.";
+            places.extend((!is_cleaned && archive.has_had_backup()).then(|| text.to_owned()));
+            return Ok(remains);
+        };
+        let address = store.address();
+        if !is_cleaned {
+            let why = archive.backup_obstacle().await.map_err(failed)?;
+            let why = why.unwrap_or("it has yet to upload again what other databases share with it, which it does within an hour");
+            places.push(format!(
+                "Its backup in {address} may have the history, because {why}."
+            ));
             return Ok(remains);
         }
-        if let Some(store) = &self.config.backup {
-            let why = archive.backup_obstacle().await.map_err(failed)?;
-            let why = why
-                .map(|why| format!(", because {why}"))
-                .unwrap_or_default();
-            places.push(format!("Its backup in {store} may have the history{why}."));
-        } else if archive.has_had_backup() {
-            places.push("It made a backup earlier, which it no longer reaches: remove that backup, and then the file 'copy' of its history's folder.".to_owned());
+        let own = archive.backup_name().await.map_err(failed)?;
+        let backups = store.backups_with(ids, erasure.created_ms..=erasure.deleted_ms);
+        for backup in backups.await.map_err(failed)? {
+            places.push(match backup == own {
+                true => {
+                    archive.erase_backup_again().await.map_err(failed)?;
+                    format!("Its backup in {address} has the history again, which it now removes.")
+                }
+                false => format!(
+                    "The backup {backup} of another voter in {address} may have the history. If that voter has left the cluster, remove that folder."
+                ),
+            });
         }
         Ok(remains)
     }

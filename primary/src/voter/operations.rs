@@ -100,7 +100,7 @@ impl Primary {
                 boxed(async move { leader().await?.erase(id, branches, deadline).await })
             }
             Operation::RemoveRemains(erasure) => {
-                boxed(async move { within(deadline, self.remains(erasure.local_ids)).await? })
+                boxed(async move { within(deadline, self.remains(&erasure)).await? })
             }
         }
     }

@@ -212,6 +212,7 @@ async fn database_that_is_no_longer_replicated_is_dropped_before_the_next_answer
             replicated: Some(replicated),
             size_limit: None,
             access: None,
+            unless_access: None,
             rotates_tokens: false,
         };
         primary

@@ -186,6 +186,9 @@ pub struct EditBody {
     /// What tokens without the right `administer` may do with the database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<DatabaseAccess>,
+    /// Leaves the access as it is if it is this. So one request can raise or lower a suspension without undoing another's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unless_access: Option<DatabaseAccess>,
     /// Whether to end all tokens that nodes have minted for the database so far.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rotate_tokens: bool,
@@ -234,6 +237,7 @@ impl EditBody {
         Ok(EditDatabase {
             size_limit: self.size_limit,
             access: self.access,
+            unless_access: self.unless_access,
             rotates_tokens: self.rotate_tokens,
             replicated: read_replication.map(|given| given.mode == ReplicationMode::Auto),
         })

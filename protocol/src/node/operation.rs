@@ -217,6 +217,8 @@ pub struct EditDatabase {
     pub size_limit: Option<SizeLimit>,
     /// What tokens without the right `administer` may do with it.
     pub access: Option<DatabaseAccess>,
+    /// The access stays as it is if it is this.
+    pub unless_access: Option<DatabaseAccess>,
     /// Whether to end the tokens that name its present generation.
     pub rotates_tokens: bool,
 }

@@ -178,9 +178,7 @@ async fn marker_that_was_moved_branched_and_undeleted_is_erased_from_every_disk_
     let project = Project::new(&cells.replicas[0]);
     let refused = project.fails("db erase tenant", &[]).await;
     assert!(
-        refused
-            .err
-            .contains("branches, which began with its content: tenant-test."),
+        refused.err.contains("another database: tenant-test."),
         "{refused:?}"
     );
     let by_route = api
@@ -322,4 +320,43 @@ async fn large_branch_that_is_kept_has_its_whole_past_and_nothing_later_of_its_p
     done(&api, Method::DELETE, "tenant", Value::Null).await;
     done(&api, Method::POST, "tenant/undelete", json!({})).await;
     assert_eq!(notes_at(&api, "tenant", &bookmark).await, 1);
+}
+
+/// At stake: a report that nothing is left, although the store has a backup that the uploader has not seen.
+#[tokio::test(flavor = "multi_thread")]
+async fn report_names_an_abandoned_backup_and_an_earlier_database_of_the_name() {
+    let mut cells = Cells::start(PROGRAM, &[]).await;
+    let store = add_cell(&mut cells, "ENAM", 1).await;
+    let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
+    let earlier = api.create("tenant").await;
+    done(&api, Method::DELETE, "tenant", Value::Null).await;
+    api.create("tenant").await;
+    write(&api, "tenant", MARKER).await;
+    is_uploaded(&store).await;
+    // The voter begins another backup, as a recovered one does.
+    cells.voters[0][0].stop().await;
+    let name_file = cells.voters[0][0].data().join("archive/copy");
+    let abandoned = std::fs::read_to_string(&name_file).unwrap();
+    std::fs::remove_file(name_file).unwrap();
+    cells.start_cell(0).await;
+
+    let first = project.fails("db erase tenant --wait 0s", &[]).await;
+    assert!(first.err.contains(&earlier), "{first:?}");
+    let names_it = async || {
+        project
+            .fails("db erase tenant --status", &[])
+            .await
+            .out
+            .contains(abandoned.trim())
+            .then_some(())
+    };
+    wait::until(
+        "the report names the abandoned backup",
+        UPLOAD_WAIT,
+        names_it,
+    )
+    .await;
+    std::fs::remove_dir_all(store.join(abandoned.trim())).unwrap();
+    project.ok("db erase tenant --status --wait 60s", &[]).await;
+    assert_eq!(traces(cells.directory()), Vec::<PathBuf>::new());
 }

@@ -39,6 +39,8 @@ pub(crate) struct Service {
     pub(crate) root: String,
     /// It may write to `t-*`, and has the template.
     pub(crate) tenant: String,
+    /// It may read all databases, and administer `mine`.
+    pub(crate) copier: String,
     _keys: [NamedTempFile; 2],
 }
 
@@ -77,6 +79,10 @@ impl Service {
             cells,
             root,
             tenant,
+            copier: key.sign_with(
+                &claims(&[Right::Read], "*"),
+                &[("administer", json!(["mine"]))],
+            ),
             _keys: [keys, private],
         }
     }

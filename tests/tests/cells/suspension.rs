@@ -41,7 +41,12 @@ async fn holds(service: &Service, token: &str, statuses: [u16; 2], text: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn suspension_holds_at_all_nodes_through_a_move_and_an_undeletion_and_ends_sockets() {
-    let service = Service::start(&[("ENAM", 1), ("WEUR", 1)]).await;
+    let mut service = Service::start(&[("ENAM", 1), ("WEUR", 1)]).await;
+    let parent = service.cells.replicas[0].url();
+    service
+        .cells
+        .add_replica("OC", 0, &["--copies", "asked", "--parent", &parent])
+        .await;
     let (project, tenant) = (Project::new(&service.cells.voters[0][0]), &service.tenant);
     let run = async |line| project.ok(line, &["--token", &service.root]).await;
     holds(&service, tenant, [200, 200], "").await;
@@ -82,6 +87,19 @@ async fn suspension_holds_at_all_nodes_through_a_move_and_an_undeletion_and_ends
     holds(&service, tenant, [403, 403], "suspended").await;
     each_gets("suspended").await;
     holds(&service, &service.root, [200, 200], "").await;
+    let copier = &service.copier;
+    let copy = ask(
+        &service.cells.voters[1][0],
+        copier,
+        "POST /tidemark/v1/databases",
+        json!({ "name": "mine", "template": "t-1" }),
+    )
+    .await;
+    assert!(
+        copy.status == 403 && copy.text.contains("suspended"),
+        "{}",
+        copy.text
+    );
 
     for line in [
         "db move t-1 --to weur",
@@ -209,4 +227,17 @@ async fn minted_token_opens_one_database_until_its_tokens_are_rotated() {
     .await;
     assert_eq!(blocked.json["size_limit"], "1000000", "{}", blocked.text);
     holds(&service, &service.tenant, [200, 403], "suspended").await;
+
+    // Each of these keeps what the other has blocked.
+    for blocks in ["block_reads", "block_writes"] {
+        let blocked = platform(root, "PATCH @/t-1/configuration", json!({ blocks: true })).await;
+        assert_eq!(blocked.json["block_reads"], true, "{}", blocked.text);
+    }
+    let unheeded = platform(
+        root,
+        "POST @/t-1/auth/tokens",
+        json!({ "authorization": "read-only" }),
+    )
+    .await;
+    assert_eq!(unheeded.status, 400, "{}", unheeded.text);
 }

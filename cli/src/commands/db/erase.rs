@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use futures_util::future::join_all;
 use serde_json::json;
 use tidemark_client::{Branches, Erasure, NodeClient, Remains};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Databases;
 use crate::commands::every_node::{EveryNode, Node};
@@ -14,6 +14,8 @@ use crate::output::{counted, first_few};
 use crate::progress::during;
 use crate::terminal::note;
 
+/// A node that hangs must not keep the answers of the others from being renewed.
+const ANSWER_WAIT: Duration = Duration::from_secs(15);
 /// The time between two rounds of questions to the nodes.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -85,10 +87,17 @@ impl Databases {
             "database": erasure.database,
             "erased": erasure.erased,
             "branches": erasure.branches,
+            "namesakes": erasure.namesakes,
             "nodes": asked,
             "left": left,
         });
         self.print(&document, lines.join("\n"))?;
+        for other in &erasure.namesakes {
+            note!(
+                "warning: another deleted database had the name {name}, and is not erased. Its UUID is {}",
+                other.uuid
+            );
+        }
         let again = self.nodes.command_line(&["db", "erase", &uuid, "--status"]);
         ensure!(
             left.is_empty(),
@@ -105,7 +114,7 @@ impl Databases {
             (_, true) => Some(Branches::Keep),
             _ if found.branches.is_empty() => None,
             _ => bail!(
-                "{name} has branches, which began with its content: {names}. Add --with-branches or --keep-branches"
+                "{name} has branches, or was undeleted as another database: {names}. Add --with-branches or --keep-branches"
             ),
         };
         if !args.yes {
@@ -132,9 +141,15 @@ impl Databases {
             let all = EveryNode::find(&self.nodes).await?;
             let ask = async |node: &Node| {
                 let question = async |client: &NodeClient| client.remove_remains(erasure).await;
-                let places = match all.ask(node, question, |it: &Remains| &it.node).await {
-                    Ok(remains) => remains.places,
-                    Err(error) => vec![format!("It could not be asked: {error:#}")],
+                let places = match timeout(
+                    ANSWER_WAIT,
+                    all.ask(node, question, |it: &Remains| &it.node),
+                )
+                .await
+                {
+                    Ok(Ok(remains)) => remains.places,
+                    Ok(Err(error)) => vec![format!("It could not be asked: {error:#}")],
+                    Err(_) => vec![format!("It did not answer within {ANSWER_WAIT:?}.")],
                 };
                 Vec::from_iter(places.iter().map(|place| format!("{node}: {place}")))
             };

@@ -138,7 +138,7 @@ pub(super) fn decide(
     };
     if exists && was_deleted && is_touched(last) {
         say(format!(
-            "its deletion was lost, and it is back. `tidemark db delete {uuid}` deletes it again"
+            "its deletion was lost, and it is back. `tidemark db delete {uuid}` deletes it again, and `db erase` erases it"
         ));
     }
     if let (Some(from), Some(at)) = (last.from, last.recovered_at)

@@ -26,6 +26,7 @@ use tidemark_protocol::{
 
 use self::restrictions::KnownRights;
 pub(crate) use self::restrictions::is_suspension;
+pub(crate) use self::sql::Purpose;
 use super::audit::{Audit, Object, Principal};
 use super::transaction_owners::Owners;
 use super::{Credential, Grants, RateLimit};

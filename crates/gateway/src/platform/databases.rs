@@ -18,8 +18,8 @@ use crate::http::paths::check_database;
 const PAGE_LENGTH: usize = 10_000;
 /// The database into which `tidemark usage collect` writes by default.
 const USAGE_DATABASE: &str = "usage";
-const USAGE: &str = "SELECT coalesce(sum(rows_read), 0) AS rows_read, coalesce(sum(rows_written), 0) AS rows_written, \
-                     coalesce(sum(bytes_sent), 0) AS bytes_synced FROM usage WHERE uuid = ? AND day BETWEEN ? AND ?";
+const USAGE: &str = "SELECT coalesce(sum(rows_read), 0) AS rows_read, coalesce(sum(rows_written), 0) AS rows_written \
+                     FROM usage WHERE uuid = ? AND day BETWEEN ? AND ?";
 
 /// The body of a request that creates a database.
 #[derive(Deserialize)]
@@ -72,6 +72,19 @@ impl Call<'_> {
             let advice = "the copy gets the limit of its seed, which you can change afterwards";
             return Err(unsupported(
                 "size_limit together with seed.timestamp",
+                advice,
+            ));
+        }
+        if let Some(location) = location
+            && !self
+                .find(&source)
+                .await?
+                .running_in_region
+                .eq_ignore_ascii_case(&location)
+        {
+            let advice = "the copy begins where its seed is, and `tidemark db move` moves it";
+            return Err(unsupported(
+                "another location together with seed.timestamp",
                 advice,
             ));
         }
@@ -144,7 +157,7 @@ impl Call<'_> {
             self.find(name).await?,
             self.gateway.environment.clock.unix_ms(),
         );
-        let day = |property| {
+        let day = |property, before_ms| {
             let Some(text) = self.parameter(property) else {
                 return Ok(None);
             };
@@ -154,11 +167,14 @@ impl Call<'_> {
                 .and_then(|it| it.time_ms(now_ms));
             let time_ms = time_ms
                 .ok_or_else(|| invalid_property(property, format!("'{text}' is not a time")))?;
-            Ok::<_, Failure>(Some(timestamp(time_ms)[..10].to_owned()))
+            Ok::<_, Failure>(Some(
+                timestamp(time_ms.saturating_sub(before_ms))[..10].to_owned(),
+            ))
         };
         let now = timestamp(now_ms);
-        let from = day("from")?.unwrap_or_else(|| format!("{}-01", &now[..7]));
-        let to = day("to")?.unwrap_or_else(|| now[..10].to_owned());
+        let from = day("from", 0)?.unwrap_or_else(|| format!("{}-01", &now[..7]));
+        // A period that ends at midnight has nothing of the next day.
+        let to = day("to", 1)?.unwrap_or_else(|| now[..10].to_owned());
         let query = json!({ "sql": USAGE, "params": [database.uuid, from, to] });
         let route = format!("{}/query", path(USAGE_DATABASE)?);
         let answer: Value = self.ask(Method::POST, &route, &query).await.map_err(|mut failure| {
@@ -195,29 +211,27 @@ impl Call<'_> {
         if let Some(limit) = limit {
             edit["size_limit"] = json!(size_limit(&limit)?);
         }
-        if blocks_reads.or(blocks_writes).is_some() {
-            let now = self.find(name).await?.restrictions.access;
-            let blocks_reads = blocks_reads.unwrap_or(now == DatabaseAccess::None);
-            edit["access"] = json!(match (
-                blocks_reads,
-                blocks_writes.unwrap_or(blocks_reads || now != DatabaseAccess::Full)
-            ) {
-                (false, false) => DatabaseAccess::Full,
-                (false, true) => DatabaseAccess::Read,
-                (true, true) => DatabaseAccess::None,
-                (true, false) =>
-                    return Err(unsupported(
-                        "block_reads without block_writes",
-                        "block both"
-                    )),
-            });
-        }
+        // A request that names one of the two leaves the other as it is, as far as that is possible.
+        let (access, unless) = match (blocks_reads, blocks_writes) {
+            (None, None) => (None, None),
+            (Some(true), None | Some(true)) => (Some(DatabaseAccess::None), None),
+            (Some(false), Some(true)) => (Some(DatabaseAccess::Read), None),
+            (Some(false), Some(false)) => (Some(DatabaseAccess::Full), None),
+            (None, Some(true)) => (Some(DatabaseAccess::Read), Some(DatabaseAccess::None)),
+            (Some(false), None) => (Some(DatabaseAccess::Read), Some(DatabaseAccess::Full)),
+            (None, Some(false)) => (Some(DatabaseAccess::Full), Some(DatabaseAccess::None)),
+            (Some(true), Some(false)) => return Err(only_reads_blocked()),
+        };
+        (edit["access"], edit["unless_access"]) = (json!(access), json!(unless));
         let edited: Database = self.ask(Method::PATCH, &path(name)?, &edit).await?;
-        let is_set =
-            |property, value: Value| edit.get(property).is_none_or(|wanted| *wanted == value);
-        if !is_set("access", json!(edited.restrictions.access))
-            || !is_set("size_limit", json!(edited.size_limit))
-        {
+        let now = Some(edited.restrictions.access);
+        if blocks_writes == Some(false) && now == unless {
+            return Err(only_reads_blocked());
+        }
+        let lacks_limit = edit
+            .get("size_limit")
+            .is_some_and(|it| *it != json!(edited.size_limit));
+        if lacks_limit || (access.is_some() && now != access && now != unless) {
             return Err(too_old());
         }
         Ok(configuration(&edited))
@@ -291,6 +305,10 @@ fn path(name: &str) -> Result<String, Failure> {
     Ok(format!("{}/{name}", list_path()))
 }
 
+fn only_reads_blocked() -> Failure {
+    unsupported("block_reads without block_writes", "block both, or neither")
+}
+
 fn too_old() -> Failure {
     Failure::bad_request(
         "the database's leader runs a version before 0.3.0, and has ignored the change: upgrade it",
@@ -309,7 +327,7 @@ fn configuration(database: &Database) -> Value {
 }
 
 /// Refuses each property that asks for something. Clients also send those that they do not use.
-fn refuse_others(properties: &Map<String, Value>) -> Result<(), Failure> {
+pub(super) fn refuse_others(properties: &Map<String, Value>) -> Result<(), Failure> {
     let is_unused =
         |value: &Value| value.is_null() || *value == json!(false) || *value == json!("");
     // Turso's command line names the server's image by default.

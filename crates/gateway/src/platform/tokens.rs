@@ -5,11 +5,12 @@
 
 use axum::response::Response;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::{CellId, Failure, Right};
 use tidemark_router::forwarder::Effect;
 
+use super::databases::refuse_others;
 use super::{Call, refuse, success, unsupported};
 use crate::access::{Claims, SigningKey};
 
@@ -20,6 +21,8 @@ struct Asked {
     permissions: Value,
     #[serde(default)]
     fine_grained_permissions: Option<Vec<Value>>,
+    #[serde(flatten)]
+    others: Map<String, Value>,
 }
 
 impl Call<'_> {
@@ -47,6 +50,18 @@ impl Call<'_> {
 
     async fn sign(&self, key: &SigningKey, database: Option<&str>) -> Result<Response, Failure> {
         let asked: Asked = self.read()?;
+        // Whatever is ignored here would give a token more than was asked for.
+        refuse_others(&asked.others)?;
+        let mut parameters =
+            form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes());
+        if let Some((name, _)) =
+            parameters.find(|(name, _)| !["expiration", "authorization"].contains(&&**name))
+        {
+            return Err(unsupported(
+                &format!("the parameter '{name}'"),
+                "a token takes expiration and authorization",
+            ));
+        }
         if asked.permissions["read_attach"]["databases"]
             .get(0)
             .is_some()

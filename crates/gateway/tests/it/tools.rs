@@ -36,6 +36,7 @@ async fn replication_is_changed_by_put_and_patch() {
                 replicated,
                 size_limit: None,
                 access: None,
+                unless_access: None,
                 rotates_tokens: false,
             },
             Some(KNOWN.parse().unwrap()),

@@ -116,7 +116,7 @@ fn seconds(ms: u64) -> i64 {
 impl Archive {
     /// Returns the name of this folder's backup. Each folder has its own, even on the same node, because its history
     /// differs.
-    pub(crate) async fn backup_name(&self) -> Result<String, HistoryError> {
+    pub async fn backup_name(&self) -> Result<String, HistoryError> {
         let path = self.root.join(NAME_FILE);
         let new = format!("{:032x}", u128::from_be_bytes(self.random_bytes()));
         let name = self.on_thread(move || match path.read_to_string() {

@@ -21,6 +21,8 @@ pub(crate) struct Erased {
     /// The number of the newest erasure among them.
     pub(crate) number: u64,
     pub(crate) databases: Arc<HashSet<LocalId>>,
+    /// Grows whenever the uploader has work to do.
+    pub(crate) version: u64,
 }
 
 impl Archive {
@@ -55,8 +57,9 @@ impl Archive {
         for database in found {
             self.remove_history(database).await?;
         }
-        let databases = Arc::new(erased);
-        *self.erased.lock() = Erased { number, databases };
+        let mut known = self.erased.lock();
+        known.version += u64::from(number > known.number);
+        (known.number, known.databases) = (number, Arc::new(erased));
         Ok(())
     }
 
@@ -105,6 +108,13 @@ impl Archive {
         let path = self.root.join(BACKUP_FILE);
         let noted = self.on_thread(move || path.read_to_string().ok()?.trim().parse().ok());
         Ok(noted.await?.unwrap_or(0))
+    }
+
+    /// Has the uploader repeat its part of all erasures, because the store has objects that it had not seen.
+    pub async fn erase_backup_again(&self) -> Result<(), HistoryError> {
+        self.note_backup_erasure(0).await?;
+        self.erased.lock().version += 1;
+        Ok(())
     }
 
     pub(crate) async fn note_backup_erasure(&self, number: u64) -> Result<(), HistoryError> {

@@ -36,6 +36,7 @@ mod restore_test;
 mod store;
 #[cfg(test)]
 mod tests;
+mod traces;
 mod uploader;
 
 use std::sync::Arc;

@@ -125,8 +125,8 @@ pub(super) struct Uploader {
     /// Counts the bytes of all batches so far.
     batch_bytes: u64,
     looked: Instant,
-    /// The number of the newest erasure that a pass has seen.
-    seen_erasure: u64,
+    /// What the last pass knew of erasures.
+    erased: Erased,
 }
 
 /// The objects in the store.
@@ -175,7 +175,7 @@ impl Uploader {
             rounds: 0,
             batch_bytes: 0,
             looked: Instant::now(),
-            seen_erasure: 0,
+            erased: Erased::default(),
             archive,
         })
     }
@@ -196,7 +196,7 @@ impl Uploader {
             let began = Instant::now();
             self.pass().await?;
             let (passed, took) = (Instant::now(), began.elapsed());
-            let is_erased = self.archive.backup_erasure().await? >= self.seen_erasure;
+            let is_erased = self.archive.backup_erasure().await? >= self.erased.number;
             while passed.elapsed() < self.pass_after(took, is_erased) {
                 sleep(UPLOAD_EVERY).await;
                 self.upload_changes().await?;
@@ -206,7 +206,7 @@ impl Uploader {
 
     /// Returns the time between the last pass and the next. `is_erased` says whether the last one has removed all that it should.
     fn pass_after(&self, took: Duration, is_erased: bool) -> Duration {
-        if self.archive.erased().number > self.seen_erasure {
+        if self.archive.erased().version > self.erased.version {
             return AGAIN_EVERY.min(took * ERASURE_WAIT_FACTOR);
         }
         let is_lacking = self.name_prefixes.values().any(Option::is_none);
@@ -222,7 +222,7 @@ impl Uploader {
         let (first_batch, bytes_before) = (self.next_batch(), self.batch_bytes);
         // No later batch has anything of these, because their local files are gone.
         let erased = self.archive.erased();
-        self.seen_erasure = erased.number;
+        self.erased = erased.clone();
         let mut stored = self.stored().await?;
         let databases = self.archive.histories().await?;
         if self.ahead.is_none() {

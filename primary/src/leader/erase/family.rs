@@ -86,6 +86,16 @@ impl Family {
         let records = self.records.iter().filter(|it| erased.contains(&it.uuid));
         let mut erasure = Erasure::of(self.database.clone());
         erasure.is_erased = (&self.own - &self.branches()).is_subset(&erased);
+        erasure.created_ms = records
+            .clone()
+            .filter_map(|it| it.created_ms)
+            .min()
+            .unwrap_or(0);
+        erasure.deleted_ms = records
+            .clone()
+            .filter_map(|it| it.deleted_ms)
+            .max()
+            .unwrap_or(0);
         erasure.local_ids = Vec::from_iter(BTreeSet::from_iter(records.map(|it| it.id)));
         erasure.erased = self.named(&erased);
         erasure.branches = self.named(&self.branches());
@@ -125,6 +135,7 @@ mod tests {
             uuid: uuid(number),
             name: format!("db-{number}"),
             state,
+            created_ms: None,
             deleted_ms: None,
             former: former.iter().copied().map(uuid).collect(),
             ancestors: ancestors.iter().copied().map(uuid).collect(),

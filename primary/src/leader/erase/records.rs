@@ -36,11 +36,8 @@ impl Leader<'_> {
             .await?;
         deleted.retain(|it| uuid.is_none_or(|uuid| it.uuid == uuid));
         let unrecorded = deleted.iter().map(|it| Record {
-            deleted_ms: it
-                .deleted_at
-                .parse::<Moment>()
-                .ok()
-                .and_then(|at| at.time_ms(0)),
+            created_ms: time_ms(&it.created_at),
+            deleted_ms: time_ms(&it.deleted_at),
             ..Record::new(
                 LocalId::first(it.uuid),
                 it.uuid,
@@ -88,8 +85,9 @@ impl Leader<'_> {
     }
 
     async fn listed_and_deleted(&self) -> Result<Records, Failure> {
-        let of_entry = |entry: &CatalogueEntry| {
-            Record::new(entry.id, entry.uuid, entry.final_name(), &entry.attributes)
+        let of_entry = |entry: &CatalogueEntry| Record {
+            created_ms: time_ms(&entry.created_at),
+            ..Record::new(entry.id, entry.uuid, entry.final_name(), &entry.attributes)
         };
         // In this order, a database that is deleted meanwhile is found at least once.
         let catalogue = self.catalogue.require()?;
@@ -142,4 +140,8 @@ impl Leader<'_> {
         };
         Ok(rows.await?.iter().filter_map(parse).collect())
     }
+}
+
+fn time_ms(timestamp: &str) -> Option<u64> {
+    timestamp.parse::<Moment>().ok()?.time_ms(0)
 }

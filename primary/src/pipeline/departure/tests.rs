@@ -102,6 +102,7 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
         replicated: Some(false),
         size_limit: None,
         access: None,
+        unless_access: None,
         rotates_tokens: false,
     };
     let cells = Cells {

@@ -78,7 +78,7 @@ pub(super) async fn run(tenants: usize) -> anyhow::Result<()> {
         project.run(APPLY, &[]).await
     };
     tokio::select! {
-        done = rollout => _ = done?,
+        done = rollout => drop(done?),
         () = sign_up_and_move(&client, tenants, &signed_up, &moves) => {}
     }
     let seconds = began.elapsed().as_secs();

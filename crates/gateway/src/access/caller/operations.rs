@@ -56,7 +56,11 @@ impl Caller<'_> {
         let sent = count_output(&mut operation);
         let rule = operation.rule();
         let database = rule.target.database();
-        let rights = database.map(|it| self.rights(it));
+        let mut rights = database.map(|it| self.rights(it));
+        if let Target::Template(from) = rule.target {
+            // Only the leader knows whether a template in another cell is suspended.
+            rights = Some(self.rights_on(&from.template));
+        }
         let call = deadline.call(rights.unwrap_or(Rights::NONE), request);
         self.check_rule(rule, call).await?;
         let event = rule

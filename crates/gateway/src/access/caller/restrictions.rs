@@ -16,6 +16,8 @@ const SUSPENDED: &str = "The database is suspended";
 pub(super) struct KnownRights {
     pub(super) database: DatabaseId,
     pub(super) rights: Rights,
+    /// Its rights if the database had no restrictions.
+    pub(super) granted: Rights,
     /// Why it has fewer than it was granted.
     reason: Option<Reason>,
 }
@@ -59,6 +61,7 @@ impl Caller<'_> {
         let mut known = KnownRights {
             database,
             rights: granted,
+            granted,
             reason: None,
         };
         if granted == Rights::NONE || granted.has(Right::Administer) {

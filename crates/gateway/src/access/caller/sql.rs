@@ -18,6 +18,14 @@ use crate::access::transaction_owners::{Holder, Transaction};
 use crate::http::options::RequestOptions;
 use crate::usage;
 
+/// Whose statements are run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    Client,
+    /// The gateway needs the answer for its own work, so they count as no usage.
+    Gateway,
+}
+
 impl Caller<'_> {
     /// Returns a request for [`Self::execute`], under the contract and the deadline of `options`.
     pub(crate) fn statements(
@@ -39,6 +47,14 @@ impl Caller<'_> {
 
     pub(crate) fn execute(
         &self,
+        request: Execute,
+    ) -> impl Future<Output = Result<Executed, Failure>> + Send {
+        self.execute_for(Purpose::Client, request)
+    }
+
+    pub(crate) fn execute_for(
+        &self,
+        purpose: Purpose,
         mut request: Execute,
     ) -> impl Future<Output = Result<Executed, Failure>> + Send {
         let (database, rights) = (request.database, request.call.rights);
@@ -53,13 +69,15 @@ impl Caller<'_> {
         request.call.request.take_if(|_| !rights.has(Right::Write));
         let done = if_allowed(allowed, move || self.guard.node.execute(request));
         let done = done.inspect_ok(move |executed| {
-            if let Executed::Answer(answer) = executed {
+            if let (Executed::Answer(answer), Purpose::Client) = (executed, purpose) {
                 self.count(database, answer);
             }
         });
         // Only SQLite knows which rights the statements need.
         done.map_err(move |failure| {
-            self.count_failure(database, &failure);
+            if purpose == Purpose::Client {
+                self.count_failure(database, &failure);
+            }
             match failure.kind == FailureKind::Forbidden {
                 true => self.refuse(self.explained(failure), || Some(self.object(database))),
                 false => failure,
@@ -128,7 +146,12 @@ impl Caller<'_> {
     /// Undoes a transaction, unless it belongs to another token.
     pub(crate) fn abandon(&self, database: DatabaseId, transaction: RequestId) {
         let (name, holder) = ((database, transaction), self.holder(database));
-        if holder.is_none_or(|holder| self.guard.owners.check(name, holder).is_ok()) {
+        if holder.is_none_or(|holder| {
+            self.guard
+                .owners
+                .check(name, self.unrestricted(holder))
+                .is_ok()
+        }) {
             self.guard.node.abandon(database, transaction);
             self.guard.owners.release(name);
         }
@@ -154,12 +177,25 @@ impl Caller<'_> {
     /// Refuses a step in another token's transaction. Returns whether the step begins one that had no owner.
     fn may_take(&self, step: &Step, holder: Holder) -> Result<bool, Failure> {
         let transaction = (step.database, step.transaction);
-        let is_new = if matches!(step.action, Action::Begin { .. }) {
-            self.claim(transaction, holder).map(|was_known| !was_known)
-        } else {
-            self.guard.owners.check(transaction, holder).map(|_| false)
+        let owners = &self.guard.owners;
+        let is_new = match step.action {
+            Action::Begin { .. } => self.claim(transaction, holder).map(|was_known| !was_known),
+            // It may have written before its database was suspended.
+            Action::Commit => owners
+                .check(transaction, holder)
+                .map(|_| false)
+                .map_err(|it| self.explained(it)),
+            Action::Run(_) | Action::RollBack => owners
+                .check(transaction, self.unrestricted(holder))
+                .map(|_| false),
         };
         is_new.map_err(|failure| self.refuse(failure, || Some(self.object(step.database))))
+    }
+
+    /// A suspension does not make a transaction's owner another.
+    fn unrestricted(&self, holder: Holder) -> Holder {
+        let rights = self.cached.lock().map_or(holder.rights, |it| it.granted);
+        Holder { rights, ..holder }
     }
 
     /// Counts a request for the rate limit and for the usage.

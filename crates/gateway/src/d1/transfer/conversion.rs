@@ -16,7 +16,7 @@ use tidemark_protocol::{
 use tidemark_router::outcome::await_outcome;
 
 use super::encoding::unreadable;
-use crate::access::Caller;
+use crate::access::{Caller, Purpose};
 use crate::gateway::Gateway;
 use crate::transfer::spool;
 use crate::transfer::spool::SpoolFile;
@@ -107,7 +107,10 @@ async fn columns(
         params: vec![Value::Text(table)],
     };
     let call = caller.call(database, Deadline::after(DEADLINE_DEFAULT), None);
-    let read = caller.execute(Execute::new(call, database, vec![statement]));
+    let read = caller.execute_for(
+        Purpose::Gateway,
+        Execute::new(call, database, vec![statement]),
+    );
     let Executed::Answer(answer) = await_outcome(DEADLINE_DEFAULT, read).await? else {
         let text = "this node does not lead its cell any more; nothing was imported";
         return Err(Failure::unavailable(text));

@@ -311,6 +311,10 @@ async fn run(
     };
     match &outcome {
         Ok(Imported { num_queries, .. }) => info!(%database, %request, num_queries, "import ended"),
+        // SQLite's refusal quotes the statement, with values that must not outlive an erasure.
+        Err(failure) if failure.kind == tidemark_protocol::FailureKind::Sql => {
+            warn!(%database, %request, kind = failure.kind.name(), "import failed")
+        }
         Err(failure) => {
             warn!(%database, %request, kind = failure.kind.name(), %failure, "import failed")
         }

@@ -1,0 +1,41 @@
+//! Looks through a store for what it still has of erased databases.
+//!
+//! An uploader knows only what it has removed. The store may also have the backups of earlier voters, and a disk that was not mounted
+//! during the erasure may be back.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use tidemark_protocol::LocalId;
+
+use super::object_names::{database_of, is_batch, part_of, split_jurisdiction};
+use super::{BackupError, BackupStore};
+
+impl BackupStore {
+    /// Returns the names of the backups here that have files of these databases, or batches from the time in which they existed.
+    pub async fn backups_with(
+        &self,
+        databases: &[LocalId],
+        existed_ms: RangeInclusive<u64>,
+    ) -> Result<BTreeSet<String>, BackupError> {
+        let mut found = BTreeSet::new();
+        for (name, object) in self.list().await? {
+            let Some((backup, name)) = split_jurisdiction(&name).1.split_once('/') else {
+                continue;
+            };
+            let written_ms = u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0);
+            let database = part_of(name).and_then(|(file, _)| database_of(file));
+            if database.is_some_and(|it| databases.contains(&it))
+                || (is_batch(name) && existed_ms.contains(&written_ms))
+            {
+                found.insert(backup.to_owned());
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the URL of the store.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+}
