@@ -215,7 +215,7 @@ settings! {
     /// Private key with which Turso's Platform API mints tokens, in PEM
     ///
     /// Give it to the voters of the home cell, and add its public part to --token-key-file at all nodes.
-    #[arg(long, env = "TIDEMARK_TOKEN_SIGNING_KEY", value_name = "FILE")]
+    #[arg(long, env = "TIDEMARK_TOKEN_SIGNING_KEY", value_name = "FILE", hide_short_help = true)]
     token_signing_key: PathBuf => token_signing_key: Option<PathBuf> = None;
 
     /// Accepted values of a signed token's claim `aud`
