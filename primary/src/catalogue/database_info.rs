@@ -14,6 +14,8 @@ use crate::failures::{not_leading, read_failure};
 
 /// How long a request waits until a pending branch can be read, and so measured.
 const SIZE_WAIT: Duration = Duration::from_secs(10);
+/// How long a listing waits until this node has read what it has shipped of the catalogue.
+const SHIPPED_WAIT: Duration = Duration::from_secs(1);
 
 /// Describes a database from the catalogue alone, as if it were empty.
 pub(crate) fn describe(
@@ -50,7 +52,13 @@ impl CatalogueView {
         };
         visible(&*self.require()?)?;
         let handle = self.databases.handle(database).await?;
-        let (catalogue, feed) = (self.require()?, &self.databases.context.feed);
+        let feed = &self.databases.context.feed;
+        let shipped = feed.newest(LocalId::CATALOGUE).ok_or_else(not_leading)?;
+        // A parent may read an edit before this node does, and its children then ask for the new entry at once.
+        let mut position = self.position.subscribe();
+        let is_read = position.wait_for(|at| at.is_some_and(|at| at.reached(&shipped)));
+        drop(Deadline::after(SHIPPED_WAIT).timeout(is_read).await);
+        let catalogue = self.require()?;
         Ok(Listing {
             cluster: catalogue.cluster(),
             cell: catalogue.cells().map_or(CellId::HOME, |cells| cells.own),

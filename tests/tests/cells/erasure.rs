@@ -360,3 +360,25 @@ async fn report_names_an_abandoned_backup_and_an_earlier_database_of_the_name() 
     project.ok("db erase tenant --status --wait 60s", &[]).await;
     assert_eq!(traces(cells.directory()), Vec::<PathBuf>::new());
 }
+
+/// At stake: a report that nothing is left, because the leader has forgotten a replica while the command waited for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_hangs_is_named_until_it_has_removed_its_copy() {
+    let mut cells = Cells::start(PROGRAM, &[]).await;
+    add_cell(&mut cells, "ENAM", 1).await;
+    cells.add_replica("APAC", 0, &[]).await;
+    let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
+    let uuid = api.create("tenant").await;
+    write(&api, "tenant", MARKER).await;
+    let replica = &cells.replicas[0];
+    let has_copy = async || (!traces(&replica.data()).is_empty()).then_some(());
+    wait::until("the replica has the marker", UPLOAD_WAIT, has_copy).await;
+
+    replica.freeze();
+    let report = project.fails("db erase tenant --wait 20s", &[]).await;
+    assert!(report.out.contains("in APAC: It"), "{report:?}");
+    replica.thaw();
+    let is_clean = async || traces(&replica.data()).is_empty().then_some(());
+    wait::until("the replica removes its copy", UPLOAD_WAIT, is_clean).await;
+    project.ok("db erase --status --wait 60s", &[&uuid]).await;
+}

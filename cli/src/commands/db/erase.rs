@@ -1,5 +1,6 @@
 //! `tidemark db erase` removes a database with all its past, and reports what nodes and backups still have of it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -48,6 +49,8 @@ impl Databases {
             erasure.database.name.clone(),
             erasure.database.uuid.to_string(),
         );
+        // A leader soon forgets a replica that hangs, so the nodes are noted before anything else takes time.
+        let known = EveryNode::find(&self.nodes).await?.nodes();
         if !args.status {
             erasure = self.erase_found(&args, &erasure).await?;
         }
@@ -60,7 +63,7 @@ impl Databases {
             .unwrap_or(Duration::from_secs(if args.status { 0 } else { 120 }));
         let (asked, left) = during(
             "waiting for nodes and backups",
-            self.remains(&erasure, wait),
+            self.remains(&erasure, known, wait),
         )
         .await?;
 
@@ -131,12 +134,16 @@ impl Databases {
     }
 
     /// Asks all nodes until none has anything left or the time is over. Returns their number, and what is left.
+    /// A node that was `known`, or was seen in any round, is asked until it has answered that it has nothing.
     async fn remains(
         &self,
         erasure: &Erasure,
+        known: Vec<Node>,
         wait: Duration,
     ) -> anyhow::Result<(usize, Vec<String>)> {
         let began = Instant::now();
+        let mut open = known;
+        let mut asked = BTreeSet::new();
         loop {
             let all = EveryNode::find(&self.nodes).await?;
             let ask = async |node: &Node| {
@@ -153,11 +160,17 @@ impl Databases {
                 };
                 Vec::from_iter(places.iter().map(|place| format!("{node}: {place}")))
             };
-            let nodes = all.nodes();
-            let mut left = join_all(nodes.iter().map(ask)).await.concat();
+            let mut nodes = all.nodes();
+            open.retain(|known| nodes.iter().all(|node| node.id != known.id));
+            nodes.append(&mut open);
+            asked.extend(nodes.iter().map(|node| node.id.clone()));
+            let places = join_all(nodes.iter().map(ask)).await;
+            let answers = nodes.iter().zip(&places);
+            open.extend(answers.filter(|it| !it.1.is_empty()).map(|it| it.0.clone()));
+            let mut left = places.concat();
             left.extend(all.cells_away());
             if left.is_empty() || began.elapsed() >= wait {
-                return Ok((nodes.len(), left));
+                return Ok((asked.len(), left));
             }
             sleep(PAUSE).await;
         }
