@@ -82,7 +82,7 @@ impl Databases {
         lines.extend(left.iter().map(|place| format!("left: {place}")));
         if left.is_empty() {
             lines.push(format!(
-                "nothing is left on {} and in their backups",
+                "nothing is left on {} and in their backups; a replica that is not connected was not asked, and may have a copy",
                 counted(asked as u64, "node")
             ));
         }
@@ -104,7 +104,7 @@ impl Databases {
         let again = self.nodes.command_line(&["db", "erase", &uuid, "--status"]);
         ensure!(
             left.is_empty(),
-            "{name} cannot come back, but some of it is left. To look again: {again}"
+            "{name} cannot come back, but some of it is left. To look again, when every node above is connected: {again}"
         );
         Ok(())
     }
