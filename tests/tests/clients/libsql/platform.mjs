@@ -56,7 +56,7 @@ assert.deepEqual(await run(hostname, reader, SELECT), ["first", "second"]);
 
 // Rotation ends the tokens that were minted before it.
 await databases.rotateTokens(name);
-for (const ended of [jwt, reader]) await assert.rejects(run(hostname, ended, SELECT), /FORBIDDEN: .* rotated/);
+for (const ended of [jwt, reader]) await assert.rejects(run(hostname, ended, SELECT), /AUTH_JWT_INVALID: .* rotated/);
 const { jwt: renewed } = await databases.createToken(name);
 assert.deepEqual(await run(hostname, renewed, SELECT), ["first", "second"]);
 
