@@ -108,7 +108,7 @@ fn client(command: Command) -> Command {
     }
 }
 
-/// Gives each flag of a node one line. Details, and the flags of the other role, appear only in `--help-all`.
+/// Gives each flag of a node one line. Details, rare flags and those of the other role appear only in `--help-all`.
 fn node(command: Command, own: &[Group], of_other_role: &[Group]) -> Command {
     let help = Arg::new("help").short('h').long("help");
     let help_all = Arg::new("help-all").long("help-all");
@@ -123,7 +123,8 @@ fn node(command: Command, own: &[Group], of_other_role: &[Group]) -> Command {
         .after_help(NODE_FOOTER);
     grouped(command, own.iter().chain(&NODE).chain(of_other_role)).mut_args(|flag| {
         let heading = flag.get_help_heading();
-        let is_hidden = of_other_role.iter().any(|group| Some(group.0) == heading);
+        let is_of_other_role = of_other_role.iter().any(|group| Some(group.0) == heading);
+        let is_hidden = is_of_other_role || flag.is_hide_short_help_set();
         let details = flag.get_long_help().or(flag.get_help());
         let mut details = details.map(ToString::to_string).unwrap_or_default();
         if let Some(variable) = flag.get_env() {
