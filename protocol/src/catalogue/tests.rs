@@ -12,17 +12,18 @@ fn id(n: u8) -> LocalId {
     LocalId::from_bytes([n; 16])
 }
 
-/// The size limit and the row of `databases`, for the one that `n` names.
+/// The size limit, the attributes and the row of `databases`, for the one that `n` names.
 fn row(n: u8, name: &str) -> Vec<Value> {
     let texts = [&id(n).to_string(), name, "2026-01-01T00:00:00.000Z"];
     let texts = texts.map(|text| Value::Text(text.to_owned()));
     let rest = [Value::Null, Value::Null, Value::Integer(1)];
-    [Value::Null].into_iter().chain(texts).chain(rest).collect()
+    let settings = [Value::Null, Value::Null];
+    settings.into_iter().chain(texts).chain(rest).collect()
 }
 
 /// A row of those that changed: listed under that name, or no more.
 fn changed(n: u8, name: Option<&str>) -> Vec<Value> {
-    let rest = name.map_or_else(|| vec![Value::Null; 7], |name| row(n, name));
+    let rest = name.map_or_else(|| vec![Value::Null; 8], |name| row(n, name));
     let id = Value::Text(id(n).to_string());
     std::iter::once(id).chain(rest).collect()
 }
@@ -82,11 +83,11 @@ fn check(before: Vec<Vec<Value>>, changes: Vec<Vec<Value>>, after: Vec<Vec<Value
 fn made_edited_and_deleted_databases_change_as_read_whole() {
     let edited = || {
         let mut row = row(2, "two");
-        (row[0], row[6]) = (Value::Integer(8192), Value::Integer(0));
+        (row[0], row[7]) = (Value::Integer(8192), Value::Integer(0));
         row
     };
     let mut change = changed(2, Some("two"));
-    (change[1], change[7]) = (Value::Integer(8192), Value::Integer(0));
+    (change[1], change[8]) = (Value::Integer(8192), Value::Integer(0));
     check(
         vec![row(1, "one"), row(2, "two")],
         vec![changed(3, Some("three")), change, changed(1, None)],
