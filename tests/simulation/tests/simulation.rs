@@ -139,7 +139,7 @@ fn clusters_that_answer_before_they_commit_are_found() {
                 .iter()
                 .any(|it| text.contains(it))
     };
-    assert!((5..=44).any(shows_lost_write));
+    assert!((12..=51).any(shows_lost_write));
 }
 
 #[test]
