@@ -66,7 +66,8 @@ impl Project {
             let new = NewDatabase::named(format!("tenant-{number}"))
                 .template("template")
                 .cell(cell);
-            anyhow::Ok(drop(client.create_database(new).await?))
+            client.create_database(new).await?;
+            anyhow::Ok(())
         };
         stream::iter(0..tenants)
             .map(create)
