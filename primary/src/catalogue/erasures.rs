@@ -30,7 +30,7 @@ pub(crate) struct Record {
     pub(crate) state: State,
     /// When it was created, in milliseconds since 1970.
     pub(crate) created_ms: Option<u64>,
-    /// When a client deleted it.
+    /// This is the time at which a client deleted the database, in milliseconds since 1970.
     pub(crate) deleted_ms: Option<u64>,
     /// The UUIDs that it had before it was undeleted, as far as they are known.
     pub(crate) former: Vec<DatabaseId>,
