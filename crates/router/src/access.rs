@@ -19,6 +19,9 @@ pub trait Access: Sync {
     /// Fails if a database was hidden from the request.
     fn check_not_refused(&self) -> Result<(), Failure>;
 
+    /// Whether this name now leads to another database than the one that the request has last found.
+    fn names_another(&self, name: &str) -> bool;
+
     /// Forgets the cached rights. They lack those by name if the database was away.
     fn forget_rights(&self);
 

@@ -85,6 +85,8 @@ pub(crate) struct Search<'r, R: Routable> {
     id: Option<RequestId>,
     why: Option<Why>,
     doubt: Option<InDoubt>,
+    /// The request has started over because its name had passed to another database.
+    has_followed_name: bool,
 }
 
 impl<'r, R: Routable> Search<'r, R> {
@@ -108,6 +110,7 @@ impl<'r, R: Routable> Search<'r, R> {
             id: options.request,
             why: None,
             doubt: None,
+            has_followed_name: false,
         };
         Box::pin(search.run())
     }

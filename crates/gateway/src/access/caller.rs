@@ -85,6 +85,7 @@ impl Guard {
             who,
             permissions,
             cached: Mutex::new(None),
+            found: Mutex::new(None),
             entry: None,
             refused: OnceLock::new(),
             is_refusal_audited: AtomicBool::new(false),
@@ -134,6 +135,8 @@ pub(crate) struct Caller<'g> {
     permissions: Result<Permissions, Failure>,
     /// A signed token's rights on the database that the request named last, since each call needs them.
     cached: Mutex<Option<KnownRights>>,
+    /// The database that [`Self::resolve`] has found last.
+    found: Mutex<Option<DatabaseId>>,
     /// The region of the node that has forwarded the request.
     entry: Option<Region>,
     /// The request has named a database without the right that it needs. This replaces its handler's answer.

@@ -28,6 +28,8 @@ pub(crate) enum Reply {
     /// An answer for which so many rows were read.
     Read(u64),
     Fail(Failure),
+    /// The database turns out to be deleted, and another one has its name.
+    Replaced,
     Forward,
     Panic,
     Hang,
@@ -280,6 +282,11 @@ impl Sql for Double {
             Reply::Answer(results) => answer(results, false),
             Reply::Repeat(results) => answer(results, true),
             Reply::Fail(failure) => Err(failure),
+            Reply::Replaced => self.with(|state| {
+                let new = format!("00000000-0000-7000-8000-{:012x}", state.executed.len());
+                let old = std::mem::replace(&mut state.databases[0], info(&new, KNOWN_NAME));
+                Err(Failure::no_database(old.uuid))
+            }),
             Reply::Read(rows_read) => {
                 let mut answer = self::answer(Bytes::from_static(b"[]"));
                 answer.tally.rows_read = rows_read;
@@ -480,7 +487,7 @@ impl Double {
                 write(&text)
             }
             Reply::Fail(failure) => Err(failure),
-            Reply::Panic | Reply::Forward | Reply::Read(_) => panic!("scripted"),
+            Reply::Panic | Reply::Forward | Reply::Read(_) | Reply::Replaced => panic!("scripted"),
             Reply::Hang => std::future::pending().await,
         }
     }

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use axum::http::Method;
 use bytes::Bytes;
 use serde_json::json;
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::value::Value;
 use tidemark_protocol::{Failure, FailureKind, OnMiss, ReadContract, Statement};
 
-use crate::double::{KNOWN, Reply, bookmark};
+use crate::double::{KNOWN, KNOWN_NAME, Reply, bookmark};
 use crate::server::{DATABASES, Server};
 
 const SELECT: &str = r#"{"sql":"select 1"}"#;
@@ -206,6 +207,25 @@ async fn every_kind_of_failure_has_its_status_code_and_headers() {
         let no_retry = (kind == FailureKind::Unknown).then_some("false");
         assert_eq!(got.header("x-should-retry"), no_retry, "{kind:?}");
         assert_eq!(got.header("x-d1-bookmark"), None);
+    }
+}
+
+/// A voter that is elected during a request has looked the name up before it caught up.
+#[tokio::test]
+async fn request_follows_its_name_to_a_new_database_once_and_its_uuid_never() {
+    for (database, replaced, status, tries) in [
+        (KNOWN_NAME, 1, 200, 2),
+        (KNOWN_NAME, 2, 404, 2),
+        (KNOWN, 1, 404, 1),
+    ] {
+        let server = Server::leading().await;
+        server.node.script(vec![Reply::Replaced; replaced]);
+        let query = server.ask(Method::POST, &format!("{DATABASES}/{database}/query"));
+        assert_eq!(query.body(SELECT).await.status, status, "{database}");
+        let executed = server.node.executed();
+        let mut databases = Vec::from_iter(executed.iter().map(|it| it.database));
+        databases.dedup();
+        assert_eq!((executed.len(), databases.len()), (tries, tries));
     }
 }
 

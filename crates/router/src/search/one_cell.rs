@@ -3,7 +3,8 @@
 //! 1. Try the request here, unless only the leader can run it and another node leads. An answer ends the request.
 //! 2. If this node does not know the database, a leader elsewhere may: go to step 4. If there is none and this node is
 //!    not ready, wait and start over.
-//! 3. If this node did nothing because it has lost the lead, wait and start over. Any other failure ends the request.
+//! 3. If this node did nothing because it has lost the lead, wait and start over. If the database is gone and another one has its
+//!    name, start over once. Any other failure ends the request.
 //! 4. Forward the request to the leader.
 //! 5. If the request certainly did not run there, wait and start over: this node may win the election.
 //! 6. Otherwise return the other node's answer, or the failure. An unknown outcome stays unknown.
@@ -45,6 +46,17 @@ impl<R: Routable> Search<'_, R> {
                         && R::NEEDS_LEADER
                         && route.upstream().is_some() =>
                 {
+                    return Ok(Tried::Again);
+                }
+                // The name was looked up in an old catalogue, by a voter that has since been elected and has caught up.
+                Err(failure)
+                    if failure.kind == FailureKind::NoDatabase
+                        && !self.has_followed_name
+                        && route
+                            .database
+                            .is_some_and(|it| route.caller.names_another(it)) =>
+                {
+                    self.has_followed_name = true;
                     return Ok(Tried::Again);
                 }
                 // A database that was created a moment ago may not have reached this node.

@@ -18,6 +18,7 @@ use crate::http::paths::no_database;
 impl Caller<'_> {
     pub(crate) fn resolve(&self, name_or_id: &str, options: &RequestOptions) -> Option<DatabaseId> {
         let found = self.guard.node.resolve(name_or_id);
+        *self.found.lock() = found;
         let allowed = self.may_have(name_or_id, found, options);
         found.filter(|_| allowed)
     }
@@ -101,6 +102,11 @@ impl Access for Caller<'_> {
 
     fn check_not_refused(&self) -> Result<(), Failure> {
         self.refused.get().cloned().map_or(Ok(()), Err)
+    }
+
+    fn names_another(&self, name: &str) -> bool {
+        let (found, now) = (*self.found.lock(), self.guard.node.resolve(name));
+        found.zip(now).is_some_and(|(found, now)| found != now)
     }
 
     fn forget_rights(&self) {
