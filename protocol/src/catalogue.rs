@@ -340,16 +340,19 @@ impl Catalogue {
         self.rest.changes
     }
 
-    /// Returns the databases that this catalogue lists with other restrictions than these entries have.
-    pub fn with_other_restrictions<'e>(
-        &self,
-        entries: impl Iterator<Item = &'e CatalogueEntry>,
-    ) -> Vec<LocalId> {
-        let differs = |entry: &&CatalogueEntry| {
-            let before = self.get(entry.id);
-            before.is_some_and(|it| it.attributes.restrictions != entry.attributes.restrictions)
+    /// Returns the databases whose restrictions a newer reading changes.
+    pub fn with_other_restrictions(&self, reading: &CatalogueReading) -> Vec<LocalId> {
+        let changed = |entry: &CatalogueEntry| {
+            let before = self.get(entry.id)?.attributes.restrictions;
+            (before != entry.attributes.restrictions).then_some(entry.id)
         };
-        entries.filter(differs).map(|entry| entry.id).collect()
+        match reading {
+            CatalogueReading::Whole(new) => new.entries().filter_map(changed).collect(),
+            CatalogueReading::Changes(new) => {
+                new.databases().filter_map(|it| changed(it.1?)).collect()
+            }
+            CatalogueReading::Lost => Vec::new(),
+        }
     }
 
     /// The number of the newest erasure that this cell has recorded, or 0.

@@ -59,16 +59,21 @@ impl Children {
         })
     }
 
+    /// Returns the feed of a cell, if any child follows it.
+    fn feed_in_use(&self, stream: &CellStream) -> Option<Arc<Feed>> {
+        self.feeds.lock().get(&stream.cell)?.upgrade()
+    }
+
     /// Returns the children that follow this cell.
     pub(crate) fn of(&self, stream: &CellStream) -> Vec<ReplicaStatus> {
-        let feed = self.feeds.lock().get(&stream.cell).and_then(Weak::upgrade);
-        feed.map_or_else(Vec::new, |feed| feed.replicas())
+        self.feed_in_use(stream)
+            .map_or_else(Vec::new, |feed| feed.replicas())
     }
 
     /// Makes the children that lack the catalogue of this cell look a database up again.
     pub(crate) fn announce_edit(&self, stream: &CellStream, database: LocalId) {
-        let feed = self.feeds.lock().get(&stream.cell).and_then(Weak::upgrade);
-        feed.inspect(|feed| feed.announce_edit(database));
+        self.feed_in_use(stream)
+            .inspect(|feed| feed.announce_edit(database));
     }
 
     /// Returns each child once, with the sum of its streams.

@@ -274,13 +274,9 @@ impl ReplicaState {
     /// Adopts a newer catalogue, and holds exactly those databases of the own cell that it lists and that may lie here. Returns
     /// false if the caller must read the whole catalogue.
     pub(crate) fn adopt(&self, reading: CatalogueReading) -> bool {
-        let restricted = self.catalogue().map(|known| match &reading {
-            CatalogueReading::Whole(new) => known.with_other_restrictions(new.entries()),
-            CatalogueReading::Changes(new) => {
-                known.with_other_restrictions(new.databases().filter_map(|it| it.1))
-            }
-            CatalogueReading::Lost => Vec::new(),
-        });
+        let restricted = self
+            .catalogue()
+            .map(|it| it.with_other_restrictions(&reading));
         for database in restricted.unwrap_or_default() {
             self.resources.children.announce_edit(&self.own, database);
         }

@@ -246,11 +246,13 @@ impl CatalogueView {
     /// Publishes a newer state of the catalogue.
     fn adopt(&self, reading: CatalogueReading) -> Adopted {
         let mut current = self.databases.context.catalogue.write();
+        let restricted = current
+            .as_ref()
+            .map(|it| it.with_other_restrictions(&reading));
+        let restricted = restricted.unwrap_or_default();
         match (reading, &mut *current) {
             (CatalogueReading::Changes(changes), Some(current)) => {
                 self.shipper.jurisdictions.change(&changes);
-                let entries = changes.databases().filter_map(|(_, entry)| entry);
-                let restricted = current.with_other_restrictions(entries);
                 Arc::make_mut(current).apply(&changes);
                 let (listed, gone): (Vec<_>, Vec<_>) =
                     changes.databases().partition(|(_, entry)| entry.is_some());
@@ -271,10 +273,7 @@ impl CatalogueView {
                 Adopted {
                     gone: gone.map(|entry| entry.id).collect(),
                     listed: new.entries().map(|entry| entry.id).collect(),
-                    restricted: old
-                        .iter()
-                        .flat_map(|old| old.with_other_restrictions(new.entries()))
-                        .collect(),
+                    restricted,
                     new,
                 }
             }
