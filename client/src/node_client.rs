@@ -6,11 +6,12 @@ use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{
     CellRefusal, REMOVE_PATH, RemoveAnswer, RemoveRequest, TRANSFER_PATH, TransferAnswer,
     TransferRequest,
 };
-use tidemark_protocol::cluster::{CLUSTER_PATH, ClusterMap};
+use tidemark_protocol::cluster::{CLUSTER_PATH, ClusterMap, KnownReplica, REPLICAS_PATH};
 use tidemark_protocol::erasure::{Erasure, REMAINS_PATH, Remains};
 use tidemark_protocol::headers::LEADER;
 use tidemark_protocol::load::{LOAD_PATH, LoadOrder, LoadReport};
@@ -168,6 +169,16 @@ impl NodeClient {
     /// Has the node remove what it still has of an erased database, and returns what is left there and in its backup.
     pub async fn remove_remains(&self, erasure: &Erasure) -> Result<Remains, NodeError> {
         result(self.post(REMAINS_PATH, erasure)).await
+    }
+
+    /// Returns the replicas that have ever connected to the cluster, also those that are away now.
+    pub async fn known_replicas(&self) -> Result<Vec<KnownReplica>, NodeError> {
+        result(self.request(Method::GET, REPLICAS_PATH)).await
+    }
+
+    /// Has the cluster forget a replica that has left for good. Returns those that it still knows.
+    pub async fn forget_replica(&self, node: NodeId) -> Result<Vec<KnownReplica>, NodeError> {
+        result(self.request(Method::DELETE, &format!("{REPLICAS_PATH}/{node}"))).await
     }
 
     /// Returns the revoked tokens that have not expired.

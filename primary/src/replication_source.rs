@@ -1,5 +1,6 @@
 //! The leader as the source of its replicas.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use futures_util::future::BoxFuture;
 use tidemark_consensus::Consensus;
 use tidemark_engine::OpenDatabase;
 use tidemark_history::Archive;
+use tidemark_protocol::cluster::KnownReplica;
 use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tidemark_replication::{Source, Withheld};
 use tokio::sync::watch;
@@ -17,6 +19,10 @@ use crate::leader_tracker::LeaderTracker;
 
 /// The time for confirming that this node leads.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
+const UNRECORDED_MAX: usize = 65_536;
+
+/// The replicas that have connected, and that the home has yet to record.
+pub(crate) type Unrecorded = watch::Sender<BTreeMap<NodeId, KnownReplica>>;
 
 /// The parts of a voter that shipping needs.
 #[derive(Debug)]
@@ -25,6 +31,7 @@ pub(crate) struct VoterSource {
     pub(crate) consensus: Consensus,
     pub(crate) databases: Arc<Databases>,
     pub(crate) archive: Option<Arc<Archive>>,
+    pub(crate) unrecorded: Unrecorded,
 }
 
 #[async_trait]
@@ -52,6 +59,14 @@ impl Source for VoterSource {
     fn follow(&self, database: LocalId, _: Option<Position>, _: &Region) -> Result<(), Withheld> {
         let is_here = self.databases.has(database);
         is_here.then_some(()).ok_or(Withheld::Dropped)
+    }
+
+    fn note_replica(&self, replica: KnownReplica) {
+        if self.unrecorded.borrow().len() >= UNRECORDED_MAX {
+            tracing::warn!(replica = %replica.node, "a replica is not recorded, because {UNRECORDED_MAX} others wait for the home cell");
+            return;
+        }
+        (self.unrecorded).send_modify(|all| _ = all.insert(replica.node, replica));
     }
 
     async fn open(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {

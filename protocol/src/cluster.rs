@@ -21,6 +21,8 @@ use crate::placement::{CellId, CellState};
 pub const CLUSTER_PATH: &str = "/tidemark/v1/cluster";
 /// Where a leader gives other nodes the map of its own cell.
 pub const CELL_MAP_PATH: &str = "/tidemark/v1/cell/map";
+/// Where the home lists every [`KnownReplica`]. Below this path, a node's id names one of them.
+pub const REPLICAS_PATH: &str = "/tidemark/v1/replicas";
 
 /// The nodes of a cluster as one of them sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -89,6 +91,28 @@ pub struct ClusterNode {
     /// The replica that feeds this one. The lag is then that behind the parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<ParentId>,
+}
+
+/// A replica that has connected to a leader or a parent at some time, and that no operator has had forgotten.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KnownReplica {
+    /// The identifier.
+    #[serde(with = "as_text")]
+    pub node: NodeId,
+    /// The region.
+    pub region: Region,
+    /// The base URL that it gave last.
+    pub url: Option<String>,
+}
+
+impl From<&ReplicaStatus> for KnownReplica {
+    fn from(status: &ReplicaStatus) -> Self {
+        Self {
+            node: status.node,
+            region: status.region.clone(),
+            url: status.url.clone(),
+        }
+    }
 }
 
 /// The identifier of a parent, as text.

@@ -4,14 +4,17 @@ use std::fmt;
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_client::{NodeClient, NodeError};
+use tidemark_protocol::NodeId;
 use tidemark_protocol::cluster::ClusterMap;
 
 use crate::access::{NodeArgs, Nodes, explain};
 
-/// The nodes that the leaders know now. A replica that is not connected is not among them.
+/// The map of the cluster, and the way to ask each node.
 pub(crate) struct EveryNode {
     pub(crate) map: ClusterMap,
     given: Nodes,
+    /// The node that gave the map.
+    entry: NodeClient,
 }
 
 /// A node that is to be asked.
@@ -38,7 +41,11 @@ impl EveryNode {
             let client = given.access.node(url)?;
             match client.cluster_map().await {
                 Ok(map) if map.complete || map.cells.iter().any(|it| it.away) => {
-                    return Ok(Self { map, given });
+                    return Ok(Self {
+                        map,
+                        given,
+                        entry: client,
+                    });
                 }
                 Ok(_) => failure = Some(anyhow::anyhow!("{url} reaches no leader")),
                 Err(error) => failure = Some(explain(&client, error)),
@@ -49,6 +56,7 @@ impl EveryNode {
             .context("list the nodes of the cluster"))
     }
 
+    /// Returns the voters, and the replicas that are connected.
     pub(crate) fn nodes(&self) -> Vec<Node> {
         let nodes = self.map.nodes.iter().map(|it| Node {
             id: it.node.to_string(),
@@ -56,6 +64,39 @@ impl EveryNode {
             url: it.url.clone(),
         });
         nodes.collect()
+    }
+
+    /// Returns the replicas that have connected at some time, and are not on the map.
+    pub(crate) async fn absent(&self) -> anyhow::Result<Vec<Node>> {
+        let known = self.entry.known_replicas().await;
+        let known = known.map_err(|error| explain(&self.entry, error));
+        let known = known.context("list the replicas that are not connected")?;
+        let nodes = known.into_iter().map(|it| Node {
+            id: it.node.to_string(),
+            region: it.region.to_string(),
+            url: it.url,
+        });
+        Ok(nodes.filter(|it| !self.is_on_map(&it.id)).collect())
+    }
+
+    pub(crate) fn is_on_map(&self, id: &str) -> bool {
+        self.map.nodes.iter().any(|it| it.node.to_string() == id)
+    }
+
+    /// Has the cluster forget a replica that has left. Returns whether it knew the replica.
+    pub(crate) async fn forget(&self, node: NodeId) -> anyhow::Result<bool> {
+        let id = node.to_string();
+        ensure!(
+            !self.is_on_map(&id),
+            "--forget {id} names a voter or a connected replica: remove the voter from its cell, or stop the replica and wait half a minute"
+        );
+        let is_known = self.absent().await?.iter().any(|it| it.id == id);
+        if is_known {
+            let forgotten = self.entry.forget_replica(node).await;
+            let forgotten = forgotten.map_err(|error| explain(&self.entry, error));
+            forgotten.with_context(|| format!("forget the replica {id}"))?;
+        }
+        Ok(is_known)
     }
 
     /// Names each cell whose replicas are unknown, because it has no leader.

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tidemark_client::{Client, Database, FailureKind, MatchedDatabase, NodeClient, UsageOfDay};
 use tidemark_host::{SystemClock, timestamp};
 use tidemark_protocol::env::Clock as _;
+use tidemark_server::config::HexNodeId;
 
 use super::every_node::{EveryNode, Node};
 use super::matching::{Matching, MatchingArgs};
@@ -70,7 +71,7 @@ struct CollectArgs {
     no_sizes: bool,
     /// Stop asking this node, which has left the cluster for good; may be given several times
     #[arg(long, value_name = "NODE")]
-    forget: Vec<String>,
+    forget: Vec<HexNodeId>,
     #[command(flatten)]
     nodes: NodeArgs,
     #[command(flatten)]
@@ -90,7 +91,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let Command::Collect(args) = args.command;
     let client = args.nodes.client(ANSWER_WAIT)?;
     let all = during("listing the nodes", EveryNode::find(&args.nodes)).await?;
-    let database = during("connecting", prepare(&client, &args)).await?;
+    let database = during("connecting", prepare(&client, &all, &args)).await?;
     let known = database
         .prepare("SELECT * FROM nodes")
         .all::<KnownNode>()
@@ -98,13 +99,18 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         .rows;
 
     // A node that is not in the map may still have counts: a replica is missing there while it is cut off.
-    let absent = known.iter().map(|it| Node {
+    let earlier = known.iter().map(|it| Node {
         id: it.node.clone(),
         region: it.region.clone(),
         url: it.url.clone(),
     });
-    let nodes = BTreeMap::from_iter(absent.chain(all.nodes()).map(|it| (it.id.clone(), it)));
     let (mut problems, mut collected) = (all.cells_away(), 0);
+    let absent = all.absent().await.unwrap_or_else(|error| {
+        problems.push(format!("{error:#}"));
+        Vec::new()
+    });
+    let nodes = earlier.chain(absent).chain(all.nodes());
+    let nodes = BTreeMap::from_iter(nodes.map(|it| (it.id.clone(), it)));
     for node in nodes.values() {
         let last = known
             .iter()
@@ -112,9 +118,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             .map(|it| &*it.collected_at);
         match during("collecting", collect(&all, node, last, &database)).await {
             Ok(()) => collected += 1,
-            Err(error) if all.nodes().iter().any(|it| it.id == node.id) => {
-                problems.push(format!("{node}: {error:#}"))
-            }
+            Err(error) if all.is_on_map(&node.id) => problems.push(format!("{node}: {error:#}")),
             Err(error) => problems.push(format!(
                 "{node} is not connected: {error:#}. If it has left for good, add --forget {}",
                 node.id
@@ -141,7 +145,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Creates the database and its tables, and forgets the nodes that have left.
-async fn prepare(client: &Client, args: &CollectArgs) -> anyhow::Result<Database> {
+async fn prepare(client: &Client, all: &EveryNode, args: &CollectArgs) -> anyhow::Result<Database> {
     let found = match client.describe_database(&args.into).await {
         Err(error) if error.kind() == Some(FailureKind::NoDatabase) => {
             client.create_database(&args.into).await
@@ -158,14 +162,15 @@ async fn prepare(client: &Client, args: &CollectArgs) -> anyhow::Result<Database
         .unread()
         .await
         .with_context(|| format!("create the tables in {}", args.into))?;
-    for node in &args.forget {
+    for &HexNodeId(node) in &args.forget {
+        let was_known = all.forget(node).await?;
         let forgotten = database
             .prepare("DELETE FROM nodes WHERE node = ?")
-            .bind(&**node)
+            .bind(node.to_string())
             .run()
             .await?;
-        if forgotten.meta.changes == 0 {
-            note!("warning: --forget {node} names no node that was collected from");
+        if !was_known && forgotten.meta.changes == 0 {
+            note!("warning: --forget {node} names no node that the cluster knows");
         }
     }
     Ok(database)

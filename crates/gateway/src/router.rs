@@ -9,6 +9,7 @@ use axum::response::Response;
 use axum::routing::{self, MethodRouter};
 use prometheus_client::registry::Registry;
 use tidemark_host::Environment;
+use tidemark_protocol::cluster::REPLICAS_PATH;
 use tidemark_protocol::d1::ErrorItem;
 use tidemark_protocol::d1::NO_ROUTE;
 use tidemark_protocol::erasure::REMAINS_PATH;
@@ -17,8 +18,8 @@ use tidemark_protocol::usage::USAGE_PATH;
 use tidemark_protocol::{Failure, Node};
 
 use crate::admin::{
-    audit, console, copies, erasure, index_advice, load, matching, monitoring, openapi, revocation,
-    status,
+    audit, console, copies, erasure, index_advice, load, matching, monitoring, openapi, replicas,
+    revocation, status,
 };
 use crate::config::GatewayConfig;
 use crate::d1::transfer::{download, export, import, upload};
@@ -155,6 +156,8 @@ fn entries() -> Vec<Entry> {
         get("/tidemark/v1/erasures/{database}", erasure::find),
         post("/tidemark/v1/erasures/{database}", erasure::erase),
         post(REMAINS_PATH, erasure::remains),
+        get(REPLICAS_PATH, replicas::list),
+        delete("/tidemark/v1/replicas/{node}", replicas::forget),
         put("/tidemark/v1/uploads/{secret}", upload::upload),
         get("/tidemark/v1/downloads/{secret}", download::download),
         get("/tidemark/v1/openapi.json", openapi::description),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use tidemark_engine::OpenDatabase;
+use tidemark_protocol::cluster::KnownReplica;
 use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tokio::sync::watch;
 
@@ -31,6 +32,9 @@ pub trait Source: Debug + Send + Sync {
         position: Option<Position>,
         region: &Region,
     ) -> Result<(), Withheld>;
+
+    /// Notes that a replica has connected, to this node or to one of its replicas.
+    fn note_replica(&self, _replica: KnownReplica) {}
 
     /// Notes that the replica wants no more of the database.
     fn unfollow(&self, _database: LocalId) {}

@@ -7,6 +7,7 @@ mod database_info;
 pub(crate) mod erasures;
 pub(crate) mod last_positions;
 mod pending_branch;
+pub(crate) mod replicas;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -183,7 +183,7 @@ impl Leader<'_> {
         Ok((catalogue, handle))
     }
 
-    async fn write_catalogue(
+    pub(crate) async fn write_catalogue(
         &self,
         statements: Vec<Statement>,
         request: Option<RequestId>,

@@ -6,23 +6,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::to_bytes;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use tidemark_cells::Voter as _;
-use tidemark_directory::{not_leader, reply};
 use tidemark_history::Databases as _;
-use tidemark_host::Deadline;
 use tidemark_host::data_directory::ARCHIVE;
-use tidemark_net::unauthorized;
-use tidemark_protocol::contract::DEADLINE_DEFAULT;
 use tidemark_protocol::erasure::{Erasure, Remains};
-use tidemark_protocol::{CellId, Failure, LocalId, headers, with_causes};
+use tidemark_protocol::{Failure, LocalId, with_causes};
 use tokio::time::sleep;
 
 use super::Primary;
+use super::routes::answer_as_leader;
 use crate::catalogue::erasures;
-use crate::failures::within;
+use crate::leader::Leader;
 
 /// This file has the number of the newest erasure of which the log has nothing left.
 const LOG_FILE: &str = "log.erased";
@@ -34,7 +29,6 @@ const PAUSE: Duration = Duration::from_secs(2);
 const FAILED_PAUSE: Duration = Duration::from_secs(10);
 /// A round follows after this time in any case. A history that was being fetched from another voter may have arrived.
 const AGAIN_AFTER: Duration = Duration::from_secs(1800);
-const QUESTION_BYTES_MAX: usize = 16 << 20;
 
 impl Primary {
     /// Runs a round after each erasure. It never returns.
@@ -162,30 +156,8 @@ impl Primary {
 
 /// Answers the home's question about an erasure, if this node leads the cell that is meant.
 pub(super) async fn answer_home(State(primary): State<Arc<Primary>>, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    if primary.config.cluster_secret.admit(&head.headers).is_none() {
-        return unauthorized();
-    }
-    let meant = head
-        .headers
-        .get(headers::CELL)
-        .and_then(|it| it.to_str().ok()?.parse::<CellId>().ok());
-    if meant != Some(primary.catalogue.directory.own()) {
-        return not_leader(None);
-    }
-    if primary.tracker.term().is_none() {
-        return not_leader(primary.catalogue.other_leader());
-    }
-    let deadline = Deadline::after(DEADLINE_DEFAULT);
-    let answer = async move {
-        let body = within(deadline, to_bytes(body, QUESTION_BYTES_MAX))
-            .await?
-            .map_err(failed)?;
-        let question = serde_json::from_slice(&body).map_err(failed)?;
-        let leader = primary.confirmed_leader(deadline).await?;
-        leader.answer_erasure(&question).await
-    };
-    reply(answer.await)
+    let work = |leader, question| async move { Leader::answer_erasure(&leader, &question).await };
+    answer_as_leader(&primary, request, work).await
 }
 
 fn failed(error: impl std::error::Error + 'static) -> Failure {

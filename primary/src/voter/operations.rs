@@ -99,6 +99,10 @@ impl Primary {
             Operation::Erase(id, branches) => {
                 boxed(async move { leader().await?.erase(id, branches, deadline).await })
             }
+            Operation::ListReplicas => {
+                boxed(async move { within(deadline, self.known_replicas(None, deadline)).await? })
+            }
+            Operation::ForgetReplica(node) => boxed(self.known_replicas(Some(node), deadline)),
             Operation::RemoveRemains(erasure) => {
                 boxed(async move { within(deadline, self.remains(&erasure)).await? })
             }

@@ -3,24 +3,34 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::State;
+use axum::body::to_bytes;
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::extract::{Request, State};
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tidemark_cells::{Operations, Voter};
-use tidemark_directory::not_leader;
+use tidemark_directory::{not_leader, reply};
+use tidemark_host::Deadline;
 use tidemark_net::{require_certificate, unauthorized};
+use tidemark_protocol::contract::DEADLINE_DEFAULT;
+use tidemark_protocol::{CellId, Failure, headers, with_causes};
 use tidemark_replication::stream::STREAM_PATH;
 use tidemark_replication::stream::ancestry::PATH_SUFFIX;
 
-use super::{Primary, erasure};
+use super::{Primary, erasure, replicas};
 use crate::cells::operations::VoterDatabases;
 use crate::compat::origin_routes;
 use crate::databases::ImageServer;
+use crate::failures::within;
 use crate::history::history_routes;
+use crate::leader::Leader;
 use crate::leader::erase::CELL_PATH;
+
+const QUESTION_BYTES_MAX: usize = 16 << 20;
 
 impl Primary {
     /// Returns the routes for replicas, other voters and `tidemark cell`.
@@ -40,6 +50,7 @@ impl Primary {
             .route(STREAM_PATH, get(stream))
             .route(&format!("{STREAM_PATH}{PATH_SUFFIX}"), get(ancestry))
             .route(CELL_PATH, post(erasure::answer_home))
+            .route(replicas::RECORD_PATH, post(replicas::record))
             .with_state(Arc::clone(self))
             .merge(self.history.rpc.routes())
             .merge(self.membership.node_routes())
@@ -56,6 +67,38 @@ impl Primary {
             .merge(self.membership.operator_routes())
             .merge(operations.operator_routes())
     }
+}
+
+/// Answers another voter's question in JSON, if this node leads the cell that is meant.
+pub(super) async fn answer_as_leader<'p, Q: DeserializeOwned, A: Serialize, F>(
+    primary: &'p Primary,
+    request: Request,
+    work: impl FnOnce(Leader<'p>, Q) -> F,
+) -> Response
+where
+    F: Future<Output = Result<A, Failure>>,
+{
+    let (head, body) = request.into_parts();
+    if primary.config.cluster_secret.admit(&head.headers).is_none() {
+        return unauthorized();
+    }
+    let meant = head.headers.get(headers::CELL);
+    let meant = meant.and_then(|it| it.to_str().ok()?.parse::<CellId>().ok());
+    if meant != Some(primary.catalogue.directory.own()) {
+        return not_leader(None);
+    }
+    if primary.tracker.term().is_none() {
+        return not_leader(primary.catalogue.other_leader());
+    }
+    let deadline = Deadline::after(DEADLINE_DEFAULT);
+    let answer = async move {
+        let body = within(deadline, to_bytes(body, QUESTION_BYTES_MAX)).await?;
+        let body = body.map_err(|error| Failure::unavailable(with_causes(&error)))?;
+        let question = serde_json::from_slice(&body);
+        let question = question.map_err(|error| Failure::unavailable(with_causes(&error)))?;
+        work(primary.confirmed_leader(deadline).await?, question).await
+    };
+    reply(answer.await)
 }
 
 async fn stream(

@@ -41,6 +41,7 @@ impl Primary {
         });
         tasks.spawn("purge the log", this().persist_as_the_log_grows());
         tasks.spawn("remove erased databases", this().remove_erased());
+        tasks.spawn("record replicas", this().record_replicas());
         let repairer = Repairer {
             node: config.node,
             databases: Arc::clone(&self.databases),

@@ -70,6 +70,10 @@ pub enum Operation {
     Erase(DatabaseId, Option<Branches>),
     /// Has any node remove what it still has of erased databases. Returns the `Remains`.
     RemoveRemains(Erasure),
+    /// Lists the replicas that have ever connected, each as a `KnownReplica`. Only the home does this.
+    ListReplicas,
+    /// Takes the replica with this id, of 16 hexadecimal digits, off that list. Only the home does this. Returns the rest of the list.
+    ForgetReplica(String),
 }
 
 /// Says who may ask for an operation, and what the audit trail records of it.
@@ -168,6 +172,8 @@ impl Operation {
             Self::FindErasure(name) => (Administer, Cluster(name), Nothing, None),
             Self::Erase(id, _) => (Administer, Lineage(*id), Nothing, Some("erase")),
             Self::RemoveRemains(erasure) => (Administer, Cluster(&erasure.database.name), Nothing, None),
+            Self::ListReplicas => (Administer, Cluster("*"), Nothing, None),
+            Self::ForgetReplica(node) => (Administer, Cluster(node), Nothing, Some("forget-replica")),
         };
         Rule { right, target, gives, event }
     }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryEntry, Verification};
 use crate::bookmark::Bookmark;
+use crate::cluster::KnownReplica;
 use crate::embedded::Pulled;
 use crate::erasure::{Erasure, Remains};
 use crate::index_advice::IndexAdvice;
@@ -31,6 +32,8 @@ pub enum Performed {
     History(Vec<HistoryEntry>),
     /// Advice on indexes.
     IndexAdvice(IndexAdvice),
+    /// The replicas that have ever connected.
+    KnownReplicas(Vec<KnownReplica>),
     /// Databases that match a pattern.
     Matched(Vec<MatchedDatabase>),
     /// How far a move has got.

@@ -377,8 +377,70 @@ async fn replica_that_hangs_is_named_until_it_has_removed_its_copy() {
     replica.freeze();
     let report = project.fails("db erase tenant --wait 20s", &[]).await;
     assert!(report.out.contains("in APAC: It"), "{report:?}");
+    wait::until("the leader loses the replica", UPLOAD_WAIT, async || {
+        let map = api.get("/tidemark/v1/cluster").await.unwrap();
+        (!map.text.contains("APAC")).then_some(())
+    })
+    .await;
+    let report = project.fails("db erase --status", &[&uuid]).await;
+    assert!(report.out.contains("in APAC: It"), "{report:?}");
     replica.thaw();
     let is_clean = async || traces(&replica.data()).is_empty().then_some(());
     wait::until("the replica removes its copy", UPLOAD_WAIT, is_clean).await;
     project.ok("db erase --status --wait 60s", &[&uuid]).await;
+}
+
+/// Returns the id of the replica in a region, once the home has it on record.
+async fn recorded(api: &Api, region: &str) -> String {
+    wait::soon("the home records the replica", async || {
+        let known = api.get("/tidemark/v1/replicas").await.ok()?;
+        let mut replicas = known.json["result"].as_array()?.iter();
+        let replica = replicas.find(|it| it["region"] == region)?;
+        Some(replica["node"].as_str()?.to_owned())
+    })
+    .await
+}
+
+/// At stake: a report that nothing is left, or that the usage is complete, while a replica is away of which no running node has heard.
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten() {
+    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let uuid = cells.create("tenant", 1).await;
+    write(&cells.api(1).await, "tenant", MARKER).await;
+    let on_demand = ["--copies", "asked", "--pin", "tenant"];
+    cells.add_replica("APAC", 0, &on_demand).await;
+    let parent = format!("--parent={}", cells.replicas[0].url());
+    cells
+        .add_replica("OC", 0, &[&on_demand[..], &[&parent]].concat())
+        .await;
+    let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
+    let ids = [recorded(&api, "APAC").await, recorded(&api, "OC").await];
+    let refused = project.fails("db erase tenant --forget", &[&ids[0]]).await;
+    assert!(refused.err.contains("a connected replica"), "{refused:?}");
+
+    cells.replicas.iter_mut().for_each(|it| it.kill());
+    for cell in [1, 0] {
+        cells.kill_cell(cell);
+        cells.start_cell(cell).await;
+    }
+    let report = project.fails("db erase tenant --wait 0s", &[]).await;
+    let usage = project.fails("usage collect --no-sizes", &[]).await;
+    for id in &ids {
+        let advice = format!("add --forget {id}");
+        assert!(report.out.contains(&advice), "{report:?}");
+        assert!(usage.err.contains(&advice), "{usage:?}");
+    }
+
+    let forget = [
+        "db erase --status --forget",
+        "db erase --status --wait 60s --forget",
+    ];
+    let report = project.fails(forget[0], &[&ids[0], &uuid]).await;
+    assert!(
+        !report.out.contains(&ids[0]) && report.out.contains(&ids[1]),
+        "{report:?}"
+    );
+    project.ok(forget[1], &[&ids[1], &uuid]).await;
+    cells.replicas[0].start();
+    assert_eq!(recorded(&api, "APAC").await, ids[0]);
 }

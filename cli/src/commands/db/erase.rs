@@ -7,6 +7,7 @@ use anyhow::{bail, ensure};
 use futures_util::future::join_all;
 use serde_json::json;
 use tidemark_client::{Branches, Erasure, NodeClient, Remains};
+use tidemark_server::config::HexNodeId;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Databases;
@@ -36,6 +37,9 @@ pub(super) struct Args {
     /// How long to wait until no node and no backup has anything left [default: 2m, or 0s with --status]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
+    /// Stop asking this replica, which has left the cluster and whose disk is erased; may be given several times
+    #[arg(long, value_name = "NODE")]
+    forget: Vec<HexNodeId>,
     /// Do not ask at a terminal
     #[arg(long, short)]
     yes: bool,
@@ -49,8 +53,12 @@ impl Databases {
             erasure.database.name.clone(),
             erasure.database.uuid.to_string(),
         );
-        // A leader soon forgets a replica that hangs, so the nodes are noted before anything else takes time.
-        let known = EveryNode::find(&self.nodes).await?.nodes();
+        let all = EveryNode::find(&self.nodes).await?;
+        for &HexNodeId(node) in &args.forget {
+            if !all.forget(node).await? {
+                note!("warning: --forget {node} names no replica that the cluster knows");
+            }
+        }
         if !args.status {
             erasure = self.erase_found(&args, &erasure).await?;
         }
@@ -63,7 +71,7 @@ impl Databases {
             .unwrap_or(Duration::from_secs(if args.status { 0 } else { 120 }));
         let (asked, left) = during(
             "waiting for nodes and backups",
-            self.remains(&erasure, known, wait),
+            self.remains(&erasure, all.nodes(), wait),
         )
         .await?;
 
@@ -82,7 +90,7 @@ impl Databases {
         lines.extend(left.iter().map(|place| format!("left: {place}")));
         if left.is_empty() {
             lines.push(format!(
-                "nothing is left on {} and in their backups; a replica that is not connected was not asked, and may have a copy",
+                "nothing is left on {} and in their backups",
                 counted(asked as u64, "node")
             ));
         }
@@ -146,6 +154,15 @@ impl Databases {
         let mut asked = BTreeSet::new();
         loop {
             let all = EveryNode::find(&self.nodes).await?;
+            let absent = all.absent().await?;
+            let unasked = |node: &Node, mut text: String| {
+                if absent.iter().any(|it| it.id == node.id) {
+                    let id = &node.id;
+                    text +=
+                        &format!(". It is not connected; if its disk is erased, add --forget {id}");
+                }
+                vec![text]
+            };
             let ask = async |node: &Node| {
                 let question = async |client: &NodeClient| client.remove_remains(erasure).await;
                 let places = match timeout(
@@ -155,12 +172,12 @@ impl Databases {
                 .await
                 {
                     Ok(Ok(remains)) => remains.places,
-                    Ok(Err(error)) => vec![format!("It could not be asked: {error:#}")],
-                    Err(_) => vec![format!("It did not answer within {ANSWER_WAIT:?}.")],
+                    Ok(Err(error)) => unasked(node, format!("It could not be asked: {error:#}")),
+                    Err(_) => unasked(node, format!("It did not answer within {ANSWER_WAIT:?}")),
                 };
                 Vec::from_iter(places.iter().map(|place| format!("{node}: {place}")))
             };
-            let mut nodes = all.nodes();
+            let mut nodes = [all.nodes(), absent.clone()].concat();
             open.retain(|known| nodes.iter().all(|node| node.id != known.id));
             nodes.append(&mut open);
             asked.extend(nodes.iter().map(|node| node.id.clone()));

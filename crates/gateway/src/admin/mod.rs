@@ -10,5 +10,6 @@ pub(crate) mod map;
 pub(crate) mod matching;
 pub(crate) mod monitoring;
 pub(crate) mod openapi;
+pub(crate) mod replicas;
 pub(crate) mod revocation;
 pub(crate) mod status;

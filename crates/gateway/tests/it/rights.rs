@@ -47,7 +47,7 @@ const FROM_TEMPLATE: &str = r#"{"name":"shop-2","template":"shop"}"#;
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the description, below [`DATABASES`] where it begins with a dot, with a body that it understands.
-const TABLE: [(&str, &str, &str, Needs); 84] = [
+const TABLE: [(&str, &str, &str, Needs); 86] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -188,6 +188,8 @@ const TABLE: [(&str, &str, &str, Needs); 84] = [
     ("GET", "/tidemark/v1/erasures/{database}", "", Everywhere),
     ("POST", "/tidemark/v1/erasures/{database}", "", Everywhere),
     ("POST", "/tidemark/v1/remains", "", Everywhere),
+    ("GET", "/tidemark/v1/replicas", "", Everywhere),
+    ("DELETE", "/tidemark/v1/replicas/{node}", "", Everywhere),
     ("GET", "/tidemark/v1/load?seconds=1", "", Everywhere),
     // What is in the link is the token.
     ("PUT", "/tidemark/v1/uploads/{secret}", "", Nothing),
@@ -300,6 +302,7 @@ fn ask(server: &Server, token: Option<&str>, row: usize, database: &str) -> Test
         .replace("{generation}", "1")
         .replace("{from}", "1")
         .replace("{to}", "2")
+        .replace("{node}", "00000000000000ff")
         .replace("{secret}", "0123456789abcdef0123456789abcdef");
     let method: Method = method.parse().unwrap();
     let ask = server.ask_with(method, &path, body);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidemark_protocol::cluster::KnownReplica;
 use tidemark_protocol::node::{DatabaseReplica, ReplicaStatus};
 use tidemark_protocol::{LocalId, NodeId, Position, Region};
 use tokio::sync::Notify;
@@ -163,8 +164,15 @@ impl Subscriber {
         self.state.lock().round_trip = Some(round_trip);
     }
 
-    pub(crate) fn set_children(&self, children: Vec<ReplicaStatus>) {
-        self.state.lock().children = children;
+    /// Records the children that the replica reports. Returns those that its last report did not have.
+    pub(crate) fn set_children(&self, children: Vec<ReplicaStatus>) -> Vec<KnownReplica> {
+        let known = &mut self.state.lock().children;
+        let is_new = |child: &&ReplicaStatus| {
+            (known.iter()).all(|it| it.node != child.node || it.url != child.url)
+        };
+        let new = children.iter().filter(is_new).map(Into::into).collect();
+        *known = children;
+        new
     }
 
     pub(super) fn children(&self) -> Vec<(NodeId, ReplicaStatus)> {

@@ -29,6 +29,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{SplitSink, SplitStream};
 use tidemark_host::budget::Reservation;
 use tidemark_net::{Admitted, Packer};
+use tidemark_protocol::cluster::KnownReplica;
 use tidemark_protocol::{LocalId, NodeId, Position, Term};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -192,6 +193,11 @@ impl<'a> ReplicaStream<'a> {
         let packer = request.packed.then(packer).transpose();
         let packer = packer.map_err(ShipError::Pack)?;
         let (url, knows_cells) = (request.url.clone(), request.knows_cells);
+        shipper.source.note_replica(KnownReplica {
+            node,
+            region: region.clone(),
+            url: url.clone(),
+        });
         let mut stream = Self {
             shipper,
             sender: Sender::new(Box::pin(sink), packer, heartbeats, threads, metrics),
@@ -367,7 +373,11 @@ impl<'a> ReplicaStream<'a> {
                 let confirm = self.shipper.source.confirm(self.term, stamp % 2 == 1);
                 self.next_probe = Some(Probe::Confirming(stamp, confirm));
             }
-            ReplicaMessage::Children { children } => self.subscriber.set_children(children),
+            ReplicaMessage::Children { children } => {
+                for child in self.subscriber.set_children(children) {
+                    self.shipper.source.note_replica(child);
+                }
+            }
             ReplicaMessage::Echo { stamp } => {
                 if let Some(round_trip) = self.sender.heartbeats.age_of(stamp) {
                     self.subscriber.echoed(round_trip);

@@ -317,6 +317,10 @@ async fn the_rest(walk: &mut Walk, node: &Node) {
         walk.post(node, "/tidemark/v1/remains", erased).await.status,
         200
     );
+    assert_eq!(walk.get(node, "/tidemark/v1/replicas").await.status, 200);
+    let unknown = "/tidemark/v1/replicas/00000000000000ff";
+    let forgotten = walk.ask(node, Method::DELETE, unknown, &[], "").await;
+    assert_eq!(forgotten.status, 200);
     let revoked = json!({ "id": "0123", "expires": 4_000_000_000_u64 });
     let revoked = walk
         .post(node, "/tidemark/v1/tokens/revoked", revoked)
