@@ -94,7 +94,12 @@ async fn new_replica_is_not_ready_until_it_has_a_catalogue() {
     assert_eq!(world.node().resolve("db"), None);
     world.source.serve().await;
     eventually("ready", async || world.node().ready().is_ok()).await;
-    assert_eq!(world.node().resolve("db"), Some(DB.uuid_if_first()));
+    assert!(world.node().cluster().is_some());
+    // The first catalogue may be one from before the database was created. The gateway forwards a name that it lacks.
+    eventually("listed", async || {
+        world.node().resolve("db") == Some(DB.uuid_if_first())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
