@@ -10,6 +10,7 @@
 //! - `history` finds past states, and `recovered_cell` begins a cell from them. `rehearsal` keeps such a cell apart.
 //! - `catalogue` is the voter's view of the list of databases.
 //! - `state_machine` passes the committed log to the databases, and `replication_source` connects them to replicas.
+//! - `replica_record` is what the catalogue keeps of a replica.
 //! - `databases` opens, closes, removes, installs and repairs the copies.
 //! - `leader_tracker` knows which node leads.
 //! - `pipeline` is the path of a write, and of an interactive transaction.
@@ -34,6 +35,7 @@ mod metrics;
 mod pipeline;
 mod recovered_cell;
 mod rehearsal;
+mod replica_record;
 mod replication_source;
 mod sabotage;
 mod standstill;

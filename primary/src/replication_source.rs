@@ -16,13 +16,14 @@ use tokio::sync::watch;
 
 use crate::databases::Databases;
 use crate::leader_tracker::LeaderTracker;
+use crate::replica_record::ReplicaRecord;
 
 /// The time for confirming that this node leads.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 const UNRECORDED_MAX: usize = 65_536;
 
-/// The replicas that have connected, and that the home has yet to record.
-pub(crate) type Unrecorded = watch::Sender<BTreeMap<NodeId, KnownReplica>>;
+/// The replicas that have connected, and that the catalogue has yet to record.
+pub(crate) type Unrecorded = watch::Sender<BTreeMap<NodeId, ReplicaRecord>>;
 
 /// The parts of a voter that shipping needs.
 #[derive(Debug)]
@@ -63,10 +64,11 @@ impl Source for VoterSource {
 
     fn note_replica(&self, replica: KnownReplica) {
         if self.unrecorded.borrow().len() >= UNRECORDED_MAX {
-            tracing::warn!(replica = %replica.node, "a replica is not recorded, because {UNRECORDED_MAX} others wait for the home cell");
+            tracing::warn!(replica = %replica.node, "a replica is not recorded, because {UNRECORDED_MAX} others wait for that");
             return;
         }
-        (self.unrecorded).send_modify(|all| _ = all.insert(replica.node, replica));
+        let record = ReplicaRecord::new(replica, &self.databases.context.feed);
+        self.unrecorded.send_modify(|all| record.add_to(all));
     }
 
     async fn open(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {

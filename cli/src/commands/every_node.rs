@@ -5,7 +5,7 @@ use std::fmt;
 use anyhow::{Context as _, bail, ensure};
 use tidemark_client::{NodeClient, NodeError};
 use tidemark_protocol::NodeId;
-use tidemark_protocol::cluster::ClusterMap;
+use tidemark_protocol::cluster::{ClusterMap, KnownReplica};
 
 use crate::access::{NodeArgs, Nodes, explain};
 
@@ -66,17 +66,36 @@ impl EveryNode {
         nodes.collect()
     }
 
-    /// Returns the replicas that have connected at some time, and are not on the map.
-    pub(crate) async fn absent(&self) -> anyhow::Result<Vec<Node>> {
+    async fn known_replicas(&self) -> anyhow::Result<Vec<KnownReplica>> {
         let known = self.entry.known_replicas().await;
         let known = known.map_err(|error| explain(&self.entry, error));
-        let known = known.context("list the replicas that are not connected")?;
-        let nodes = known.into_iter().map(|it| Node {
-            id: it.node.to_string(),
-            region: it.region.to_string(),
-            url: it.url,
+        known.context("list the replicas that are not connected")
+    }
+
+    /// Returns the replicas that have connected at some time, and are not on the map. Also returns a sentence for each reason why
+    /// there may be still others.
+    pub(crate) async fn absent(&self) -> (Vec<Node>, Vec<String>) {
+        let mut doubts = self.cells_away();
+        let known = self.known_replicas().await.unwrap_or_else(|error| {
+            doubts.push(format!("{error:#}"));
+            Vec::new()
         });
-        Ok(nodes.filter(|it| !self.is_on_map(&it.id)).collect())
+        let mut absent = Vec::new();
+        for replicas in known.chunk_by(|one, next| one.node == next.node) {
+            let (first, id) = (&replicas[0], replicas[0].node.to_string());
+            if replicas.len() > 1 {
+                let urls = Vec::from_iter(replicas.iter().filter_map(|it| it.url.as_deref()));
+                doubts.push(format!(
+                    "the replicas at {} have had one id, because a data directory was copied. Stop them, erase their data directories, and add --forget {id}",
+                    urls.join(" and ")
+                ));
+            }
+            if !self.is_on_map(&id) {
+                let (region, url) = (first.region.to_string(), first.url.clone());
+                absent.push(Node { id, region, url });
+            }
+        }
+        (absent, doubts)
     }
 
     pub(crate) fn is_on_map(&self, id: &str) -> bool {
@@ -90,7 +109,11 @@ impl EveryNode {
             !self.is_on_map(&id),
             "--forget {id} names a voter or a connected replica: remove the voter from its cell, or stop the replica and wait half a minute"
         );
-        let is_known = self.absent().await?.iter().any(|it| it.id == id);
+        let is_known = self
+            .known_replicas()
+            .await?
+            .iter()
+            .any(|it| it.node == node);
         if is_known {
             let forgotten = self.entry.forget_replica(node).await;
             let forgotten = forgotten.map_err(|error| explain(&self.entry, error));
@@ -100,7 +123,7 @@ impl EveryNode {
     }
 
     /// Names each cell whose replicas are unknown, because it has no leader.
-    pub(crate) fn cells_away(&self) -> Vec<String> {
+    fn cells_away(&self) -> Vec<String> {
         let away = self.map.cells.iter().filter(|it| it.away);
         away.map(|it| {
             format!(

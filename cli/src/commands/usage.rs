@@ -104,11 +104,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         region: it.region.clone(),
         url: it.url.clone(),
     });
-    let (mut problems, mut collected) = (all.cells_away(), 0);
-    let absent = all.absent().await.unwrap_or_else(|error| {
-        problems.push(format!("{error:#}"));
-        Vec::new()
-    });
+    let ((absent, mut problems), mut collected) = (all.absent().await, 0);
     let nodes = earlier.chain(absent).chain(all.nodes());
     let nodes = BTreeMap::from_iter(nodes.map(|it| (it.id.clone(), it)));
     for node in nodes.values() {

@@ -60,6 +60,7 @@ impl Operations {
                 if !obstacles.is_empty() {
                     return refuse(&obstacles.join("; "));
                 }
+                self.databases.take_over_replicas(cell).await?;
             }
         }
         self.cluster

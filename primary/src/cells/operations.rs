@@ -3,17 +3,21 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use tidemark_cells::OwnDatabases;
 use tidemark_host::Deadline;
 use tidemark_moves::Moves;
 use tidemark_protocol::placement::{MoveAction, MoveStatus};
-use tidemark_protocol::{DatabaseId, Failure, LocalId, Regions, Statement};
+use tidemark_protocol::{CellId, DatabaseId, Failure, LocalId, Regions, Statement};
 
 use crate::history::PastStates;
+
+type Work = BoxFuture<'static, Result<(), Failure>>;
 
 pub(crate) struct VoterDatabases {
     pub(crate) history: Arc<PastStates>,
     pub(crate) moves: Arc<Moves>,
+    pub(crate) take_over_replicas: Box<dyn Fn(CellId) -> Work + Send + Sync>,
 }
 
 #[async_trait]
@@ -29,6 +33,10 @@ impl OwnDatabases for VoterDatabases {
 
     async fn record_removal(&self, local: LocalId) -> Result<Vec<Statement>, Failure> {
         self.history.record_removal(local).await
+    }
+
+    async fn take_over_replicas(&self, cell: CellId) -> Result<(), Failure> {
+        (self.take_over_replicas)(cell).await
     }
 
     fn regions(&self) -> &Regions {

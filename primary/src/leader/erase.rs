@@ -16,11 +16,10 @@ mod records;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tidemark_host::Deadline;
 use tidemark_protocol::erasure::{Branches, Erasure, NamedDatabase};
-use tidemark_protocol::{CellId, DatabaseId, Failure, FailureKind, LocalId};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId};
 use tokio::time::sleep;
 
 use self::family::Family;
@@ -182,22 +181,8 @@ impl Leader<'_> {
         if deadline.has_passed() {
             return Err(crate::failures::timed_out(deadline.limit));
         }
-        let directory = &self.catalogue.directory;
-        let cells = directory.cells();
-        let others = cells.iter().flat_map(|it| it.living()).map(|it| it.id);
-        let others = Vec::from_iter(others.filter(|cell| *cell != CellId::HOME));
-        let soon = Deadline::after(deadline.remaining() / 4 * 3);
-        let ask = |cell| async move {
-            let answer = directory
-                .call::<Vec<Record>>(cell, CELL_PATH, question, soon)
-                .await;
-            answer.map_err(|failure| {
-                Failure::unavailable(format!(
-                    "an erasure needs every cell, and cell {cell} is away or runs a version before 0.3.0: {failure}"
-                ))
-            })
-        };
-        let mut records = try_join_all(others.into_iter().map(ask)).await?.concat();
+        let answers = self.ask_other_cells::<Vec<Record>>(CELL_PATH, question, deadline);
+        let mut records = answers.await?.concat();
         records.extend(self.answer_erasure(question).await?);
         Ok(records)
     }

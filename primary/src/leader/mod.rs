@@ -28,11 +28,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tidemark_cells::Cluster;
 use tidemark_consensus::{ConfirmError, Consensus};
 use tidemark_host::Deadline;
-use tidemark_protocol::{Catalogue, DatabaseId, Failure, LocalId, RequestId, Statement, Term};
+use tidemark_protocol::{
+    Catalogue, DatabaseId, Failure, FailureKind, LocalId, RequestId, Statement, Term,
+};
 use tidemark_replication::Shipper;
 use tidemark_replication::embedded::EmbeddedReplicas;
 use tokio::sync::Notify;
@@ -181,6 +186,30 @@ impl Leader<'_> {
         let handle = self.catalogue.open_listed(&catalogue, database, deadline);
         let handle = handle.await?;
         Ok((catalogue, handle))
+    }
+
+    /// Asks the leaders of all other cells a question that versions before 0.3.0 do not know, and fails unless all answer.
+    pub(crate) async fn ask_other_cells<A: DeserializeOwned>(
+        &self,
+        path: &str,
+        question: &(impl Serialize + Sync),
+        deadline: Deadline,
+    ) -> Result<Vec<A>, Failure> {
+        let directory = &self.catalogue.directory;
+        let cells = directory.cells();
+        let others = cells.iter().flat_map(|it| it.living()).map(|it| it.id);
+        let others = Vec::from_iter(others.filter(|cell| *cell != directory.own()));
+        let soon = Deadline::after(deadline.remaining() / 4 * 3);
+        let ask = |cell| async move {
+            let answer = directory.call(cell, path, question, soon).await;
+            answer.map_err(|failure| match failure.kind == FailureKind::BadRequest {
+                true => failure,
+                false => Failure::unavailable(format!(
+                    "this needs every cell, and cell {cell} is away or runs a version before 0.3.0: {failure}"
+                )),
+            })
+        };
+        try_join_all(others.into_iter().map(ask)).await
     }
 
     pub(crate) async fn write_catalogue(

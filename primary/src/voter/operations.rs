@@ -9,6 +9,7 @@ use tidemark_protocol::node::{DatabaseReplicas, Performed, Verification};
 use tidemark_protocol::{Admin, Call, DatabaseId, Failure, Operation};
 
 use super::Primary;
+use super::replicas::Question;
 use crate::failures::within;
 use crate::leader::pull_timed_out;
 
@@ -99,10 +100,16 @@ impl Primary {
             Operation::Erase(id, branches) => {
                 boxed(async move { leader().await?.erase(id, branches, deadline).await })
             }
-            Operation::ListReplicas => {
-                boxed(async move { within(deadline, self.known_replicas(None, deadline)).await? })
+            Operation::ListReplicas => boxed(async move {
+                within(
+                    deadline,
+                    self.ask_cells_of_replicas(Question::List, deadline),
+                )
+                .await?
+            }),
+            Operation::ForgetReplica(node) => {
+                boxed(self.ask_cells_of_replicas(Question::Forget(node), deadline))
             }
-            Operation::ForgetReplica(node) => boxed(self.known_replicas(Some(node), deadline)),
             Operation::RemoveRemains(erasure) => {
                 boxed(async move { within(deadline, self.remains(&erasure)).await? })
             }

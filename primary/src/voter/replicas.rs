@@ -1,47 +1,64 @@
-//! Has the home record every replica that connects to this voter, or to one of its replicas.
+//! Records every replica that connects to this voter or to one of its replicas, and lists those of all cells.
 //!
-//! The stream does not wait for that, so that a replica can follow while the home is away or its disk is full. Until the home has
-//! committed the record, it is only in this voter's memory. If the voter dies by then, the replica's next connection brings it again.
+//! The stream does not wait for the record, so that a replica can follow while the leader's disk is full. Until the cell has committed
+//! the record, it is only in this voter's memory. If the voter dies by then, the replica's next connection brings it again.
+//!
+//! Each cell keeps its own records, so they do not depend on the home. The home takes over those of a cell that it removes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
+use serde::{Deserialize, Serialize};
 use tidemark_directory::VoterError;
 use tidemark_host::Deadline;
 use tidemark_protocol::cluster::KnownReplica;
 use tidemark_protocol::contract::DEADLINE_DEFAULT;
-use tidemark_protocol::{CellId, Failure, Statement};
+use tidemark_protocol::{CellId, Failure, NodeId};
 use tokio::time::sleep;
 
 use super::Primary;
 use super::routes::answer_as_leader;
 use crate::catalogue::replicas;
-use crate::failures::not_leading;
 use crate::leader::Leader;
+use crate::replica_record::{ReplicaRecord, connections};
 
-/// The home's leader takes a list of replicas here.
-pub(super) const RECORD_PATH: &str = "/tidemark/v1/cell/replicas";
+/// A leader takes a [`Question`] of another voter here.
+pub(super) const QUESTION_PATH: &str = "/tidemark/v1/cell/replicas";
 /// The most replicas in one transaction.
 const BATCH_MAX: usize = 64;
 /// The time after a try that has failed.
 const FAILED_PAUSE: Duration = Duration::from_secs(2);
 
+/// What a leader is asked about the replicas of its cell. It answers with those that it knows afterwards.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Question {
+    List,
+    Record(Vec<ReplicaRecord>),
+    /// Forgets the replica with this id, unless it is connected.
+    Forget(String),
+}
+
 impl Primary {
-    /// Tells the home of replicas as they connect, until this voter stops.
+    /// Records replicas as they connect, until this voter stops.
     pub(super) async fn record_replicas(self: Arc<Self>) {
         let mut unrecorded = self.unrecorded.subscribe();
         let rounds = async {
             // The voter holds the sender.
             while unrecorded.wait_for(|all| !all.is_empty()).await.is_ok() {
-                let replicas =
-                    Vec::from_iter(unrecorded.borrow().values().take(BATCH_MAX).cloned());
-                match self.tell_home(&replicas).await {
-                    Ok(()) => (self.unrecorded)
-                        .send_modify(|all| all.retain(|_, it| !replicas.contains(it))),
-                    Err(failure) => {
-                        tracing::debug!(%failure, "the home has not recorded a replica; trying again");
+                let records = unrecorded.borrow().clone();
+                match self
+                    .record_at_leader(records.values().cloned().collect())
+                    .await
+                {
+                    Ok(()) => self.unrecorded.send_modify(|all| {
+                        all.retain(|node, record| records.get(node) != Some(record));
+                    }),
+                    Err(error) => {
+                        tracing::debug!(?error, "a replica is not recorded yet; trying again");
                         sleep(FAILED_PAUSE).await;
                     }
                 }
@@ -50,51 +67,108 @@ impl Primary {
         self.stop.run_until_cancelled(rounds).await;
     }
 
-    async fn tell_home(&self, replicas: &[KnownReplica]) -> Result<(), Failure> {
-        let (directory, deadline) = (&self.catalogue.directory, Deadline::after(DEADLINE_DEFAULT));
-        if directory.own() != CellId::HOME {
-            let told = directory.call(CellId::HOME, RECORD_PATH, &replicas, deadline);
-            return told.await;
+    /// This voter may have lost the lead since the replicas connected.
+    async fn record_at_leader(&self, replicas: Vec<ReplicaRecord>) -> Result<(), VoterError> {
+        match self.tracker.upstream() {
+            Some(url) => {
+                let own = self.catalogue.directory.own();
+                let told = self.ask_voter(own, &url, Question::Record(replicas));
+                told.await.map(drop)
+            }
+            None => Ok(record(&self.require_leader().await?, &replicas).await?),
         }
-        let Some(url) = self.tracker.upstream() else {
-            let leader = self.require_leader().await?;
-            return commit(&leader, replicas::record(replicas)).await;
-        };
-        let told = directory.call_voter(
-            CellId::HOME,
-            &url,
-            RECORD_PATH,
-            Some(&replicas),
-            deadline.limit,
-        );
-        told.await.map_err(|error| match error {
-            VoterError::Failed(failure) => failure,
-            VoterError::NotLeader | VoterError::UnknownRoute => not_leading(),
-        })
     }
 
-    /// Returns the replicas on record, after it has removed the one to `forget`.
-    pub(super) async fn known_replicas(
+    async fn ask_voter(
         &self,
-        forget: Option<String>,
+        cell: CellId,
+        url: &str,
+        question: Question,
+    ) -> Result<Vec<ReplicaRecord>, VoterError> {
+        let (directory, question) = (&self.catalogue.directory, Some(&question));
+        let asked = directory.call_voter(cell, url, QUESTION_PATH, question, DEADLINE_DEFAULT);
+        asked.await
+    }
+
+    /// Records the replicas of a cell that is about to be removed. Its leader has just answered, and may run an earlier version.
+    pub(crate) async fn take_over_replicas(&self, cell: CellId) -> Result<(), Failure> {
+        let no_leader =
+            || Failure::unavailable(format!("cell {cell} has lost its leader: try again"));
+        let url = self
+            .catalogue
+            .directory
+            .leader(cell)
+            .ok_or_else(no_leader)?;
+        match self.ask_voter(cell, &url, Question::List).await {
+            Ok(replicas) => record(&self.require_leader().await?, &replicas).await,
+            Err(VoterError::UnknownRoute) => Ok(()),
+            Err(VoterError::NotLeader) => Err(no_leader()),
+            Err(VoterError::Failed(failure)) => Err(failure),
+        }
+    }
+
+    /// Asks every cell, at the home, and fails unless all answer.
+    pub(super) async fn ask_cells_of_replicas(
+        &self,
+        question: Question,
         deadline: Deadline,
     ) -> Result<Vec<KnownReplica>, Failure> {
         let leader = self.confirmed_leader(deadline).await?;
-        if let Some(node) = forget {
-            commit(&leader, replicas::forget(&node)).await?;
+        let mut lists = leader
+            .ask_other_cells(QUESTION_PATH, &question, deadline)
+            .await?;
+        lists.push(self.answer(&leader, question).await?);
+        let mut all = BTreeMap::new();
+        for record in lists.into_iter().flatten() {
+            record.add_to(&mut all);
         }
-        replicas::list(&self.catalogue).await
+        Ok(all
+            .into_values()
+            .flat_map(ReplicaRecord::into_replicas)
+            .collect())
+    }
+
+    async fn answer(
+        &self,
+        leader: &Leader<'_>,
+        question: Question,
+    ) -> Result<Vec<ReplicaRecord>, Failure> {
+        match question {
+            Question::List => {}
+            Question::Record(replicas) => record(leader, &replicas).await?,
+            Question::Forget(id) => {
+                let node = u64::from_str_radix(&id, 16).map(NodeId);
+                let node =
+                    node.map_err(|_| Failure::bad_request(format!("'{id}' is not a node's id")))?;
+                if !connections(&self.context.feed, node).is_empty() {
+                    let text =
+                        format!("replica {id} is connected: stop it, and wait half a minute");
+                    return Err(Failure::bad_request(text));
+                }
+                self.unrecorded.send_modify(|all| _ = all.remove(&node));
+                leader.write_catalogue(replicas::forget(node), None).await?;
+            }
+        }
+        // A replica leaves these only once the table has it, so they are read first.
+        let unrecorded = Vec::from_iter(self.unrecorded.borrow().values().cloned());
+        Ok([replicas::list(&self.catalogue).await?, unrecorded].concat())
     }
 }
 
-/// Records the replicas of which another voter tells.
-pub(super) async fn record(State(primary): State<Arc<Primary>>, request: Request) -> Response {
-    let work = |leader, told: Vec<KnownReplica>| async move {
-        commit(&leader, replicas::record(&told)).await
-    };
-    answer_as_leader(&primary, request, work).await
+pub(super) async fn answer_voter(
+    State(primary): State<Arc<Primary>>,
+    request: Request,
+) -> Response {
+    let primary = &*primary;
+    let work = |leader, question| async move { primary.answer(&leader, question).await };
+    answer_as_leader(primary, request, work).await
 }
 
-async fn commit(leader: &Leader<'_>, statements: Vec<Statement>) -> Result<(), Failure> {
-    leader.write_catalogue(statements, None).await.map(drop)
+async fn record(leader: &Leader<'_>, all: &[ReplicaRecord]) -> Result<(), Failure> {
+    for batch in all.chunks(BATCH_MAX) {
+        leader
+            .write_catalogue(replicas::record(batch), None)
+            .await?;
+    }
+    Ok(())
 }

@@ -41,16 +41,21 @@ impl Primary {
             Arc::clone(&self.shipper),
             self.config.cluster_secret.clone(),
         );
+        let voter = Arc::clone(self);
         let databases = VoterDatabases {
             history: Arc::clone(&self.history),
             moves: Arc::clone(&self.moves),
+            take_over_replicas: Box::new(move |cell| {
+                let voter = Arc::clone(&voter);
+                Box::pin(async move { voter.take_over_replicas(cell).await })
+            }),
         };
         let operations = Operations::new(Arc::clone(&self.resources.cluster), Box::new(databases));
         let mut of_nodes = Router::new()
             .route(STREAM_PATH, get(stream))
             .route(&format!("{STREAM_PATH}{PATH_SUFFIX}"), get(ancestry))
             .route(CELL_PATH, post(erasure::answer_home))
-            .route(replicas::RECORD_PATH, post(replicas::record))
+            .route(replicas::QUESTION_PATH, post(replicas::answer_voter))
             .with_state(Arc::clone(self))
             .merge(self.history.rpc.routes())
             .merge(self.membership.node_routes())

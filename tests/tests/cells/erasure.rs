@@ -418,6 +418,10 @@ async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten
     let refused = project.fails("db erase tenant --forget", &[&ids[0]]).await;
     assert!(refused.err.contains("a connected replica"), "{refused:?}");
 
+    let by_route = format!("/tidemark/v1/replicas/{}", ids[1]);
+    let refused = api.send(Method::DELETE, &by_route, &[], "").await.unwrap();
+    assert!(refused.text.contains("is connected"), "{}", refused.text);
+
     cells.replicas.iter_mut().for_each(|it| it.kill());
     for cell in [1, 0] {
         cells.kill_cell(cell);
@@ -443,4 +447,43 @@ async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten
     project.ok(forget[1], &[&ids[1], &uuid]).await;
     cells.replicas[0].start();
     assert_eq!(recorded(&api, "APAC").await, ids[0]);
+}
+
+/// At stake: a replica of which only a cell knew that has since been removed, and one that hides behind another's id.
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_of_a_removed_cell_and_one_with_a_copied_id_are_named() {
+    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
+    cells.add_replica("APAC", 1, &[]).await;
+    cells.add_replica("OC", 0, &[]).await;
+    let away = recorded(&api, "APAC").await;
+    cells.replicas[0].kill();
+    for step in ["drain 1", "remove 1 --forget-history"] {
+        let done = crate::operate::cells(&cells.voters[0][0], step).await;
+        done.expect(step);
+    }
+    api.create("tenant").await;
+    let report = project.fails("db erase tenant --wait 0s", &[]).await;
+    assert!(
+        report.out.contains(&format!("--forget {away}")),
+        "{report:?}"
+    );
+
+    let copied = recorded(&api, "OC").await;
+    cells.add_replica("OC", 0, &[]).await;
+    cells.replicas[2].stop().await;
+    let identity = |replica: usize| cells.replicas[replica].data().join("node.toml");
+    std::fs::copy(identity(1), identity(2)).unwrap();
+    cells.replicas[2].start();
+    wait::soon("the leader notices the second replica", async || {
+        let known = api.get("/tidemark/v1/replicas").await.ok()?;
+        (known.text.matches(&copied).count() == 2).then_some(())
+    })
+    .await;
+    cells.replicas[1].kill();
+    let shared = format!("erase their data directories, and add --forget {copied}");
+    let report = project.fails("db erase tenant --status", &[]).await;
+    let usage = project.fails("usage collect --no-sizes", &[]).await;
+    assert!(report.out.contains(&shared), "{report:?}");
+    assert!(usage.err.contains(&shared), "{usage:?}");
 }

@@ -29,7 +29,7 @@ async fn tidemark(words: &[&str]) -> Result<String, String> {
     }
 }
 
-async fn cells(node: &Node, words: &str) -> Result<String, String> {
+pub(crate) async fn cells(node: &Node, words: &str) -> Result<String, String> {
     let line = format!(
         "cells {words} --url {} --cluster-secret {}",
         node.url(),

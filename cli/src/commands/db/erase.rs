@@ -154,7 +154,7 @@ impl Databases {
         let mut asked = BTreeSet::new();
         loop {
             let all = EveryNode::find(&self.nodes).await?;
-            let absent = all.absent().await?;
+            let (absent, doubts) = all.absent().await;
             let unasked = |node: &Node, mut text: String| {
                 if absent.iter().any(|it| it.id == node.id) {
                     let id = &node.id;
@@ -185,7 +185,7 @@ impl Databases {
             let answers = nodes.iter().zip(&places);
             open.extend(answers.filter(|it| !it.1.is_empty()).map(|it| it.0.clone()));
             let mut left = places.concat();
-            left.extend(all.cells_away());
+            left.extend(doubts);
             if left.is_empty() || began.elapsed() >= wait {
                 return Ok((asked.len(), left));
             }
