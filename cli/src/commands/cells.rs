@@ -133,13 +133,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                     forget_history,
                 },
             };
-            (
-                access,
-                operation,
-                format!(
-                    "cell {cell} is removed: stop its voters, and the replicas whose --upstream they are"
-                ),
-            )
+            let mut done = format!(
+                "cell {cell} is removed: stop its voters, and the replicas whose --upstream they are"
+            );
+            if lost {
+                done += ". Erase the disks of all replicas that followed it: its list of them is lost, so `tidemark db erase` may not ask them";
+            }
+            (access, operation, done)
         }
         Command::Rejoin { peer, access } => {
             let peers = peer.into_iter().collect();

@@ -434,7 +434,8 @@ async fn recovered_home_gives_up_a_lost_cell_that_is_newer_than_its_backup() {
     let home = &cluster.voters[0][0];
     let refusal = cells(home, "rejoin").await.expect_err("cell 2 is silent");
     assert_says(&refusal, &["cell 2", "remove --lost"]);
-    cells(home, "remove 2 --lost").await.expect("give it up");
+    let report = cells(home, "remove 2 --lost").await.expect("give it up");
+    assert_says(&report, &["Erase the disks of all replicas"]);
     rejoin(&cluster, 0).await;
     check(&cluster, &[("shop", 0, 1)]).await;
 }
