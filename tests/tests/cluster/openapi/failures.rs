@@ -237,6 +237,7 @@ fn path(operation: &Operation, kind: FailureKind) -> String {
     let account = either(FailureKind::BadRequest, "a%20b", "acc");
     let path = operation.path.replace("{database}", database);
     let path = path.replace("{secret}", &"0".repeat(32));
+    let path = path.replace("{node}", &"0".repeat(16));
     let path = path.replace("{account}", account);
     let path = path
         .replace("{generation}", "1")
