@@ -415,6 +415,11 @@ async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten
         .await;
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     let ids = [recorded(&api, "APAC").await, recorded(&api, "OC").await];
+    wait::soon("the parent reports its child", async || {
+        let map = api.get("/tidemark/v1/cluster").await.ok()?;
+        map.text.contains("\"parent\"").then_some(())
+    })
+    .await;
     let refused = project.fails("db erase tenant --forget", &[&ids[0]]).await;
     assert!(refused.err.contains("a connected replica"), "{refused:?}");
 

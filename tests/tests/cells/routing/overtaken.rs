@@ -12,6 +12,8 @@ const TWO: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
 /// While the table has one row, this delays the next statement of its request.
 const LONG_READ: &str = "WITH RECURSIVE c(i) AS (SELECT count(*) FROM t HAVING count(*) = 1 \
                          UNION ALL SELECT i + 1 FROM c WHERE i < 3e6) SELECT count(*) FROM c";
+/// On a busy machine, that read alone takes longer than the default deadline.
+const PATIENT: (&str, &str) = ("tidemark-deadline", "30s");
 
 async fn create(cells: &Cells, cell: usize) {
     cells.create("shop", cell).await;
@@ -39,11 +41,17 @@ async fn write_twice(api: &Api) -> Reply {
         "INSERT INTO t VALUES(1); {LONG_READ}; BEGIN IMMEDIATE; INSERT INTO t VALUES(2); COMMIT; SAVEPOINT a; RELEASE a"
     );
     let body = json!({ "requests": [{ "type": "sequence", "sql": sql }] });
-    let id = [(
+    let id = (
         "tidemark-request-id",
         "0190a000-0000-7000-8000-000000000002",
-    )];
-    let sent = api.send(Method::POST, "/db/shop/v3/pipeline", &id, body.to_string());
+    );
+    let headers = [id, PATIENT];
+    let sent = api.send(
+        Method::POST,
+        "/db/shop/v3/pipeline",
+        &headers,
+        body.to_string(),
+    );
     sent.await.expect("an answer")
 }
 
@@ -92,7 +100,7 @@ async fn request_from_before_the_second_cell_follows_its_database() {
     let steps = [LONG_READ, "INSERT INTO t VALUES(2)"].map(|sql| json!({ "stmt": { "sql": sql } }));
     let body = json!({ "batch": { "steps": steps } }).to_string();
     let (reply, ()) = tokio::join!(
-        api.send(Method::POST, "/db/shop/v1/batch", &[], body),
+        api.send(Method::POST, "/db/shop/v1/batch", &[PATIENT], body),
         async {
             cells.add_cell("WEUR", 1, &[]).await;
             cells.move_to("shop", 1).await;
