@@ -264,7 +264,12 @@ impl Seen {
             let may_be_empty = self.has_cells || was_dropped || self.refused.contains(host);
             let is_fetched_anew =
                 |it: &&DatabaseStatus| may_be_empty && it.position.seq == Seq::ZERO;
-            if let Some(new) = new.filter(|it| !is_fetched_anew(it))
+            // Until the log has repaired such a copy, it answers nothing, and reports its last checkpoint. Before it was opened, it
+            // reported the manifest's position, which a synced WAL may have taken further.
+            let is_unidentified = |it: &&DatabaseStatus| {
+                (it.damaged.as_ref()).is_some_and(|why| why.contains("at no known position"))
+            };
+            if let Some(new) = new.filter(|it| !is_fetched_anew(it) && !is_unidentified(it))
                 && !new.position.reached(&old.position)
             {
                 let (id, new, old) = (old.uuid, new.position, old.position);
