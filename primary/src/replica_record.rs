@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::NodeId;
-use tidemark_protocol::cluster::KnownReplica;
+use tidemark_protocol::cluster::{KnownReplica, Unlisted};
+use tidemark_protocol::{Epoch, NodeId, Region};
 use tidemark_replication::Feed;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -26,6 +26,19 @@ impl ReplicaRecord {
         } else {
             shared_by.clear();
         }
+        Self { replica, shared_by }
+    }
+
+    /// Returns the record that stands for the replicas which a cell may have failed to list. Its id is different in each `epoch`,
+    /// so that a script which forgets one does not confirm a later loss.
+    pub(crate) fn of_unlisted(unlisted: Unlisted, epoch: Epoch, region: Region) -> Self {
+        let replica = KnownReplica {
+            node: NodeId(!(u64::from(unlisted.cell.0) << 32 | u64::from(epoch.0))),
+            region,
+            url: None,
+            unlisted: Some(unlisted),
+        };
+        let shared_by = BTreeSet::new();
         Self { replica, shared_by }
     }
 

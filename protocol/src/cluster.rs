@@ -103,6 +103,31 @@ pub struct KnownReplica {
     pub region: Region,
     /// The base URL that it gave last.
     pub url: Option<String>,
+    /// If this is set, the entry is no replica, but stands for all that a cell may have failed to list. An operator has it
+    /// forgotten like a replica, and so confirms that none is missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unlisted: Option<Unlisted>,
+}
+
+/// A cell's list of replicas may be incomplete.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Unlisted {
+    /// The cell that kept the list.
+    pub cell: CellId,
+    /// What has happened to that cell.
+    pub cause: UnlistedCause,
+}
+
+/// Why a cell's list of replicas may be incomplete.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UnlistedCause {
+    /// The cell began under a release that kept no list.
+    Upgraded,
+    /// The cell was recovered, perhaps from sources with an older list.
+    Recovered,
+    /// The cell was removed as lost.
+    Lost,
 }
 
 impl From<&ReplicaStatus> for KnownReplica {
@@ -111,6 +136,7 @@ impl From<&ReplicaStatus> for KnownReplica {
             node: status.node,
             region: status.region.clone(),
             url: status.url.clone(),
+            unlisted: None,
         }
     }
 }
@@ -276,12 +302,9 @@ pub(crate) mod as_text {
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<NodeId, D::Error> {
         let text = String::deserialize(from)?;
-        let plain = text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let number = u64::from_str_radix(&text, 16).ok().filter(|_| plain);
-        let number = number.ok_or_else(|| {
+        NodeId::from_text(&text).ok_or_else(|| {
             D::Error::custom(format!("'{text}' is not a node: 16 hexadecimal digits"))
-        });
-        number.map(NodeId)
+        })
     }
 }
 

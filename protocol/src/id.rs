@@ -189,6 +189,15 @@ impl FromStr for RequestId {
 #[display("{_0:016x}")]
 pub struct NodeId(pub u64);
 
+impl NodeId {
+    /// Reads the 16 hexadecimal digits that an id is displayed as.
+    pub fn from_text(text: &str) -> Option<Self> {
+        let is_plain = text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let number = u64::from_str_radix(text, 16).ok();
+        number.filter(|_| is_plain).map(Self)
+    }
+}
+
 /// One life of a node's disk: drawn at random when its data directory is made, and kept there.
 ///
 /// A node that lost its disk comes back as another incarnation. What its id has promised (votes, entries it

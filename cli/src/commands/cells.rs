@@ -137,7 +137,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                 "cell {cell} is removed: stop its voters, and the replicas whose --upstream they are"
             );
             if lost {
-                done += ". Erase the disks of all replicas that followed it: its list of them is lost, so `tidemark db erase` may not ask them";
+                done += ". Erase the disks of all replicas that followed it: its list of them is lost, so `tidemark db erase` and `tidemark usage collect` fail until you confirm that";
             }
             (access, operation, done)
         }

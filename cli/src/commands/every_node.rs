@@ -5,7 +5,7 @@ use std::fmt;
 use anyhow::{Context as _, bail, ensure};
 use tidemark_client::{NodeClient, NodeError};
 use tidemark_protocol::NodeId;
-use tidemark_protocol::cluster::{ClusterMap, KnownReplica};
+use tidemark_protocol::cluster::{ClusterMap, KnownReplica, Unlisted, UnlistedCause};
 
 use crate::access::{NodeArgs, Nodes, explain};
 
@@ -73,8 +73,8 @@ impl EveryNode {
     }
 
     /// Returns the replicas that have connected at some time, and are not on the map. Also returns a sentence for each reason why
-    /// there may be still others.
-    pub(crate) async fn absent(&self) -> (Vec<Node>, Vec<String>) {
+    /// there may be still others. Unless `with_old_releases`, those that have not connected since the upgrade do not matter.
+    pub(crate) async fn absent(&self, with_old_releases: bool) -> (Vec<Node>, Vec<String>) {
         let mut doubts = self.cells_away();
         let known = self.known_replicas().await.unwrap_or_else(|error| {
             doubts.push(format!("{error:#}"));
@@ -83,6 +83,12 @@ impl EveryNode {
         let mut absent = Vec::new();
         for replicas in known.chunk_by(|one, next| one.node == next.node) {
             let (first, id) = (&replicas[0], replicas[0].node.to_string());
+            if let Some(unlisted) = first.unlisted {
+                if with_old_releases || unlisted.cause != UnlistedCause::Upgraded {
+                    doubts.push(describe_unlisted(unlisted, &id));
+                }
+                continue;
+            }
             if replicas.len() > 1 {
                 let urls = Vec::from_iter(replicas.iter().filter_map(|it| it.url.as_deref()));
                 doubts.push(format!(
@@ -160,4 +166,13 @@ impl EveryNode {
         );
         Ok(answer)
     }
+}
+
+fn describe_unlisted(Unlisted { cell, cause }: Unlisted, id: &str) -> String {
+    let (event, advice) = match cause {
+        UnlistedCause::Upgraded => ("began under a release before 0.3.0", "Start each replica that is away, or erase its disk"),
+        UnlistedCause::Recovered => ("was recovered", "Start each replica that is away, or erase its disk"),
+        UnlistedCause::Lost => ("was removed as lost", "Erase the disk of each replica that followed it and is not connected now"),
+    };
+    format!("cell {cell} {event}, so it may have had replicas that are not on record. {advice}, and then add --forget {id}")
 }

@@ -104,7 +104,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         region: it.region.clone(),
         url: it.url.clone(),
     });
-    let ((absent, mut problems), mut collected) = (all.absent().await, 0);
+    // Releases before 0.3.0 count no usage.
+    let ((absent, mut problems), mut collected) = (all.absent(false).await, 0);
     let nodes = earlier.chain(absent).chain(all.nodes());
     let nodes = BTreeMap::from_iter(nodes.map(|it| (it.id.clone(), it)));
     for node in nodes.values() {

@@ -88,8 +88,9 @@ pub trait OwnDatabases: Send + Sync + 'static {
     /// Makes the history of a hidden copy durable, and returns the statements that record its deletion.
     async fn record_removal(&self, local: LocalId) -> Result<Vec<Statement>, Failure>;
 
-    /// Records, at the home, the replicas that a cell knows. Those that are away may have copies of its former databases.
-    async fn take_over_replicas(&self, cell: CellId) -> Result<(), Failure>;
+    /// Records, at the home, the replicas that a cell knows. Those that are away may have copies of its former databases. Of a lost
+    /// cell it records that they are unknown.
+    async fn take_over_replicas(&self, cell: CellEntry, is_lost: bool) -> Result<(), Failure>;
 
     fn regions(&self) -> &Regions;
 }

@@ -31,7 +31,8 @@ impl Operations {
         self.check_rejoined()?;
         let _turn = self.take_turn().await?;
         let refuse = |why: &str| Err(refused(format!("cell {cell} cannot be removed: {why}")));
-        match self.removable(cell)?.state {
+        let entry = self.removable(cell)?;
+        match entry.state {
             CellState::Open => return refuse(&format!("run `tidemark cells drain {cell}` first")),
             CellState::Removed => {}
             CellState::Draining => {
@@ -60,7 +61,7 @@ impl Operations {
                 if !obstacles.is_empty() {
                     return refuse(&obstacles.join("; "));
                 }
-                self.databases.take_over_replicas(cell).await?;
+                self.databases.take_over_replicas(entry, false).await?;
             }
         }
         self.cluster
@@ -82,6 +83,7 @@ impl Operations {
                     "cell {cell} answers, so it is not lost: drain it, and remove it without --lost"
                 )));
             }
+            self.databases.take_over_replicas(entry.clone(), true).await?;
             let _changing = self.cluster.lock_cells(term).await?;
             let entry = CellEntry {
                 state: CellState::Removed,

@@ -3,7 +3,8 @@
 //! A replica that is cut off keeps its copies and its counts of usage, so a row stays until an operator has it forgotten.
 
 use tidemark_cells::Voter as _;
-use tidemark_protocol::{Failure, LocalId, NodeId, Statement, Value};
+use tidemark_cells::set_setting;
+use tidemark_protocol::{Epoch, Failure, LocalId, NodeId, Statement, Value};
 
 use super::{CatalogueView, statement, text};
 use crate::replica_record::ReplicaRecord;
@@ -13,6 +14,20 @@ CREATE TABLE IF NOT EXISTS replicas(
   node TEXT PRIMARY KEY NOT NULL,
   record TEXT NOT NULL
 ) STRICT, WITHOUT ROWID";
+
+/// This setting has the epoch of the catalogue in which the table is known to be complete. A recovery begins another epoch.
+const COMPLETE_IN: &str = "replicas_complete_in";
+
+/// Returns the statement that declares the table complete, until the cell is recovered.
+pub(crate) fn declare_complete(epoch: Epoch) -> Statement {
+    set_setting(COMPLETE_IN, "", epoch.0)
+}
+
+pub(crate) async fn is_complete(catalogue: &CatalogueView, epoch: Epoch) -> Result<bool, Failure> {
+    let sql = "SELECT 1 FROM settings WHERE key = ? AND value = ?";
+    let select = statement(sql, [text(COMPLETE_IN), text(epoch.0)]);
+    Ok(!catalogue.read(LocalId::CATALOGUE, select).await?.is_empty())
+}
 
 /// Returns the statements that record these replicas. They write nothing if all are recorded as they are. A shared id stays shared.
 pub(crate) fn record(replicas: &[ReplicaRecord]) -> Vec<Statement> {

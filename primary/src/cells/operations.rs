@@ -7,8 +7,8 @@ use futures_util::future::BoxFuture;
 use tidemark_cells::OwnDatabases;
 use tidemark_host::Deadline;
 use tidemark_moves::Moves;
-use tidemark_protocol::placement::{MoveAction, MoveStatus};
-use tidemark_protocol::{CellId, DatabaseId, Failure, LocalId, Regions, Statement};
+use tidemark_protocol::placement::{CellEntry, MoveAction, MoveStatus};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Regions, Statement};
 
 use crate::history::PastStates;
 
@@ -17,7 +17,7 @@ type Work = BoxFuture<'static, Result<(), Failure>>;
 pub(crate) struct VoterDatabases {
     pub(crate) history: Arc<PastStates>,
     pub(crate) moves: Arc<Moves>,
-    pub(crate) take_over_replicas: Box<dyn Fn(CellId) -> Work + Send + Sync>,
+    pub(crate) take_over_replicas: Box<dyn Fn(CellEntry, bool) -> Work + Send + Sync>,
 }
 
 #[async_trait]
@@ -35,8 +35,8 @@ impl OwnDatabases for VoterDatabases {
         self.history.record_removal(local).await
     }
 
-    async fn take_over_replicas(&self, cell: CellId) -> Result<(), Failure> {
-        (self.take_over_replicas)(cell).await
+    async fn take_over_replicas(&self, cell: CellEntry, is_lost: bool) -> Result<(), Failure> {
+        (self.take_over_replicas)(cell, is_lost).await
     }
 
     fn regions(&self) -> &Regions {

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use tidemark_protocol::catalogue::{BOOKMARK_KEY, CHANGES_SCHEMA, PRIMARY_REGION, SCHEMA};
-use tidemark_protocol::{BookmarkKey, Failure, LocalId, Seq, Statement, Term, Value};
+use tidemark_protocol::{BookmarkKey, Epoch, Failure, LocalId, Seq, Statement, Term, Value};
 
 use super::{Leader, LeaderResources};
 use crate::catalogue::{statement, text};
@@ -96,6 +96,7 @@ impl Leader<'_> {
         let region = text(&self.config.region);
         let settings = [text(BOOKMARK_KEY), key, text(PRIMARY_REGION), region];
         let mut statements = vec![statement(SCHEMA, []), statement(insert, settings)];
+        statements.push(crate::catalogue::replicas::declare_complete(Epoch::FIRST));
         statements.extend(self.membership.first_record().await);
         statements.extend(of_cells);
         self.record(statements).await

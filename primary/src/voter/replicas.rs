@@ -4,6 +4,8 @@
 //! the record, it is only in this voter's memory. If the voter dies by then, the replica's next connection brings it again.
 //!
 //! Each cell keeps its own records, so they do not depend on the home. The home takes over those of a cell that it removes.
+//!
+//! A list may be incomplete after a loss, a recovery or an upgrade. It then has an entry that says so, until an operator has that forgotten.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,11 +14,13 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
+use tidemark_cells::Voter as _;
 use tidemark_directory::VoterError;
 use tidemark_host::Deadline;
-use tidemark_protocol::cluster::KnownReplica;
+use tidemark_protocol::cluster::{KnownReplica, Unlisted, UnlistedCause};
 use tidemark_protocol::contract::DEADLINE_DEFAULT;
-use tidemark_protocol::{CellId, Failure, NodeId};
+use tidemark_protocol::placement::CellEntry;
+use tidemark_protocol::{CellId, Epoch, Failure, NodeId};
 use tokio::time::sleep;
 
 use super::Primary;
@@ -90,21 +94,26 @@ impl Primary {
         asked.await
     }
 
-    /// Records the replicas of a cell that is about to be removed. Its leader has just answered, and may run an earlier version.
-    pub(crate) async fn take_over_replicas(&self, cell: CellId) -> Result<(), Failure> {
+    /// Records the replicas of a cell that is about to be removed. Unless it is lost, its leader has just answered, and may run an
+    /// earlier version.
+    pub(crate) async fn take_over_replicas(&self, entry: CellEntry, is_lost: bool) -> Result<(), Failure> {
+        let cell = entry.id;
+        let unlisted = |cause, epoch| {
+            vec![ReplicaRecord::of_unlisted(Unlisted { cell, cause }, epoch, entry.region.clone())]
+        };
         let no_leader =
             || Failure::unavailable(format!("cell {cell} has lost its leader: try again"));
-        let url = self
-            .catalogue
-            .directory
-            .leader(cell)
-            .ok_or_else(no_leader)?;
-        match self.ask_voter(cell, &url, Question::List).await {
-            Ok(replicas) => record(&self.require_leader().await?, &replicas).await,
-            Err(VoterError::UnknownRoute) => Ok(()),
-            Err(VoterError::NotLeader) => Err(no_leader()),
-            Err(VoterError::Failed(failure)) => Err(failure),
-        }
+        let replicas = match self.catalogue.directory.leader(cell) {
+            _ if is_lost => unlisted(UnlistedCause::Lost, Epoch(0)),
+            None => return Err(no_leader()),
+            Some(url) => match self.ask_voter(cell, &url, Question::List).await {
+                Ok(replicas) => replicas,
+                Err(VoterError::UnknownRoute) => unlisted(UnlistedCause::Upgraded, Epoch::FIRST),
+                Err(VoterError::NotLeader) => return Err(no_leader()),
+                Err(VoterError::Failed(failure)) => return Err(failure),
+            },
+        };
+        record(&self.require_leader().await?, &replicas).await
     }
 
     /// Asks every cell, at the home, and fails unless all answer.
@@ -133,25 +142,40 @@ impl Primary {
         leader: &Leader<'_>,
         question: Question,
     ) -> Result<Vec<ReplicaRecord>, Failure> {
+        let position = *self.catalogue.catalogue_position().borrow();
+        let epoch = position.ok_or_else(|| Failure::unavailable("the node is still starting"))?.epoch;
+        let cause = match epoch {
+            Epoch::FIRST => UnlistedCause::Upgraded,
+            _ => UnlistedCause::Recovered,
+        };
+        let cell = self.catalogue.directory.own();
+        let unlisted = ReplicaRecord::of_unlisted(Unlisted { cell, cause }, epoch, self.config.region.clone());
         match question {
             Question::List => {}
             Question::Record(replicas) => record(leader, &replicas).await?,
             Question::Forget(id) => {
-                let node = u64::from_str_radix(&id, 16).map(NodeId);
-                let node =
-                    node.map_err(|_| Failure::bad_request(format!("'{id}' is not a node's id")))?;
+                let node = NodeId::from_text(&id)
+                    .ok_or_else(|| Failure::bad_request(format!("'{id}' is not a node's id")))?;
                 if !connections(&self.context.feed, node).is_empty() {
                     let text =
                         format!("replica {id} is connected: stop it, and wait half a minute");
                     return Err(Failure::bad_request(text));
                 }
                 self.unrecorded.send_modify(|all| _ = all.remove(&node));
-                leader.write_catalogue(replicas::forget(node), None).await?;
+                let statements = match node == unlisted.replica.node {
+                    true => vec![replicas::declare_complete(epoch)],
+                    false => replicas::forget(node),
+                };
+                leader.write_catalogue(statements, None).await?;
             }
         }
         // A replica leaves these only once the table has it, so they are read first.
         let unrecorded = Vec::from_iter(self.unrecorded.borrow().values().cloned());
-        Ok([replicas::list(&self.catalogue).await?, unrecorded].concat())
+        let mut all = [replicas::list(&self.catalogue).await?, unrecorded].concat();
+        if !replicas::is_complete(&self.catalogue, epoch).await? {
+            all.push(unlisted);
+        }
+        Ok(all)
     }
 }
 

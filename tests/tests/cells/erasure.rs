@@ -492,3 +492,36 @@ async fn replica_of_a_removed_cell_and_one_with_a_copied_id_are_named() {
     assert!(report.out.contains(&shared), "{report:?}");
     assert!(usage.err.contains(&shared), "{usage:?}");
 }
+
+/// Returns the id that a failed erasure and a failed collection both ask to forget, after `event`.
+async fn asks_to_confirm(project: &Project, uuid: &str, event: &str) -> String {
+    let report = project.fails("db erase --wait 0s", &[uuid]).await;
+    let usage = project.fails("usage collect --no-sizes", &[]).await;
+    let line = report.out.lines().find(|line| line.contains(event));
+    let line = line.unwrap_or_else(|| panic!("{report:?}"));
+    assert!(usage.err.contains(line.trim_start_matches("left: ")), "{usage:?}");
+    line.rsplit(' ').next().unwrap().to_owned()
+}
+
+/// At stake: a report that nothing is left, although the only record of a replica was lost with its cell.
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_fail_after_each_loss_of_a_cell_until_the_operator_confirms() {
+    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1), ("WEUR", 1)]).await;
+    let project = Project::new(&cells.voters[0][0]);
+    let uuid = cells.create("tenant", 0).await;
+    let confirm = "db erase --status --wait 60s --forget";
+
+    cells.recover(1, "WEUR").await;
+    let recovered = asks_to_confirm(&project, &uuid, "cell 1 was recovered").await;
+    project.ok(confirm, &[&recovered, &uuid]).await;
+    cells.kill_cell(1);
+    cells.start_cell(1).await;
+    project.ok("db erase --status --wait 60s", &[&uuid]).await;
+
+    cells.kill_cell(1);
+    let removed = crate::operate::cells(&cells.voters[0][0], "remove 1 --lost").await;
+    removed.expect("remove the cell");
+    let lost = asks_to_confirm(&project, &uuid, "cell 1 was removed as lost").await;
+    project.fails("db erase --status --forget", &[&recovered, &uuid]).await;
+    project.ok(confirm, &[&lost, &uuid]).await;
+}

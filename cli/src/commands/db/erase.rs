@@ -154,7 +154,7 @@ impl Databases {
         let mut asked = BTreeSet::new();
         loop {
             let all = EveryNode::find(&self.nodes).await?;
-            let (absent, doubts) = all.absent().await;
+            let (absent, doubts) = all.absent(true).await;
             let unasked = |node: &Node, mut text: String| {
                 if absent.iter().any(|it| it.id == node.id) {
                     let id = &node.id;

@@ -5,7 +5,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use tidemark_protocol::cluster::KnownReplica;
 use tidemark_protocol::d1::invalid_property;
-use tidemark_protocol::{CellId, Operation, Right};
+use tidemark_protocol::{CellId, NodeId, Operation, Right};
 use tidemark_router::forwarder::Effect;
 
 use crate::gateway::Shared;
@@ -38,7 +38,7 @@ pub(crate) async fn forget(gateway: Shared, path: NamePath, request: Request) ->
     let work = async {
         caller.check_everywhere(Right::Administer)?;
         let node: String = paths::variables(path)?;
-        if node.len() != 16 || !node.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        if NodeId::from_text(&node).is_none() {
             return Err(invalid_property(
                 "node",
                 "a node's id has 16 hexadecimal digits",

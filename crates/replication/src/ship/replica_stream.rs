@@ -197,6 +197,7 @@ impl<'a> ReplicaStream<'a> {
             node,
             region: region.clone(),
             url: url.clone(),
+            unlisted: None,
         });
         let mut stream = Self {
             shipper,
