@@ -19,6 +19,7 @@ mod private_file;
 pub(crate) mod query;
 pub(crate) mod recover;
 pub(crate) mod serve;
+pub(crate) mod statements;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod transfer;

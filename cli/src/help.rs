@@ -14,7 +14,7 @@ const COMMANDS: [Group; 4] = [
     ("Setup commands", "dev login logout completions"),
     (
         "Database commands",
-        "db shell query migrations import export changes usage",
+        "db shell query migrations statements import export changes usage",
     ),
     (
         "Cluster commands",
@@ -49,7 +49,7 @@ const NODE: [Group; 7] = [
     ),
     (
         "Access",
-        "token-file token token-key-file token-signing-key token-audience allow-origin",
+        "token-file token token-key-file token-signing-key token-audience apps-file allow-origin",
     ),
     (
         "TLS",

@@ -26,7 +26,7 @@ use tidemark_protocol::node::Role;
 pub use crate::access::use_configuration_folder;
 use crate::commands::{
     audit, cell, cells, changes, cluster, completions, db, dev, health, login, migrations, query,
-    recover, serve, token, top, transfer, usage, verify, wan,
+    recover, serve, statements, token, top, transfer, usage, verify, wan,
 };
 use crate::progress::during;
 use crate::terminal::note;
@@ -65,6 +65,8 @@ enum Command {
     Usage(usage::Args),
     /// Create, list and apply numbered SQL files, as wrangler does
     Migrations(migrations::Args),
+    /// Check the named statements of an app, and generate their types
+    Statements(statements::Args),
     /// Create, list, delete, branch and restore databases
     Db(db::Args),
     /// Save a node's URL and your token for all later commands
@@ -142,6 +144,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Query(args)) => query::run(args).await,
             Some(Command::Usage(args)) => usage::run(args).await,
             Some(Command::Migrations(args)) => migrations::run(args).await,
+            Some(Command::Statements(args)) => statements::run(args),
             Some(Command::Import(args)) => transfer::import(args).await,
             Some(Command::Export(args)) => transfer::export(args).await,
             Some(Command::Changes(args)) => changes::run(args).await,

@@ -16,5 +16,5 @@ pub use self::message::{
     apply_patch,
 };
 pub use self::source::{
-    QuerySource, Read, ReadAnswer, ReadOutcome, State, Subscription, Update, Watch,
+    Precondition, QuerySource, Read, ReadAnswer, ReadOutcome, State, Subscription, Update, Watch,
 };

@@ -63,6 +63,9 @@ pub(crate) struct Args {
     /// Require tokens; a token for everything and a key that signs others are put into the directory
     #[arg(long)]
     tokens: bool,
+    /// File of apps; they need no issuer here, because the nodes sign the tokens of test users
+    #[arg(long, value_name = "FILE")]
+    apps_file: Option<PathBuf>,
     /// What to log: a level, or levels by module as in RUST_LOG
     #[arg(long, env = "TIDEMARK_LOG", value_name = "FILTER")]
     log: Option<String>,
@@ -78,6 +81,7 @@ impl Default for Args {
             data: PathBuf::from(DATA_DEFAULT),
             allow_origin: Vec::new(),
             tokens: false,
+            apps_file: None,
             log: None,
         }
     }
@@ -140,6 +144,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         if args.tokens {
             println!("{}", tokens::advice(&args.data));
         }
+        if args.apps_file.is_some() {
+            println!("{}", tokens::advice_on_users(sites[0].address));
+        }
         if args.cells {
             cells::demonstrate(&sites, &args.data).await?;
         } else {
@@ -199,6 +206,10 @@ impl Cluster {
             converter: super::convert::program(),
             ..Config::default()
         };
+        if let Some(file) = &args.apps_file {
+            shared.apps_file = Some(file.clone());
+            shared.test_users = Some(tokens::secret(&args.data, tokens::TEST_USERS)?);
+        }
         let token = args
             .tokens
             .then(|| tokens::require(&args.data, &mut shared));

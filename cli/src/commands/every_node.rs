@@ -170,9 +170,20 @@ impl EveryNode {
 
 fn describe_unlisted(Unlisted { cell, cause }: Unlisted, id: &str) -> String {
     let (event, advice) = match cause {
-        UnlistedCause::Upgraded => ("began under a release before 0.3.0", "Start each replica that is away, or erase its disk"),
-        UnlistedCause::Recovered => ("was recovered", "Start each replica that is away, or erase its disk"),
-        UnlistedCause::Lost => ("was removed as lost", "Erase the disk of each replica that followed it and is not connected now"),
+        UnlistedCause::Upgraded => (
+            "began under a release before 0.3.0",
+            "Start each replica that is away, or erase its disk",
+        ),
+        UnlistedCause::Recovered => (
+            "was recovered",
+            "Start each replica that is away, or erase its disk",
+        ),
+        UnlistedCause::Lost => (
+            "was removed as lost",
+            "Erase the disk of each replica that followed it and is not connected now",
+        ),
     };
-    format!("cell {cell} {event}, so it may have had replicas that are not on record. {advice}, and then add --forget {id}")
+    format!(
+        "cell {cell} {event}, so it may have had replicas that are not on record. {advice}, and then add --forget {id}"
+    )
 }

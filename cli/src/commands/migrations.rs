@@ -7,6 +7,7 @@ mod file_name;
 mod folder;
 mod layout;
 mod ledger;
+mod local;
 mod many;
 mod missing_files;
 mod other_tools;
@@ -27,11 +28,14 @@ use serde_json::json;
 use tidemark_protocol::pattern::NamePattern;
 
 use self::folder::Folder;
+pub(crate) use self::folder::read_text;
 use self::ledger::Ledger;
+pub(crate) use self::local::LocalSchema;
 use self::many::{Many, ManyArgs, RolloutArgs};
 use self::plan::Plan;
 use self::wrangler::Binding;
 use super::db::find_database;
+use super::statements;
 use super::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
@@ -105,12 +109,18 @@ struct Checks {
     /// Leave out this baseline of Flyway, even if files up to its version seem to be missing
     #[arg(long, value_name = "MIGRATION")]
     skip_baseline: Vec<String>,
+    /// Apply the migrations even if a named statement does not compile against the schema that they make
+    #[arg(long)]
+    skip_statements_check: bool,
 }
 
 #[derive(clap::Args, Debug)]
 struct NewArgs {
     /// What the migration does, such as "add orders"
     description: String,
+    /// Make the migration replace the named statements with those of this file
+    #[arg(long, value_name = "FILE")]
+    statements: Option<PathBuf>,
     /// Database or binding, if wrangler's configuration has several
     #[arg(long, short, env = "TIDEMARK_DATABASE", value_name = "NAME")]
     database: Option<String>,
@@ -139,7 +149,7 @@ struct DatabaseArgs {
 }
 
 #[derive(clap::Args, Debug)]
-struct ProjectArgs {
+pub(crate) struct ProjectArgs {
     /// Folder of the files [default: wrangler's migrations_dir, or migrations]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -159,7 +169,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     match args.command {
         Command::New(args) => {
             let (folder, _) = args.project.find(args.database.as_deref())?;
-            let path = folder.create(&args.description)?;
+            let sql = args
+                .statements
+                .map(|file| statements::migration(&file, LocalSchema::of(&folder).ok()));
+            let path = folder.create(&args.description, &sql.transpose()?.unwrap_or_default())?;
             Ok(writeln!(terminal::stdout(), "{}", path.display())?)
         }
         Command::List { args, many } => match args.pattern(many.needs_pattern())? {
@@ -173,6 +186,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             rollout,
             many,
         } => {
+            // What is wrong with the folder itself is reported below.
+            if !checks.skip_statements_check
+                && let Ok((folder, _)) = args.project.find(args.named())
+                && local::has_statements(&folder)
+            {
+                statements::check_migrations(LocalSchema::of(&folder))?;
+            }
             if let Some(pattern) = args.pattern(many.needs_pattern() || rollout.canary.is_some())? {
                 let many = Many::begin(pattern, &args, &many, Some(&checks)).await?;
                 return match is_trial {
@@ -224,6 +244,13 @@ impl ProjectArgs {
         let is_variable_empty = std::env::var_os(dotenv::VARIABLE).is_some_and(|it| it.is_empty());
         let environment = self.env.as_deref();
         environment.filter(|name| !(name.is_empty() && is_variable_empty))
+    }
+
+    /// Applies the project's migrations to an empty database on this machine.
+    pub(crate) fn local_schema(&self, database: Option<&str>) -> anyhow::Result<LocalSchema> {
+        let (folder, _) = self.find(database)?;
+        folder.require()?;
+        LocalSchema::of(&folder)
     }
 
     fn find(&self, database: Option<&str>) -> anyhow::Result<(Folder, Binding)> {

@@ -83,7 +83,9 @@ impl Operations {
                     "cell {cell} answers, so it is not lost: drain it, and remove it without --lost"
                 )));
             }
-            self.databases.take_over_replicas(entry.clone(), true).await?;
+            self.databases
+                .take_over_replicas(entry.clone(), true)
+                .await?;
             let _changing = self.cluster.lock_cells(term).await?;
             let entry = CellEntry {
                 state: CellState::Removed,

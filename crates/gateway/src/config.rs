@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use tidemark_apps::Apps;
 use tidemark_directory::Directory;
 use tidemark_host::DiskPath;
 use tidemark_protocol::changes::ChangeSource;
@@ -40,6 +41,8 @@ pub struct GatewayConfig {
     /// The tokens and keys that open the API. If it is empty, every client may do everything, so the caller must listen
     /// on loopback addresses only.
     pub keyring: Keyring,
+    /// The apps whose end users may call named statements, and the folder for their issuers' keys.
+    pub apps: Option<(Apps, DiskPath)>,
     /// The base URLs by which other nodes know this one. Without tokens, a read must name one of their hosts or a
     /// loopback address, because anybody can point another name at this machine.
     pub urls: Vec<String>,
@@ -71,6 +74,7 @@ impl GatewayConfig {
         Self {
             identity,
             keyring: Keyring::default(),
+            apps: None,
             urls: Vec::new(),
             origins: Vec::new(),
             limits: Limits::default(),

@@ -16,6 +16,7 @@ use http_body::Body as HttpBody;
 use tidemark_host::budget::Budget;
 use tower::Service as _;
 
+use crate::apps;
 use crate::d1::query;
 use crate::gateway::Gateway;
 use crate::hrana;
@@ -71,7 +72,9 @@ impl Dispatch {
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
         let (method, path) = (request.method(), request.uri().path());
-        if cors::allow(&self.origins, request.headers()) {
+        if cors::allow(&self.origins, request.headers())
+            || apps::allows_page(path, request.headers())
+        {
             let request = trim_slashes(request).map(Body::new);
             Box::pin(cors::answer(self.router.clone(), request)).await
         } else if let Some(query) = query::match_path(method, path) {
@@ -82,6 +85,13 @@ impl Dispatch {
         } else if let Some(database) = get::match_path(method, path) {
             let (head, _) = request.into_parts();
             Ok(Box::pin(get::run(&self.gateway, Ok(database), head)).await)
+        } else if let Some(names) = apps::call::match_path(method, path) {
+            Ok(Box::pin(apps::call::run(
+                &self.gateway,
+                Ok(names),
+                request.map(Body::new),
+            ))
+            .await)
         } else {
             self.router.clone().call(trim_slashes(request)).await
         }

@@ -32,6 +32,7 @@ use crate::access::audit::{Audit, Principal};
 
 use crate::access::{Authenticator, Caller, Guard, Permissions, SigningKey, TokenPermit};
 use crate::admin::map::CellMaps;
+use crate::apps::AppState;
 use crate::bookmark_cache::BookmarkCache;
 use crate::config::GatewayConfig;
 use crate::http::admission::{Admission, HeldBody};
@@ -86,6 +87,7 @@ pub(crate) struct Gateway {
     pub(crate) backlog: Backlog,
     pub(crate) changes: Option<Arc<dyn ChangeSource>>,
     pub(crate) queries: Option<Arc<dyn QuerySource>>,
+    pub(crate) apps: AppState,
     pub(crate) compressor: Compressor,
     pub(crate) forwarder: Forwarder,
     pub(crate) directory: Arc<Directory>,
@@ -133,14 +135,16 @@ impl Gateway {
         let budget = Arc::clone(&environment.budget);
         let served_by = HeaderValue::try_from(identity.to_string())
             .expect("regions and identifiers are plain ASCII");
+        let sockets = Sockets::new(Arc::clone(&budget), &mut registry);
         Self {
+            apps: AppState::start(config.apps, &environment, &sockets.closing),
             guard: Guard::new(Arc::clone(&node), &limits, audit, usage),
             names: node.clone(),
             health: node.clone(),
             admission: Admission::new(limits, &environment),
             subscribed: Tokens::default(),
             backlog: Backlog::new(budget.backlog_bytes.clone()),
-            sockets: Sockets::new(Arc::clone(&budget), &mut registry),
+            sockets,
             changes: config.changes,
             queries: config.queries,
             compressor: Compressor::new(

@@ -10,7 +10,7 @@
 //! 4. [`tidemark_router`] runs them at this node, or forwards the request unchanged to the leader of the database's cell.
 //! 5. `http::envelope` wraps the node's bytes in D1's envelope. A Worker's binding gets them bare.
 //!
-//! The handlers are in `d1`, `hrana` and `admin`. They use `gateway`, which holds the forwarder, `transfer` and `access`, and those
+//! The handlers are in `d1`, `hrana`, `apps` and `admin`. They use `gateway`, which holds the forwarder, `transfer` and `access`, and those
 //! use `http`. No import points the other way.
 //!
 //! Invariants:
@@ -27,6 +27,7 @@
 
 mod access;
 mod admin;
+mod apps;
 mod bookmark_cache;
 mod config;
 mod d1;

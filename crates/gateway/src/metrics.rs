@@ -40,12 +40,13 @@ pub(crate) enum Route {
     Changes,
     Live,
     CachedQuery,
+    Call,
     Other,
 }
 
 impl Route {
     /// Each route with its label, in the order of the variants.
-    const ALL: [(Route, &str); 24] = [
+    const ALL: [(Route, &str); 25] = [
         (Self::Query, "query"),
         (Self::Raw, "raw"),
         (Self::Binding, "binding"),
@@ -69,6 +70,7 @@ impl Route {
         (Self::Changes, "changes"),
         (Self::Live, "live"),
         (Self::CachedQuery, "cached_query"),
+        (Self::Call, "call"),
         (Self::Other, "other"),
     ];
 

@@ -31,7 +31,7 @@ use crate::hrana::{dump, embedded};
 use crate::http::envelope;
 use crate::http::paths::{HEALTH, READY};
 use crate::metrics::Route;
-use crate::{platform, templates, usage, watch};
+use crate::{apps, platform, templates, usage, watch};
 
 /// D1's code for a method that a path does not have.
 const NO_METHOD: u32 = 7001;
@@ -148,6 +148,9 @@ fn entries() -> Vec<Entry> {
             watch::changes::changes,
         ),
         get("/tidemark/v1/databases/{database}/live", watch::live::live),
+        get("/tidemark/v1/apps/{app}/call/{name}", apps::call::call),
+        post("/tidemark/v1/apps/{app}/call/{name}", apps::call::call),
+        put("/tidemark/v1/apps/{app}/database", apps::ensure_database),
         get("/tidemark/v1/tokens/revoked", revocation::list),
         post("/tidemark/v1/tokens/revoked", revocation::revoke),
         get("/tidemark/v1/audit", audit::list),
@@ -187,7 +190,15 @@ pub fn router(
     let router = entries()
         .into_iter()
         .fold(Router::new(), add)
-        // The console and WebSockets are not part of the OpenAPI description.
+        // The console, WebSockets and what only a dev cluster has are not part of the OpenAPI description.
+        .route(
+            "/tidemark/v1/apps/{app}/live",
+            routing::get(watch::live::of_app),
+        )
+        .route(
+            "/tidemark/v1/apps/{app}/test-token",
+            routing::post(apps::test_token),
+        )
         .route("/", routing::get(hrana::root))
         .route("/console/{file}", routing::get(console::asset))
         .route("/db/{database}", routing::get(hrana::root_of))

@@ -29,7 +29,7 @@ use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
 use crate::http::header::FORWARDED_BY;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{self, NamePath, OWN};
+use crate::http::paths::{self, APPS, NamePath, OWN};
 use crate::metrics::Route;
 use crate::watch::relay::refusal;
 
@@ -73,7 +73,7 @@ pub(crate) async fn ensure(gateway: Shared, path: NamePath, request: Request) ->
     gateway.answer(caller, &head, work).await
 }
 
-async fn ensure_at_leader(
+pub(crate) async fn ensure_at_leader(
     gateway: &Gateway,
     caller: &Caller<'_>,
     head: &Parts,
@@ -123,7 +123,11 @@ pub(crate) fn on_first_use<'r>(
 ) -> BoxFuture<'r, Result<(), Failure>> {
     Box::pin(async move {
         let is_first_node = !head.headers.contains_key(FORWARDED_BY);
-        let name = paths::database_of(head).filter(|_| is_first_node && uses_content(caller.route));
+        let of_user = caller
+            .app_and_database()
+            .map(|(_, database)| database.into());
+        let name = of_user.or_else(|| paths::database_of(head));
+        let name = name.filter(|_| is_first_node && uses_content(caller.route));
         // The handler refuses what is wrong with the request.
         let Some(name) = name.filter(|name| check_name(name).is_ok() && caller.may_name(&[name]))
         else {
@@ -154,7 +158,10 @@ async fn create_missing(
     name: &str,
     options: &RequestOptions,
 ) -> Result<(), Failure> {
-    let mut put = Request::put(format!("{OWN}databases/{name}"));
+    let mut put = Request::put(match caller.app_and_database() {
+        Some((app, _)) => format!("{APPS}{app}/database"),
+        None => format!("{OWN}databases/{name}"),
+    });
     if let Some(token) = gateway.credential_with(head, None).token() {
         put = put.header(AUTHORIZATION, format!("Bearer {token}"));
     }
@@ -208,5 +215,6 @@ fn uses_content(route: Route) -> bool {
             | Route::Changes
             | Route::Live
             | Route::CachedQuery
+            | Route::Call
     )
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use tidemark_apps::Apps;
 use tidemark_gateway::{Keyring, SigningKey, TokenKeys};
 use tidemark_net::ClusterSecret;
 use tracing::{info, warn};
@@ -22,9 +23,11 @@ pub struct Secrets {
     pub(crate) clients: Keyring,
     /// The key that mints tokens. It is read only at the start.
     pub(crate) signing_key: Option<Arc<SigningKey>>,
+    /// The apps whose issuers admit end users.
+    pub(crate) apps: Apps,
     /// The one token that is given directly.
     token: Option<Secret>,
-    files: [Option<File>; 4],
+    files: [Option<File>; 5],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +36,7 @@ enum Kind {
     ReplicaSecret,
     Tokens,
     TokenKeys,
+    Apps,
 }
 
 #[derive(Debug)]
@@ -66,12 +70,17 @@ impl Secrets {
                 .transpose()
                 .context("token-signing-key")?
                 .map(Arc::new),
+            apps: config
+                .test_users
+                .as_ref()
+                .map_or_else(Apps::default, |it| Apps::with_test_users(it.reveal())),
             token: config.token.clone(),
             files: [
                 open(Kind::ClusterSecret, &config.cluster_secret_file)?,
                 open(Kind::ReplicaSecret, &config.replica_secret_file)?,
                 open(Kind::Tokens, &config.token_file)?,
                 open(Kind::TokenKeys, &config.token_key_file)?,
+                open(Kind::Apps, &config.apps_file)?,
             ],
         };
         let audiences = config.token_audiences.clone();
@@ -94,12 +103,13 @@ impl Secrets {
 
     /// Reloads each file whenever it changes.
     pub(crate) async fn reload_on_change(&self) -> Infallible {
-        let [cluster, replica, tokens, keys] = self.files.each_ref();
+        let [cluster, replica, tokens, keys, apps] = self.files.each_ref();
         tokio::select! {
             never = self.reload_one(cluster) => never,
             never = self.reload_one(replica) => never,
             never = self.reload_one(tokens) => never,
             never = self.reload_one(keys) => never,
+            never = self.reload_one(apps) => never,
         }
     }
 
@@ -143,6 +153,10 @@ impl Secrets {
                 self.clients.set_tokens(tokens.collect());
             }
             Kind::TokenKeys => self.clients.set_keys(TokenKeys::parse(path, text)?),
+            Kind::Apps => self
+                .apps
+                .load(path, text)
+                .map_err(|reason| anyhow::anyhow!("'{}': {reason}", path.display()))?,
         }
         Ok(())
     }
@@ -156,6 +170,7 @@ impl Kind {
             Self::ReplicaSecret => "replica-secret-file",
             Self::Tokens => "token-file",
             Self::TokenKeys => "token-key-file",
+            Self::Apps => "apps-file",
         }
     }
 }

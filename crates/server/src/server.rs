@@ -31,6 +31,8 @@ use crate::secrets::Secrets;
 const AUDIT: &str = "audit";
 /// The folder of the databases' usage, in the data directory.
 const USAGE: &str = "usage";
+/// The folder of the keys of apps' issuers, in the data directory.
+const APP_KEYS: &str = "app-keys";
 
 /// Everything that a node starts from.
 #[derive(Debug)]
@@ -325,6 +327,10 @@ impl Setup<'_> {
             queries: Some(Arc::new(queries)),
             keyring: self.secrets.clients.clone(),
             signing_key: self.secrets.signing_key.clone(),
+            apps: config
+                .apps_file
+                .as_ref()
+                .map(|_| (self.secrets.apps.clone(), self.data().join(APP_KEYS))),
             urls: self.own_urls().collect(),
             origins: config.origins.clone(),
             limits: config.limits(),

@@ -96,10 +96,18 @@ impl Primary {
 
     /// Records the replicas of a cell that is about to be removed. Unless it is lost, its leader has just answered, and may run an
     /// earlier version.
-    pub(crate) async fn take_over_replicas(&self, entry: CellEntry, is_lost: bool) -> Result<(), Failure> {
+    pub(crate) async fn take_over_replicas(
+        &self,
+        entry: CellEntry,
+        is_lost: bool,
+    ) -> Result<(), Failure> {
         let cell = entry.id;
         let unlisted = |cause, epoch| {
-            vec![ReplicaRecord::of_unlisted(Unlisted { cell, cause }, epoch, entry.region.clone())]
+            vec![ReplicaRecord::of_unlisted(
+                Unlisted { cell, cause },
+                epoch,
+                entry.region.clone(),
+            )]
         };
         let no_leader =
             || Failure::unavailable(format!("cell {cell} has lost its leader: try again"));
@@ -143,13 +151,16 @@ impl Primary {
         question: Question,
     ) -> Result<Vec<ReplicaRecord>, Failure> {
         let position = *self.catalogue.catalogue_position().borrow();
-        let epoch = position.ok_or_else(|| Failure::unavailable("the node is still starting"))?.epoch;
+        let epoch = position
+            .ok_or_else(|| Failure::unavailable("the node is still starting"))?
+            .epoch;
         let cause = match epoch {
             Epoch::FIRST => UnlistedCause::Upgraded,
             _ => UnlistedCause::Recovered,
         };
         let cell = self.catalogue.directory.own();
-        let unlisted = ReplicaRecord::of_unlisted(Unlisted { cell, cause }, epoch, self.config.region.clone());
+        let unlisted =
+            ReplicaRecord::of_unlisted(Unlisted { cell, cause }, epoch, self.config.region.clone());
         match question {
             Question::List => {}
             Question::Record(replicas) => record(leader, &replicas).await?,

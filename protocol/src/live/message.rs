@@ -29,6 +29,14 @@ pub enum ClientMessage {
     },
     /// Begins to watch a query.
     Watch(WatchMessage),
+    /// Replaces a token before it expires. It has no reply, and the watches continue.
+    Token {
+        /// The watch whose token it replaces. Without one it is the socket's, which counts for all watches that have none of their own.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        id: Option<u64>,
+        /// The new token.
+        token: String,
+    },
     /// Ends a watch or a stream of changes.
     Unwatch {
         /// The client's number for it.
@@ -92,6 +100,7 @@ impl WatchMessage {
                 sql: self.sql.clone(),
                 params: parse_params(&params, form, bounds)?,
             },
+            precondition: None,
             after: self.after,
             etag: self.etag,
             patch: self.patch,

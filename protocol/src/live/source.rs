@@ -1,6 +1,7 @@
 //! The interface between the gateway and a node's watched queries.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -8,7 +9,8 @@ use async_trait::async_trait;
 use super::{Body, ETag};
 use crate::render::{Tally, ValueForm};
 use crate::{
-    Bookmark, DatabaseId, Delivered, Failure, Freshness, OnMiss, ReadContract, Statement, Why,
+    Bookmark, DatabaseId, Delivered, Failure, FailureKind, Freshness, OnMiss, ReadContract,
+    Statement, Why,
 };
 
 /// A node's watched queries. A [`DatabaseId`] is the UUID here. The gateway checks all rights.
@@ -21,6 +23,31 @@ pub trait QuerySource: Debug + Send + Sync + 'static {
     fn subscribe(&self, database: DatabaseId, form: ValueForm) -> Option<Box<dyn Subscription>>;
 }
 
+/// What belongs to the query of an end user: a statement that must succeed in every state in which the query runs.
+#[derive(PartialEq, Debug)]
+pub struct Precondition {
+    /// If SQLite refuses it, the query does not run, and fails with [`Self::unmet`]. That ends a watch.
+    pub statement: Statement,
+    /// SQLite's errors may quote other users' rows, so neither an answer nor its ETag has their text.
+    pub hides_errors: bool,
+}
+
+impl Precondition {
+    /// The text that stands for every error of SQLite.
+    pub const HIDDEN_ERROR: &str = "The statement failed";
+    const UNMET: &str = "The statement has changed";
+
+    /// Returns the failure of a query whose precondition does not hold.
+    pub fn unmet() -> Failure {
+        Failure::new(FailureKind::Gone, Self::UNMET)
+    }
+
+    /// Whether this is [`Self::unmet`].
+    pub fn is_unmet(failure: &Failure) -> bool {
+        failure.kind == FailureKind::Gone && failure.message == Self::UNMET
+    }
+}
+
 /// A read by GET.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Read {
@@ -28,6 +55,8 @@ pub struct Read {
     pub database: DatabaseId,
     /// One statement that only reads.
     pub statement: Statement,
+    /// Only the query of an end user has one.
+    pub precondition: Option<Arc<Precondition>>,
     /// The form of the values in the answer.
     pub form: ValueForm,
     /// The state must not be older than what the client's session has seen.
@@ -96,6 +125,8 @@ pub struct Watch {
     pub id: u64,
     /// One statement that only reads.
     pub statement: Statement,
+    /// Only the query of an end user has one.
+    pub precondition: Option<Arc<Precondition>>,
     /// The first answer is at this bookmark or later.
     pub after: Option<Bookmark>,
     /// Names the answer that the client has.
@@ -117,6 +148,8 @@ pub enum Update {
     Stale(String),
     /// The ids of watches, each with its share of the rows that runs have read. This is for the limits of their tokens.
     RowsRead(Vec<(u64, u64)>),
+    /// The socket's share of the processor time that the queries of end users have taken.
+    Worked(Duration),
     /// One watch has ended. The others continue.
     Refused {
         /// The client's number for the watch.

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use crate::plot::{self, Series};
 
 /// What is run, as words of this program's command line.
-const RUNS: [&[&str]; 23] = [
+const RUNS: [&[&str]; 24] = [
     &["http"],
     &["steady"],
     &["secured"],
@@ -35,6 +35,7 @@ const RUNS: [&[&str]; 23] = [
     &["on-demand"],
     &["changes"],
     &["neighbours"],
+    &["apps"],
 ];
 
 /// Connections of the rows that are drawn.

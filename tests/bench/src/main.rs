@@ -12,6 +12,7 @@
 mod agreed;
 mod all;
 mod append;
+mod apps;
 mod bank;
 mod branch;
 mod catch_up;
@@ -202,6 +203,8 @@ enum What {
     Changes(changes::Args),
     /// A quiet tenant's reads and writes beside each kind of noisy one.
     Neighbours(neighbours::Args),
+    /// End users: named reads beside plain ones, sockets that renew their tokens, and one abusive user.
+    Apps(apps::Args),
     /// Many tenants are written and read within little memory.
     Tenants(tenants::Args),
     /// All tenants are migrated and queried, beside the requests of another one.
@@ -397,6 +400,7 @@ async fn main() -> anyhow::Result<()> {
         What::Placement(args) => placement::run(args).await,
         What::Changes(args) => changes::run(args).await,
         What::Neighbours(args) => neighbours::run(args).await,
+        What::Apps(args) => apps::run(args).await,
         What::Tenants(args) => tenants::run(args).await,
         What::Rollout(args) => rollout::run(args).await,
         What::Churn(args) => churn::run(args).await,

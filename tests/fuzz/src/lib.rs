@@ -14,6 +14,8 @@
 //! | `bodies` | the bodies of the API's requests; messages between cells; SQL as the statistics show it |
 //! | `graphql` | GraphQL queries |
 //! | `config` | TOML of an operator and of a node, token files |
+//! | `statements` | files of named statements, and the arguments of their calls |
+//! | `keys` | an issuer's set of keys |
 //! | `script` | SQL as requests and imports: a copy reaches the same state, and an export imports to the same export |
 //! | `database` | `main.db`, `main.db-wal` and `positions`, changed anywhere, also with all checksums right |
 //! | `rows` | the pages from which changes of rows are decoded, changed anywhere |
@@ -30,12 +32,14 @@ mod engine;
 pub mod files;
 pub mod graphql;
 pub mod http;
+pub mod keys;
 pub mod memory;
 pub mod raft;
 pub mod rows;
 pub mod script;
 pub mod sealed;
 mod seeds;
+pub mod statements;
 pub mod stream;
 pub mod text;
 
@@ -45,7 +49,7 @@ pub use seeds::seeds;
 pub type Check = fn(&[u8]);
 
 /// Every target by its name.
-pub const TARGETS: [(&str, Check); 11] = [
+pub const TARGETS: [(&str, Check); 13] = [
     ("text", text::check),
     ("stream", stream::check),
     ("raft", raft::check),
@@ -53,6 +57,8 @@ pub const TARGETS: [(&str, Check); 11] = [
     ("bodies", bodies::check),
     ("graphql", graphql::check),
     ("config", config::check),
+    ("statements", statements::check),
+    ("keys", keys::check),
     ("script", script::check),
     ("database", database::check),
     ("rows", rows::check),

@@ -158,6 +158,18 @@ const QUESTIONS: [(&str, &str); 2] = [
     ),
 ];
 
+const STATEMENTS: &str = "-- shared: all
+-- name: notes(list text, after integer?)
+-- every: 5s
+-- returns: id text
+SELECT id FROM notes WHERE list = :list AND id > :after;
+-- name: add(list text, tags json?, image blob?)
+-- require: not_a_member
+SELECT 1 FROM members WHERE list = :list AND user = $sub;
+-- require: exists
+INSERT INTO notes VALUES (:list, :tags, :image, 'a;b');
+\0{\"list\":\"a\"}";
+const KEYS: &str = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"a","x":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"},{"kty":"EC","crv":"P-256","use":"sig","x":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA","y":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"},{"kty":"RSA","alg":"RS256","key_ops":["verify"],"n":"AMHB","e":"AQAB"}]}"#;
 const IDENTITY: &str = "node = \"00000000000000a1\"\nincarnation = \"0000000000000000000000000000001e\"\n\
                         role = \"primary\"\ncluster = \"tidemark\"\n";
 
@@ -325,6 +337,8 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         "tokens",
         b"# for the shop\nshop-token-1\n\nother-token\n".to_vec(),
     );
+    add("statements", "notes", STATEMENTS.into());
+    add("keys", "set", KEYS.into());
     for (name, text) in SCRIPTS {
         add("script", name, text.into());
     }

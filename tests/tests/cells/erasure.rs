@@ -499,7 +499,10 @@ async fn asks_to_confirm(project: &Project, uuid: &str, event: &str) -> String {
     let usage = project.fails("usage collect --no-sizes", &[]).await;
     let line = report.out.lines().find(|line| line.contains(event));
     let line = line.unwrap_or_else(|| panic!("{report:?}"));
-    assert!(usage.err.contains(line.trim_start_matches("left: ")), "{usage:?}");
+    assert!(
+        usage.err.contains(line.trim_start_matches("left: ")),
+        "{usage:?}"
+    );
     line.rsplit(' ').next().unwrap().to_owned()
 }
 
@@ -522,6 +525,8 @@ async fn reports_fail_after_each_loss_of_a_cell_until_the_operator_confirms() {
     let removed = crate::operate::cells(&cells.voters[0][0], "remove 1 --lost").await;
     removed.expect("remove the cell");
     let lost = asks_to_confirm(&project, &uuid, "cell 1 was removed as lost").await;
-    project.fails("db erase --status --forget", &[&recovered, &uuid]).await;
+    project
+        .fails("db erase --status --forget", &[&recovered, &uuid])
+        .await;
     project.ok(confirm, &[&lost, &uuid]).await;
 }

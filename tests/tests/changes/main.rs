@@ -1,5 +1,6 @@
-//! End-to-end tests of change streams, live queries, and reads that caches may keep.
+//! End-to-end tests of change streams, live queries, reads that caches may keep, and the named statements of apps.
 
+mod apps;
 mod caching;
 mod consumers;
 mod kills;

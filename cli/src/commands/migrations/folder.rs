@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use glob::{MatchOptions, Pattern};
@@ -93,20 +93,11 @@ impl Folder {
     }
 
     pub(super) fn read(&self, name: &str) -> anyhow::Result<String> {
-        let path = self.path.join(name);
-        let bytes = fs::read(&path).with_context(|| format!("read '{}'", path.display()))?;
-        // This heeds a byte-order mark. PowerShell writes UTF-16 with one.
-        let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
-        ensure!(
-            !is_malformed && !text.contains('\0'),
-            "'{}' is not text in UTF-8: save it in that encoding",
-            path.display()
-        );
-        Ok(text.into_owned())
+        read_text(&self.path.join(name))
     }
 
-    /// Creates an empty migration with the next number, and returns its path.
-    pub(super) fn create(&self, description: &str) -> anyhow::Result<PathBuf> {
+    /// Creates a migration with the next number and this SQL, and returns its path.
+    pub(super) fn create(&self, description: &str, sql: &str) -> anyhow::Result<PathBuf> {
         let description = description.trim().replace(' ', "_");
         let is_unfit = |it: char| it.is_control() || matches!(it, '/' | '\\');
         ensure!(
@@ -136,10 +127,23 @@ impl Folder {
         let now = jiff::Timestamp::from_millisecond(SystemClock.unix_ms().try_into()?)?;
         fs::create_dir_all(path.parent().unwrap_or(&self.path))
             .and_then(|()| File::create_new(&path))
-            .and_then(|mut file| writeln!(file, "-- Migration {next:04}, created {now:.0}"))
+            .and_then(|mut file| write!(file, "-- Migration {next:04}, created {now:.0}\n{sql}"))
             .with_context(|| format!("create '{}'", path.display()))?;
         Ok(path)
     }
+}
+
+/// Reads a file of SQL.
+pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
+    let bytes = fs::read(path).with_context(|| format!("read '{}'", path.display()))?;
+    // This heeds a byte-order mark. PowerShell writes UTF-16 with one.
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    ensure!(
+        !is_malformed && !text.contains('\0'),
+        "'{}' is not text in UTF-8: save it in that encoding",
+        path.display()
+    );
+    Ok(text.into_owned())
 }
 
 pub(super) fn is_searched(folder: &str) -> bool {

@@ -768,8 +768,8 @@ mod tests {
             (&["V1.5__a.sql", "R__b.sql"], "V2__add_it.sql"),
         ] {
             let (_directory, folder) = folder(files);
-            assert!(folder.create("../outside").is_err());
-            assert_eq!(folder.create("add it").unwrap(), folder.path.join(new));
+            assert!(folder.create("../outside", "").is_err());
+            assert_eq!(folder.create("add it", "").unwrap(), folder.path.join(new));
         }
     }
 

@@ -146,7 +146,7 @@ fn is_foreign_page(headers: &HeaderMap) -> bool {
 }
 
 /// Whether `authority`, of a URL, can only be this machine.
-fn is_loopback(authority: &str) -> bool {
+pub(crate) fn is_loopback(authority: &str) -> bool {
     if let Ok(address) = authority.parse::<SocketAddr>() {
         return address.ip().is_loopback();
     }
@@ -169,7 +169,7 @@ pub(super) fn unauthenticated() -> Failure {
 }
 
 /// Returns the token in the headers of a request.
-pub(super) fn header_token(headers: &HeaderMap) -> Option<&[u8]> {
+pub(crate) fn header_token(headers: &HeaderMap) -> Option<&[u8]> {
     headers
         .get(AUTHORIZATION)
         .and_then(|value| bearer(value.as_bytes()))

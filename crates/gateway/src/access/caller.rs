@@ -252,6 +252,14 @@ impl Caller<'_> {
         }
     }
 
+    /// Returns the app and the database of an end user.
+    pub(crate) fn app_and_database(&self) -> Option<(&str, &str)> {
+        let Ok(Permissions::Granted(grants)) = &self.permissions else {
+            return None;
+        };
+        Some((grants.app.as_deref()?, grants.names()?.first()?))
+    }
+
     pub(crate) fn require_template(&self) -> Result<&str, Failure> {
         self.template().ok_or_else(|| {
             let text = "The token has no template: use one that was made with --template";

@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
+use tidemark_apps::User;
 use tidemark_protocol::pattern::NamePattern;
 use tidemark_protocol::{DatabaseId, Right, Rights};
 
@@ -156,6 +157,8 @@ pub(crate) struct Grants {
     pub(super) template: Option<String>,
     /// The token has no rights on a database whose tokens were rotated more often than this.
     pub(super) generation: Option<u32>,
+    /// The token is that of an end user of this app.
+    pub(super) app: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -211,6 +214,7 @@ impl PresentedClaims {
             opens_history: history.unwrap_or(true),
             template: self.tidemark.as_ref().and_then(|own| own.template.clone()),
             generation: self.tidemark.as_ref().and_then(|own| own.generation),
+            app: None,
         }
     }
 
@@ -265,6 +269,18 @@ impl Grants {
             opens_history: true,
             template: None,
             generation: None,
+            app: None,
+        }
+    }
+
+    /// Returns the rights with which an end user's named statements run.
+    pub(super) fn of_user(user: &User) -> Self {
+        Self {
+            rights: vec![(Databases::Named(user.database.clone()), Right::Write.into())],
+            opens_history: false,
+            template: user.app.template().map(str::to_owned),
+            generation: None,
+            app: Some(user.app.name.clone()),
         }
     }
 

@@ -6,17 +6,20 @@
 //!
 //! A stream outlives its request, so it keeps the credential and checks it again. That verifies no signature unless the
 //! node's keys have changed.
+//!
+//! An end user has a credential too, but only the routes of apps can make one.
 
 use std::sync::Arc;
 
 use axum::http::request::Parts;
+use tidemark_apps::User;
 use tidemark_protocol::{Failure, FailureKind, Statement};
 
-use super::audit::Principal;
+use super::audit::{Principal, Subject};
 use super::authenticator::{header_token, unauthenticated};
 use super::keyring::Signed;
 use super::query_claim::QueryClaim;
-use super::{Caller, Owner, Permissions};
+use super::{Caller, Grants, Owner, Permissions};
 use crate::gateway::Gateway;
 use crate::metrics::Route;
 
@@ -31,9 +34,40 @@ pub(crate) struct Credential {
     signed: Result<Option<Signed>, Failure>,
     /// The token is for one query, and the statement in hand is that query.
     has_its_query: bool,
+    /// If it is an end user's, `signed` is a refusal.
+    user: Option<(Arc<User>, Arc<Grants>)>,
 }
 
 impl Credential {
+    /// Returns a credential that opens nothing, even at a node that asks for no tokens.
+    pub(crate) fn none() -> Self {
+        Self {
+            token: None,
+            version: 0,
+            who: Principal::Unauthenticated,
+            signed: Err(Failure::new(FailureKind::Unauthenticated, "")),
+            has_its_query: false,
+            user: None,
+        }
+    }
+
+    /// Returns the credential of an end user. The caller must run nothing with it but the app's named statements.
+    pub(crate) fn of_user(token: &str, user: User) -> Self {
+        let name = format!("{}/{}", user.app.name, user.subject);
+        let subject = Subject::new(Some(&name), None, Owner::of(&format!("user {name}")));
+        let grants = Arc::new(Grants::of_user(&user));
+        Self {
+            token: Some(token.into()),
+            who: Principal::Token(Arc::new(subject)),
+            user: Some((Arc::new(user), grants)),
+            ..Self::none()
+        }
+    }
+
+    pub(crate) fn user(&self) -> Option<&Arc<User>> {
+        self.user.as_ref().map(|(user, _)| user)
+    }
+
     /// Returns the credential for running `statement`. If the token is for another query, every use of the result fails.
     #[must_use]
     pub(crate) fn for_query(mut self, statement: &mut Statement) -> Self {
@@ -72,7 +106,7 @@ impl Credential {
 
     /// Whether the token's rights reach past states too.
     pub(crate) fn opens_history(&self) -> bool {
-        !matches!(&self.signed, Ok(Some(signed)) if !signed.opens_history())
+        self.user.is_none() && !matches!(&self.signed, Ok(Some(signed)) if !signed.opens_history())
     }
 
     /// Returns when the token expires, in milliseconds since 1970.
@@ -127,6 +161,7 @@ impl Gateway {
             who,
             signed,
             has_its_query: false,
+            user: None,
         }
     }
 
@@ -137,6 +172,10 @@ impl Gateway {
     }
 
     fn permissions(&self, credential: &Credential) -> Result<Permissions, Failure> {
+        if let Some((user, grants)) = &credential.user {
+            user.check(self.environment.clock.unix_ms())?;
+            return Ok(Permissions::Granted(Arc::clone(grants)));
+        }
         match self.valid(credential)? {
             Some(signed) if credential.has_its_query => Ok(signed.query_permissions()),
             Some(signed) => signed.permissions(),

@@ -21,6 +21,7 @@ pub(crate) fn required_right(route: Route) -> Right {
         | Route::Changes
         | Route::Live
         | Route::CachedQuery
+        | Route::Call
         | Route::Status => Right::Read,
         Route::Import => Right::Write,
         Route::Create

@@ -18,6 +18,8 @@ pub(crate) use tidemark_router::http::{HEALTH, READY, no_database};
 
 /// The prefix of Tidemark's additions to D1's API.
 pub(crate) const OWN: &str = "/tidemark/v1/";
+/// The prefix of the only routes that end users' tokens open.
+pub(crate) const APPS: &str = "/tidemark/v1/apps/";
 
 /// Names the database, for libSQL's clients that can send it.
 const NAMESPACE: HeaderName = HeaderName::from_static("x-namespace");

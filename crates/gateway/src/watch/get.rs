@@ -30,7 +30,9 @@ use tidemark_router::forwarder::Outgoing;
 use tidemark_router::trace;
 use tidemark_router::{Attempt, Routable};
 
-use self::cache_control::{CacheControl, Lifetime};
+pub(crate) use self::cache_control::CacheControl;
+use self::cache_control::Lifetime;
+pub(crate) use self::parameters::contract;
 use self::parameters::{Parameters, Query};
 use super::tokens::check_restrictions;
 use crate::access::{Caller, Credential};
@@ -143,6 +145,7 @@ impl Routable for Get<'_> {
         let read = Read {
             database,
             statement: self.query.statement.clone(),
+            precondition: None,
             form: options.form,
             read: options.read,
             freshness: options.freshness,
@@ -181,11 +184,7 @@ impl Routable for Get<'_> {
     }
 
     fn suits_a_copy(&self, options: &RequestOptions) -> bool {
-        options.read != ReadContract::FirstPrimary
-            && matches!(
-                options.freshness,
-                Freshness::Any | Freshness::MaxStaleness(_)
-            )
+        suits_a_copy(options)
     }
 }
 
@@ -249,22 +248,7 @@ impl Get<'_> {
             statistics.count(database, &query, &answer.tally, bytes, now_ms);
         }
         let control = self.cache_control(&answer);
-        let Body { json, etag } = answer.body;
-        // After a 304 without a lifetime, nginx would give its copy the old lifetime once more.
-        let mut response = if control != CacheControl::NoStore && self.client_has(etag) {
-            let mut response = Response::default();
-            *response.status_mut() = StatusCode::NOT_MODIFIED;
-            response
-        } else {
-            envelope::json(StatusCode::OK, json.into())
-        };
-        let headers = response.headers_mut();
-        headers.insert(ETAG, weak(etag));
-        headers.insert(CACHE_CONTROL, control.header());
-        headers.insert(VARY, control.vary());
-        envelope::note_bookmark(&mut response, &answer.bookmark);
-        envelope::note_delivered(&mut response, answer.delivered);
-        response
+        respond(self.head, answer, control)
     }
 
     fn cache_control(&self, answer: &ReadAnswer) -> CacheControl {
@@ -288,11 +272,40 @@ impl Get<'_> {
         let now_ms = self.gateway.environment.clock.unix_ms();
         lifetime.within(expiry_ms.saturating_sub(now_ms) / 1000)
     }
+}
 
-    fn client_has(&self, etag: ETag) -> bool {
-        let mut tags = header::list(&self.head.headers, IF_NONE_MATCH);
-        tags.any(|tag| tag == "*" || tag.parse() == Ok(etag))
-    }
+/// Whether a replica's copy could answer a read by GET with these options.
+pub(crate) fn suits_a_copy(options: &RequestOptions) -> bool {
+    options.read != ReadContract::FirstPrimary
+        && matches!(
+            options.freshness,
+            Freshness::Any | Freshness::MaxStaleness(_)
+        )
+}
+
+/// Returns the rows, or 304 if the client has them.
+pub(crate) fn respond(head: &Parts, answer: ReadAnswer, control: CacheControl) -> Response {
+    let Body { json, etag } = answer.body;
+    // After a 304 without a lifetime, nginx would give its copy the old lifetime once more.
+    let mut response = if control != CacheControl::NoStore && client_has(head, etag) {
+        let mut response = Response::default();
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+        response
+    } else {
+        envelope::json(StatusCode::OK, json.into())
+    };
+    let headers = response.headers_mut();
+    headers.insert(ETAG, weak(etag));
+    headers.insert(CACHE_CONTROL, control.header());
+    headers.insert(VARY, control.vary());
+    envelope::note_bookmark(&mut response, &answer.bookmark);
+    envelope::note_delivered(&mut response, answer.delivered);
+    response
+}
+
+fn client_has(head: &Parts, etag: ETag) -> bool {
+    let mut tags = header::list(&head.headers, IF_NONE_MATCH);
+    tags.any(|tag| tag == "*" || tag.parse() == Ok(etag))
 }
 
 fn weak(etag: ETag) -> HeaderValue {

@@ -17,6 +17,9 @@ use tidemark_protocol::live::{ETag, WatchMessage};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
 
+pub(crate) use self::socket::user::of_app;
+#[cfg(feature = "fuzzing")]
+pub(super) use self::socket::user::parse as parse_of_user;
 use self::watches::Watches;
 use super::message::Message;
 use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
@@ -102,7 +105,7 @@ async fn begin(
     }
     let database = watches.search.uuid;
     let response = match upgrade {
-        Some(upgrade) => socket::upgrade(upgrade, watches, credential.clone()),
+        Some(upgrade) => socket::upgrade(upgrade, watches, credential.clone(), None),
         None => one_query(watches, head, &options).await?,
     };
     Ok(stay_open(response, permit, database))

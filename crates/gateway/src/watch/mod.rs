@@ -38,6 +38,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         }
         Ok(_) | Err(_) => {}
     }
+    let _ = str::from_utf8(bytes).map(live::parse_of_user);
     let bytes = bytes::Bytes::copy_from_slice(bytes);
     let _ = (
         relay::unseal(bytes.clone()),

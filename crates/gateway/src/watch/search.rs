@@ -23,7 +23,7 @@ use super::relay::Relay;
 use crate::access::{Caller, Credential, entry_region, is_suspension};
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
-use crate::http::paths::{OWN, no_database};
+use crate::http::paths::{APPS, OWN, no_database};
 use crate::metrics::Route;
 use crate::usage;
 
@@ -295,8 +295,8 @@ async fn try_once<O: Open>(
     let mut opening = Opening::new(&gateway, caller, &database, &wanted, &credential)?;
     opening.skips_copy = skips_copy;
     caller.check_token()?;
-    // On a socket, the token may have come in a message.
-    if caller.template().is_some() {
+    // On a socket, the token may have come in a message. A subscriber that knows the UUID has had its database.
+    if caller.template().is_some() && database.parse::<DatabaseId>().is_err() {
         crate::templates::on_first_use(&gateway, caller, &opening.head).await?;
     }
     let routed = opening.route(&options).await;
@@ -322,7 +322,10 @@ impl<'o, O: Open> Opening<'o, O> {
         wanted: &'o O,
         credential: &Credential,
     ) -> Result<Self, Failure> {
-        let mut request = Request::get(format!("{OWN}databases/{database}/{}", wanted.path()));
+        let mut request = Request::get(match credential.user() {
+            Some(user) => format!("{APPS}{}/live", user.app.name),
+            None => format!("{OWN}databases/{database}/{}", wanted.path()),
+        });
         if let Some(token) = credential.token() {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }

@@ -1,13 +1,14 @@
 //! Counts the subscriptions of each token, and ends them when the token is no longer valid or their database is suspended.
 //!
 //! One task checks each token twice a second, however many subscribers share it. It runs only while there are any. It also
-//! ends all subscriptions when the server stops.
+//! ends all subscriptions when the server stops. End users have too many tokens for that, so their sockets check their own.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidemark_apps::Permit;
 use tidemark_protocol::Failure;
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
@@ -48,10 +49,19 @@ struct Subscription {
 
 /// One socket, watch or stream of a token.
 pub(super) struct Registration {
-    token: Arc<Token>,
-    subscription: Arc<Subscription>,
-    number: u64,
     credential: Credential,
+    count: Count,
+}
+
+enum Count {
+    Token {
+        token: Arc<Token>,
+        subscription: Arc<Subscription>,
+        number: u64,
+    },
+    User {
+        _permit: Permit,
+    },
 }
 
 impl Registration {
@@ -93,12 +103,22 @@ impl Registration {
         });
         subscriptions.insert(number, Arc::clone(&subscription));
         let token = Arc::clone(token);
-        Ok(Self {
+        let count = Count::Token {
             token,
             subscription,
             number,
-            credential,
-        })
+        };
+        Ok(Self { credential, count })
+    }
+
+    pub(super) fn of_user(credential: Credential, permit: Permit) -> Self {
+        let count = Count::User { _permit: permit };
+        Self { credential, count }
+    }
+
+    /// Takes another token of the same user.
+    pub(super) fn renew_user(&mut self, credential: &Credential) {
+        self.credential.clone_from(credential);
     }
 
     pub(super) fn credential(&self) -> Credential {
@@ -107,13 +127,20 @@ impl Registration {
 
     /// Fails once the subscription must end.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        self.subscription.failure.get().cloned().map_or(Ok(()), Err)
+        match &self.count {
+            Count::Token { subscription, .. } => {
+                subscription.failure.get().cloned().map_or(Ok(()), Err)
+            }
+            Count::User { .. } => Ok(()),
+        }
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.token.subscriptions.lock().remove(&self.number);
+        if let Count::Token { token, number, .. } = &self.count {
+            token.subscriptions.lock().remove(number);
+        }
     }
 }
 

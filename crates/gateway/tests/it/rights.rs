@@ -27,9 +27,11 @@ enum Needs {
     Never,
     /// The cluster's secret. A node of one role alone has it, and no token opens it.
     Secret,
+    /// The token of an app's user. This node has no apps, and the tests of whole clusters have.
+    User,
 }
 
-use Needs::{Everywhere, Never, Nothing, Secret, Token};
+use Needs::{Everywhere, Never, Nothing, Secret, Token, User};
 const READ: Needs = Needs::Right(Right::Read);
 const WRITE: Needs = Needs::Right(Right::Write);
 const SCHEMA: Needs = Needs::Right(Right::Schema);
@@ -47,7 +49,7 @@ const FROM_TEMPLATE: &str = r#"{"name":"shop-2","template":"shop"}"#;
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the description, below [`DATABASES`] where it begins with a dot, with a body that it understands.
-const TABLE: [(&str, &str, &str, Needs); 86] = [
+const TABLE: [(&str, &str, &str, Needs); 89] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -176,6 +178,9 @@ const TABLE: [(&str, &str, &str, Needs); 86] = [
     ("POST", "/tidemark/v1/databases", FROM_TEMPLATE, Needs::Copy),
     // None of these tokens has a template.
     ("PUT", "/tidemark/v1/databases/{database}", "", Never),
+    ("GET", "/tidemark/v1/apps/{app}/call/{name}", "", User),
+    ("POST", "/tidemark/v1/apps/{app}/call/{name}", "", User),
+    ("PUT", "/tidemark/v1/apps/{app}/database", "", User),
     ("GET", "/tidemark/v1/tokens/revoked", "", Everywhere),
     (
         "POST",
@@ -324,7 +329,7 @@ async fn each_token_opens_what_it_says_and_nothing_else() {
         for kind in kinds(&key) {
             let expected = match (needs, kind.rights) {
                 (Nothing, _) => 0,
-                (Secret, _) => 404,
+                (Secret | User, _) => 404,
                 (_, None) => 401,
                 (Never, Some(_)) => 403,
                 (Needs::Right(right), Some(rights)) if !rights.has(*right) => 403,
@@ -359,7 +364,7 @@ async fn token_for_one_query_opens_no_other_route() {
     let claim = QueryClaim::new(KNOWN.parse().unwrap(), "select 1");
     let token = key.sign_query(&Claims::default(), &claim);
     for (row, (method, of, _, needs)) in TABLE.iter().enumerate() {
-        if !matches!(needs, Nothing | Secret) {
+        if !matches!(needs, Nothing | Secret | User) {
             let got = ask(&server, Some(&token), row, KNOWN).await;
             assert_eq!(got.status, 403, "{method} {of}: {}", got.text());
         }
@@ -452,7 +457,7 @@ async fn token_without_history_opens_the_present_and_no_past_state() {
     for (row, (method, of, body, needs)) in TABLE.iter().enumerate() {
         let server = server(&key).await;
         let ask = || ask(&server, Some(&token), row, KNOWN);
-        let is_past = *needs != Never
+        let is_past = !matches!(needs, Never | User)
             && (*body == FROM_TEMPLATE || of_the_past.iter().any(|word| of.contains(word)));
         assert_eq!(is_refused(ask()).await, is_past, "{method} {of}");
         if of.contains("/query") || of.ends_with("/raw") || of.ends_with("/export") {

@@ -48,6 +48,8 @@ macro_rules! settings {
             $(pub $field: $type,)*
             /// The program that converts files for imports and exports. No setting changes it. `None`: the node converts nothing.
             pub converter: Option<PathBuf>,
+            /// The apps also accept test users, whose key is derived from this. No setting changes it.
+            pub test_users: Option<Secret>,
             /// How many nodes divide the file handles of this process. No setting changes it.
             pub nodes_in_process: usize,
             /// Replaces the defaults of a voter's log. No setting changes it.
@@ -58,7 +60,7 @@ macro_rules! settings {
 
         impl Default for Config {
             fn default() -> Self {
-                Self { $($field: $default,)* converter: None, nodes_in_process: 1, log_bounds: None, watch_bounds: None }
+                Self { $($field: $default,)* converter: None, test_users: None, nodes_in_process: 1, log_bounds: None, watch_bounds: None }
             }
         }
 
@@ -224,6 +226,12 @@ settings! {
     #[arg(long, env = "TIDEMARK_TOKEN_AUDIENCE", value_name = "AUDIENCE", value_delimiter = ',')]
     #[serde(deserialize_with = "one_or_several")]
     token_audience: Vec<String> => token_audiences: Vec<String> = Vec::new();
+
+    /// File of the apps whose end users call named statements
+    ///
+    /// Give every node the same file. The node reads it again when it changes.
+    #[arg(long, env = "TIDEMARK_APPS_FILE", value_name = "FILE", hide_short_help = true)]
+    apps_file: PathBuf => apps_file: Option<PathBuf> = None;
 
     /// The secret itself; prefer --cluster-secret-file
     #[arg(long, env = "TIDEMARK_CLUSTER_SECRET", hide_env_values = true, value_name = "SECRET")]

@@ -27,6 +27,8 @@ pub(crate) enum Problem {
         "allow-origin: * without a token lets every web page use this node: name the origins, or set token-file"
     )]
     OpenToAllPages,
+    #[error("apps-file: is set and no token is, so users could also run any SQL: set token-file")]
+    AppsWithoutTokens,
     #[error(
         "listen: {listen} can be reached from other machines and no cluster secret is set: anybody \
          could follow the databases; set cluster-secret-file, or listen on a loopback address"
@@ -133,6 +135,9 @@ impl Config {
         let is_open = self.is_open();
         if is_open && self.origins.iter().any(Origin::is_any) {
             problems.push(Problem::OpenToAllPages);
+        }
+        if is_open && self.apps_file.is_some() && self.test_users.is_none() {
+            problems.push(Problem::AppsWithoutTokens);
         }
         if !listen.ip().is_loopback() {
             if is_open {

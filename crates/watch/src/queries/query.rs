@@ -1,12 +1,13 @@
 //! A query as the key of the table, and its answer.
 
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 use tidemark_protocol::d1::ErrorItem;
-use tidemark_protocol::live::{Body, ETag};
+use tidemark_protocol::live::{Body, ETag, Precondition};
 use tidemark_protocol::render::{Tally, ValueForm};
 use tidemark_protocol::sql::tokens;
-use tidemark_protocol::{Failure, PageNo, Position, Statement, Value};
+use tidemark_protocol::{Failure, FailureKind, PageNo, Position, Statement, Value};
 use tokio::time::Instant;
 
 /// About the memory of an entry, besides its SQL, its body and its pages.
@@ -17,6 +18,7 @@ const PAGE_BYTES: usize = 32;
 /// All that selects an answer in one state.
 pub(crate) struct Query {
     pub(super) statement: Statement,
+    pub(super) precondition: Option<Arc<Precondition>>,
     pub(super) form: ValueForm,
 }
 
@@ -62,6 +64,10 @@ impl PartialEq for Query {
         self.form == other.form
             && self.statement.sql == other.statement.sql
             && self.params().eq(other.params())
+            && match (&self.precondition, &other.precondition) {
+                (Some(one), Some(other)) => Arc::ptr_eq(one, other) || one == other,
+                (one, other) => one.is_none() && other.is_none(),
+            }
     }
 }
 
@@ -96,13 +102,24 @@ impl Answer {
         self.body.json.len() + self.pages.len() * PAGE_BYTES
     }
 
+    /// Returns the failure that ends its watches, if the query's precondition does not hold.
+    pub(super) fn unmet(&self) -> Option<&Failure> {
+        self.error
+            .as_deref()
+            .filter(|it| Precondition::is_unmet(it))
+    }
+
     pub(super) fn needs_interval(&self) -> bool {
         self.is_volatile || self.is_slow
     }
 }
 
-pub(super) fn error_body(failure: &Failure) -> Body {
-    let json = serde_json::json!({ "error": ErrorItem::from(failure) }).to_string();
+pub(super) fn error_body(failure: &Failure, precondition: Option<&Precondition>) -> Body {
+    let mut error = ErrorItem::from(failure);
+    if failure.kind == FailureKind::Sql && precondition.is_some_and(|it| it.hides_errors) {
+        Precondition::HIDDEN_ERROR.clone_into(&mut error.message);
+    }
+    let json = serde_json::json!({ "error": error }).to_string();
     Body {
         etag: ETag::of(json.as_bytes()),
         json: json.into(),

@@ -72,6 +72,7 @@ pub(super) async fn answer(
         shared,
         query: Arc::new(Query {
             statement,
+            precondition: request.precondition.take(),
             form: request.form,
         }),
         at,
@@ -195,6 +196,7 @@ impl Reader<'_> {
         let needs_interval = self.needs_interval || self.query.may_be_pragma();
         socket.watch(Watch {
             statement: self.query.statement.clone(),
+            precondition: self.query.precondition.clone(),
             after: Some(last.bookmark),
             etag: Some(last.body.etag),
             every: needs_interval.then(|| POLL_EVERY.max(self.shared.config.every_min)),
@@ -207,7 +209,7 @@ impl Reader<'_> {
                     return Ok(());
                 }
                 Update::Stale(_) if self.request.on_miss != OnMiss::Stale => break,
-                Update::State(_) | Update::Stale(_) => {}
+                Update::State(_) | Update::Stale(_) | Update::Worked(_) => {}
                 Update::RowsRead(shares) => {
                     self.tally.rows_read += shares.iter().map(|(_, rows)| rows).sum::<u64>();
                 }
@@ -319,8 +321,8 @@ async fn run_alone(
         let has_run = kept.is_none();
         let answer = match kept {
             Some(answer) => answer,
-            None => runner.run(&query, |view, sink| {
-                view.read_tracked_in(permit, run_max, &query.statement, sink)
+            None => runner.run(&query, |view, statement, sink| {
+                view.read_tracked_in(permit, run_max, statement, sink)
             })?,
         };
         Ok(Found {

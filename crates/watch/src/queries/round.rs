@@ -149,10 +149,13 @@ impl Round {
             limit = time_max.min(2 * limit);
             let control = Control::until(Instant::now() + limit);
             let (ran, worked) = timed(|| {
-                self.runner.run(&due.query, |view, sink| {
-                    view.read_tracked(&due.query.statement, &control, sink)
+                self.runner.run(&due.query, |view, statement, sink| {
+                    view.read_tracked(statement, &control, sink)
                 })
             });
+            if due.query.precondition.is_some() {
+                self.runner.database.table.lock().charge_time(id, worked);
+            }
             match ran {
                 Err(ReadError::Deadline) if worked > work_max => return Ok(None),
                 Err(ReadError::Deadline) if limit < time_max => {}

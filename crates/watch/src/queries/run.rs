@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tidemark_engine::{ReadError, Tracked, View};
 use tidemark_host::os::thread_time;
-use tidemark_protocol::live::Body;
+use tidemark_protocol::live::{Body, Precondition};
 use tidemark_protocol::render::{AnswerBounds, AnswerLimit, Renderer, RowShape, ServedBy};
-use tidemark_protocol::{Failure, FailureKind, Position};
+use tidemark_protocol::{Failure, FailureKind, Position, Statement};
 use tokio::time::Instant;
 
 use super::database::WatchedDatabase;
@@ -91,7 +91,7 @@ impl Runner {
     pub(super) fn run(
         &self,
         query: &Arc<Query>,
-        read: impl FnOnce(&View, &mut Renderer) -> Tracked,
+        read: impl Fn(&View, &Statement, &mut Renderer) -> Tracked,
     ) -> Result<Arc<Answer>, ReadError> {
         let shared = &self.database.shared;
         let max = shared.config.answer_bytes_max;
@@ -103,9 +103,25 @@ impl Runner {
             region: String::new(),
             primary: false,
         };
-        let mut sink = Renderer::new(RowShape::Arrays, query.form, bounds, &served_by);
+        let renderer = || Renderer::new(RowShape::Arrays, query.form, bounds, &served_by);
+        let (mut sink, mut is_unmet) = (renderer(), false);
         shared.metrics.runs.inc();
-        let (tracked, worked) = timed(|| read(&self.view, &mut sink));
+        let (tracked, worked) = timed(|| {
+            let Some(precondition) = &query.precondition else {
+                return read(&self.view, &query.statement, &mut sink);
+            };
+            let first = read(&self.view, &precondition.statement, &mut renderer());
+            is_unmet = first.result.is_err();
+            if is_unmet {
+                return first;
+            }
+            let mut tracked = read(&self.view, &query.statement, &mut sink);
+            tracked.is_volatile |= first.is_volatile;
+            tracked.pages.extend(first.pages);
+            tracked.pages.sort_unstable();
+            tracked.pages.dedup();
+            tracked
+        });
         #[cfg(test)]
         let worked = worked + super::tests::cold_time();
         let rendered = sink.finish();
@@ -120,13 +136,20 @@ impl Runner {
                     .iter()
                     .any(|code| error.code.starts_with(code)) =>
             {
-                Err(error.into())
+                Err(if is_unmet {
+                    Precondition::unmet()
+                } else {
+                    error.into()
+                })
             }
             Err(error) => return Err(error),
         };
         let (body, error) = match body {
             Ok(body) => (body, None),
-            Err(failure) => (error_body(&failure), Some(Box::new(failure))),
+            Err(failure) => (
+                error_body(&failure, query.precondition.as_deref()),
+                Some(Box::new(failure)),
+            ),
         };
         let pages = if tracked.pages.len() > shared.config.pages_max {
             [ANY, SCHEMA].into()

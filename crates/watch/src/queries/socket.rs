@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_protocol::live::{ETag, State, Subscription, Update, Watch};
@@ -95,6 +96,7 @@ impl Subscription for Socket {
         let Watch {
             id,
             statement,
+            precondition,
             after,
             etag,
             patch,
@@ -112,6 +114,7 @@ impl Subscription for Socket {
         after.map_or(Ok(()), |after| self.verify(after))?;
         let query = Arc::new(Query {
             statement,
+            precondition,
             form: self.form,
         });
         query.check_single()?;
@@ -174,14 +177,17 @@ impl Subscription for Socket {
                 self.charge()
             };
             if let Some(update) = charge.or_else(|| self.update()).or_else(|| self.charge()) {
-                self.has_charged = matches!(update, Update::RowsRead(_));
+                self.has_charged = matches!(update, Update::RowsRead(_) | Update::Worked(_));
                 match &update {
                     Update::Refused { id, .. } => self.unwatch(*id),
                     Update::State(_) | Update::Stale(_) => {
                         self.said_stale |= matches!(update, Update::Stale(_));
                         self.heartbeat = database.shared.heartbeats.next();
                     }
-                    Update::RowsRead(_) | Update::Forward(_) | Update::Failed(_) => {}
+                    Update::RowsRead(_)
+                    | Update::Worked(_)
+                    | Update::Forward(_)
+                    | Update::Failed(_) => {}
                 }
                 return update;
             }
@@ -227,8 +233,21 @@ impl Socket {
         })
     }
 
-    /// Takes the rows that were read for its watches, if there are any.
+    /// Takes the time that its watches have cost, or else the rows that were read for them, if there are any.
     fn charge(&mut self) -> Option<Update> {
+        let times = self
+            .watches
+            .values_mut()
+            .map(|watched| match &mut watched.source {
+                Source::Rounds(watcher) => {
+                    Duration::from_micros(watcher.worked_us.swap(0, Ordering::Relaxed))
+                }
+                Source::Interval(interval) => std::mem::take(&mut interval.worked),
+            });
+        let worked: Duration = times.sum();
+        if !worked.is_zero() {
+            return Some(Update::Worked(worked));
+        }
         let shares = self
             .watches
             .iter_mut()
@@ -321,6 +340,9 @@ impl Socket {
                     Err(failure) => return Err((id, failure)),
                 },
             };
+            if let Some(failure) = answer.unmet() {
+                return Err((id, failure.clone()));
+            }
             if watched.is_answered && watched.etag == Some(answer.body.etag) {
                 continue;
             }

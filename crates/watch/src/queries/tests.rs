@@ -167,6 +167,7 @@ impl Fixture {
         Read {
             database: self.node.id,
             statement: statement(sql),
+            precondition: None,
             form: ValueForm::Exact,
             read: ReadContract::FirstUnconstrained,
             freshness: Freshness::Any,
@@ -240,7 +241,7 @@ fn afresh(node: &TestNode, sql: &str) -> Body {
         .read(&[statement(sql)], &control(), &mut sink)
     {
         Ok(_) => Body::from_results(&sink.finish().results).unwrap(),
-        Err(ReadError::Sql(error)) => error_body(&error.into()),
+        Err(ReadError::Sql(error)) => error_body(&error.into(), None),
         Err(error) => panic!("{sql}: {error}"),
     }
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use tidemark_gateway::{Claims, SigningKey};
 use tidemark_protocol::Right;
-use tidemark_tests::{Cell, Cells, Description, Node, Reply, wait};
+use tidemark_tests::{Cell, Cells, Description, Issuer, Node, Reply, wait};
 
 use crate::PROGRAM;
 
@@ -417,6 +417,7 @@ async fn everything_that_is_described_succeeds_as_described() {
     }
     moves(&mut walk).await;
     templates(&mut walk).await;
+    apps(&mut walk).await;
     the_cell(&mut walk, &cell, leader).await;
     // A fault of a server's own is not had for the asking.
     let of_the_cell = |status: u16, path: &str| {
@@ -462,6 +463,37 @@ async fn templates(walk: &mut Walk) {
     ] {
         let headers = [("authorization", token.as_str())];
         walk.ask(&cells.voters[0][0], method, path, &headers, body)
+            .await;
+    }
+}
+
+async fn apps(walk: &mut Walk) {
+    let issuer = Issuer::new(&[(
+        "shop",
+        &format!(
+            "database = 'of-{{sub}}'\ntemplate = 'shop'\n{}",
+            Issuer::NO_LIMITS
+        ),
+    )]);
+    let [apps, owner] = issuer.flags();
+    let cells = Cells::with_flags(PROGRAM, &[("ENAM", 1)], &[&apps, &owner]).await;
+    let node = &cells.voters[0][0];
+    let view = json!({ "sql": Issuer::view_of("-- name: me\nSELECT $sub") });
+    for (path, body) in [
+        (D, json!({ "name": "shop" })),
+        (&format!("{D}/shop/query"), view),
+    ] {
+        walk.ask(node, Method::POST, path, &[Issuer::OWNER], body.to_string())
+            .await;
+    }
+    let bearer = format!("Bearer {}", issuer.sign(&json!({ "sub": "ada" })));
+    for (method, rest) in [
+        (Method::PUT, "database"),
+        (Method::GET, "call/me"),
+        (Method::POST, "call/me"),
+    ] {
+        let path = format!("/tidemark/v1/apps/shop/{rest}");
+        walk.ask(node, method, &path, &[("authorization", &bearer)], "")
             .await;
     }
 }

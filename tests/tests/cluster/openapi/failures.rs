@@ -357,6 +357,9 @@ async fn every_failure_that_is_described_occurs() {
         if path.starts_with(tidemark_protocol::cell::CELL_PATH) {
             continue; // Has no kinds: the tests of whole cells ask there.
         }
+        if path.starts_with("/tidemark/v1/apps/") {
+            continue; // Needs named statements: the suite `changes` compares the answers of real nodes.
+        }
         for (status, kinds) in description.answers(operation) {
             if kinds.is_empty() && status >= 400 && path != "/ready" {
                 wrong.push(format!("{operation:?} {status}: no kinds"));

@@ -176,6 +176,34 @@ impl SqliteFile {
         done
     }
 
+    /// Runs SQL as one transaction, in a file that was [created](Self::create) here. It checks no foreign keys.
+    pub fn run<S: ResultSink>(
+        &mut self,
+        sql: &str,
+        rules: Rules,
+        sink: &mut S,
+    ) -> Result<(), String> {
+        let control = Control::until(Instant::now() + FOREVER);
+        let options = RunOptions::new(Access::Write, rules, &control);
+        let ran = self
+            .sql
+            .begin_write()
+            .map_err(RunError::Storage)
+            .and_then(|()| {
+                let ran = self.sql.run(Texts::of_file(sql), options, sink)?;
+                self.sql.commit(ran.count - 1)
+            });
+        let reset = self
+            .sql
+            .roll_back()
+            .and_then(|()| self.sql.reset_settings());
+        match ran.and(reset.map_err(RunError::Storage)) {
+            Ok(()) => Ok(()),
+            Err(RunError::Sql(error)) => Err(error.message),
+            Err(error) => Err(describe(error).to_string()),
+        }
+    }
+
     pub fn read<S: ResultSink>(&mut self, sql: &str, sink: &mut S) -> Result<(), FileError> {
         let control = Control::until(Instant::now() + FOREVER);
         let statement = without_params(sql);

@@ -64,7 +64,11 @@ impl Caller<'_> {
             false => self.check(database, Right::Read),
         };
         let allowed = allowed.and_then(|()| self.check_freshness(request.freshness));
-        request.run_max = self.guard.sql_time_max;
+        request.run_max = request
+            .run_max
+            .into_iter()
+            .chain(self.guard.sql_time_max)
+            .min();
         // Only writes are remembered: a token that cannot write would get the answer to another token's write.
         request.call.request.take_if(|_| !rights.has(Right::Write));
         let done = if_allowed(allowed, move || self.guard.node.execute(request));

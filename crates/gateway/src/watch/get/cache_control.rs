@@ -8,7 +8,7 @@ use crate::access::QueryClaim;
 const SECONDS_MAX: u64 = 365 * 24 * 3600;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum CacheControl {
+pub(crate) enum CacheControl {
     NoStore,
     /// Only the client's own cache may keep it, and must ask before each use.
     Private,
@@ -46,7 +46,7 @@ impl CacheControl {
 
 /// How long a shared cache may serve an answer, in seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Lifetime {
+pub(crate) struct Lifetime {
     fresh: u64,
     /// The time after `fresh` in which it may serve the answer while it asks again.
     stale: u64,

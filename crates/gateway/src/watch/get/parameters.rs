@@ -11,7 +11,9 @@ use axum::http::request::Parts;
 use tidemark_protocol::d1::{invalid_property, parse_params};
 use tidemark_protocol::live::ETag;
 use tidemark_protocol::render::ValueForm;
-use tidemark_protocol::{Failure, FailureKind, Freshness, ReadContract, Statement, headers};
+use tidemark_protocol::{
+    Bookmark, Failure, FailureKind, Freshness, ReadContract, Statement, headers,
+};
 
 use crate::http::crc;
 use crate::http::options::RequestOptions;
@@ -137,21 +139,29 @@ impl<'u> Parameters<'u> {
         }
         let after = parsed("after", &self.after);
         let after = after.map_err(|it| Failure::new(FailureKind::BadBookmark, it.message))?;
-        options.read = match (options.read, after.map(ReadContract::Bookmark)) {
-            // Unlike a POST, a GET without a session is answered by the node that was asked.
-            (ReadContract::Primary, None) => ReadContract::FirstUnconstrained,
-            (session, None) => session,
-            (ReadContract::Primary | ReadContract::FirstUnconstrained, Some(after)) => after,
-            (session, Some(after)) if session == after => after,
-            (ReadContract::FirstPrimary | ReadContract::Bookmark(_), Some(_)) => {
-                return Err(invalid_property(
-                    "after",
-                    "differs from the session in the headers",
-                ));
-            }
-        };
+        options.read = contract(options.read, after)?;
         Ok(options)
     }
+}
+
+/// Returns the contract of a GET, from the session in its headers and `after=` in its URL.
+pub(crate) fn contract(
+    session: ReadContract,
+    after: Option<Bookmark>,
+) -> Result<ReadContract, Failure> {
+    Ok(match (session, after.map(ReadContract::Bookmark)) {
+        // Unlike a POST, a GET without a session is answered by the node that was asked.
+        (ReadContract::Primary, None) => ReadContract::FirstUnconstrained,
+        (session, None) => session,
+        (ReadContract::Primary | ReadContract::FirstUnconstrained, Some(after)) => after,
+        (session, Some(after)) if session == after => after,
+        (ReadContract::FirstPrimary | ReadContract::Bookmark(_), Some(_)) => {
+            return Err(invalid_property(
+                "after",
+                "differs from the session in the headers",
+            ));
+        }
+    })
 }
 
 fn parsed<T: FromStr<Err: Display>>(name: &str, text: &Text<'_>) -> Result<Option<T>, Failure> {

@@ -5,8 +5,11 @@
 //! Trap: a node has many idle sockets. The task keeps no head of a request, which would pin the server's read buffer, and boxes
 //! what it seldom needs.
 
+pub(super) mod user;
+
 use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,10 +19,11 @@ use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use tidemark_apps::App;
 use tidemark_protocol::Failure;
 use tidemark_protocol::d1::malformed;
 use tidemark_protocol::live::{ClientMessage, MESSAGE_BYTES_MAX, WatchMessage};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data};
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message as Frame};
 
@@ -45,10 +49,22 @@ struct Connection {
     credential: Credential,
     /// The first message has come. A `state` before it would not cover the watches that another node hands over.
     has_begun: bool,
+    /// The socket is for an end user of this app, and takes only the messages of [`user`].
+    app: Option<Arc<App>>,
+}
+
+enum Outgoing {
+    OfWatches(Message),
+    Json(Bytes),
 }
 
 /// Takes the connection over. `credential` is that of its request.
-pub(super) fn upgrade(upgrade: Upgrade, watches: Box<Watches>, credential: Credential) -> Response {
+pub(super) fn upgrade(
+    upgrade: Upgrade,
+    watches: Box<Watches>,
+    credential: Credential,
+    app: Option<Arc<App>>,
+) -> Response {
     let is_for_node = watches.search.is_for_node;
     let bytes_max = if is_for_node {
         REQUEST_BYTES_MAX
@@ -60,6 +76,7 @@ pub(super) fn upgrade(upgrade: Upgrade, watches: Box<Watches>, credential: Crede
         streams: VecDeque::new(),
         credential,
         has_begun: false,
+        app,
     });
     let (response, socket) = accept(upgrade, bytes_max);
     tokio::spawn(async move {
@@ -88,10 +105,17 @@ impl Connection {
                     None => pending().await,
                 }
             };
+            let time_left = self.time_left_of_user();
+            let expiry = async {
+                match time_left {
+                    Some(time) => Box::pin(closing.run_until_cancelled(sleep(time))).await,
+                    None => pending().await,
+                }
+            };
             let outgoing = async {
                 tokio::select! {
-                    message = self.watches.next() => message.map(Message::into_json),
-                    json = poll_fn(|cx| poll_streams(&mut self.streams, cx)) => Ok(json),
+                    message = self.watches.next() => message.map(Outgoing::OfWatches),
+                    json = poll_fn(|cx| poll_streams(&mut self.streams, cx)) => Ok(Outgoing::Json(json)),
                 }
             };
             // Watches that were sent together are read before the first is answered.
@@ -101,7 +125,7 @@ impl Connection {
                     None => return Ok(()),
                     Some(()) if is_for_node && self.has_begun => {
                         due = None;
-                        vec![Bytes::new()]
+                        vec![Outgoing::Json(Bytes::new())]
                     }
                     Some(()) => {
                         let reason = format!("the socket had no hello or no token for {HELLO_WAIT:?}");
@@ -109,20 +133,35 @@ impl Connection {
                         return Ok(());
                     }
                 },
+                elapsed = expiry => {
+                    elapsed.ok_or_else(|| Failure::unavailable("this node is stopping: resume at another"))?;
+                    Vec::new()
+                }
                 frame = socket.next() => match frame {
                     Some(Ok(Frame::Close(_))) | None => {
                         // The library has queued the answer to it.
                         let _ = socket.flush().await;
                         return Ok(());
                     }
-                    Some(Ok(frame)) => self.receive(frame)?,
+                    Some(Ok(frame)) => {
+                        let refusals = match self.app.clone() {
+                            Some(app) => Box::pin(self.receive_from_user(&app, frame)).await?,
+                            None => self.receive(frame)?,
+                        };
+                        refusals.into_iter().map(Outgoing::OfWatches).collect()
+                    }
                     // Between nodes that is damage, and the other node will connect again.
                     Some(Err(_)) if is_for_node => return Ok(()),
                     Some(Err(error)) => return Err(unreadable(&error)),
                 },
-                json = outgoing, if self.has_begun => vec![json?],
+                reply = outgoing, if self.has_begun => vec![reply?],
             };
-            for json in replies {
+            self.check_user()?;
+            for reply in replies {
+                let json = match reply {
+                    Outgoing::OfWatches(message) => self.for_client(message).into_json(),
+                    Outgoing::Json(json) => json,
+                };
                 let (kind, message) = self.encode(json);
                 let backlog = &self.watches.search.gateway.backlog;
                 if send(socket, backlog, kind, message).await.is_err() {
@@ -134,6 +173,7 @@ impl Connection {
 
     /// Releases all sources, and tells the client why the socket ends.
     async fn end(self: Box<Self>, socket: &mut Socket, failure: Failure) {
+        let failure = self.failure_for_client(failure);
         let code = if failure.kind.retryable() {
             CloseCode::Again
         } else {
@@ -167,31 +207,44 @@ impl Connection {
     }
 
     /// Does what a frame asks for. Returns the errors of the watches and streams that it has refused.
-    fn receive(&mut self, frame: Frame) -> Result<Vec<Bytes>, Failure> {
+    fn receive(&mut self, frame: Frame) -> Result<Vec<Message>, Failure> {
+        let mut refusals = Vec::new();
+        for message in self.decode(frame, |text| serde_json::from_str(text), &mut refusals)? {
+            refusals.extend(self.apply(message)?);
+        }
+        Ok(refusals)
+    }
+
+    /// Returns the messages of a frame. `parse` reads one that is not from a node.
+    fn decode(
+        &mut self,
+        frame: Frame,
+        parse: fn(&str) -> serde_json::Result<ClientMessage>,
+        refusals: &mut Vec<Message>,
+    ) -> Result<Vec<ClientMessage>, Failure> {
         let messages = match frame {
             frame if self.watches.search.is_for_node => {
                 self.has_begun = true;
                 serde_json::from_slice(&unseal(frame.into_data())?)
+                    .map_err(|error| malformed(&error))?
             }
-            Frame::Text(text) => match serde_json::from_str(&text) {
-                Ok(message) => Ok(vec![message]),
-                Err(error) => return Ok(vec![self.refuse(&text, &error)?.into_json()]),
+            Frame::Text(text) => match parse(&text) {
+                Ok(message) => vec![message],
+                Err(error) => {
+                    refusals.push(self.refuse(&text, &error)?);
+                    Vec::new()
+                }
             },
             Frame::Binary(_) => return Err(malformed(&"this socket takes only text")),
-            Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) | Frame::Frame(_) => Ok(Vec::new()),
+            Frame::Ping(_) | Frame::Pong(_) | Frame::Close(_) | Frame::Frame(_) => Vec::new(),
         };
-        let messages = messages.map_err(|error| malformed(&error))?;
         // Any client can ask as a node does, and each message may cost the check of a signature.
         if messages.len() > WATCHES_MAX + 1 {
             return Err(malformed(
                 &"a node hands over the watches of one socket at most",
             ));
         }
-        let mut refusals = Vec::new();
-        for message in messages {
-            refusals.extend(self.apply(message)?.map(Message::into_json));
-        }
-        Ok(refusals)
+        Ok(messages)
     }
 
     /// Answers a message that cannot be parsed. If it has an id, the other watches continue.
@@ -206,7 +259,9 @@ impl Connection {
         self.unwatch(head.id);
         // The error of a tagged enum does not name the field.
         let watch = parse_fields::<WatchMessage>(&mut serde_json::Deserializer::from_str(text));
-        let named = watch.err().filter(|_| head.r#type == "watch");
+        let named = watch
+            .err()
+            .filter(|_| head.r#type == "watch" && self.app.is_none());
         Ok(Message::Error(
             Some(head.id),
             named.unwrap_or_else(|| malformed(error)),
@@ -226,6 +281,17 @@ impl Connection {
             ClientMessage::Reach { bookmark } => {
                 return self.watches.reach(bookmark).map(|()| None);
             }
+            ClientMessage::Token { id: None, token } => {
+                self.credential = self.credential_of(Some(&token));
+                return self.watches.renew_own(&self.credential).map(|()| None);
+            }
+            ClientMessage::Token {
+                id: Some(id),
+                token,
+            } => (
+                id,
+                self.watches.renew(id, &self.credential_of(Some(&token))),
+            ),
             ClientMessage::Unwatch { id } => {
                 self.unwatch(id);
                 return Ok(None);

@@ -5,6 +5,8 @@
 //!
 //! Each watch has a token, which the node that runs it checks. A connection without a token of its own finds its source with
 //! that of a watch, and has none while it has no watch.
+//!
+//! The watches of an end user have names in place of SQL, and share the connection's token.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
@@ -13,12 +15,14 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
+use tidemark_apps::Activity;
 use tidemark_protocol::live::{ClientMessage, ETag, Subscription, Update, WatchMessage};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Right};
 use tokio::sync::Notify;
 
 use crate::access::{Caller, Credential};
+use crate::apps::subscription::NamedQueries;
 use crate::gateway::Gateway;
 use crate::metrics::Route;
 use crate::watch::message::{Message, without_confirmations};
@@ -103,13 +107,76 @@ impl Watches {
 
     /// Gives the connection a token of its own. It ends with that token.
     pub(super) fn admit(&mut self, credential: Credential) -> Result<(), Failure> {
-        self.own = Some(Registration::new(
-            &self.search.gateway,
-            credential,
-            &self.search.database(),
-            &self.alarm,
-        )?);
+        self.own = Some(self.register(credential, Activity::Socket)?);
         Ok(())
+    }
+
+    fn register(
+        &self,
+        credential: Credential,
+        activity: Activity,
+    ) -> Result<Registration, Failure> {
+        match credential.user().map(|user| user.account.enter(activity)) {
+            Some(permit) => Ok(Registration::of_user(credential, permit?)),
+            None => Registration::new(
+                &self.search.gateway,
+                credential,
+                &self.search.database(),
+                &self.alarm,
+            ),
+        }
+    }
+
+    /// Replaces the connection's own token, also in the watches that have it. An end user's must have the same claims.
+    pub(super) fn renew_own(&mut self, credential: &Credential) -> Result<(), Failure> {
+        let Some(old) = self.own.as_ref().map(Registration::credential) else {
+            return self.admit(credential.clone());
+        };
+        if credential.user().is_some() {
+            let of_watches = self.watches.values_mut().map(|it| &mut it.registration);
+            of_watches
+                .chain(&mut self.own)
+                .for_each(|it| it.renew_user(credential));
+        } else {
+            self.admit(credential.clone())?;
+            for id in self.ids() {
+                if self.watches[&id].message.token.as_deref() == old.token()
+                    && let Err(failure) = self.replace_token(id, credential.clone())
+                {
+                    self.end(id, failure);
+                }
+            }
+        }
+        self.relay_token(None, credential);
+        Ok(())
+    }
+
+    /// Replaces the token of one watch, if there is one with this id. A failure ends the watch.
+    pub(super) fn renew(&mut self, id: u64, credential: &Credential) -> Result<(), Failure> {
+        if self.watches.contains_key(&id) {
+            self.replace_token(id, credential.clone())
+                .inspect_err(|_| self.unwatch(id))?;
+            self.relay_token(Some(id), credential);
+        }
+        Ok(())
+    }
+
+    /// The node checks the new token as that of a new watch. The answer is kept, so nothing runs and nothing is sent.
+    fn replace_token(&mut self, id: u64, credential: Credential) -> Result<(), Failure> {
+        let token = credential.token().map(str::to_owned);
+        let registration = self.register(credential, Activity::Watch)?;
+        let watched = self.watches.get_mut(&id).expect("the caller has found it");
+        (watched.message.token, watched.registration) = (token, registration);
+        self.run_here(id)
+    }
+
+    fn relay_token(&mut self, id: Option<u64>, credential: &Credential) {
+        if let (Some(Found::There(relay)), Some(token)) = (&mut self.source, credential.token()) {
+            relay.send(&[ClientMessage::Token {
+                id,
+                token: token.to_owned(),
+            }]);
+        }
     }
 
     /// Whether the connection or any of its watches has a valid token.
@@ -140,13 +207,17 @@ impl Watches {
         mut message: WatchMessage,
         credential: Credential,
     ) -> Result<(), Failure> {
-        message.token = credential.token().map(str::to_owned);
-        let registration = Registration::new(
-            &self.search.gateway,
-            credential,
-            &self.search.database(),
-            &self.alarm,
-        )?;
+        let is_of_user = credential.user().is_some();
+        let has_user = self
+            .own
+            .as_ref()
+            .is_some_and(|own| own.credential().user().is_some());
+        assert_eq!(is_of_user, has_user, "a name would run as SQL");
+        message.token = credential
+            .token()
+            .filter(|_| !is_of_user)
+            .map(str::to_owned);
+        let registration = self.register(credential, Activity::Watch)?;
         // A relayed watch must have the same size at the leader, whatever its ETag is by then.
         let sized = (
             &message.sql,
@@ -311,6 +382,7 @@ impl Watches {
                 }
                 return Ok(None);
             }
+            Update::Worked(_) => return Ok(None),
             Update::State(state) => {
                 self.search.count_usage(0, state.json.len());
                 // The answers may be for several tokens, which share the rows evenly.
@@ -386,6 +458,20 @@ impl Watches {
 
     /// Hands all watches to a new source.
     fn attach(&mut self, mut source: Source) -> Result<(), Failure> {
+        if let Some(user) = self
+            .own
+            .as_ref()
+            .and_then(|own| own.credential().user().cloned())
+            && let Found::Here(inner) = source
+        {
+            let database = self.search.uuid.expect("a source names its database");
+            source = Found::Here(NamedQueries::new(
+                &self.search.gateway,
+                &user,
+                database,
+                inner,
+            ));
+        }
         match &mut source {
             Found::Here(subscription) => self
                 .floor

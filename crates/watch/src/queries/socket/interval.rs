@@ -29,6 +29,8 @@ pub(super) struct Interval {
     last: Option<(Position, Instant)>,
     /// The rows that its own runs have read, until the socket takes them.
     pub(super) rows_read: u64,
+    /// The time that they have taken, if the query is an end user's.
+    pub(super) worked: Duration,
     _counted: Counted,
 }
 
@@ -57,6 +59,7 @@ impl Interval {
             ready: None,
             last: None,
             rows_read: 0,
+            worked: Duration::ZERO,
             _counted,
         })
     }
@@ -72,6 +75,9 @@ impl Interval {
             let found = &self.ready.insert(outcome?).found;
             if found.has_run {
                 self.rows_read += found.answer.tally.rows_read;
+                if self.query.precondition.is_some() {
+                    self.worked += found.answer.tally.duration;
+                }
             }
         }
         if self.job.is_none() && self.ready.is_none() {

@@ -14,6 +14,8 @@ use crate::queries::query::{Answer, Query};
 
 /// No socket is woken to pay for fewer rows than this.
 const SHARE_ROWS_MIN: u64 = 1000;
+/// Nor for less processor time, in microseconds.
+const SHARE_US_MIN: u64 = 500;
 
 /// One watch of one socket, as the table knows it.
 pub(crate) struct Watcher {
@@ -25,6 +27,8 @@ pub(crate) struct Watcher {
     pub(crate) refusal: OnceLock<Failure>,
     /// Its share of the rows that rounds have read, until the socket takes it.
     pub(crate) rows_read: AtomicU64,
+    /// Its share of their processor time, in microseconds, until the socket takes it.
+    pub(crate) worked_us: AtomicU64,
 }
 
 #[derive(Clone)]
@@ -66,6 +70,7 @@ impl Table {
             socket: Arc::clone(socket),
             refusal: OnceLock::new(),
             rows_read: AtomicU64::new(0),
+            worked_us: AtomicU64::new(0),
         });
         let entry = self.entries.get_mut(&id).expect("it was found or added");
         entry.watchers.insert(watcher.id, Arc::clone(&watcher));
@@ -107,6 +112,22 @@ impl Table {
             entry.rows_read = 0;
             for watcher in entry.watchers.values() {
                 watcher.rows_read.fetch_add(share, Ordering::Relaxed);
+                watcher.socket.notify_one();
+            }
+        }
+    }
+
+    /// Divides the processor time of a run among the entry's watchers.
+    pub(crate) fn charge_time(&mut self, id: EntryId, time: Duration) {
+        let Some(entry) = self.entries.get_mut(&id) else {
+            return;
+        };
+        entry.worked_us += u64::try_from(time.as_micros()).unwrap_or(0);
+        let share = entry.worked_us / entry.watchers.len().max(1) as u64;
+        if share >= SHARE_US_MIN {
+            entry.worked_us = 0;
+            for watcher in entry.watchers.values() {
+                watcher.worked_us.fetch_add(share, Ordering::Relaxed);
                 watcher.socket.notify_one();
             }
         }

@@ -210,7 +210,7 @@ async fn check(seed: u64, steps: usize) -> Result<(), String> {
             let sql = format!("{sql}{}", if rng.u8(..4) == 0 { "" } else { " " });
             let read = fixture.read(fixture.request(&sql)).await;
             let got = read.map_or_else(
-                |failure| (error_body(&failure), now),
+                |failure| (error_body(&failure, None), now),
                 |it| (it.body, it.bookmark),
             );
             if got != (want.clone(), now) {

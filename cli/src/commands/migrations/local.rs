@@ -1,0 +1,79 @@
+//! Applies all migrations to an empty database in a temporary folder, to learn the schema without a node.
+
+use anyhow::{Context as _, anyhow};
+use tempfile::TempDir;
+use tidemark_apps::VIEW;
+use tidemark_engine::SqliteFile;
+use tidemark_protocol::Rules;
+use tidemark_protocol::Value;
+use tidemark_protocol::render::{Discard, ResultSink, RowCollector};
+use tidemark_protocol::sql::skip_to_statement;
+
+use super::file_name::Kind;
+use super::folder::Folder;
+use super::layout::Layout;
+use super::{script, sections};
+
+/// The database that the migrations of a folder make.
+pub(crate) struct LocalSchema {
+    file: SqliteFile,
+    _folder: TempDir,
+}
+
+/// Whether a migration mentions the view of named statements.
+pub(super) fn has_statements(folder: &Folder) -> bool {
+    let files = folder.files().unwrap_or_default();
+    files
+        .iter()
+        .any(|it| folder.read(&it.path).is_ok_and(|sql| sql.contains(VIEW)))
+}
+
+impl LocalSchema {
+    pub(super) fn of(folder: &Folder) -> anyhow::Result<Self> {
+        let temporary = tempfile::tempdir().context("make a temporary folder")?;
+        let mut file =
+            SqliteFile::create(&temporary.path().join("schema.db"), "SELECT 1", usize::MAX)?;
+        for migration in Layout::of(folder, &[])?.migrations {
+            let path = &migration.file.path;
+            let mut apply = || {
+                anyhow::ensure!(migration.file.kind != Kind::Program, "it is a program");
+                let sql = script::prepare(&sections::up(&folder.read(path)?)?.sql)?;
+                match skip_to_statement(&sql) {
+                    "" => Ok(()),
+                    _ => file
+                        .run(&sql, Rules::Script, &mut Discard)
+                        .map_err(|reason| anyhow!(reason)),
+                }
+            };
+            apply()
+                .with_context(|| format!("apply {path} to an empty database on this machine"))?;
+        }
+        Ok(Self {
+            file,
+            _folder: temporary,
+        })
+    }
+
+    /// Runs or describes one statement. The error is SQLite's.
+    pub(crate) fn run(&mut self, sql: &str, sink: &mut impl ResultSink) -> Result<(), String> {
+        self.file.run(sql, Rules::Request, sink)
+    }
+
+    /// Returns the rows of a query. A value that is no text becomes an empty one.
+    pub(crate) fn texts(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
+        let mut sink = RowCollector::default();
+        self.run(sql, &mut sink)?;
+        let text = |value| {
+            if let Value::Text(text) = value {
+                text
+            } else {
+                String::new()
+            }
+        };
+        Ok(sink
+            .rows
+            .into_iter()
+            .map(|row| row.into_iter().map(text).collect())
+            .collect())
+    }
+}

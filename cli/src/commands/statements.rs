@@ -1,0 +1,183 @@
+//! `tidemark statements check` compiles an app's named statements against the schema that its migrations make. It needs no node.
+
+mod compile;
+mod types;
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, ensure};
+use tidemark_apps::{Definition, VIEW, parse_statements, view_sql};
+
+use self::compile::compile;
+use super::migrations::{LocalSchema, ProjectArgs, read_text};
+use crate::output::counted;
+use crate::terminal::{self, note};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Command {
+    /// Compile every statement against the schema that the migrations make
+    Check {
+        /// File of named statements
+        #[arg(default_value = "statements.sql")]
+        file: PathBuf,
+        /// Write their TypeScript types to this file
+        #[arg(long, value_name = "FILE")]
+        types: Option<PathBuf>,
+        /// Database or binding, if wrangler's configuration has several
+        #[arg(long, short, env = "TIDEMARK_DATABASE", value_name = "NAME")]
+        database: Option<String>,
+        #[command(flatten)]
+        project: ProjectArgs,
+    },
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<()> {
+    let Command::Check {
+        file,
+        types,
+        database,
+        project,
+    } = args.command;
+    let (definitions, mut schema) = (read(&file)?, project.local_schema(database.as_deref())?);
+    let (mut compiled, mut mistakes) = (Vec::new(), 0);
+    for definition in &definitions {
+        let place = |line| format!("{}, line {line}: {}", file.display(), definition.name);
+        match compile(&mut schema, definition) {
+            Ok(it) => {
+                it.warnings
+                    .iter()
+                    .for_each(|(line, text)| note!("warning: {} {text}", place(*line)));
+                compiled.push((definition, it.columns));
+            }
+            Err((line, reason)) => {
+                note!("{}: {reason}", place(line));
+                mistakes += 1;
+            }
+        }
+    }
+    ensure!(
+        mistakes == 0,
+        "{} cannot run",
+        counted(mistakes, "statement")
+    );
+    let released = stored(&mut schema).unwrap_or_default();
+    warn_of_old_clients(&released, &definitions);
+    let sources = |all: &[Definition]| {
+        std::collections::BTreeSet::from_iter(all.iter().map(|it| it.source.clone()))
+    };
+    if sources(&released) != sources(&definitions) {
+        note!(
+            "the migrations have other statements. To release these: tidemark migrations new statements --statements {}",
+            file.display()
+        );
+    }
+    if let Some(path) = types {
+        let written = std::fs::create_dir_all(path.parent().unwrap_or(&path))
+            .and_then(|()| std::fs::write(&path, types::of(&compiled)));
+        written.with_context(|| format!("write '{}'", path.display()))?;
+    }
+    Ok(writeln!(
+        terminal::stdout(),
+        "checked {}",
+        counted(definitions.len() as u64, "statement")
+    )?)
+}
+
+/// Returns the SQL of a migration that releases the statements of a file. `before` is what the earlier migrations make.
+pub(super) fn migration(file: &Path, before: Option<LocalSchema>) -> anyhow::Result<String> {
+    let definitions = read(file)?;
+    if let Some(Ok(released)) = before.map(|mut it| stored(&mut it)) {
+        warn_of_old_clients(&released, &definitions);
+    }
+    Ok(format!(
+        "-- Changes of the schema that these statements need may stand here too.\n\n{}",
+        view_sql(&definitions)
+    ))
+}
+
+/// Fails if the migrations would leave a statement that cannot run.
+pub(super) fn check_migrations(schema: anyhow::Result<LocalSchema>) -> anyhow::Result<()> {
+    // The database may have begun with tables that no migration makes.
+    let Ok(mut schema) = schema
+        .inspect_err(|error| note!("warning: the named statements are not checked: {error:#}"))
+    else {
+        return Ok(());
+    };
+    let mut check = || {
+        for definition in stored(&mut schema)? {
+            compile(&mut schema, &definition)
+                .map_err(|(_, reason)| anyhow!("{}: {reason}", definition.name))?;
+        }
+        anyhow::Ok(())
+    };
+    check().map_err(|error| {
+        anyhow!(
+            "nothing was applied, because the migrations leave a named statement that cannot run: {error:#}. Add a migration that \
+             mends it, or give --skip-statements-check"
+        )
+    })
+}
+
+fn read(file: &Path) -> anyhow::Result<Vec<Definition>> {
+    parse_statements(&read_text(file)?).map_err(|error| anyhow!("{}, {error}", file.display()))
+}
+
+/// Returns the definitions in the view.
+fn stored(schema: &mut LocalSchema) -> anyhow::Result<Vec<Definition>> {
+    let kind = schema.texts(&format!(
+        "SELECT type FROM sqlite_schema WHERE name = '{VIEW}' COLLATE NOCASE"
+    ));
+    let kind = kind.map_err(anyhow::Error::msg)?.concat().concat();
+    if kind.is_empty() {
+        return Ok(Vec::new());
+    }
+    ensure!(
+        kind == "view",
+        "{VIEW} must be a view, because any token that may write could change a table"
+    );
+    let rows = schema
+        .texts(&format!("SELECT name, source FROM {VIEW}"))
+        .map_err(anyhow::Error::msg)?;
+    let parse = |row: &Vec<String>| {
+        Definition::of_source(&row[0], &row[1]).map_err(|reason| anyhow!("{}: {reason}", row[0]))
+    };
+    rows.iter().map(parse).collect()
+}
+
+/// Names each change that fails the calls of a page or a phone which still runs the last release.
+fn warn_of_old_clients(released: &[Definition], definitions: &[Definition]) {
+    for old in released {
+        let Some(new) = definitions.iter().find(|it| it.name == old.name) else {
+            note!(
+                "warning: {} is removed, and old clients may still call it",
+                old.name
+            );
+            continue;
+        };
+        let takes_old = old.arguments.iter().all(|given| {
+            let mut taken = new.arguments.iter();
+            taken.any(|it| {
+                it.name == given.name
+                    && it.kind == given.kind
+                    && (it.is_optional || !given.is_optional)
+            })
+        });
+        let needs_more = new
+            .arguments
+            .iter()
+            .any(|it| !it.is_optional && old.arguments.iter().all(|given| given.name != it.name));
+        if !takes_old || needs_more || (old.is_read() && !new.is_read()) {
+            note!(
+                "warning: the calls of old clients no longer fit {}. Give the new statement another name to keep both",
+                old.name
+            );
+        }
+    }
+}

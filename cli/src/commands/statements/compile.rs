@@ -1,0 +1,150 @@
+//! Asks SQLite whether a definition can run, what it returns, and how it finds its rows.
+
+use tidemark_apps::{Definition, ValueType};
+use tidemark_protocol::ValueRef;
+use tidemark_protocol::render::{AnswerLimit, Description, Interest, ResultSink};
+use tidemark_protocol::sql::{tokens, unquoted};
+
+use crate::commands::migrations::LocalSchema;
+
+/// A line of the file, and what is wrong there.
+type Remark = (usize, String);
+
+pub(super) struct Compiled {
+    /// The columns of the last statement.
+    pub(super) columns: Vec<Column>,
+    pub(super) warnings: Vec<Remark>,
+}
+
+pub(super) struct Column {
+    pub(super) name: String,
+    /// It is unknown for an expression.
+    pub(super) kind: Option<ValueType>,
+    pub(super) may_be_null: bool,
+}
+
+#[derive(Default)]
+struct Columns(Vec<Column>);
+
+pub(super) fn compile(
+    schema: &mut LocalSchema,
+    definition: &Definition,
+) -> Result<Compiled, Remark> {
+    let tables = schema
+        .texts("SELECT name, sql FROM sqlite_schema WHERE type = 'table'")
+        .map_err(|it| (definition.line, it))?;
+    let (mut columns, mut warnings) = (Columns::default(), Vec::new());
+    for step in &definition.steps {
+        let failed = |message: String| (step.line, without_codes(&message).to_owned());
+        schema.run(&step.sql, &mut columns).map_err(failed)?;
+        let names =
+            |table: &str| tokens(&step.sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(table));
+        if let Some(table) = tables
+            .iter()
+            .find(|it| !step.only_reads && replaces(&it[1]) && names(&it[0]))
+        {
+            return Err(failed(format!(
+                "the table {} has ON CONFLICT REPLACE, which may delete another user's row",
+                table[0]
+            )));
+        }
+        let plan = schema
+            .texts(&format!("EXPLAIN QUERY PLAN {}", step.sql))
+            .map_err(failed)?;
+        let details = Vec::from_iter(plan.iter().filter_map(|row| row.last()));
+        for scan in details.iter().filter_map(|it| it.strip_prefix("SCAN ")) {
+            let is_computed = ["CONSTANT ROW", "VIRTUAL TABLE", "(", "-ROW VALUES"]
+                .iter()
+                .any(|it| scan.contains(it))
+                || details.iter().any(|it| {
+                    it.strip_prefix("CO-ROUTINE ")
+                        .or(it.strip_prefix("MATERIALIZE "))
+                        == Some(scan)
+                });
+            if !is_computed {
+                warnings.push((
+                    step.line,
+                    format!(
+                        "may read all rows of a table (SCAN {scan}): add an index if that grows"
+                    ),
+                ));
+            }
+        }
+    }
+    let (Columns(mut columns), line) = (columns, definition.line);
+    for (index, column) in columns.iter().enumerate() {
+        if columns[..index].iter().any(|it| it.name == column.name) {
+            return Err((
+                line,
+                format!("two columns are called {}: rename one with AS", column.name),
+            ));
+        }
+    }
+    for declared in &definition.returns {
+        let column = columns.iter_mut().find(|it| it.name == declared.name);
+        let column = column.ok_or_else(|| {
+            (
+                line,
+                format!(
+                    "`-- returns:` names {}, which is not among its columns",
+                    declared.name
+                ),
+            )
+        })?;
+        (column.kind, column.may_be_null) = (Some(declared.kind), declared.is_optional);
+    }
+    Ok(Compiled { columns, warnings })
+}
+
+fn replaces(definition: &str) -> bool {
+    tokens(definition)
+        .zip(tokens(definition).skip(1))
+        .any(|(first, second)| first.is("CONFLICT") && second.is("REPLACE"))
+}
+
+/// The offset in SQLite's message is not one of the file.
+fn without_codes(message: &str) -> &str {
+    let message = message.split_once(": SQLITE_").map_or(message, |it| it.0);
+    message
+        .rsplit_once(" at offset ")
+        .map_or(message, |it| it.0)
+}
+
+/// Follows SQLite's rules of affinity. A column of the affinity NUMERIC often holds dates as text, so its type is unknown.
+fn type_of(declared: &str) -> Option<ValueType> {
+    let declared = declared.to_ascii_uppercase();
+    let rules: [(&[&str], _); 4] = [
+        (&["INT", "BOOL"], ValueType::Integer),
+        (&["CHAR", "CLOB", "TEXT"], ValueType::Text),
+        (&["BLOB"], ValueType::Blob),
+        (&["REAL", "FLOA", "DOUB"], ValueType::Real),
+    ];
+    rules
+        .iter()
+        .find(|(parts, _)| parts.iter().any(|it| declared.contains(it)))
+        .map(|it| it.1)
+}
+
+impl ResultSink for Columns {
+    fn interest(&self) -> Interest {
+        Interest::Description
+    }
+
+    fn describe(&mut self, description: &Description<'_>) -> Result<(), AnswerLimit> {
+        let columns = description.columns.iter().zip(&description.types);
+        // An outer join makes NULL of any column.
+        let column = |(name, kind): (&&str, &Option<&str>)| Column {
+            name: (*name).to_owned(),
+            kind: kind.and_then(type_of),
+            may_be_null: true,
+        };
+        self.0 = columns.map(column).collect();
+        Ok(())
+    }
+
+    fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
+
+    fn reset(&mut self) {
+        self.0.clear();
+    }
+}

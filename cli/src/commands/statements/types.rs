@@ -1,0 +1,86 @@
+//! Writes the TypeScript types of named statements, for `connectApp` of the JavaScript client.
+
+use std::fmt::Write as _;
+
+use tidemark_apps::{Declared, Definition, ValueType, is_name};
+
+use super::compile::Column;
+
+pub(super) fn of(statements: &[(&Definition, Vec<Column>)]) -> String {
+    let mut text = "// Made by `tidemark statements check --types`. Change the statements, and run that again.\n\nexport type Api = {\n".to_owned();
+    for (definition, columns) in statements {
+        let kind = if definition.is_read() {
+            "read"
+        } else {
+            "write"
+        };
+        let (arguments, row) = (
+            object(definition.arguments.iter().map(argument)),
+            object(columns.iter().map(column)),
+        );
+        let _ = writeln!(
+            text,
+            "  {}: {{\n    kind: \"{kind}\";\n    args: {arguments};\n    row: {row};\n  }};",
+            definition.name
+        );
+    }
+    text + "};\n"
+}
+
+fn object(fields: impl Iterator<Item = String>) -> String {
+    let fields = String::from_iter(fields.map(|field| format!("      {field};\n")));
+    match fields.is_empty() {
+        true => "Record<string, never>".to_owned(),
+        false => format!("{{\n{fields}    }}"),
+    }
+}
+
+fn argument(
+    Declared {
+        name,
+        kind,
+        is_optional,
+    }: &Declared,
+) -> String {
+    let written = if *kind == ValueType::Integer {
+        "number | bigint"
+    } else {
+        type_name(*kind)
+    };
+    match is_optional {
+        true => format!("{name}?: {written} | null | undefined"),
+        false => format!("{name}: {written}"),
+    }
+}
+
+fn column(
+    Column {
+        name,
+        kind,
+        may_be_null,
+    }: &Column,
+) -> String {
+    let name = if is_name(name) {
+        name.clone()
+    } else {
+        serde_json::json!(name).to_string()
+    };
+    match kind {
+        Some(kind) => format!(
+            "{name}: {}{}",
+            type_name(*kind),
+            if *may_be_null { " | null" } else { "" }
+        ),
+        None => format!("{name}: unknown"),
+    }
+}
+
+fn type_name(kind: ValueType) -> &'static str {
+    match kind {
+        ValueType::Text => "string",
+        ValueType::Integer | ValueType::Real => "number",
+        ValueType::Blob => "Uint8Array",
+        ValueType::Boolean => "boolean",
+        ValueType::Json => "unknown",
+    }
+}

@@ -1,0 +1,171 @@
+//! Bounds what one user takes of this node, however many tokens and connections they have.
+//!
+//! Each rate is a point in time up to which the user's allowance is spent. A call, or processor time, moves that point forward.
+//! The time of a call is known only afterwards, so it delays the next ones.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidemark_protocol::Failure;
+use tokio::time::Instant;
+
+use crate::settings::UserLimits;
+
+/// The allowance of this much time may be spent at once. By default that is enough to begin all watches of a user.
+const BURST: Duration = Duration::from_secs(6);
+/// No user waits longer, however much they have taken.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+const ACCOUNTS_MIN: usize = 1024;
+
+/// What a user does at a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Activity {
+    Call,
+    Watch,
+    Socket,
+}
+
+/// One user's use of this node.
+#[derive(Debug)]
+pub struct Account {
+    limits: UserLimits,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    calls_until: Instant,
+    time_until: Instant,
+    /// How many of each [`Activity`] are going on.
+    open: [usize; 3],
+}
+
+/// Counts one activity until it is dropped.
+#[derive(Debug)]
+pub struct Permit(Arc<Account>, Activity);
+
+/// The accounts of one app, by subject.
+#[derive(Default)]
+pub(crate) struct Accounts(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    accounts: HashMap<String, Arc<Account>>,
+    /// The number that was left when the idle ones were last dropped.
+    kept: usize,
+}
+
+impl Account {
+    /// Admits an activity, and counts it as a call.
+    pub fn enter(self: &Arc<Self>, activity: Activity) -> Result<Permit, Failure> {
+        let (now, limits, mut state) = (Instant::now(), &self.limits, self.state.lock());
+        let (max, what) = match activity {
+            Activity::Call => (limits.concurrent_calls, "calls in progress"),
+            Activity::Watch => (limits.watches, "watches"),
+            Activity::Socket => (limits.sockets, "sockets"),
+        };
+        if state.open[activity as usize] >= max {
+            return Err(Failure::overloaded(format!(
+                "{} {max} {what} at this node",
+                Self::OVER_LIMIT
+            )));
+        }
+        within(state.calls_until, now, "calls a second")?;
+        within(state.time_until, now, "processor time")?;
+        state.calls_until =
+            state.calls_until.max(now) + Duration::from_secs(1) / limits.calls_per_second;
+        state.open[activity as usize] += 1;
+        Ok(Permit(Arc::clone(self), activity))
+    }
+
+    /// The beginning of every refusal by an account. The rest speaks only of the user.
+    pub const OVER_LIMIT: &str = "This user has reached the limit of";
+
+    /// Counts processor time that the node has spent for the user.
+    pub fn charge(&self, time: Duration) {
+        let (now, mut state) = (Instant::now(), self.state.lock());
+        let until = state.time_until.max(now) + time.min(WAIT_MAX).div_f64(self.limits.core);
+        state.time_until = until.min(now + BURST + WAIT_MAX);
+    }
+
+    /// Fails if the user has taken more than their share of the processor.
+    pub fn check_time(&self) -> Result<(), Failure> {
+        within(
+            self.state.lock().time_until,
+            Instant::now(),
+            "processor time",
+        )
+    }
+}
+
+fn within(spent_until: Instant, now: Instant, what: &str) -> Result<(), Failure> {
+    let wait = spent_until.saturating_duration_since(now + BURST);
+    match wait.is_zero() {
+        true => Ok(()),
+        false => Err(
+            Failure::overloaded(format!("{} {what} at this node", Account::OVER_LIMIT))
+                .retry_after(wait),
+        ),
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.0.state.lock().open[self.1 as usize] -= 1;
+    }
+}
+
+impl Accounts {
+    pub(crate) fn of(&self, subject: &str, limits: UserLimits) -> Arc<Account> {
+        let (now, mut table) = (Instant::now(), self.0.lock());
+        if table.accounts.len() >= ACCOUNTS_MIN.max(2 * table.kept) {
+            table.accounts.retain(|_, account| {
+                let state = account.state.lock();
+                Arc::strong_count(account) > 1 || state.calls_until.max(state.time_until) > now
+            });
+            table.kept = table.accounts.len();
+        }
+        let state = Mutex::new(State {
+            calls_until: now,
+            time_until: now,
+            open: [0; 3],
+        });
+        let account = table.accounts.entry(subject.to_owned());
+        Arc::clone(account.or_insert_with(|| Arc::new(Account { limits, state })))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_user_over_a_limit_waits_alone_however_many_others_come() {
+        let accounts = Accounts::default();
+        let of = |subject: &str| accounts.of(subject, UserLimits::default());
+        let calls = |subject| {
+            std::iter::from_fn(|| of(subject).enter(Activity::Call).ok().map(drop)).count()
+        };
+        assert_eq!(calls("ada"), 301);
+        (0..5000).for_each(|other| drop(of(&other.to_string())));
+        assert!(accounts.0.lock().accounts.len() <= ACCOUNTS_MIN);
+        assert_eq!((calls("ada"), calls("bob")), (0, 301));
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(calls("ada"), 50);
+
+        let open = Vec::from_iter(std::iter::from_fn(|| of("eve").enter(Activity::Call).ok()));
+        assert_eq!(open.len(), 8);
+        drop(open);
+        of("eve").charge(Duration::from_millis(800));
+        let wait = of("eve")
+            .enter(Activity::Watch)
+            .unwrap_err()
+            .retry_after
+            .unwrap();
+        assert_eq!(wait.as_secs_f64().round(), 2.0);
+    }
+}

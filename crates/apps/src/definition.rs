@@ -1,0 +1,255 @@
+//! One named statement, and the SQL that a call of it runs.
+//!
+//! The engine knows nothing of definitions. Each condition is a SELECT that overflows an integer unless the condition holds,
+//! which undoes the transaction. The index of the failed text then says which condition it was.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use tidemark_protocol::live::Precondition;
+use tidemark_protocol::value::without_params;
+use tidemark_protocol::{Failure, FailureKind, Statement, Value};
+
+use crate::statements::{VIEW, parse_statements};
+use crate::values::{self, Claims, Declared};
+
+/// The only column of a condition.
+const CONDITION: &str = "tidemark_condition";
+const OVERFLOW: &str = "integer overflow";
+
+/// What a name stands for. A *read* is a single SELECT, and anything else is a *write*.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Definition {
+    pub name: String,
+    /// Its text in the view.
+    pub source: String,
+    /// The line of its name.
+    pub line: usize,
+    pub arguments: Vec<Declared>,
+    /// The columns whose types it declares. Only generated types use them.
+    pub returns: Vec<Declared>,
+    /// As a live query it runs at this interval.
+    pub every: Option<Duration>,
+    /// There is at least one.
+    pub steps: Vec<Step>,
+}
+
+/// One SQL statement of a definition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Step {
+    /// Its parameters are numbered, and it has no comments.
+    pub sql: String,
+    pub line: usize,
+    pub only_reads: bool,
+    /// The word that the caller gets unless it returns or changes a row.
+    pub require: Option<String>,
+    pub(crate) sources: Vec<Source>,
+}
+
+/// Where the value of a parameter comes from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Source {
+    Argument(usize),
+    Claim(String),
+}
+
+/// The statements of one call, which run as one transaction.
+#[derive(Debug)]
+pub struct Transaction<'d> {
+    pub statements: Vec<Statement>,
+    /// The word of each statement that is the condition of a `require`.
+    words: Vec<Option<&'d str>>,
+}
+
+impl Definition {
+    /// Reads a row of the view.
+    pub fn of_source(name: &str, source: &str) -> Result<Self, String> {
+        let definitions = parse_statements(source).map_err(|error| error.to_string())?;
+        match <[Self; 1]>::try_from(definitions) {
+            // The precondition compares the stored text, which may have more around the definition.
+            Ok([it]) if it.name == name => Ok(Self {
+                source: source.to_owned(),
+                ..it
+            }),
+            _ => Err(format!("its source does not define exactly '{name}'")),
+        }
+    }
+
+    /// Returns the query for the source of a name.
+    pub fn lookup(name: &str) -> Statement {
+        Statement {
+            sql: format!("SELECT source FROM main.{VIEW} WHERE name = ?1"),
+            params: vec![name.into()],
+        }
+    }
+
+    pub fn is_read(&self) -> bool {
+        matches!(&self.steps[..], [step] if step.only_reads && step.require.is_none())
+    }
+
+    /// Returns the names of the claims that it uses.
+    pub fn claims(&self) -> impl Iterator<Item = &str> {
+        let sources = self.steps.iter().flat_map(|step| &step.sources);
+        sources.filter_map(|source| match source {
+            Source::Claim(name) => Some(name.as_str()),
+            Source::Argument(_) => None,
+        })
+    }
+
+    /// Returns the statement that fails unless the view has this definition.
+    pub fn precondition(&self) -> Statement {
+        fail::fail_point!("sabotage::precondition", |_| without_params(condition("0")));
+        let is_missing =
+            format!("NOT EXISTS (SELECT 1 FROM main.{VIEW} WHERE name = ?1 AND source = ?2)");
+        Statement {
+            sql: condition(&is_missing),
+            params: vec![(&self.name).into(), (&self.source).into()],
+        }
+    }
+
+    /// Binds the SELECT of a read. `arguments` is a JSON object.
+    pub fn bind_read(&self, arguments: &[u8], claims: &Claims) -> Result<Statement, Failure> {
+        if !self.is_read() {
+            let text = format!(
+                "'{}' is a write, so it can be neither watched nor called by GET",
+                self.name
+            );
+            return Err(Failure::bad_request(text));
+        }
+        self.steps[0].bind(&values::arguments(&self.arguments, arguments)?, claims)
+    }
+
+    /// Binds all statements, behind the precondition.
+    pub fn bind(&self, arguments: &[u8], claims: &Claims) -> Result<Transaction<'_>, Failure> {
+        let arguments = values::arguments(&self.arguments, arguments)?;
+        let mut all = vec![(self.precondition(), None)];
+        for (index, step) in self.steps.iter().enumerate() {
+            let (statement, word) = (step.bind(&arguments, claims)?, step.require.as_deref());
+            if word.is_none() {
+                all.push((statement, None));
+            } else if step.only_reads {
+                let sql = condition(&format!("NOT EXISTS ({})", step.sql));
+                all.push((
+                    Statement {
+                        sql,
+                        params: statement.params.clone(),
+                    },
+                    word,
+                ));
+                all.extend((index + 1 == self.steps.len()).then_some((statement, None)));
+            } else {
+                all.extend([
+                    (statement, None),
+                    (without_params(condition("changes() = 0")), word),
+                ]);
+            }
+        }
+        let (statements, words) = all.into_iter().unzip();
+        Ok(Transaction { statements, words })
+    }
+}
+
+impl Step {
+    fn bind(&self, arguments: &[Value], claims: &Claims) -> Result<Statement, Failure> {
+        let value = |source: &Source| {
+            match source {
+            Source::Argument(place) => Ok(arguments[*place].clone()),
+            Source::Claim(name) => claims.get(name).cloned().ok_or_else(|| {
+                let text = format!("The statement needs the claim ${name}, which the token or the app's `claims` lack");
+                Failure::new(FailureKind::Forbidden, text)
+            }),
+        }
+        };
+        Ok(Statement {
+            sql: self.sql.clone(),
+            params: self.sources.iter().map(value).collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl<'d> Transaction<'d> {
+    /// Returns a transaction whose precondition always fails. It can only be answered from the table of earlier requests.
+    pub fn of_retry() -> Self {
+        Self {
+            statements: vec![without_params(condition("1"))],
+            words: vec![None],
+        }
+    }
+
+    /// Returns the word of the `require` that has caused a failure. Fails with [`Precondition::unmet`] if that has caused it.
+    pub fn refusal(&self, failure: &Failure) -> Result<Option<&'d str>, Failure> {
+        match failure.text.filter(|_| failure.kind == FailureKind::Sql) {
+            Some(0) => Err(Precondition::unmet()),
+            Some(index) if failure.message.starts_with(OVERFLOW) => {
+                Ok(self.words.get(index).copied().flatten())
+            }
+            Some(_) | None => Ok(None),
+        }
+    }
+}
+
+fn condition(is_unmet: &str) -> String {
+    format!("SELECT abs(-9223372036854775807 - ({is_unmet})) AS {CONDITION}")
+}
+
+/// Returns the columns and rows of a call's last statement, from D1's results with arrays. It needs no definition, because a
+/// repeated answer may be of an earlier one. `None`: the answer was not kept.
+pub fn last_rows(results: &[u8]) -> Option<&str> {
+    #[derive(Deserialize)]
+    struct Element<'a> {
+        #[serde(borrow)]
+        results: &'a RawValue,
+    }
+
+    let of_condition = format!(r#"{{"columns":["{CONDITION}"]"#);
+    let elements: Vec<Element<'_>> = serde_json::from_slice(results).ok()?;
+    let mut all = elements.into_iter().map(|it| it.results.get());
+    all.rfind(|rows| !rows.starts_with(&of_condition))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn arguments_have_their_declared_types_or_are_refused() {
+        let source = "-- name: a(t text, i integer, r real, b blob, f boolean, j json, o text?)\nSELECT :t, :i, :r, :b, :f, :j, :o, $sub";
+        let definition = Definition::of_source("a", source).unwrap();
+        let claims = Claims::from([("sub".to_owned(), "ada".into())]);
+        let good = r#"{"t":"7","i":9007199254740993,"r":7,"b":{"base64":"AQI="},"f":true,"j":[1]}"#;
+        let bound = definition
+            .bind_read(good.as_bytes(), &claims)
+            .unwrap()
+            .params;
+        let expected: [Value; 8] = [
+            "7".into(),
+            9_007_199_254_740_993_i64.into(),
+            7.0.into(),
+            b"\x01\x02".into(),
+            1.into(),
+            "[1]".into(),
+            Value::Null,
+            "ada".into(),
+        ];
+        assert_eq!(bound, expected);
+        for (part, wrong, reason) in [
+            (r#""7""#, "7", "`t text` has another type"),
+            (r#""7""#, "null", "`t text` has another type"),
+            ("9007199254740993", "7.5", "`i integer` has another type"),
+            (r#""f":true,"#, "", "`f boolean` is missing"),
+            ("[1]", r#"[1],"sub":"bob""#, "no argument \"sub\""),
+        ] {
+            let failure = definition
+                .bind_read(good.replace(part, wrong).as_bytes(), &claims)
+                .unwrap_err();
+            assert!(failure.message.contains(reason), "{failure}");
+        }
+        let failure = definition
+            .bind_read(good.as_bytes(), &Claims::new())
+            .unwrap_err();
+        assert_eq!(failure.kind, FailureKind::Forbidden);
+    }
+}

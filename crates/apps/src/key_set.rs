@@ -1,0 +1,209 @@
+//! Reads an issuer's public keys (RFC 7517), and verifies signatures with them.
+//!
+//! The key decides the algorithm. A token that names another one is refused, whatever its signature.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use ring::signature::{
+    ECDSA_P256_SHA256_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents,
+    UnparsedPublicKey,
+};
+use serde::Deserialize;
+
+const KEYS_MAX: usize = 256;
+const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
+
+/// The keys of a set that can verify tokens here. Sets may list others too, such as keys for encryption.
+#[derive(Debug)]
+pub struct KeySet(Vec<Arc<Key>>);
+
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) struct Key {
+    pub(crate) id: Option<String>,
+    pub(crate) material: Material,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Material {
+    Rsa {
+        modulus: Vec<u8>,
+        exponent: Vec<u8>,
+    },
+    /// An uncompressed point.
+    P256(Vec<u8>),
+    Ed25519(Vec<u8>),
+}
+
+#[derive(Deserialize)]
+struct Listed {
+    kty: String,
+    kid: Option<String>,
+    alg: Option<String>,
+    r#use: Option<String>,
+    key_ops: Option<Vec<String>>,
+    crv: Option<String>,
+    n: Option<String>,
+    e: Option<String>,
+    x: Option<String>,
+    y: Option<String>,
+    /// The private part. Whoever can read the set could sign with such a key.
+    d: Option<String>,
+}
+
+impl KeySet {
+    /// Reads the JSON of a set. An empty set is valid: the issuer has withdrawn all keys.
+    pub fn parse(json: &[u8]) -> Result<Self, String> {
+        #[derive(Deserialize)]
+        struct Set {
+            keys: Vec<serde_json::Value>,
+        }
+
+        let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+        let Set { keys } = serde_json::from_slice(json)
+            .map_err(|error| format!("it is no JSON Web Key Set: {error}"))?;
+        if keys.len() > KEYS_MAX {
+            return Err(format!(
+                "it has {} keys, and the limit is {KEYS_MAX}",
+                keys.len()
+            ));
+        }
+        let usable = keys
+            .into_iter()
+            .filter_map(|it| Key::of(Listed::deserialize(it).ok()?));
+        Ok(Self(usable.map(Arc::new).collect()))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the key with this id. A token without an id is accepted only if the set leaves no choice.
+    pub(crate) fn find(&self, id: Option<&str>, algorithm: &str) -> Option<&Arc<Key>> {
+        let mut named = self
+            .0
+            .iter()
+            .filter(|key| id.is_none() || key.id.as_deref() == id);
+        match id {
+            // Keys of different types may share an id.
+            Some(_) => named
+                .clone()
+                .find(|key| key.is_for(algorithm))
+                .or_else(|| named.next()),
+            None => named.next().filter(|_| self.0.len() == 1),
+        }
+    }
+
+    pub(crate) fn has(&self, key: &Arc<Key>) -> bool {
+        self.0.contains(key)
+    }
+}
+
+impl Key {
+    fn of(listed: Listed) -> Option<Self> {
+        let bytes = |part: &Option<String>| {
+            BASE64_URL_SAFE_NO_PAD
+                .decode(part.as_ref()?.trim_end_matches('='))
+                .ok()
+        };
+        // Some issuers write a sign byte, which ring refuses.
+        let number = |part| {
+            Some(Vec::from_iter(
+                bytes(part)?.into_iter().skip_while(|byte| *byte == 0),
+            ))
+        };
+        let coordinate = |part| bytes(part).filter(|it| it.len() == 32);
+        let material = match (listed.kty.as_str(), listed.crv.as_deref()) {
+            ("RSA", _) => Material::Rsa {
+                modulus: number(&listed.n).filter(|it| RSA_BYTES.contains(&it.len()))?,
+                exponent: number(&listed.e)?,
+            },
+            ("EC", Some("P-256")) => {
+                Material::P256([vec![4], coordinate(&listed.x)?, coordinate(&listed.y)?].concat())
+            }
+            ("OKP", Some("Ed25519")) => Material::Ed25519(coordinate(&listed.x)?),
+            _ => return None,
+        };
+        let key = Self {
+            id: listed.kid,
+            material,
+        };
+        let may_verify = listed.d.is_none()
+            && listed.alg.is_none_or(|it| key.is_for(&it))
+            && listed.r#use.is_none_or(|it| it == "sig")
+            && listed
+                .key_ops
+                .is_none_or(|all| all.iter().any(|it| it == "verify"));
+        may_verify.then_some(key)
+    }
+
+    fn is_for(&self, algorithm: &str) -> bool {
+        match self.material {
+            Material::Rsa { .. } => algorithm == "RS256",
+            Material::P256(_) => algorithm == "ES256",
+            Material::Ed25519(_) => matches!(algorithm, "EdDSA" | "Ed25519"),
+        }
+    }
+
+    pub(crate) fn has_signed(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
+        let verify = || match &self.material {
+            Material::Rsa {
+                modulus: n,
+                exponent: e,
+            } => RsaPublicKeyComponents { n, e }.verify(
+                &RSA_PKCS1_2048_8192_SHA256,
+                message,
+                signature,
+            ),
+            Material::P256(point) => {
+                UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(message, signature)
+            }
+            Material::Ed25519(point) => {
+                UnparsedPublicKey::new(&ED25519, point).verify(message, signature)
+            }
+        };
+        self.is_for(algorithm) && verify().is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_public_keys_for_signatures_of_a_known_algorithm_count() {
+        let bytes = |count: usize| BASE64_URL_SAFE_NO_PAD.encode(vec![0xc1; count]);
+        let counts = |changes: serde_json::Value| {
+            let mut key = json!({ "kty": "RSA", "kid": "a", "n": bytes(256), "e": "AQAB" });
+            key.as_object_mut()
+                .unwrap()
+                .extend(changes.as_object().unwrap().clone());
+            let set = KeySet::parse(
+                json!({ "keys": [7, { "kty": "oct", "k": "AA" }, key] })
+                    .to_string()
+                    .as_bytes(),
+            );
+            set.unwrap().find(Some("a"), "RS256").is_some()
+        };
+        assert!(
+            counts(json!({}))
+                && counts(json!({ "alg": "RS256", "use": "sig", "key_ops": ["verify"] }))
+        );
+        for changes in [
+            json!({ "alg": "HS256" }),
+            json!({ "use": "enc" }),
+            json!({ "key_ops": ["encrypt"] }),
+            json!({ "d": "AQAB" }),
+            json!({ "n": bytes(128) }),
+            json!({ "kty": "EC", "crv": "P-384", "x": bytes(32), "y": bytes(32) }),
+        ] {
+            assert!(!counts(changes.clone()), "{changes}");
+        }
+        assert!(KeySet::parse(br#"{"error":"try later"}"#).is_err());
+    }
+}

@@ -1,0 +1,257 @@
+//! Keeps an issuer's keys up to date, also through its outages and this node's restarts.
+//!
+//! One task fetches, so a client that goes away cannot cancel a fetch. It fetches at an interval, and when a token names an
+//! unknown key, but never twice within [`PAUSE`]. The last good set is kept on disk, and counts for a day.
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use hyper::header::{ACCEPT, USER_AGENT};
+use hyper::{Request, Uri};
+use serde::{Deserialize, Serialize};
+use tidemark_host::{DiskPath, Environment, if_there, on_thread};
+use tidemark_net::{HttpClient, HttpOptions, TlsConnector, Trust};
+use tidemark_protocol::{Failure, with_causes};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use crate::key_set::{Key, KeySet};
+use crate::token::refused;
+
+const INTERVAL: Duration = Duration::from_secs(600);
+const FAILED_INTERVAL: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_secs(5);
+const FETCH_WAIT: Duration = Duration::from_secs(5);
+const KEPT_MS: u64 = 24 * 3600 * 1000;
+const SET_BYTES_MAX: usize = 1 << 20;
+
+/// Where the keys come from.
+#[derive(Debug)]
+pub(crate) enum KeySource {
+    Url(Uri, Trust),
+    File(PathBuf),
+}
+
+#[derive(Debug)]
+pub(crate) struct Keys {
+    source: KeySource,
+    /// The last good set, and when it was fetched, in milliseconds since 1970.
+    current: ArcSwapOption<(KeySet, u64)>,
+    /// When the last fetch ended, and whether it succeeded.
+    last_fetch: watch::Sender<Option<(Instant, bool)>>,
+    wanted: Notify,
+}
+
+/// The content of the file on this node's disk.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    fetched_ms: u64,
+    /// The issuer's answer.
+    set: String,
+}
+
+impl Keys {
+    pub(crate) fn new(source: KeySource) -> Self {
+        Self {
+            source,
+            current: ArcSwapOption::empty(),
+            last_fetch: watch::Sender::new(None),
+            wanted: Notify::new(),
+        }
+    }
+
+    /// Returns the key that a token names. If it is unknown, this waits for a fetch, unless the last one was too recent.
+    pub(crate) async fn find(
+        &self,
+        id: Option<&str>,
+        algorithm: &str,
+        now_ms: u64,
+    ) -> Result<Arc<Key>, Failure> {
+        let known = || {
+            self.with_set(now_ms, |set| set.find(id, algorithm).cloned())
+                .flatten()
+        };
+        let mut fetches = self.last_fetch.subscribe();
+        let last = *fetches.borrow_and_update();
+        if let Some(key) = known() {
+            return Ok(key);
+        }
+        if last.is_some_and(|(ended, _)| ended.elapsed() < PAUSE) {
+            return Err(unavailable());
+        }
+        self.wanted.notify_waiters();
+        let has_ended = timeout(2 * FETCH_WAIT, fetches.changed()).await.is_ok();
+        let is_fresh = has_ended
+            && fetches
+                .borrow()
+                .is_some_and(|(_, has_succeeded)| has_succeeded);
+        known().ok_or_else(|| match is_fresh {
+            true => refused("names a key (kid) that its issuer does not list, or that is not for RS256, ES256 or EdDSA"),
+            false => unavailable(),
+        })
+    }
+
+    /// Fails unless a key that has verified a token still counts.
+    pub(crate) fn check(&self, key: &Arc<Key>, now_ms: u64) -> Result<(), Failure> {
+        match self.with_set(now_ms, |set| set.has(key)) {
+            Some(true) => Ok(()),
+            Some(false) => Err(refused(
+                "was signed with a key that its issuer has withdrawn",
+            )),
+            None => Err(unavailable()),
+        }
+    }
+
+    fn with_set<T>(&self, now_ms: u64, read: impl FnOnce(&KeySet) -> T) -> Option<T> {
+        let current = self.current.load();
+        let (set, fetched_ms) = current.as_deref()?;
+        (now_ms.abs_diff(*fetched_ms) < KEPT_MS).then(|| read(set))
+    }
+
+    /// Fetches the keys of the app `name` for ever. A set from a URL is stored in `folder`.
+    pub(crate) async fn keep(
+        &self,
+        name: &str,
+        folder: &DiskPath,
+        environment: &Environment,
+    ) -> Infallible {
+        let (file, interval) = match &self.source {
+            KeySource::Url(url, _) => (
+                Some(folder.join(crate::short_hash(&url.to_string()))),
+                INTERVAL,
+            ),
+            KeySource::File(_) => (None, Duration::ZERO),
+        };
+        if let Some(file) = file.clone().filter(|_| self.current.load().is_none()) {
+            let stored = on_thread(&*environment.threads, move || load(&file)).await;
+            if let Some(stored) = stored.flatten() {
+                self.current.store(Some(Arc::new(stored)));
+                self.last_fetch.send_modify(|_| ());
+            }
+        }
+        loop {
+            let fetched = self
+                .fetch()
+                .await
+                .and_then(|text| Ok((KeySet::parse(text.as_bytes())?, text)));
+            let (ended, fetched_ms) = (Instant::now(), environment.clock.unix_ms());
+            let has_failed_before = self.last_fetch.borrow().is_some_and(|it| !it.1);
+            let stored = match fetched {
+                Ok((set, text)) => {
+                    if set.is_empty() {
+                        warn!(
+                            app = name,
+                            "the issuer lists no key for RS256, ES256 or EdDSA, so all its tokens are refused"
+                        );
+                    } else if has_failed_before {
+                        info!(app = name, "the issuer's keys were fetched again");
+                    }
+                    self.current.store(Some(Arc::new((set, fetched_ms))));
+                    Some(Stored {
+                        fetched_ms,
+                        set: text,
+                    })
+                }
+                Err(error) => {
+                    let has_keys = self.with_set(fetched_ms, |_| ()).is_some();
+                    warn!(
+                        app = name,
+                        error,
+                        has_keys,
+                        "the issuer's keys cannot be fetched; the last ones count for a day"
+                    );
+                    None
+                }
+            };
+            // A request that finds the pause over must not go unheard.
+            let wanted = self.wanted.notified();
+            self.last_fetch
+                .send_replace(Some((ended, stored.is_some())));
+            let interval = if stored.is_some() {
+                interval
+            } else {
+                FAILED_INTERVAL
+            };
+            if let Some((file, stored)) = file.clone().zip(stored)
+                && let Some(Err(error)) =
+                    on_thread(&*environment.threads, move || store(&file, &stored)).await
+            {
+                warn!(app = name, %error, "the issuer's keys cannot be stored, so a restart will need the issuer");
+            }
+            sleep(PAUSE.saturating_sub(ended.elapsed())).await;
+            let _ = timeout(interval.saturating_sub(PAUSE), wanted).await;
+        }
+    }
+
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "settings are not on the node's disk"
+    )]
+    async fn fetch(&self) -> Result<String, String> {
+        let bytes = match &self.source {
+            KeySource::File(path) => tokio::fs::read(path)
+                .await
+                .map_err(|error| format!("read '{}': {error}", path.display()))?,
+            KeySource::Url(url, trust) => get(url, trust)
+                .await
+                .map_err(|reason| format!("get {url}: {reason}"))?,
+        };
+        String::from_utf8(bytes).map_err(|_| "the keys are not text in UTF-8".to_owned())
+    }
+}
+
+/// It shows no certificate of this node, and follows no redirect.
+async fn get(url: &Uri, trust: &Trust) -> Result<Vec<u8>, String> {
+    let options = HttpOptions {
+        connect_wait: FETCH_WAIT,
+        idle_max: Duration::ZERO,
+        idle_count_max: 0,
+    };
+    let client = HttpClient::new(Arc::new(TlsConnector::new(trust.clone(), None)), options);
+    let request = Request::get(url)
+        .header(ACCEPT, "application/json")
+        .header(USER_AGENT, "tidemark");
+    let request = request
+        .body(String::new())
+        .map_err(|error| error.to_string())?;
+    let answer = client.exchange(request, FETCH_WAIT, SET_BYTES_MAX).await;
+    let answer = answer.map_err(|error| with_causes(&error))?;
+    match answer.status() {
+        status if status.is_success() => Ok(answer.into_body().into()),
+        status if status.is_redirection() => {
+            Err(format!("{status}: name the URL that it leads to"))
+        }
+        status => Err(status.to_string()),
+    }
+}
+
+/// A file that cannot be read only means that the issuer is needed.
+fn load(file: &DiskPath) -> Option<(KeySet, u64)> {
+    let stored: Stored = serde_json::from_slice(&if_there(file.read()).ok()??).ok()?;
+    Some((
+        KeySet::parse(stored.set.as_bytes()).ok()?,
+        stored.fetched_ms,
+    ))
+}
+
+fn store(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
+    let folder = file.parent().expect("it is in a folder");
+    // On a voter, a write to a full disk would wait and take from the reserve.
+    if folder
+        .parent()
+        .is_some_and(|it| it.space().is_ok_and(|space| space.for_growth() == 0))
+    {
+        return Err(std::io::ErrorKind::StorageFull.into());
+    }
+    folder.create_dir_all()?;
+    file.replace(&serde_json::to_vec(stored)?)
+}
+
+fn unavailable() -> Failure {
+    Failure::unavailable("This node does not have the token's key yet: try again")
+        .retry_after(Duration::from_secs(1))
+}

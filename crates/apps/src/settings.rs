@@ -1,0 +1,296 @@
+//! Reads and checks the operator's file of apps. It is TOML, with one table for each app.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hyper::Uri;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value as Json;
+use tidemark_net::Trust;
+use tidemark_protocol::d1;
+use tidemark_protocol::{Failure, FailureKind, Value};
+
+use crate::key_set::KeySet;
+use crate::keys::KeySource;
+use crate::statements::check_name;
+use crate::values::Claims;
+
+/// Stands for any hexadecimal digit in the shape of a database's name.
+const ANY_DIGIT: &str = "?";
+
+#[derive(Clone, PartialEq, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Settings {
+    /// Only an app for test users may lack it.
+    pub(crate) issuer: Option<String>,
+    keys: Option<String>,
+    authorities: Option<PathBuf>,
+    /// A claim must have this value, or one of these.
+    #[serde(default)]
+    pub(crate) require: BTreeMap<String, Json>,
+    /// Where the token has each claim that statements may use, besides `sub`.
+    #[serde(default)]
+    pub(crate) claims: BTreeMap<String, String>,
+    database: String,
+    pub(crate) template: Option<String>,
+    #[serde(default)]
+    pub(crate) limits: UserLimits,
+}
+
+/// What one user may take of one node.
+#[derive(Clone, Copy, PartialEq, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
+pub struct UserLimits {
+    /// Beginning a watch or a socket counts as a call.
+    pub calls_per_second: u32,
+    pub concurrent_calls: usize,
+    /// The share of one processor core.
+    pub core: f64,
+    pub watches: usize,
+    pub sockets: usize,
+    /// The time that SQLite may work on one call.
+    #[serde(deserialize_with = "duration")]
+    pub sql_time: Duration,
+}
+
+impl Default for UserLimits {
+    fn default() -> Self {
+        Self {
+            calls_per_second: 50,
+            concurrent_calls: 8,
+            core: 0.1,
+            watches: 256,
+            sockets: 32,
+            sql_time: Duration::from_millis(100),
+        }
+    }
+}
+
+fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    humantime::parse_duration(&String::deserialize(from)?).map_err(serde::de::Error::custom)
+}
+
+/// Reads all apps of a file. With `has_test_users`, an app needs no issuer.
+pub(crate) fn parse(
+    text: &str,
+    has_test_users: bool,
+) -> Result<BTreeMap<String, Settings>, String> {
+    let all: BTreeMap<String, Settings> =
+        toml::from_str(text).map_err(|error| error.to_string())?;
+    for (name, settings) in &all {
+        let in_app = |reason| format!("app '{name}': {reason}");
+        d1::check_name(name)
+            .map_err(|_| in_app("its name must be of letters, digits, '-' and '_'".to_owned()))?;
+        settings.check(has_test_users).map_err(in_app)?;
+        let clashes = |(_, other): &(_, &Settings)| {
+            other.issuer != settings.issuer && other.may_share_database(settings)
+        };
+        if let Some((other, _)) = all.iter().find(clashes) {
+            return Err(in_app(format!(
+                "app '{other}' has another issuer and can reach the same database, where the users of the two could have the same subject"
+            )));
+        }
+    }
+    Ok(all)
+}
+
+impl Settings {
+    fn check(&self, has_test_users: bool) -> Result<(), String> {
+        let is_for_test_users = has_test_users && self.issuer.is_none() && self.keys.is_none();
+        if !is_for_test_users {
+            if self.issuer.as_deref().is_none_or(str::is_empty) || self.keys.is_none() {
+                return Err(
+                    "it needs `issuer` and `keys`. Only `tidemark dev` runs an app without them"
+                        .to_owned(),
+                );
+            }
+            if !self.require.contains_key("aud") && !self.require.contains_key("azp") {
+                return Err("`require` must name aud or azp. Otherwise the issuer's tokens for other services would open this app".to_owned());
+            }
+        }
+        let is_plain = |value: &Json| value.is_string() || value.is_boolean() || value.is_i64();
+        for (claim, wanted) in &self.require {
+            if !is_plain(wanted)
+                && !wanted
+                    .as_array()
+                    .is_some_and(|all| !all.is_empty() && all.iter().all(is_plain))
+            {
+                return Err(format!(
+                    "require.{claim} must be a text, a whole number, a boolean, or a list of these"
+                ));
+            }
+        }
+        for name in self.claims.keys() {
+            check_name(name).map_err(|reason| format!("claims: {reason}"))?;
+            if name == "sub" {
+                return Err(
+                    "claims: $sub is always the token's subject, so give this claim another name"
+                        .to_owned(),
+                );
+            }
+        }
+        let is_known = |name: &str| name == "sub" || self.claims.contains_key(name);
+        let example = self.database_with(|name| is_known(name).then(|| "0".repeat(32)));
+        let example = example
+            .map_err(|name| format!("database: {{{name}}} is neither sub nor one of `claims`"))?;
+        d1::check_name(&example).map_err(|failure| format!("database: {failure}"))?;
+        if let Some(template) = &self.template {
+            d1::check_name(template).map_err(|failure| format!("template: {failure}"))?;
+        }
+        let UserLimits {
+            calls_per_second,
+            concurrent_calls,
+            core,
+            watches,
+            sockets,
+            sql_time,
+        } = self.limits;
+        let is_sound = calls_per_second > 0
+            && ![concurrent_calls, watches, sockets].contains(&0)
+            && (0.001..=1000.0).contains(&core)
+            && (1..=60_000).contains(&sql_time.as_millis());
+        is_sound.then_some(()).ok_or_else(|| {
+            "limits: each must be above 0, core 0.001 to 1000, and sql-time 1ms to 1m".to_owned()
+        })
+    }
+
+    /// Returns the name of a user's database. A claim becomes a hash, since most subjects are no valid names.
+    pub(crate) fn database_of(&self, claims: &Claims) -> Result<String, Failure> {
+        let name = self.database_with(|name| match claims.get(name)? {
+            // Lists and objects are bound as JSON. Unrelated users may both have an empty one.
+            Value::Text(text) if !text.starts_with(['[', '{']) => Some(crate::short_hash(text)),
+            Value::Integer(number) => Some(crate::short_hash(&number.to_string())),
+            Value::Text(_) | Value::Null | Value::Real(_) | Value::Blob(_) => None,
+        });
+        name.map_err(|claim| {
+            let text = format!("The token lacks the claim ${claim} as a text or a whole number, which chooses the database");
+            Failure::new(FailureKind::Forbidden, text)
+        })
+    }
+
+    /// Replaces each `{claim}` in the database's name. The error is the claim that `digits` does not know.
+    fn database_with(&self, digits: impl Fn(&str) -> Option<String>) -> Result<String, &str> {
+        let mut parts = self.database.split('{');
+        let mut name = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let (claim, rest) = part.split_once('}').ok_or(part)?;
+            name.extend([&digits(claim).ok_or(claim)?, rest]);
+        }
+        Ok(name)
+    }
+
+    fn may_share_database(&self, other: &Self) -> bool {
+        let [one, other] = [self, other].map(|it| {
+            it.database_with(|_| Some(ANY_DIGIT.repeat(32)))
+                .unwrap_or_default()
+        });
+        let fits = |shape: u8, byte: u8| {
+            shape == byte || (ANY_DIGIT.as_bytes() == [shape] && byte.is_ascii_hexdigit())
+        };
+        one.len() == other.len()
+            && one
+                .bytes()
+                .zip(other.bytes())
+                .all(|(a, b)| fits(a, b) || fits(b, a))
+    }
+
+    /// Returns where the keys come from. Paths are relative to `folder`.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "settings are not on the node's disk"
+    )]
+    pub(crate) fn key_source(&self, folder: &Path) -> Result<Option<KeySource>, String> {
+        let Some(keys) = &self.keys else {
+            return Ok(None);
+        };
+        if !keys.contains("://") {
+            let path = folder.join(keys);
+            let set = std::fs::read(&path)
+                .map_err(|error| error.to_string())
+                .and_then(|it| KeySet::parse(&it));
+            set.map_err(|reason| format!("keys: '{}': {reason}", path.display()))?;
+            return Ok(Some(KeySource::File(path)));
+        }
+        let url = keys
+            .parse::<Uri>()
+            .ok()
+            .filter(|url| match (url.scheme_str(), url.host()) {
+                (Some("https"), Some(_)) => true,
+                (Some("http"), Some(host)) => {
+                    host == "localhost"
+                        || host
+                            .trim_matches(['[', ']'])
+                            .parse::<IpAddr>()
+                            .is_ok_and(|it| it.is_loopback())
+                }
+                _ => false,
+            });
+        let url = url.ok_or_else(|| {
+            format!(
+                "keys: '{keys}' must be a file, an https:// URL, or an http:// URL on this machine"
+            )
+        })?;
+        let trust = match &self.authorities {
+            Some(file) => Trust::file(folder.join(file)).map_err(|error| {
+                format!("authorities: {}", tidemark_protocol::with_causes(&error))
+            })?,
+            None => Trust::system(),
+        };
+        Ok(Some(KeySource::Url(url, trust)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    const APP: &str = "[a]\nissuer = 'one'\nkeys = 'https://id.example/keys'\nrequire = { aud = 'a' }\ndatabase = 'user-{sub}'\n";
+
+    #[test]
+    fn settings_that_would_let_strangers_in_are_refused() {
+        let other = |issuer: &str, database: &str| {
+            APP.to_owned()
+                + &APP
+                    .replace("[a]", "[b]")
+                    .replace("one", issuer)
+                    .replace("user-{sub}", database)
+        };
+        for good in [
+            other("one", "user-{sub}"),
+            other("two", "org-{sub}"),
+            other("two", "user-all"),
+        ] {
+            assert_eq!(parse(&good, false).unwrap().len(), 2);
+        }
+        for (text, reason) in [
+            (APP.replace("aud =", "role ="), "must name aud or azp"),
+            (APP.replace("'a' }", "[] }"), "require.aud must be"),
+            (APP.replace("require", "requires"), "unknown field"),
+            (APP.replace("issuer = 'one'", ""), "needs `issuer`"),
+            (APP.replace("{sub}", "{org}"), "{org} is neither"),
+            (
+                format!("{APP}claims = {{ sub = '/email' }}"),
+                "always the token's subject",
+            ),
+            (other("two", "user-{sub}"), "can reach the same database"),
+            (
+                other("two", &format!("user-{}", "0f".repeat(16))),
+                "can reach the same database",
+            ),
+        ] {
+            let error = parse(&text, false).unwrap_err();
+            assert!(error.contains(reason), "{error}");
+        }
+        let plain = parse(&APP.replace("https", "http"), false).unwrap();
+        assert!(
+            plain["a"]
+                .key_source(Path::new(""))
+                .unwrap_err()
+                .contains("https://")
+        );
+    }
+}

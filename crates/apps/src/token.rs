@@ -1,0 +1,221 @@
+//! Verifies a user's token (RFC 7519), by the rules of RFC 8725.
+//!
+//! Of the header only `alg`, `kid`, `typ` and `crit` are read, so a token cannot bring its own key or name a URL. No claim is
+//! read before the signature is verified.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use serde::Deserialize;
+use serde_json::Value as Json;
+use tidemark_protocol::{Failure, FailureKind, RequestId};
+
+use crate::account::Account;
+use crate::app::App;
+use crate::key_set::Key;
+use crate::test_users;
+use crate::values::{self, Claims};
+
+const TOKEN_BYTES_MAX: usize = 16 << 10;
+/// OpenID Connect allows no longer subject.
+const SUBJECT_BYTES_MAX: usize = 255;
+/// The issuer's clock may be this much ahead.
+const LEEWAY_MS: u64 = 5000;
+const ALGORITHMS: [&str; 4] = ["RS256", "ES256", "EdDSA", "Ed25519"];
+/// An issuer signs other things with the same key, such as `logout+jwt`.
+const TYPES: [&str; 2] = ["jwt", "at+jwt"];
+
+/// The holder of a verified token.
+#[derive(derive_more::Debug)]
+#[debug("User({app:?})")]
+pub struct User {
+    pub app: Arc<App>,
+    pub subject: String,
+    /// The subject, and the claims that the app maps.
+    pub claims: Claims,
+    /// The name of the only database that the user reaches.
+    pub database: String,
+    pub account: Arc<Account>,
+    /// The issuer's key. A test user has none.
+    key: Option<Arc<Key>>,
+    /// When the token expires, in milliseconds since 1970.
+    until_ms: u64,
+}
+
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+    kid: Option<String>,
+    typ: Option<String>,
+    crit: Option<Json>,
+}
+
+impl App {
+    /// Returns the user of a token. It may wait for the issuer's keys.
+    pub async fn verify(self: &Arc<Self>, token: &str, now_ms: u64) -> Result<User, Failure> {
+        let malformed = || refused("is no signed JSON Web Token");
+        let decode = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed());
+        let (signed, signature) = token
+            .rsplit_once('.')
+            .filter(|_| token.len() <= TOKEN_BYTES_MAX)
+            .ok_or_else(malformed)?;
+        let (header, payload) = signed.split_once('.').ok_or_else(malformed)?;
+        let header: Header = serde_json::from_slice(&decode(header)?).map_err(|_| malformed())?;
+        let (payload, signature) = (decode(payload)?, decode(signature)?);
+        header.check()?;
+        let (key, is_test_user) = match (&self.test_users, &self.keys) {
+            (Some(users), _) if header.kid.as_deref() == Some(test_users::KEY_ID) => {
+                (Arc::clone(&users.key), true)
+            }
+            (_, Some(keys)) => (
+                keys.find(header.kid.as_deref(), &header.alg, now_ms)
+                    .await?,
+                false,
+            ),
+            (_, None) => return Err(refused("is not a test user's, and the app has no issuer")),
+        };
+        if !key.has_signed(&header.alg, signed.as_bytes(), &signature) {
+            return Err(refused("has a wrong signature"));
+        }
+        let payload: Json = serde_json::from_slice(&payload).map_err(|_| malformed())?;
+        match is_test_user {
+            true if payload["aud"] != self.name => return Err(refused("is for another app")),
+            true => {}
+            false => self.check_meant(&payload)?,
+        }
+        let user = self.user_of(&payload, Some(key).filter(|_| !is_test_user), now_ms)?;
+        user.check(now_ms).map(|()| user)
+    }
+
+    /// Fails unless the issuer has made the token for this app.
+    fn check_meant(&self, payload: &Json) -> Result<(), Failure> {
+        if payload["iss"]
+            .as_str()
+            .is_none_or(|it| Some(it) != self.settings.issuer.as_deref())
+        {
+            return Err(refused("is of another issuer (iss)"));
+        }
+        for (name, wanted) in &self.settings.require {
+            let given = claim(payload, name).map_or(&[][..], items);
+            if !given.iter().any(|it| items(wanted).contains(it)) {
+                return Err(refused(&format!(
+                    "lacks the value of `{name}` that the app requires"
+                )));
+            }
+        }
+        match payload.get("cnf") {
+            Some(_) => Err(refused(
+                "is bound to a key of its holder (cnf), which nodes cannot check",
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn user_of(
+        self: &Arc<Self>,
+        payload: &Json,
+        key: Option<Arc<Key>>,
+        now_ms: u64,
+    ) -> Result<User, Failure> {
+        let subject = payload["sub"]
+            .as_str()
+            .filter(|it| (1..=SUBJECT_BYTES_MAX).contains(&it.len()));
+        let subject = subject
+            .ok_or_else(|| refused("needs a subject (sub) that is a text of up to 255 bytes"))?;
+        let until_ms = unix_ms(&payload["exp"]).ok_or_else(|| refused("needs an expiry (exp)"))?;
+        if payload
+            .get("nbf")
+            .is_some_and(|it| unix_ms(it).is_none_or(|from_ms| from_ms > now_ms + LEEWAY_MS))
+        {
+            return Err(refused("is not valid yet (nbf)"));
+        }
+        let mut claims = Claims::from([("sub".to_owned(), subject.into())]);
+        for (name, place) in &self.settings.claims {
+            // A test user's token has each claim under the name that statements use.
+            let given = claim(payload, if key.is_some() { place } else { name });
+            claims.extend(
+                given
+                    .and_then(values::claim)
+                    .map(|value| (name.clone(), value)),
+            );
+        }
+        Ok(User {
+            app: Arc::clone(self),
+            subject: subject.to_owned(),
+            database: self.settings.database_of(&claims)?,
+            claims,
+            account: self.accounts.of(subject, self.settings.limits),
+            key,
+            until_ms,
+        })
+    }
+}
+
+impl Header {
+    fn check(&self) -> Result<(), Failure> {
+        let kind = self.typ.as_deref().unwrap_or("jwt").to_ascii_lowercase();
+        if !ALGORITHMS.contains(&self.alg.as_str()) {
+            Err(refused("must be signed with RS256, ES256 or EdDSA (alg)"))
+        } else if !TYPES.contains(&kind.strip_prefix("application/").unwrap_or(&kind)) {
+            Err(refused("is made for another purpose (typ)"))
+        } else if self.crit.is_some() {
+            Err(refused("needs an extension that nodes do not know (crit)"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl User {
+    /// Fails if the token has expired, or its key or its app has gone.
+    pub fn check(&self, now_ms: u64) -> Result<(), Failure> {
+        if now_ms >= self.until_ms {
+            return Err(refused("has expired"));
+        }
+        if self.app.is_replaced.load(Ordering::Relaxed) {
+            return Err(Failure::unavailable(
+                "The app's settings have changed: try again",
+            ));
+        }
+        let keys = self.app.keys.as_ref().zip(self.key.as_ref());
+        keys.map_or(Ok(()), |(keys, key)| keys.check(key, now_ms))
+    }
+
+    pub fn time_left(&self, now_ms: u64) -> Duration {
+        Duration::from_millis(self.until_ms.saturating_sub(now_ms))
+    }
+
+    /// Returns the id under which the database remembers a request. With the client's own id, another user could get its answer.
+    pub fn request_id(&self, chosen: RequestId) -> RequestId {
+        let identity =
+            serde_json::json!([self.app.settings.issuer, self.subject, chosen.to_string()]);
+        RequestId::from_bytes(crate::hash128(&identity.to_string()))
+    }
+}
+
+/// Returns the items of a list, or else the value itself.
+fn items(json: &Json) -> &[Json] {
+    json.as_array()
+        .map_or(std::slice::from_ref(json), Vec::as_slice)
+}
+
+/// Finds a claim by a JSON pointer such as `/org/id`, or else by its name.
+fn claim<'j>(payload: &'j Json, place: &str) -> Option<&'j Json> {
+    match place.starts_with('/') {
+        true => payload.pointer(place),
+        false => payload.get(place),
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+fn unix_ms(seconds: &Json) -> Option<u64> {
+    Some((seconds.as_f64()? * 1000.0) as u64)
+}
+
+/// `reason` completes "The token …".
+pub(crate) fn refused(reason: &str) -> Failure {
+    Failure::new(FailureKind::Unauthenticated, format!("The token {reason}"))
+}

@@ -1,0 +1,186 @@
+//! The routes of apps, by which end users reach a database. `tidemark_apps` has the steps of a call.
+//!
+//! A request becomes a [`Visit`] when its token is verified and its user's account has admitted it. From then on it is routed
+//! like any other, with the right to write one database. A node that gets it forwarded verifies and counts it again.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`call`] | reads and writes over HTTP |
+//! | [`subscription`] | live queries; their socket is that of `watch::live` |
+//! | [`definitions`] | finding a name in the database |
+//! | [`failure`] | what a user may learn of a failure |
+//! | [`tokens`] | the cache of verified tokens |
+
+pub(crate) mod call;
+mod definitions;
+pub(crate) mod failure;
+pub(crate) mod subscription;
+mod tokens;
+
+use std::sync::Arc;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::Request;
+use axum::http::HeaderMap;
+use axum::http::header::ORIGIN;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use serde_json::json;
+use tidemark_apps::{ARGUMENTS_BYTES_MAX, Activity, App, Apps, Permit, User};
+use tidemark_host::{DiskPath, Environment};
+use tidemark_protocol::{Failure, FailureKind};
+use tokio_util::sync::CancellationToken;
+
+use self::definitions::Definitions;
+use self::failure::LogLimit;
+use self::tokens::VerifiedTokens;
+use crate::access::{Caller, Credential, header_token, is_loopback};
+use crate::gateway::{Gateway, Shared};
+use crate::http::options::{RequestOptions, deadline_passed};
+use crate::http::paths::{self, APPS, NamePath};
+use crate::http::{crc, envelope, header};
+use crate::metrics::Route;
+use crate::templates::ensure_at_leader;
+
+/// The apps of a node, and what it keeps for their users.
+#[derive(Default)]
+pub(crate) struct AppState {
+    apps: Apps,
+    tokens: VerifiedTokens,
+    definitions: Definitions,
+    log: LogLimit,
+}
+
+/// The request of a user whom this node has admitted.
+pub(crate) struct Visit {
+    pub(crate) credential: Credential,
+    pub(crate) user: Arc<User>,
+    _permit: Permit,
+}
+
+impl AppState {
+    /// Keeps the issuers' keys up to date until `closing` is cancelled.
+    pub(crate) fn start(
+        config: Option<(Apps, DiskPath)>,
+        environment: &Environment,
+        closing: &CancellationToken,
+    ) -> Self {
+        let Some((apps, folder)) = config else {
+            return Self::default();
+        };
+        let keep = apps.clone().keep_keys(folder, environment.clone());
+        tokio::spawn(closing.clone().run_until_cancelled_owned(keep));
+        Self {
+            apps,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Result<Arc<App>, Failure> {
+        self.apps
+            .get(name)
+            .ok_or_else(|| Failure::new(FailureKind::NoDatabase, failure::NO_APP))
+    }
+
+    /// Only a dev cluster shows users the text of every error.
+    fn shows_errors(&self) -> bool {
+        self.apps.has_test_users()
+    }
+}
+
+impl Visit {
+    /// Verifies the token in the request's header.
+    pub(crate) async fn begin(gateway: &Gateway, app: &str, head: &Parts) -> Result<Self, Failure> {
+        let app = gateway.apps.find(app)?;
+        let token = header_token(&head.headers)
+            .and_then(|it| str::from_utf8(it).ok())
+            .ok_or_else(failure::no_token)?;
+        let credential = gateway
+            .apps
+            .tokens
+            .verify(&app, token, gateway.environment.clock.unix_ms())
+            .await?;
+        let user = Arc::clone(credential.user().expect("it was verified as a user's"));
+        Ok(Self {
+            _permit: user.account.enter(Activity::Call)?,
+            credential,
+            user,
+        })
+    }
+
+    pub(crate) fn caller<'g>(
+        &self,
+        gateway: &'g Gateway,
+        route: Route,
+        head: &Parts,
+    ) -> Caller<'g> {
+        gateway.caller_of(route, &self.credential).entered_at(head)
+    }
+}
+
+/// Whether a browser's page may send this request. An app's token is its only guard, so any page may. But test users' tokens are
+/// given only to pages on this machine.
+pub(crate) fn allows_page(path: &str, headers: &HeaderMap) -> bool {
+    let Some(origin) = path
+        .strip_prefix(APPS)
+        .and_then(|_| header::text(headers, ORIGIN))
+    else {
+        return false;
+    };
+    !path.contains("/test-token")
+        || origin
+            .split_once("://")
+            .is_some_and(|(_, host)| is_loopback(host))
+}
+
+/// Creates the user's database from the app's template, unless it exists. The node that a user has asked sends this to the leader.
+pub(crate) async fn ensure_database(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    let visit = match async { Visit::begin(&gateway, &paths::variables(path)?, &head).await }.await
+    {
+        Ok(visit) => visit,
+        Err(failure) => return failure::refuse(&gateway, Route::Create, &head, &failure),
+    };
+    let caller = &visit.caller(&gateway, Route::Create, &head);
+    let work = async {
+        let options = RequestOptions::read_open_ended(&head.headers)?;
+        ensure_at_leader(&gateway, caller, &head, &visit.user.database, &options).await
+    };
+    failure::answer(&gateway, caller, &head, work).await
+}
+
+/// Signs a token for whichever test user the body describes.
+pub(crate) async fn test_token(gateway: Shared, path: NamePath, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let work = async {
+        let app = gateway.apps.find(&paths::variables(path)?)?;
+        // The request of a page that is allowed has lost this header.
+        if head.headers.contains_key(ORIGIN) {
+            return Err(Failure::new(
+                FailureKind::Forbidden,
+                "Only pages on this machine get the tokens of test users",
+            ));
+        }
+        let body = read_body(body, &RequestOptions::read(&head.headers)?).await?;
+        app.sign_test_token(&body, gateway.environment.clock.unix_ms())
+    };
+    match work.await {
+        Ok(token) => gateway.signed(envelope::success(&json!({ "token": token }), None)),
+        Err(failure) => failure::refuse(&gateway, Route::Tokens, &head, &failure),
+    }
+}
+
+/// Reads a body within the bound on arguments. Unlike those of servers, it may not be compressed.
+async fn read_body(body: Body, options: &RequestOptions) -> Result<Bytes, Failure> {
+    let read = options
+        .deadline
+        .timeout(to_bytes(body, ARGUMENTS_BYTES_MAX))
+        .await;
+    read.map_err(|_| deadline_passed())?.map_err(|error| {
+        let text = format!(
+            "The arguments exceed the limit of {ARGUMENTS_BYTES_MAX} bytes, or their body broke off"
+        );
+        crc::as_failure(&error).unwrap_or_else(|| Failure::too_large(text))
+    })
+}

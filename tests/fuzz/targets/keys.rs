@@ -1,0 +1,6 @@
+//! libFuzzer's door to `tidemark_fuzz::keys`.
+
+#![no_main]
+#![allow(unsafe_code, reason = "what the macro makes")]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| tidemark_fuzz::keys::check(bytes));

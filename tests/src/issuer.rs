@@ -1,0 +1,76 @@
+//! A provider of end users' tokens, with a file of apps that trust it.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// Signs tokens with a key that nodes read from a file.
+#[derive(Debug)]
+pub struct Issuer {
+    pair: Ed25519KeyPair,
+    folder: TempDir,
+}
+
+impl Issuer {
+    /// The header of the token that allows everything.
+    pub const OWNER: (&str, &str) = ("authorization", "Bearer token-of-the-owner");
+    /// The settings of an app whose users reach no limit, however slow the machine is.
+    pub const NO_LIMITS: &str = "limits = { calls-per-second = 1000000, concurrent-calls = 1000, core = 1000, sql-time = '30s' }";
+
+    /// Takes the name of each app, and its settings apart from those of the issuer.
+    pub fn new(apps: &[(&str, &str)]) -> Self {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("a seed");
+        let key = json!({ "kty": "OKP", "crv": "Ed25519", "x": BASE64_URL_SAFE_NO_PAD.encode(pair.public_key()) });
+        let folder = tempfile::tempdir().expect("make a temporary directory");
+        std::fs::write(
+            folder.path().join("keys.json"),
+            json!({ "keys": [key] }).to_string(),
+        )
+        .expect("write the keys");
+        let issuer = Self { pair, folder };
+        issuer.write_apps(apps);
+        issuer
+    }
+
+    /// Replaces the file of apps.
+    pub fn write_apps(&self, apps: &[(&str, &str)]) {
+        let table = |(name, rest): &(&str, &str)| {
+            format!(
+                "[{name}]\nissuer = 'tests'\nkeys = 'keys.json'\nrequire = {{ aud = 'tests' }}\n{rest}\n"
+            )
+        };
+        let text = String::from_iter(apps.iter().map(table));
+        std::fs::write(self.folder.path().join("apps.toml"), text).expect("write the apps");
+    }
+
+    /// Returns the flags that give a node these apps and the owner's token.
+    pub fn flags(&self) -> [String; 2] {
+        let file = self.folder.path().join("apps.toml");
+        [
+            format!("--apps-file={}", file.display()),
+            "--token=token-of-the-owner".to_owned(),
+        ]
+    }
+
+    /// Signs a token with these claims. Unless they have an `exp`, it does not expire in this century.
+    pub fn sign(&self, claims: &Value) -> String {
+        let mut all = json!({ "iss": "tests", "aud": "tests", "exp": 4_102_444_800_u64 });
+        all.as_object_mut()
+            .expect("an object")
+            .extend(claims.as_object().cloned().expect("an object"));
+        let signed = [json!({ "alg": "EdDSA" }), all]
+            .map(|it| BASE64_URL_SAFE_NO_PAD.encode(it.to_string()))
+            .join(".");
+        let signature = BASE64_URL_SAFE_NO_PAD.encode(self.pair.sign(signed.as_bytes()));
+        format!("{signed}.{signature}")
+    }
+
+    /// Returns the SQL that gives a database the named statements of a file.
+    pub fn view_of(statements: &str) -> String {
+        tidemark_apps::view_sql(
+            &tidemark_apps::parse_statements(statements).expect("valid statements"),
+        )
+    }
+}

@@ -1,0 +1,139 @@
+//! End users call named statements, and reach nothing else. `client/js/test/providers.mjs` has the tokens of real providers.
+
+#![allow(clippy::unwrap_used)]
+
+mod calls;
+mod sockets;
+
+use reqwest::{Method, Url};
+use serde_json::{Value, json};
+use tidemark_tests::{Api, Cells, Issuer, Node, Reply};
+
+use crate::PROGRAM;
+
+const SCHEMA: &str = "\
+    CREATE TABLE members (user TEXT, list TEXT, PRIMARY KEY (user, list));
+    CREATE TABLE notes (list TEXT, id INTEGER, body TEXT CHECK (body <> 'bad'), author TEXT, UNIQUE (list, id));
+    INSERT INTO members VALUES ('ada', 'ours'), ('bob', 'ours'), ('eve', 'hers');";
+const STATEMENTS: &str = "
+    -- name: notes(list text)
+    SELECT n.id, n.body FROM notes n JOIN members m USING (list) WHERE n.list = :list AND m.user = $sub ORDER BY n.id;
+    -- name: add(list text, id integer?, body text)
+    -- require: not_a_member
+    SELECT 1 FROM members WHERE list = :list AND user = $sub;
+    INSERT INTO notes VALUES (:list, :id, :body, $sub) RETURNING body;
+    -- name: edit(id integer, body text)
+    -- require: not_yours
+    UPDATE notes SET body = :body WHERE id = :id AND author = $sub RETURNING list;
+    -- name: remove(user text)
+    DELETE FROM members WHERE user = :user AND $sub = 'ada';
+    INSERT INTO notes (body) VALUES ('removed');
+    -- name: quotesOthers
+    SELECT json_extract('{}', body) FROM notes WHERE author = 'eve' AND author <> $sub;
+    -- name: org
+    SELECT $org AS org;";
+
+/// A cluster with apps, and their issuer.
+struct Site {
+    cells: Cells,
+    issuer: Issuer,
+}
+
+impl Site {
+    /// Starts these cells and a replica. The app `notes` has the database of that name, and `more` are further apps.
+    async fn start(cells: &[(&str, usize)], more: &[(&str, &str)]) -> Self {
+        let notes = format!("database = 'notes'\n{}", Issuer::NO_LIMITS);
+        let issuer = Issuer::new(&[&[("notes", &*notes)], more].concat());
+        let [apps, token] = issuer.flags();
+        let mut cells = Cells::with_flags(PROGRAM, cells, &[&apps, &token]).await;
+        cells.add_replica("APAC", 0, &[]).await;
+        let site = Self { cells, issuer };
+        site.create("notes").await;
+        site
+    }
+
+    async fn create(&self, name: &str) {
+        self.as_owner(Method::POST, "", json!({ "name": name }))
+            .await;
+        self.write(name, &format!("{SCHEMA}{}", Issuer::view_of(STATEMENTS)))
+            .await;
+    }
+
+    async fn as_owner(&self, method: Method, rest: &str, body: Value) -> Reply {
+        let reply = self
+            .replica()
+            .api()
+            .send(method, &Api::path(rest), &[Issuer::OWNER], body.to_string())
+            .await
+            .unwrap();
+        assert_eq!(reply.status, 200, "{}", reply.text);
+        reply
+    }
+
+    async fn write(&self, database: &str, sql: &str) -> Reply {
+        self.as_owner(
+            Method::POST,
+            &format!("{database}/query"),
+            json!({ "sql": sql }),
+        )
+        .await
+    }
+
+    fn replica(&self) -> &Node {
+        &self.cells.replicas[0]
+    }
+
+    fn token(&self, user: &str) -> String {
+        self.issuer.sign(&json!({ "sub": user }))
+    }
+}
+
+/// Sends a call such as `GET notes/notes`, which names the app and the statement.
+async fn try_call(
+    api: &Api,
+    token: &str,
+    line: &str,
+    args: &Value,
+    headers: &[(&str, &str)],
+) -> reqwest::Result<Reply> {
+    let (method, names) = line.split_once(' ').unwrap();
+    let (mut path, mut body) = (
+        format!("/tidemark/v1/apps/{}", names.replace('/', "/call/")),
+        args.to_string(),
+    );
+    if method == "GET" {
+        let url = Url::parse_with_params("http://localhost", [("args", std::mem::take(&mut body))])
+            .unwrap();
+        path = format!("{path}?{}", url.query().unwrap());
+    }
+    let bearer = format!("Bearer {token}");
+    api.send(
+        method.parse().unwrap(),
+        &path,
+        &[&[("authorization", &*bearer)], headers].concat(),
+        body,
+    )
+    .await
+}
+
+async fn call(
+    node: &Node,
+    token: &str,
+    line: &str,
+    args: Value,
+    headers: &[(&str, &str)],
+) -> Reply {
+    try_call(&node.api(), token, line, &args, headers)
+        .await
+        .unwrap()
+}
+
+/// Returns the rows of a success, or else the word or the kind of the failure.
+fn outcome(reply: &Reply) -> Value {
+    let error = &reply.json["errors"][0];
+    [&reply.json["rows"], &error["reason"], &error["kind"]]
+        .into_iter()
+        .find(|it| !it.is_null())
+        .expect(&reply.text)
+        .clone()
+}

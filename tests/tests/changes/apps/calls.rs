@@ -1,0 +1,398 @@
+//! Reads and writes over HTTP.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use reqwest::Method;
+use serde_json::{Value, json};
+use tidemark_tests::{Issuer, Reply, Seed, rounds, wait};
+
+use super::{STATEMENTS, Site, call, outcome, try_call};
+
+const ID: &str = "tidemark-request-id";
+
+fn request_id(number: usize) -> String {
+    format!("00000000-0000-4000-8000-{number:012}")
+}
+
+/// At stake: an answer or an error that tells a user anything of another's rows.
+#[tokio::test(flavor = "multi_thread")]
+async fn databases_that_differ_only_in_another_users_rows_give_equal_bytes() {
+    let twin = format!("database = 'twin'\n{}", Issuer::NO_LIMITS);
+    let site = Site::start(&[("ENAM", 1)], &[("twin", &twin)]).await;
+    site.create("twin").await;
+    let mut random = Seed::of("twins").stream(0);
+    let mut sides = Vec::new();
+    for (app, count) in [("notes", 1), ("twin", 300)] {
+        let secrets = format!(
+            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {count}) \
+             INSERT INTO notes SELECT 'hers', i, 'secret of {app} ' || i, 'eve' FROM n"
+        );
+        sides.push((app, site.write(app, &secrets).await.bookmark()));
+    }
+    let (token, mut outcomes) = (site.token("ada"), BTreeSet::new());
+    for number in 1..=rounds(400) {
+        let (list, id) = (random.choice(["ours", "hers", "' OR 1 --"]), random.u8(..8));
+        let body = random.choice([json!("good"), json!("better"), json!("bad"), json!(7)]);
+        let (method, name, args) = match random.u8(..10) {
+            0 | 1 => ("GET", "notes", json!({ "list": list })),
+            2 => ("POST", "notes", json!({ "list": list })),
+            3..=5 => (
+                "POST",
+                "add",
+                json!({ "list": list, "id": id, "body": body }),
+            ),
+            6 | 7 => ("POST", "edit", json!({ "id": id, "body": body })),
+            _ => (
+                random.choice(["GET", "POST"]).unwrap(),
+                random
+                    .choice(["quotesOthers", "org", "nothing", "add"])
+                    .unwrap(),
+                json!({}),
+            ),
+        };
+        let mut answers = Vec::new();
+        for (app, bookmark) in &mut sides {
+            let headers = [(ID, &*request_id(number)), ("x-d1-bookmark", &*bookmark)];
+            let reply = call(
+                site.replica(),
+                &token,
+                &format!("{method} {app}/{name}"),
+                args.clone(),
+                &headers,
+            )
+            .await;
+            outcomes.insert(outcome(&reply).as_str().unwrap_or("rows").to_owned());
+            let varies = [
+                "x-d1-bookmark",
+                "date",
+                "tidemark-delivered",
+                "tidemark-served-by",
+            ];
+            let headers = reply
+                .headers
+                .iter()
+                .filter(|(name, _)| !varies.contains(&name.as_str()));
+            answers.push((
+                reply.status,
+                BTreeSet::from_iter(headers.map(|it| format!("{it:?}"))),
+                reply.text.clone(),
+            ));
+            *bookmark = reply
+                .header("x-d1-bookmark")
+                .map_or_else(|| bookmark.clone(), str::to_owned);
+        }
+        assert_eq!(answers[0], answers[1], "{method} {name} {args}");
+    }
+    let expected = [
+        "bad_request",
+        "conflict",
+        "failed",
+        "forbidden",
+        "not_a_member",
+        "not_yours",
+        "rows",
+    ];
+    assert_eq!(Vec::from_iter(&outcomes), expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn users_token_opens_no_other_route_and_no_past_state() {
+    let site = Site::start(&[("ENAM", 1)], &[]).await;
+    let (token, api) = (
+        site.token("ada"),
+        site.cells.voters[0][0].api().undescribed(),
+    );
+    let bearer = format!("Bearer {token}");
+    let headers = [
+        ("authorization", &*bearer),
+        ("x-namespace", "notes"),
+        ("x-d1-database-id", "notes"),
+    ];
+    let needs_no_token = [
+        "/v2",
+        "/v3",
+        "/health",
+        "/ready",
+        "/metrics",
+        "/openapi.json",
+        "{secret}",
+    ];
+    let mut refused = 0;
+    for (method, path) in tidemark_gateway::routes() {
+        if path.starts_with("/tidemark/v1/apps/")
+            || needs_no_token.iter().any(|end| path.ends_with(end))
+        {
+            continue;
+        }
+        let filled = path
+            .split('/')
+            .map(|part| if part.starts_with('{') { "notes" } else { part });
+        let path = Vec::from_iter(filled).join("/");
+        let reply = api
+            .send(method.clone(), &path, &headers, r#"{"sql":"SELECT 1"}"#)
+            .await
+            .unwrap();
+        assert_eq!(reply.status, 401, "{method} {path}: {}", reply.text);
+        refused += 1;
+    }
+    assert!(refused > 70, "{refused}");
+    let reply = api
+        .send(Method::GET, "/v1/organizations/any/databases", &headers, "")
+        .await
+        .unwrap();
+    assert_eq!(reply.status, 401, "{}", reply.text);
+
+    let past = format!("at={}", site.write("notes", "SELECT 1").await.bookmark());
+    for line in ["GET notes/notes", "POST notes/notes"] {
+        let reply = call(
+            site.replica(),
+            &token,
+            line,
+            json!({ "list": "ours" }),
+            &[("tidemark-read", &past)],
+        )
+        .await;
+        assert_eq!(outcome(&reply), "forbidden");
+    }
+    let test_token = api
+        .send(
+            Method::POST,
+            "/tidemark/v1/apps/notes/test-token",
+            &[],
+            r#"{"sub":"ada"}"#,
+        )
+        .await;
+    assert_eq!(test_token.unwrap().status, 400);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_id_belongs_to_its_user_and_outlasts_its_statement() {
+    let site = Site::start(&[("ENAM", 1)], &[]).await;
+    let add = async |user: &str, number| {
+        let args = json!({ "list": "ours", "body": format!("of {user}") });
+        call(
+            site.replica(),
+            &site.token(user),
+            "POST notes/add",
+            args,
+            &[(ID, &request_id(number))],
+        )
+        .await
+    };
+    for user in ["ada", "bob", "ada"] {
+        assert_eq!(
+            outcome(&add(user, 1).await),
+            json!([[format!("of {user}")]])
+        );
+    }
+    assert_eq!(outcome(&add("eve", 1).await), "not_a_member");
+    for changed in [
+        STATEMENTS.replace("add(list text,", "add(more text, list text,"),
+        STATEMENTS.replace("add(", "other("),
+    ] {
+        site.write(
+            "notes",
+            &format!("DELETE FROM members; {}", Issuer::view_of(&changed)),
+        )
+        .await;
+        assert_eq!(outcome(&add("bob", 1).await), json!([["of bob"]]));
+        assert_eq!(outcome(&add("bob", 2).await), "bad_request");
+    }
+    assert_eq!(
+        site.write("notes", "SELECT * FROM notes")
+            .await
+            .rows()
+            .len(),
+        2
+    );
+}
+
+/// At stake: a write that counts twice or not at all, and one that passes its `require` after the user was removed.
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_count_once_while_leaders_die_and_none_follows_a_removal() {
+    let mut site = Site::start(&[("ENAM", 3)], &[]).await;
+    let (api, tokens) = (
+        site.replica().api(),
+        ["ada", "bob"].map(|it| site.token(it)),
+    );
+    let send = async |user: usize, line: &str, args: Value, number: usize| -> Reply {
+        wait::soon("a write has an outcome", async || {
+            let reply = try_call(
+                &api,
+                &tokens[user],
+                line,
+                &args,
+                &[(ID, &request_id(number))],
+            )
+            .await;
+            reply.ok().filter(|it| matches!(it.status, 200 | 403))
+        })
+        .await
+    };
+    let is_done = std::sync::atomic::AtomicBool::new(false);
+    let writer = async |writer: usize| {
+        let mut added = Vec::new();
+        for number in (writer + 2..).step_by(4) {
+            let body = number.to_string();
+            let reply = send(
+                1,
+                "POST notes/add",
+                json!({ "list": "ours", "body": body }),
+                number,
+            )
+            .await;
+            if reply.status == 403 {
+                assert!(
+                    is_done.load(std::sync::atomic::Ordering::SeqCst),
+                    "{}",
+                    reply.text
+                );
+                break;
+            }
+            assert_eq!(outcome(&reply), json!([[body]]));
+            added.push(body);
+        }
+        added
+    };
+    let faults = async {
+        for _ in 0..3 {
+            let leader = site.cells.leader(0).await;
+            site.cells.voters[0][leader].kill_and_restart().await;
+        }
+        is_done.store(true, std::sync::atomic::Ordering::SeqCst);
+        assert_eq!(
+            send(0, "POST notes/remove", json!({ "user": "bob" }), 1)
+                .await
+                .status,
+            200
+        );
+    };
+    let (added, ()) = tokio::join!(join_all((0..4).map(writer)), faults);
+    let stored = site
+        .write("notes", "SELECT body FROM notes ORDER BY rowid")
+        .await;
+    let mut stored = Vec::from_iter(
+        stored
+            .rows()
+            .iter()
+            .map(|row| row["body"].as_str().unwrap().to_owned()),
+    );
+    assert_eq!(stored.pop().as_deref(), Some("removed"));
+    let mut added = added.concat();
+    added.sort();
+    stored.sort();
+    assert!(!stored.is_empty());
+    assert_eq!(stored, added);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn claim_chooses_a_database_that_is_made_on_first_use_and_may_move() {
+    let orgs = format!(
+        "database = 'org-{{org}}'\ntemplate = 'notes'\nclaims = {{ org = '/o/id' }}\n{}",
+        Issuer::NO_LIMITS
+    );
+    let site = Site::start(&[("ENAM", 1), ("WEUR", 1)], &[("orgs", &orgs)]).await;
+    let token = |org: Value| {
+        site.issuer
+            .sign(&json!({ "sub": "ada", "o": { "id": org } }))
+    };
+    let (one, other) = (token("auth0|1".into()), token(7.into()));
+    let note = json!({ "list": "ours", "id": 1, "body": "ours alone" });
+    let added = call(site.replica(), &one, "POST orgs/add", note, &[]).await;
+    assert_eq!(outcome(&added), json!([["ours alone"]]));
+    let primary = [("x-d1-bookmark", "first-primary")];
+    let notes = async |node, token| {
+        outcome(
+            &call(
+                node,
+                token,
+                "GET orgs/notes",
+                json!({ "list": "ours" }),
+                &primary,
+            )
+            .await,
+        )
+    };
+    assert_eq!(notes(&site.cells.voters[1][0], &other).await, json!([]));
+    let third = token("by socket".into());
+    let mut socket = super::sockets::Socket::open(site.replica(), "orgs", &third).await;
+    assert_eq!(
+        socket.watch(1, "org", json!({})).await["rows"],
+        json!([["by socket"]])
+    );
+    for nobody in [Value::Null, "".into(), json!([]), 1.5.into()] {
+        let reply = call(
+            site.replica(),
+            &token(nobody),
+            "GET orgs/org",
+            json!({}),
+            &[],
+        )
+        .await;
+        assert_eq!(outcome(&reply), "forbidden");
+    }
+
+    let listed = site.as_owner(Method::GET, "?name=org-", Value::Null).await;
+    let listed = listed.json["result"].as_array().unwrap();
+    assert_eq!(listed.len(), 3);
+    for database in listed {
+        let path = format!("{}/move", database["name"].as_str().unwrap());
+        site.as_owner(
+            Method::POST,
+            &path,
+            json!({ "cell": 1 - database["cell"].as_u64().unwrap() }),
+        )
+        .await;
+    }
+    for node in site.cells.nodes() {
+        assert_eq!(notes(node, &one).await, json!([[1, "ours alone"]]));
+    }
+    call(
+        site.replica(),
+        &third,
+        "POST orgs/add",
+        json!({ "list": "ours", "id": 2, "body": "moved" }),
+        &[],
+    )
+    .await;
+    socket
+        .send(json!({ "type": "watch", "id": 2, "name": "notes", "args": { "list": "ours" } }))
+        .await;
+    while socket.answer(2).await["rows"] != json!([[2, "moved"]]) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limits_follow_the_user_and_not_the_token() {
+    let strict =
+        "database = 'notes'\nlimits = { calls-per-second = 1, core = 1000, sql-time = '30s' }";
+    let site = Site::start(&[("ENAM", 1)], &[("strict", strict)]).await;
+    let (node, args) = (&site.cells.voters[0][0], json!({ "list": "ours" }));
+    let mut serial = 0;
+    let refused = wait::soon("the user is refused", async || {
+        serial += 1;
+        let token = site.issuer.sign(&json!({ "sub": "ada", "jti": serial }));
+        let calls = (0..4).map(|_| call(node, &token, "GET strict/nothing", args.clone(), &[]));
+        join_all(calls)
+            .await
+            .into_iter()
+            .find(|it| it.status == 429)
+    })
+    .await;
+    assert!(
+        refused.header("retry-after").is_some() && refused.text.contains("calls a second"),
+        "{}",
+        refused.text
+    );
+    assert_eq!(
+        call(node, &site.token("bob"), "GET strict/notes", args, &[])
+            .await
+            .status,
+        200
+    );
+    let long = json!({ "list": "ours", "body": "x".repeat(64 << 10) });
+    assert_eq!(
+        outcome(&call(node, &site.token("bob"), "POST notes/add", long, &[]).await),
+        "too_large"
+    );
+}

@@ -1,0 +1,306 @@
+//! Live queries of end users, and the renewal of tokens.
+
+use futures_util::{SinkExt, StreamExt};
+use reqwest::Method;
+use serde_json::{Value, json};
+use tidemark_gateway::{Claims, QueryClaim};
+use tidemark_host::SystemClock;
+use tidemark_protocol::env::Clock as _;
+use tidemark_tests::{Issuer, Node, Point, QueryTokens, wait};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
+
+use super::{STATEMENTS, Site, call, outcome};
+use crate::PROGRAM;
+
+pub(super) struct Socket(WebSocketStream<MaybeTlsStream<TcpStream>>);
+
+impl Socket {
+    pub(super) async fn open(node: &Node, app: &str, token: &str) -> Self {
+        let mut socket = Self::connect(node, &format!("apps/{app}")).await;
+        socket
+            .send(json!({ "type": "hello", "token": token }))
+            .await;
+        socket
+    }
+
+    async fn connect(node: &Node, path: &str) -> Self {
+        Self(
+            connect_async(format!("ws://{}/tidemark/v1/{path}/live", node.address()))
+                .await
+                .unwrap()
+                .0,
+        )
+    }
+
+    pub(super) async fn send(&mut self, message: Value) {
+        self.0.send(message.to_string().into()).await.unwrap();
+    }
+
+    /// Returns the next message for which `pick` has something.
+    async fn find(&mut self, mut pick: impl FnMut(Value) -> Option<Value>) -> Value {
+        let found = async {
+            loop {
+                let Message::Text(text) = self.0.next().await.unwrap().unwrap() else {
+                    panic!("the socket has ended");
+                };
+                if let Some(found) = pick(serde_json::from_str(&text).unwrap()) {
+                    return found;
+                }
+            }
+        };
+        timeout(wait::SOON, found).await.expect("a message")
+    }
+
+    /// Returns the next answer of a watch, or any error.
+    pub(super) async fn answer(&mut self, id: u64) -> Value {
+        self.find(|message| match message["answers"].as_array() {
+            Some(answers) => answers.iter().find(|it| it["id"] == id).cloned(),
+            None => (message["type"] == "error").then_some(message),
+        })
+        .await
+    }
+
+    pub(super) async fn watch(&mut self, id: u64, name: &str, args: Value) -> Value {
+        self.send(json!({ "type": "watch", "id": id, "name": name, "args": args }))
+            .await;
+        self.answer(id).await
+    }
+
+    /// Returns the rows that the only watch has in the first state at a bookmark. `rows` are those that it has now.
+    async fn rows_at(&mut self, bookmark: &str, mut rows: Value) -> Value {
+        self.send(json!({ "type": "reach", "bookmark": bookmark }))
+            .await;
+        self.find(|message| {
+            assert_ne!(message["type"], "error", "{message}");
+            rows = message["answers"][0].get("rows").unwrap_or(&rows).clone();
+            (message["bookmark"].as_str()? >= bookmark).then(|| rows.clone())
+        })
+        .await
+    }
+}
+
+fn in_seconds(seconds: u64) -> u64 {
+    SystemClock.unix_ms() / 1000 + seconds
+}
+
+async fn passed(time: u64) {
+    wait::soon("the token has expired", async || {
+        (in_seconds(0) > time).then_some(())
+    })
+    .await;
+}
+
+/// Tightens `notes` and `add`. Returns whether the socket, a read and a write have each followed the old definition after that.
+async fn follows_old_definitions(site: &Site) -> [bool; 3] {
+    let (token, ours, hidden) = (
+        site.token("ada"),
+        json!({ "list": "ours" }),
+        json!([[1, "hidden"]]),
+    );
+    let note = |id| json!({ "list": "ours", "id": id, "body": "hidden" });
+    let added = call(site.replica(), &token, "POST notes/add", note(1), &[]).await;
+    let mut socket = Socket::open(site.replica(), "notes", &token).await;
+    socket
+        .send(json!({ "type": "watch", "id": 1, "name": "notes", "args": ours }))
+        .await;
+    assert_eq!(socket.rows_at(&added.bookmark(), Value::Null).await, hidden);
+
+    let tighter = STATEMENTS
+        .replace("ORDER BY n.id", "AND body <> 'hidden'")
+        .replace("list = :list AND user", "0 AND user");
+    let bookmark = site
+        .write("notes", &Issuer::view_of(&tighter))
+        .await
+        .bookmark();
+    let read = call(
+        site.replica(),
+        &token,
+        "GET notes/notes",
+        ours,
+        &[("x-d1-bookmark", &bookmark)],
+    )
+    .await;
+    let watched = socket.rows_at(&bookmark, hidden).await;
+    let written = call(site.replica(), &token, "POST notes/add", note(2), &[]).await;
+    [
+        watched != json!([]),
+        outcome(&read) != json!([]),
+        outcome(&written) != "not_a_member",
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_old_definition_answers_after_a_migrations_bookmark() {
+    let site = Site::start(&[("ENAM", 1)], &[]).await;
+    assert_eq!(follows_old_definitions(&site).await, [false; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_definitions_are_noticed_if_the_precondition_is_dropped() {
+    let mut site = Site::start(&[("ENAM", 1)], &[]).await;
+    let sabotage = Point::Set {
+        name: "sabotage::precondition",
+        actions: "return",
+    };
+    site.cells.replicas[0].set_point(&sabotage).await;
+    site.cells.voters[0][0].set_point(&sabotage).await;
+    assert_eq!(follows_old_definitions(&site).await, [true; 3]);
+}
+
+/// The replica holds the first database, and relays the second.
+#[tokio::test(flavor = "multi_thread")]
+async fn socket_outlasts_its_first_token_but_not_its_user_or_its_database() {
+    let far = format!("database = 'far'\n{}", Issuer::NO_LIMITS);
+    let site = Site::start(&[("ENAM", 1)], &[("far", &far)]).await;
+    site.create("far").await;
+    site.as_owner(
+        Method::PATCH,
+        "far",
+        json!({ "read_replication": { "mode": "disabled" } }),
+    )
+    .await;
+    let outlasts = async |app: &str| {
+        let (ours, expiry) = (json!({ "list": "ours" }), in_seconds(10));
+        let short = site.issuer.sign(&json!({ "sub": "ada", "exp": expiry }));
+        let open = async |token: &str| {
+            let mut socket = Socket::open(site.replica(), app, token).await;
+            assert_eq!(
+                socket.watch(1, "notes", ours.clone()).await["rows"],
+                json!([])
+            );
+            socket
+        };
+        let (mut renewed, mut expires, mut changes) =
+            tokio::join!(open(&short), open(&short), open(&short));
+        renewed
+            .send(json!({ "type": "token", "token": site.token("ada") }))
+            .await;
+        changes
+            .send(json!({ "type": "token", "token": site.token("bob") }))
+            .await;
+        assert_eq!(changes.answer(1).await["status"], 401);
+        assert_eq!(expires.answer(1).await["status"], 401);
+        passed(expiry).await;
+
+        site.write(
+            app,
+            "INSERT INTO notes VALUES ('ours', 1, 'later', 'bob'), ('hers', 2, 'secret', 'eve')",
+        )
+        .await;
+        assert_eq!(renewed.answer(1).await["rows"], json!([[1, "later"]]));
+        assert_eq!(
+            renewed.watch(2, "quotesOthers", json!({})).await["error"]["message"],
+            "The statement failed"
+        );
+        site.write(app, "DELETE FROM members WHERE user = 'ada'")
+            .await;
+        assert_eq!(renewed.answer(1).await["rows"], json!([]));
+        for (id, name) in [(3, "SELECT * FROM notes"), (4, "add"), (5, "notes")] {
+            assert_eq!(
+                renewed.watch(id, name, json!({})).await["status"],
+                400,
+                "{name}"
+            );
+        }
+        for message in [
+            json!({ "type": "watch", "id": 6, "sql": "SELECT 1" }),
+            json!({ "type": "changes", "id": 6 }),
+        ] {
+            renewed.send(message).await;
+            assert_eq!(renewed.answer(6).await["status"], 400);
+        }
+
+        site.as_owner(Method::PATCH, app, json!({ "access": "none" }))
+            .await;
+        site.write(app, "INSERT INTO members VALUES ('ada', 'ours')")
+            .await;
+        assert_eq!(renewed.answer(1).await["status"], 403);
+    };
+    tokio::join!(outlasts("notes"), outlasts("far"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_of_a_user_are_bounded_over_all_sockets_and_end_with_their_app() {
+    let strict = "database = 'notes'\nlimits = { watches = 2, core = 1000, sql-time = '30s' }";
+    let site = Site::start(&[("ENAM", 1)], &[("strict", strict)]).await;
+    let (node, ours) = (&site.cells.voters[0][0], json!({ "list": "ours" }));
+    let mut sockets = Vec::new();
+    for (user, status) in [
+        ("ada", None),
+        ("ada", None),
+        ("ada", Some(429)),
+        ("bob", None),
+    ] {
+        let mut socket = Socket::open(node, "strict", &site.token(user)).await;
+        assert_eq!(
+            socket.watch(1, "notes", ours.clone()).await["status"].as_u64(),
+            status
+        );
+        sockets.push(socket);
+    }
+    let mut stranger = Socket::connect(node, "apps/strict").await;
+    assert_eq!(
+        stranger.watch(1, "notes", ours.clone()).await["status"],
+        401
+    );
+
+    site.issuer.write_apps(&[]);
+    wait::soon("the app is gone", async || {
+        let reply = call(
+            node,
+            &site.token("eve"),
+            "GET strict/notes",
+            ours.clone(),
+            &[],
+        )
+        .await;
+        (reply.status == 404).then_some(())
+    })
+    .await;
+    site.write(
+        "notes",
+        "INSERT INTO notes VALUES ('ours', 1, 'later', 'bob')",
+    )
+    .await;
+    assert_eq!(sockets[0].answer(1).await["status"], 503);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn token_for_one_query_is_renewed_only_by_one_for_the_same_query() {
+    let tokens = QueryTokens::start(PROGRAM, &[]).await;
+    let expiry = in_seconds(10);
+    let claim = QueryClaim::new(tokens.uuid.parse().unwrap(), QueryTokens::SQL);
+    let short = tokens.key.sign_query(
+        &Claims {
+            exp: Some(expiry),
+            ..Claims::default()
+        },
+        &claim,
+    );
+    let mut socket = Socket::connect(&tokens.cluster.replicas[0], "databases/chat").await;
+    for id in [1, 2] {
+        socket.send(json!({ "type": "watch", "id": id, "sql": QueryTokens::SQL, "params": ["lobby"], "token": short })).await;
+        assert_eq!(socket.answer(id).await["rows"], json!([["hello"]]));
+    }
+    for (id, sql) in [(1, QueryTokens::SQL), (2, "SELECT 1")] {
+        socket
+            .send(json!({ "type": "token", "id": id, "token": tokens.token(sql, 0, 0) }))
+            .await;
+    }
+    let refusal = socket.answer(1).await;
+    assert_eq!(
+        (&refusal["id"], &refusal["status"]),
+        (&json!(2), &json!(403))
+    );
+    passed(expiry).await;
+    tokens
+        .write("INSERT INTO messages VALUES ('lobby', 'later')")
+        .await;
+    assert_eq!(
+        socket.answer(1).await["rows"],
+        json!([["hello"], ["later"]])
+    );
+}
