@@ -11,6 +11,7 @@ export type Outcome = "failed" | "unknown" | "committed";
 export interface Particulars {
   outcome: Outcome;
   kind?: string | undefined;
+  reason?: string | undefined;
   request?: string | undefined;
   retry?: (() => Promise<unknown>) | undefined;
 }
@@ -24,6 +25,8 @@ export class TidemarkError extends Error {
   readonly outcome: Outcome;
   /** The node's word for what went wrong, such as `sql`, `overloaded` or `no_database`. */
   readonly kind: string | undefined;
+  /** The word of the `require` that has refused the call of an app. */
+  readonly reason: string | undefined;
   /** The id under which the request was sent, if it was. */
   readonly request: string | undefined;
   readonly #retry: (() => Promise<unknown>) | undefined;
@@ -32,6 +35,7 @@ export class TidemarkError extends Error {
     super(`${prefix}: ${reason}`, { cause: new Error(reason) });
     this.outcome = particulars.outcome;
     this.kind = particulars.kind;
+    this.reason = particulars.reason;
     this.request = particulars.request;
     this.#retry = particulars.retry;
   }

@@ -14,6 +14,8 @@ export interface Miss {
   reason: string;
   /** Of several texts of SQL, the index of the one that failed. */
   text?: number;
+  /** The kind and the word of `require` that the routes of apps add. */
+  ofApp?: { kind: string; reason?: string };
   /** Milliseconds that the node asks us to stay away. */
   wait: number;
   /** Whether the TLS handshake failed in a way that waiting does not mend. */
@@ -46,12 +48,13 @@ export function failure(status: number, headers: Headers, body: string): Miss {
     kind: headers.get("tidemark-failure") ?? kindOf(status),
     reason: told?.reason ?? foreign,
     ...(told?.text === undefined ? {} : { text: told.text }),
+    ...(told?.ofApp && { ofApp: told.ofApp }),
     wait: 1000 * (Number(headers.get("retry-after")) || 0),
   };
 }
 
 /** The text of a failure: the answer itself, or what stands in it behind an element for each text before. */
-function message(body: string): { reason: string; text?: number } | undefined {
+function message(body: string): Pick<Miss, "reason" | "text" | "ofApp"> | undefined {
   let answer: unknown;
   try {
     answer = JSON.parse(body);
@@ -59,8 +62,8 @@ function message(body: string): { reason: string; text?: number } | undefined {
     return undefined;
   }
   // The routes of streams answer with the envelope of the REST API.
-  const enveloped = (answer as { errors?: { message?: unknown }[] } | null)?.errors?.[0]?.message;
-  if (typeof enveloped === "string") return { reason: enveloped };
+  const item = (answer as { errors?: { message?: unknown; kind: string; reason?: string }[] } | null)?.errors?.[0];
+  if (typeof item?.message === "string") return { reason: item.message, ...(item.kind && { ofApp: item }) };
   const elements: unknown[] = Array.isArray(answer) ? answer : [answer];
   const text = elements.findIndex((element) => typeof (element as { error?: unknown } | null)?.error === "string");
   return text === -1 ? undefined : { reason: (elements[text] as { error: string }).error, text };

@@ -18,4 +18,5 @@ export { type Outcome, TidemarkError } from "./error.js";
 export type { ExecResult, Meta, Result } from "./result.js";
 export { Statement } from "./statement.js";
 export type { Status } from "./status.js";
+export type { TokenSource } from "./token.js";
 export type { LiveResult, Watch, WatchOptions } from "./watch.js";

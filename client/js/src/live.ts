@@ -21,6 +21,7 @@ import {
   type StaleMessage,
   streamPath,
 } from "./stream.js";
+import { Renewal, type TokenSource, tokenFrom } from "./token.js";
 import { decode, type Form } from "./values.js";
 import { type Answer, LiveQuery, type Query, type Watch } from "./watch.js";
 import type { Dial, Socket } from "./websocket.js";
@@ -32,10 +33,14 @@ export interface LiveSettings {
   nodes: Nodes;
   dial: Dial;
   database: string;
+  /** The path of an app's socket, which takes the place of the database's. */
+  path?: string;
   token: string | undefined;
   form: Form;
   /** Milliseconds for connecting, and for `reach`. */
   deadline: number;
+  /** Learns that all callbacks have seen a state. */
+  onState?: () => void;
 }
 
 type State = { type: "state"; bookmark: string; answers: Answer[]; stale?: string };
@@ -48,6 +53,8 @@ interface Entry {
   backoff: Backoff;
   /** Sends the watch again after a temporary refusal. */
   retry?: Timer;
+  /** Renews the watch's own token, if a function supplies that. */
+  renewal: Renewal | undefined;
   end(error?: TidemarkError): void;
 }
 
@@ -79,22 +86,26 @@ export class LiveSocket {
     const end = (error?: TidemarkError) => {
       if (live.status === "closed") return;
       unsubscribe?.();
+      renewal?.stop();
       this.#remove(id);
       live.end(error);
     };
     const begin = () => {
       if (live.status === "closed") return;
       if (session?.newest) live.require(session.newest);
-      this.#entries.set(id, { live, session, end, backoff: new Backoff() });
+      this.#entries.set(id, { live, session, end, renewal, backoff: new Backoff() });
       if (this.#timer === undefined) this.#connect();
       else this.#send(live.message(id));
     };
+    const { token: source } = query;
+    const renewal = typeof source === "function" ? this.#renewal(id, live, source, begin) : undefined;
+    const start = renewal ? () => live.status === "closed" || renewal.retry() : begin;
     if (new TextEncoder().encode(live.message(id)).length > WATCH_BYTES_MAX) {
       const text = `the SQL, parameters and token of a live query exceed the limit of ${WATCH_BYTES_MAX} bytes`;
       // `onError` may use the watch, so it must not run before that is returned.
       Promise.resolve(ready).then(() => end(failed("too_large", text)), end);
-    } else if (ready) ready.then(begin, end);
-    else begin();
+    } else if (ready) ready.then(start, end);
+    else start();
     return {
       get status() {
         return live.status;
@@ -111,6 +122,31 @@ export class LiveSocket {
       },
       close: () => end(),
     };
+  }
+
+  /** Replaces the socket's token. The watches continue. */
+  renew(token: string): void {
+    if (token === this.#settings.token) return;
+    this.#settings.token = token;
+    this.#send(JSON.stringify({ type: "token", token }));
+  }
+
+  /** Keeps the token of one watch valid. Each token begins the watch, unless the node has it already. */
+  #renewal(id: number, live: LiveQuery, source: TokenSource, begin: () => void): Renewal {
+    const renewal = new Renewal(async () => {
+      const token = await tokenFrom(source, this.#settings.deadline).catch((error: TidemarkError) => error);
+      if (live.status === "closed") return;
+      if (typeof token !== "string") {
+        if (!this.#entries.has(id)) live.reporter.set("offline", token?.message ?? "there is no token");
+        return renewal.retry();
+      }
+      const isNew = token !== live.token;
+      live.token = token;
+      renewal.follow(token);
+      if (!this.#entries.has(id)) begin();
+      else if (isNew) this.#send(JSON.stringify({ type: "token", id, token }));
+    });
+    return renewal;
   }
 
   #reach(live: LiveQuery, bookmark: string): void {
@@ -135,10 +171,11 @@ export class LiveSocket {
   }
 
   #connect(): void {
-    const { nodes, dial, database, token, form, deadline } = this.#settings;
+    const { nodes, dial, database, path = streamPath(database, "live"), form, deadline } = this.#settings;
     const opened = (socket: Socket) => {
       this.#socket = socket;
       this.#expect(SILENCE_MAX_MS);
+      const { token } = this.#settings;
       this.#send(JSON.stringify({ type: "hello", token, ...(form === "exact" && { values: form }) }));
       for (const [id, { live }] of this.#entries) this.#send(live.message(id));
     };
@@ -154,7 +191,7 @@ export class LiveSocket {
     this.#node = nodes.preferred;
     this.#connection = new AbortController();
     this.#expect(deadline);
-    dial(this.#node + streamPath(database, "live"), { opened, received, ended }, this.#connection.signal);
+    dial(this.#node + path, { opened, received, ended }, this.#connection.signal);
   }
 
   #expect(within: number): void {
@@ -184,6 +221,7 @@ export class LiveSocket {
     for (const [id, { live }] of this.#entries) live.apply(bookmark, byId.get(id));
     for (const { live, session } of this.#entries.values()) if (live.bookmark) session?.observe(live.bookmark);
     for (const { live } of this.#entries.values()) live.deliver(stale);
+    this.#settings.onState?.();
   }
 
   /** If all nodes are stale, it stays with one for a heartbeat. Otherwise a new watch would get no answer. */
@@ -206,6 +244,12 @@ export class LiveSocket {
   #onWatchError(id: number, { status, kind, message }: ErrorMessage): void {
     const entry = this.#entries.get(id);
     if (!entry) return;
+    if (status === 401 && entry.renewal) {
+      this.#remove(id);
+      entry.live.isAnswered = false;
+      entry.renewal.retry();
+      return void entry.live.reporter.set("offline", message);
+    }
     if (!isTemporary(status)) return void entry.end(failed(kind, message));
     const { live, backoff } = entry;
     live.isAnswered = false;

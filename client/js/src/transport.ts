@@ -48,6 +48,8 @@ export interface Call {
   /** Says what a failed try means for this call, if that is not the same as for SQL. */
   interpret?: (miss: Miss) => Miss;
   session: Bookmark | undefined;
+  /** Learns the bookmark of a success on the REST API's routes, before its body is read. */
+  onBookmark?: (bookmark: string) => void;
   /** How D1's binding begins the text of an error. May quote what failed. */
   prefix: (text: number | undefined) => string;
 }
@@ -148,6 +150,7 @@ export class Transport {
       });
       const bookmark = response.headers.get("x-cf-d1-session-commit-token");
       if (response.ok && bookmark !== null) call.session?.observe(bookmark);
+      if (response.ok) call.onBookmark?.(response.headers.get("x-d1-bookmark") ?? "");
       // The head says what a failure means, even if its text is lost.
       if (!response.ok) return failure(response.status, response.headers, await bounded(response).catch(() => ""));
       hasRun = true;
@@ -211,7 +214,7 @@ export async function bounded(response: Response): Promise<string> {
 }
 
 /** `crypto.randomUUID` is missing on pages that came without TLS. */
-function randomUuid(): string {
+export function randomUuid(): string {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
   bytes[6] = ((bytes[6] as number) & 0x0f) | 0x40;
   bytes[8] = ((bytes[8] as number) & 0x3f) | 0x80;

@@ -1,9 +1,10 @@
 /** One live query: its newest answer, and what its user has been told. */
 
-import { refused, type TidemarkError } from "./error.js";
+import { refused, TidemarkError } from "./error.js";
 import { named } from "./result.js";
 import { call, type Status, type StatusListener, StatusReporter } from "./status.js";
 import { failed } from "./stream.js";
+import type { TokenSource } from "./token.js";
 
 /** The code of an answer that exceeds the limit. */
 const TOO_LARGE = 7907;
@@ -20,8 +21,8 @@ export interface LiveResult<T = Record<string, unknown>> {
 }
 
 export interface WatchOptions {
-  /** A token for this one query. By default the database's token counts. */
-  token?: string | undefined;
+  /** A token for this one query, or a function that is asked for one before the last expires. By default the database's token counts. */
+  token?: string | TokenSource | undefined;
   /** Runs a slow or volatile query at this interval, such as `"5s"`, and not after each write. */
   every?: string | undefined;
   /** Learns whether the answer is current. By default an outage is logged. */
@@ -35,7 +36,10 @@ export interface Watch {
   readonly status: Status | "connecting" | "closed";
   /** The newest state in which the last answer is known to be true. `null` before the first answer. */
   readonly bookmark: string | null;
-  /** Waits until the callback has seen the answer at this bookmark or later. The default is the session's bookmark. */
+  /**
+   * Waits until the callback has seen the answer at this bookmark or later. The default is the session's bookmark. If that
+   * fails, the error's outcome is `committed`, because the write that led to the bookmark has taken effect.
+   */
   reach(bookmark?: string | null): Promise<void>;
   /** Ends the watch. No callback follows. */
   close(): void;
@@ -52,16 +56,25 @@ export interface Answer {
   error?: { code: number; message: string };
 }
 
-export interface Query extends WatchOptions {
-  sql: string;
-  /** The JSON of each value. */
-  params: readonly string[];
-  onResult: (result: LiveResult) => void;
-}
+export type Query = WatchOptions & { onResult: (result: LiveResult) => void } & (
+    | {
+        sql: string;
+        /** The JSON of each value. */
+        params: readonly string[];
+      }
+    | {
+        /** A named statement of an app. */
+        name: string;
+        /** The JSON of its arguments. */
+        args: string;
+      }
+  );
 
 export class LiveQuery {
   readonly query: Query;
   readonly reporter: StatusReporter;
+  /** Its own token, if it has one. */
+  token: string | undefined;
   bookmark: string | null = null;
   /** The next connection must not answer from a state before this one. */
   after: string | null = null;
@@ -76,6 +89,7 @@ export class LiveQuery {
 
   constructor(query: Query) {
     this.query = query;
+    this.token = typeof query.token === "string" ? query.token : undefined;
     this.reporter = new StatusReporter(query.onStatus);
   }
 
@@ -85,10 +99,14 @@ export class LiveQuery {
 
   /** Returns the message that begins or resumes the watch. */
   message(id: number): string {
-    const { sql, params, token, every } = this.query;
+    const { query, token } = this;
+    const [what, values] =
+      "sql" in query
+        ? [{ sql: query.sql, token, every: query.every }, `"params":[${query.params.join()}]`]
+        : [{ name: query.name }, `"args":${query.args}`];
     const after = this.after ?? undefined;
-    const fields = JSON.stringify({ type: "watch", id, sql, token, every, after, etag: this.#etag, patch: true });
-    return `${fields.slice(0, -1)},"params":[${params.join()}]}`;
+    const fields = JSON.stringify({ type: "watch", id, ...what, after, etag: this.#etag, patch: true });
+    return `${fields.slice(0, -1)},${values}}`;
   }
 
   /** Raises `after`. Returns whether the bookmark was newer. */
@@ -136,8 +154,9 @@ export class LiveQuery {
       const settle = (error: TidemarkError | undefined) => {
         clearTimeout(limit);
         this.#waiting.delete(check);
-        if (error) reject(error);
-        else resolve();
+        if (!error) return resolve();
+        const outcome = bookmark === "" ? "failed" : "committed";
+        reject(new TidemarkError("D1_ERROR", (error.cause as Error).message, { outcome, kind: error.kind }));
       };
       const check = () => {
         if (this.status === "closed") settle(this.#error ?? refused("D1_ERROR", "the watch is closed"));

@@ -1,0 +1,202 @@
+/**
+ * The named statements of an app, for a page or a phone that has only its user's token.
+ *
+ * ```ts
+ * import { connectApp } from "tidemark-client/app";
+ *
+ * const app = connectApp<Api>({ url, app: "notes", token: () => getToken() });
+ * await app.call("addNote", { id, list, body });
+ * const notes = await app.query("notes", { list });
+ * ```
+ *
+ * @module
+ */
+
+import type { AnyApi, Args, ReadName, Row, Untyped } from "./app/api.js";
+import { send } from "./app/request.js";
+import { type Local, queryKey, recordEdits, toJson } from "./app/rows.js";
+import { type Snapshot, Store } from "./app/store.js";
+import { type Connection, type ConnectionOptions, connection } from "./connection.js";
+import { refused, TidemarkError } from "./error.js";
+import { LiveSocket } from "./live.js";
+import { claimsOf, Renewal, type TokenSource, tokenFrom } from "./token.js";
+import { dialer, type SocketClass } from "./websocket.js";
+
+export type { AnyApi, Args, ReadName, Row } from "./app/api.js";
+export type { Local } from "./app/rows.js";
+export type { Snapshot } from "./app/store.js";
+export { type Outcome, TidemarkError } from "./error.js";
+export type { TokenSource } from "./token.js";
+
+/** Which app, and where. */
+export interface AppOptions extends Omit<ConnectionOptions, "token"> {
+  /** The app's name in the nodes' file of apps. */
+  app: string;
+  /** Returns the user's token. It is called before each call, and before the last token expires. */
+  token: TokenSource;
+  /** The class that opens the socket of live queries. By default the runtime's. */
+  WebSocket?: SocketClass | undefined;
+}
+
+export interface CallOptions<Api extends AnyApi, N extends keyof Api> {
+  /** Changes the rows of live queries at once. The changes go when those queries have the write, or when it has failed. */
+  optimistic?: ((local: Local<Api>, args: Args<Api, N>) => void) | undefined;
+}
+
+/** An app. Nothing is sent before the first call or watch. */
+export function connectApp<Api extends AnyApi = Untyped>(options: AppOptions): App<Api> {
+  return new App(options);
+}
+
+export class App<Api extends AnyApi = Untyped> {
+  readonly #connection: Connection;
+  readonly #base: string;
+  readonly #source: TokenSource;
+  readonly #store: Store;
+  readonly #renewal = new Renewal(() => this.refresh());
+  /** The issuer and the subject of the newest token. It is empty if nobody is signed in. */
+  #user: string | undefined;
+  /** The source was asked so often, and the answer to this question was the newest. Answers may overtake each other. */
+  #asked = 0;
+  #answered = 0;
+  #isRefreshDue = false;
+
+  /** @internal */
+  constructor({ app, token, WebSocket, ...options }: AppOptions) {
+    if (typeof app !== "string" || app === "") throw refused("D1_ERROR", "app: it is no name");
+    if (typeof token !== "function") throw refused("D1_ERROR", "token: it must be a function that returns the token");
+    this.#connection = connection(options);
+    this.#base = `/tidemark/v1/apps/${encodeURIComponent(app)}`;
+    this.#source = token;
+    const { nodes, fetch, deadline } = this.#connection;
+    const settings = { nodes, deadline, database: "", path: `${this.#base}/live`, form: "exact" } as const;
+    this.#store = new Store({
+      open: (token, onState) => new LiveSocket({ ...settings, dial: dialer(fetch, WebSocket), token, onState }),
+      needsToken: (isRefused) => this.#refreshSoon(isRefused),
+      idle: () => this.#renewal.stop(),
+    });
+  }
+
+  /** Runs a read once, at the nearest node. It sees all earlier calls of this object. */
+  async query<N extends ReadName<Api>>(name: N, args: Args<Api, N>): Promise<readonly Row<Api, N>[]> {
+    const json = toJson(args ?? {});
+    const read = async () => (await this.#send(name, json, true, await this.#token())) as Row<Api, N>[];
+    return read().catch((error: TidemarkError) => {
+      if (!error.kind?.endsWith("_bookmark")) throw error;
+      this.#store.clear();
+      return read();
+    });
+  }
+
+  /** Runs a write exactly once, and returns the rows of its last statement. It does not wait for live queries. */
+  async call<N extends keyof Api & string>(
+    name: N,
+    args: Args<Api, N>,
+    { optimistic }: CallOptions<Api, N> = {},
+  ): Promise<readonly Row<Api, N>[]> {
+    const json = toJson(args ?? {});
+    const pending = this.#store.addPending(recordEdits<Api>((local) => optimistic?.(local, args)));
+    let reached: string | undefined;
+    try {
+      const onBookmark = (bookmark: string) => {
+        reached = bookmark;
+      };
+      return (await this.#send(name, json, false, await this.#token(), onBookmark)) as Row<Api, N>[];
+    } finally {
+      this.#store.settle(pending, reached);
+    }
+  }
+
+  /** Calls back whenever the rows, the error or the status of a read change, until the returned function is called. */
+  watch<N extends ReadName<Api>>(
+    name: N,
+    args: Args<Api, N>,
+    listener: (snapshot: Snapshot<Row<Api, N>>) => void,
+  ): () => void {
+    const key = queryKey(name, args ?? {});
+    let last: unknown;
+    let isStopped = false;
+    const tell = () => {
+      const snapshot = this.#store.snapshot(key);
+      if (isStopped || snapshot === last) return;
+      last = snapshot;
+      listener(snapshot as Snapshot<Row<Api, N>>);
+    };
+    const stop = this.#store.subscribe(name, args ?? {}, tell);
+    // An equal watch may have its answer already.
+    if (this.#store.snapshot(key).status !== "connecting") queueMicrotask(tell);
+    return () => {
+      isStopped = true;
+      stop();
+    };
+  }
+
+  /** Returns what is known of a read that is being watched. */
+  snapshot<N extends ReadName<Api>>(name: N, args: Args<Api, N>): Snapshot<Row<Api, N>> {
+    return this.#store.snapshot(queryKey(name, args ?? {})) as Snapshot<Row<Api, N>>;
+  }
+
+  /** Asks for the token now. Call this when a user signs in or out. If the user has changed, all rows are cleared. */
+  async refresh(): Promise<void> {
+    try {
+      await this.#token();
+    } catch (error) {
+      this.#store.reportNoToken(error as TidemarkError);
+      if (!this.#store.isIdle) this.#renewal.retry();
+    }
+  }
+
+  #refreshSoon(isRefused: boolean): void {
+    if (this.#isRefreshDue) return;
+    // All queries of one render, or of one socket that has ended, share a token.
+    this.#isRefreshDue = true;
+    queueMicrotask(() => {
+      this.#isRefreshDue = false;
+      if (isRefused) this.#renewal.retry();
+      else void this.refresh();
+    });
+  }
+
+  /** Asks for the token, and passes it on to the live queries. */
+  async #token(): Promise<string> {
+    const number = ++this.#asked;
+    const token = await tokenFrom(this.#source, this.#connection.deadline);
+    const { iss, sub } = claimsOf(token ?? "");
+    const user = token ? JSON.stringify([iss, sub]) : "";
+    if (number > this.#answered) {
+      this.#answered = number;
+      if (user !== (this.#user ?? user)) this.#store.clear();
+      this.#user = user;
+      if (token && !this.#store.isIdle) {
+        this.#renewal.follow(token);
+        this.#store.takeToken(token);
+      }
+    }
+    if (token && user === this.#user) return token;
+    const error = signedOut(token ? "another user has signed in" : "nobody is signed in");
+    if (!token && user === this.#user && !this.#store.isIdle) {
+      this.#store.reportNoToken(error);
+      this.#renewal.retry();
+    }
+    throw error;
+  }
+
+  async #send(name: string, args: string, isRead: boolean, token: string, onBookmark?: (bookmark: string) => void) {
+    const [user, { session }] = [this.#user, this.#store];
+    const isWanted = () => user === this.#user;
+    const rows = await send(this.#connection, {
+      ...{ base: this.#base, name, args, isRead, token, isWanted, after: session.newest },
+      renew: () => this.#token(),
+      onBookmark(bookmark) {
+        onBookmark?.(bookmark);
+        session.observe(bookmark);
+      },
+    });
+    if (isRead && !isWanted()) throw signedOut("another user has signed in");
+    return rows;
+  }
+}
+
+function signedOut(reason: string): TidemarkError {
+  return new TidemarkError("token", reason, { outcome: "failed", kind: "unauthenticated" });
+}
