@@ -1,63 +1,57 @@
-// The page watches two queries at its region's node, and draws whatever they answer.
+// The page watches two named statements at its region's node, and draws whatever they answer.
 
-import { connect, type Status, type Watch } from "tidemark-client";
-import { MESSAGES, type Message, ROOMS, type Room, type Ticket } from "./shared.js";
+import { connectApp, type Row, type Snapshot } from "tidemark-client/app";
+import type { Api } from "./api.js";
+
+type Room = Row<Api, "rooms">;
+type Message = Row<Api, "messages">;
 
 const REGIONS: Record<string, string> = { ENAM: "America", WEUR: "Europe", APAC: "Asia" };
-const STATUS: Record<Status, string> = { live: "Live", stale: "May be out of date", offline: "Reconnecting" };
-const REJOIN_MS = 2000;
+const STATUS = {
+  connecting: "Connecting",
+  live: "Live",
+  stale: "May be out of date",
+  offline: "Reconnecting",
+  closed: "Closed",
+};
 
-const { room = "lobby", region = "ENAM" } = Object.fromEntries(new URLSearchParams(location.search));
+const { room = "lobby", region = "ENAM", port = "8787" } = Object.fromEntries(new URLSearchParams(location.search));
 const $ = <E = HTMLElement>(id: string) => document.getElementById(id) as E;
 const [author, text] = [$<HTMLInputElement>("author"), $<HTMLInputElement>("text")];
-let watches: Watch[] = [];
-let nonce = crypto.randomUUID();
+// The nodes of `tidemark dev` have one port after another.
+const url = `http://127.0.0.1:${Number(port) + Object.keys(REGIONS).indexOf(region)}`;
+const app = connectApp<Api>({ url, app: "chat", token });
 
-async function join(): Promise<void> {
-  const { url, database, tokens } = await post<Ticket>("join", { room, region });
-  const db = connect({ url, database });
-  const listeners = { onStatus: showStatus, onError: rejoin };
-  const [rooms, messages] = [db.prepare(ROOMS), db.prepare(MESSAGES).bind(room)];
-  watches = [
-    rooms.watch<Room>(({ results }) => showRooms(results), { token: tokens.rooms, ...listeners }),
-    messages.watch<Message>(({ results }) => showMessages(results.reverse()), { token: tokens.messages, ...listeners }),
-  ];
+/** A real chat asks its provider here. A dev cluster lets anybody sign in under any name. */
+async function token(): Promise<string> {
+  const request = { method: "POST", body: JSON.stringify({ sub: sessionStorage.author }) };
+  return (await (await fetch(`${url}/tidemark/v1/apps/chat/test-token`, request)).json()).result.token;
 }
 
-/** The client reconnects by itself. After an error, such as an expired token, the page needs a new ticket. */
-function rejoin(error: Error): void {
-  for (const watch of watches) watch.close();
-  showStatus("offline", error.message);
-  setTimeout(() => join().catch(rejoin), REJOIN_MS);
-}
-
-/** The message stays in its field until it is stored. It then appears like anybody else's. */
+/** The message appears at once. If it cannot be stored, it returns to its field. */
 async function send(event: Event): Promise<void> {
   event.preventDefault();
-  if (text.readOnly) return;
-  text.readOnly = true;
+  const message = { nonce: crypto.randomUUID(), text: text.value.trim(), region };
+  const row = { ...message, author: sessionStorage.author, sent: Math.floor(Date.now() / 1000) };
+  text.value = $("problem").textContent = "";
+  $("history").scrollTop = 0;
   try {
-    await post("send", { nonce, room, region, author: author.value, text: text.value });
-    text.value = $("problem").textContent = "";
-    $("history").scrollTop = 0;
+    await app.call(
+      "send",
+      { ...message, room },
+      { optimistic: (it) => it.put("messages", { room }, "nonce", row, "start") },
+    );
   } catch (error) {
+    text.value ||= message.text;
     $("problem").textContent = (error as Error).message;
   }
-  text.readOnly = false;
 }
 
-async function post<Answer>(path: string, fields: object): Promise<Answer> {
-  const request = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(fields) };
-  const response = await fetch(path, { ...request, signal: AbortSignal.timeout(15_000) }).catch(() => undefined);
-  if (!response?.ok) throw new Error((await response?.text()) ?? "The server does not answer. Try again.");
-  return response.json();
+function showStatus({ status, error }: Snapshot<unknown>): void {
+  Object.assign($("status"), { className: status, textContent: STATUS[status], title: error?.message ?? "" });
 }
 
-function showStatus(status: Status, reason: string): void {
-  Object.assign($("status"), { className: status, textContent: STATUS[status], title: reason });
-}
-
-function showRooms(rooms: Room[]): void {
+function showRooms(rooms: readonly Room[]): void {
   const entry = ({ name, latest }: Room) => link(name, region, el("b", name), el("small", latest ?? "No messages yet"));
   reconcile($("rooms"), rooms.map(entry));
 }
@@ -66,8 +60,8 @@ function showMessages(messages: Message[]): void {
   const items = messages.map((message) => {
     const time = new Date(1000 * message.sent).toLocaleTimeString([], { timeStyle: "short" });
     const head = el("small", el("bdi", message.author), ` ${REGIONS[message.region]} · ${time}`);
-    const className = message.author === author.value.trim() ? "own" : "";
-    return Object.assign(el("article", head, el("p", message.text)), { id: `message-${message.id}`, className });
+    const className = message.author === sessionStorage.author ? "own" : "";
+    return Object.assign(el("article", head, el("p", message.text)), { id: `message-${message.nonce}`, className });
   });
   reconcile($("messages"), items);
 }
@@ -90,7 +84,7 @@ function el(tag: string, ...children: (string | Node)[]): HTMLElement {
 }
 
 function link(toRoom: string, toRegion: string, ...children: (string | Node)[]): HTMLElement {
-  const href = `?${new URLSearchParams({ room: toRoom, region: toRegion })}`;
+  const href = `?${new URLSearchParams({ room: toRoom, region: toRegion, port })}`;
   return Object.assign(el("a", ...children), { href, ariaCurrent: String(toRoom === room && toRegion === region) });
 }
 
@@ -98,8 +92,12 @@ $("room").textContent = room;
 $("regions").append(...Object.entries(REGIONS).map(([code, name]) => link(room, code, name)));
 $("composer").addEventListener("submit", send);
 author.value = sessionStorage.author ??= `Guest ${Math.floor(100 + 900 * Math.random())}`;
-author.addEventListener("input", () => sessionStorage.setItem("author", author.value));
-text.addEventListener("input", () => {
-  nonce = crypto.randomUUID();
+author.addEventListener("change", () => {
+  sessionStorage.author = author.value.trim() || sessionStorage.author;
+  app.refresh();
 });
-join().catch(rejoin);
+app.watch("rooms", {}, ({ rows = [] }) => showRooms(rows));
+app.watch("messages", { room }, (snapshot) => {
+  showStatus(snapshot);
+  showMessages([...(snapshot.rows ?? [])].reverse());
+});

@@ -3,15 +3,18 @@
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtemp, rm } from "node:fs/promises";
+import { mkdtemp, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
 import { promisify } from "node:util";
+import { context } from "esbuild";
 import { chromium } from "playwright-core";
 
 const [tidemark, executablePath, port, pictures] = process.argv.slice(2);
 const MARKUP = `<img src=x onerror="alert(1)"> & '); DROP TABLE messages; --`;
 const site = `http://127.0.0.1:${Number(port) + 3}`;
+const primary = `http://127.0.0.1:${port}`;
+const pageServer = await context({ entryPoints: ["src/page.ts"], bundle: true, format: "esm", outdir: "www" });
 const data = await mkdtemp(`${tmpdir()}/chat-`);
 const browser = await chromium.launch({ executablePath, args: ["--no-sandbox", "--disable-gpu"] });
 const children = [];
@@ -21,12 +24,13 @@ const said = [];
 const dev = (...words) => promisify(execFile)(tidemark, ["dev", ...words, "--data", data]);
 const statusIs = (page, status) => page.waitForSelector(`#status.${status}`);
 const picture = (page, name) => pictures && page.screenshot({ path: `${pictures}/chat-${name}.png` });
-const post = (url, body, headers = { "content-type": "application/json" }) =>
-  fetch(url, { method: "POST", headers, body: JSON.stringify(body) });
+const cli = (...words) => promisify(execFile)(tidemark, words, { env: { ...process.env, TIDEMARK_URL: primary } });
+const post = (path, body, headers) =>
+  fetch(`${primary}/tidemark/v1/apps/chat/${path}`, { method: "POST", headers, body: JSON.stringify(body) });
 
 /** Starts a program, and waits until it prints `ready`. */
-async function start(program, words, ready, env) {
-  const child = spawn(program, words, { stdio: ["ignore", "pipe", "inherit"], env: { ...process.env, ...env } });
+async function start(program, words, ready) {
+  const child = spawn(program, words, { stdio: ["ignore", "pipe", "inherit"] });
   children.push({ child, ended: once(child, "exit") });
   for await (const line of createInterface({ input: child.stdout })) if (line.includes(ready)) return;
   assert.fail(`${program} ended before it was ready`);
@@ -37,7 +41,7 @@ async function visit(region, offset, width, colorScheme) {
   page.setDefaultTimeout(60_000);
   page.on("pageerror", (error) => faults.push(error.stack));
   page.on("websocket", (socket) => socket.url().includes(`:${Number(port) + offset}/`) || faults.push(socket.url()));
-  await page.goto(`${site}/?region=${region}`);
+  await page.goto(`${site}/?region=${region}&port=${port}`);
   await statusIs(page, "live");
   return page;
 }
@@ -52,37 +56,35 @@ async function say(page, text) {
 async function allShownOn(...pages) {
   for (const page of pages) {
     const texts = page.locator("#messages p");
-    await texts.nth(said.length - 1).waitFor();
+    await page.locator("#rooms small", { hasText: said.at(-1).slice(0, 60) }).waitFor({ state: "attached" });
     assert.deepEqual(await texts.allTextContents(), said);
-    assert.ok((await page.textContent("#rooms")).includes(said.at(-1).slice(0, 60)));
   }
 }
 
-async function tokensOpenOnlyTheirRoom() {
-  const { url, database, tokens } = await (await post(`${site}/join`, { room: "music", region: "WEUR" })).json();
-  const sql = "SELECT id, author, text, region, sent FROM messages WHERE room = ? ORDER BY id DESC LIMIT 100";
-  for (const [room, status] of Object.entries({ music: 200, lobby: 403 })) {
-    const query = new URLSearchParams({ sql, params: JSON.stringify([room]), token: tokens.messages });
-    assert.equal((await fetch(`${url}/tidemark/v1/databases/${database}/query?${query}`)).status, status);
-  }
-  const write = (headers) => post(`${url}/d1/chat/query`, { sql: "DELETE FROM messages" }, headers);
-  assert.equal((await write({ authorization: `Bearer ${tokens.messages}` })).status, 403);
-  assert.equal((await write({})).status, 401);
-}
-
-async function serverStoresGoodMessagesOnce() {
-  const good = { nonce: "1", room: "lobby", region: "WEUR", author: "<b>Guest</b>", text: "Sent twice, shown once." };
+async function onlyGoodMessagesAreStoredAndOnce() {
+  const { token } = (await (await post("test-token", { sub: "<b>Guest</b>" })).json()).result;
+  const headers = { authorization: `Bearer ${token}`, "tidemark-request-id": crypto.randomUUID() };
+  const good = { nonce: "1", room: "lobby", region: "WEUR", text: "Sent twice, shown once." };
   const statuses = [];
-  for (const change of [{ text: " " }, { text: "x".repeat(1001) }, { region: "?" }, { room: "?" }, {}, {}]) {
-    statuses.push((await post(`${site}/send`, { ...good, ...change })).status);
+  for (const change of [{ text: " " }, { text: "x".repeat(4001) }, { region: "?" }, { room: "?" }, {}, {}]) {
+    statuses.push((await post("call/send", { ...good, ...change }, headers)).status);
   }
-  assert.deepEqual(statuses, [400, 400, 400, 404, 200, 200]);
+  assert.deepEqual(statuses, [403, 403, 403, 403, 200, 200]);
   said.push(good.text);
 }
 
+async function generatedFilesAreCurrent() {
+  const { stderr } = await cli("statements", "check", "--types", `${data}/api.ts`);
+  assert.doesNotMatch(stderr, /other statements/);
+  assert.equal(await readFile("src/api.ts", "utf8"), await readFile(`${data}/api.ts`, "utf8"));
+}
+
 try {
-  await start(tidemark, ["dev", "--tokens", "--allow-origin", site, "--port", port, "--data", data], "Ctrl-C");
-  await start("node", ["dist/server.js"], site, { PORT: Number(port) + 3, DEV_PORT: port, DEV_DATA: data });
+  await generatedFilesAreCurrent();
+  await start(tidemark, ["dev", "--apps-file", "apps.toml", "--port", port, "--data", data], "Ctrl-C");
+  await cli("db", "create", "chat");
+  await cli("migrations", "apply", "chat");
+  await pageServer.serve({ servedir: "www", host: "127.0.0.1", port: Number(port) + 3 });
   const pages = await Promise.all([visit("ENAM", 0, 960), visit("WEUR", 1, 960, "dark"), visit("APAC", 2, 390)]);
   const [america, europe, asia] = pages;
   await say(europe, "Good morning from Europe!");
@@ -100,8 +102,7 @@ try {
   await allShownOn(...pages);
   await picture(america, "light");
 
-  await tokensOpenOnlyTheirRoom();
-  await serverStoresGoodMessagesOnce();
+  await onlyGoodMessagesAreStoredAndOnce();
   await say(europe, MARKUP);
   await allShownOn(...pages);
   assert.equal(await asia.locator("img, bdi b, small b").count(), 0);
@@ -109,7 +110,7 @@ try {
   await assert.rejects(dev("stop", "OC"), /the regions are ENAM, WEUR, APAC/);
   assert.deepEqual(faults, []);
 } finally {
-  await browser.close();
+  await Promise.all([browser.close(), pageServer.dispose()]);
   for (const { child } of children) child.kill("SIGKILL");
   await Promise.all(children.map(({ ended }) => ended));
   await rm(data, { recursive: true });

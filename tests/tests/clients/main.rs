@@ -3,7 +3,7 @@
 //! Do not run this suite at the same time as `packaging`. Containers add and remove network interfaces, and Chromium then
 //! fails its requests with `ERR_NETWORK_CHANGED`.
 
-mod chat;
+mod apps;
 mod console;
 mod d1;
 mod everyday_files;
