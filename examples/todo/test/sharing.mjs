@@ -18,14 +18,8 @@ const dev = spawn(program, ["dev", "--apps-file", "apps.toml", "--port", port], 
   stdio: ["ignore", "pipe", "inherit"],
 });
 const ended = once(dev, "exit");
-const alias = { react: "react", "react-dom": "react-dom" };
-const site = await context({
-  entryPoints: ["app.tsx"],
-  bundle: true,
-  outdir: "www",
-  nodePaths: ["node_modules"],
-  alias,
-});
+// The client's sources are outside this folder. The alias lets them find React here.
+const site = await context({ entryPoints: ["app.tsx"], bundle: true, outdir: "www", alias: { react: "react" } });
 const faults = [];
 
 /** Runs in the page: keeps the titles of each list after every change of the document. */

@@ -7,7 +7,7 @@ mod sockets;
 
 use reqwest::{Method, Url};
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cells, Issuer, Node, Reply};
+use tidemark_tests::{Api, Cells, Issuer, Node, Reply, wait};
 
 use crate::PROGRAM;
 
@@ -76,6 +76,24 @@ impl Site {
             &format!("{database}/query"),
             json!({ "sql": sql }),
         )
+        .await
+    }
+
+    /// Waits until a voter of the first cell leads, and returns its index.
+    async fn leader(&self) -> usize {
+        wait::soon("a voter leads", async || {
+            for (at, voter) in self.cells.voters[0].iter().enumerate() {
+                let api = voter.api();
+                let status = api.send(Method::GET, "/tidemark/v1/status", &[Issuer::OWNER], "");
+                if status
+                    .await
+                    .is_ok_and(|it| it.json["result"]["leading"] == true)
+                {
+                    return Some(at);
+                }
+            }
+            None
+        })
         .await
     }
 

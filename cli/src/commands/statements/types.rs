@@ -42,11 +42,7 @@ fn argument(
         is_optional,
     }: &Declared,
 ) -> String {
-    let written = if *kind == ValueType::Integer {
-        "number | bigint"
-    } else {
-        type_name(*kind)
-    };
+    let written = type_name(*kind);
     match is_optional {
         true => format!("{name}?: {written} | null | undefined"),
         false => format!("{name}: {written}"),

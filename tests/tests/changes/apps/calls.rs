@@ -1,5 +1,6 @@
 //! Reads and writes over HTTP.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
@@ -230,7 +231,14 @@ async fn writes_count_once_while_leaders_die_and_none_follows_a_removal() {
         })
         .await
     };
-    let is_done = std::sync::atomic::AtomicBool::new(false);
+    let (is_done, count) = (Cell::new(false), Cell::new(0));
+    let progress = async || {
+        let wanted = count.get() + 20;
+        wait::soon("writes succeed", async || {
+            (count.get() >= wanted).then_some(())
+        })
+        .await;
+    };
     let writer = async |writer: usize| {
         let mut added = Vec::new();
         for number in (writer + 2..).step_by(4) {
@@ -243,24 +251,23 @@ async fn writes_count_once_while_leaders_die_and_none_follows_a_removal() {
             )
             .await;
             if reply.status == 403 {
-                assert!(
-                    is_done.load(std::sync::atomic::Ordering::SeqCst),
-                    "{}",
-                    reply.text
-                );
+                assert!(is_done.get(), "{}", reply.text);
                 break;
             }
             assert_eq!(outcome(&reply), json!([[body]]));
             added.push(body);
+            count.set(count.get() + 1);
         }
         added
     };
     let faults = async {
         for _ in 0..3 {
-            let leader = site.cells.leader(0).await;
+            progress().await;
+            let leader = site.leader().await;
             site.cells.voters[0][leader].kill_and_restart().await;
         }
-        is_done.store(true, std::sync::atomic::Ordering::SeqCst);
+        progress().await;
+        is_done.set(true);
         assert_eq!(
             send(0, "POST notes/remove", json!({ "user": "bob" }), 1)
                 .await
@@ -282,7 +289,6 @@ async fn writes_count_once_while_leaders_die_and_none_follows_a_removal() {
     let mut added = added.concat();
     added.sort();
     stored.sort();
-    assert!(!stored.is_empty());
     assert_eq!(stored, added);
 }
 
@@ -333,8 +339,9 @@ async fn claim_chooses_a_database_that_is_made_on_first_use_and_may_move() {
         assert_eq!(outcome(&reply), "forbidden");
     }
 
-    let listed = site.as_owner(Method::GET, "?name=org-", Value::Null).await;
-    let listed = listed.json["result"].as_array().unwrap();
+    let listed = site.as_owner(Method::GET, "", Value::Null).await;
+    let mut listed = listed.json["result"].as_array().unwrap().clone();
+    listed.retain(|it| it["name"] != "notes");
     assert_eq!(listed.len(), 3);
     for database in listed {
         let path = format!("{}/move", database["name"].as_str().unwrap());
