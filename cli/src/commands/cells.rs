@@ -134,7 +134,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                 },
             };
             let mut done = format!(
-                "cell {cell} is removed: stop its voters, and the replicas whose --upstream they are"
+                "cell {cell} is removed: stop its voters, and the replicas whose --upstream they are. `tidemark db erase` no longer reaches its voters' disks or its backup, so delete those when you no longer need them"
             );
             if lost {
                 done += ". Erase the disks of all replicas that followed it: its list of them is lost, so `tidemark db erase` and `tidemark usage collect` fail until you confirm that";

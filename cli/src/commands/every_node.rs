@@ -85,7 +85,7 @@ impl EveryNode {
             let (first, id) = (&replicas[0], replicas[0].node.to_string());
             if let Some(unlisted) = first.unlisted {
                 if with_old_releases || unlisted.cause != UnlistedCause::Upgraded {
-                    doubts.push(describe_unlisted(unlisted, &id));
+                    doubts.push(describe_unlisted(unlisted, &id, &known));
                 }
                 continue;
             }
@@ -168,22 +168,26 @@ impl EveryNode {
     }
 }
 
-fn describe_unlisted(Unlisted { cell, cause }: Unlisted, id: &str) -> String {
-    let (event, advice) = match cause {
-        UnlistedCause::Upgraded => (
-            "began under a release before 0.3.0",
-            "Start each replica that is away, or erase its disk",
-        ),
-        UnlistedCause::Recovered => (
-            "was recovered",
-            "Start each replica that is away, or erase its disk",
-        ),
-        UnlistedCause::Lost => (
-            "was removed as lost",
-            "Erase the disk of each replica that followed it and is not connected now",
-        ),
+/// The operator's confirmation is trusted. So this lists what is on record: a replica may run and still not connect.
+fn describe_unlisted(
+    Unlisted { cell, cause }: Unlisted,
+    id: &str,
+    known: &[KnownReplica],
+) -> String {
+    let event = match cause {
+        UnlistedCause::Upgraded => "began under a release before 0.3.0",
+        UnlistedCause::Recovered => "was recovered",
+        UnlistedCause::Lost => "was removed as lost",
+    };
+    let name = |it: &KnownReplica| it.url.clone().unwrap_or_else(|| it.node.to_string());
+    let listed = Vec::from_iter(known.iter().filter(|it| it.unlisted.is_none()).map(name));
+    let listed = if listed.is_empty() {
+        "none".to_owned()
+    } else {
+        listed.join(", ")
     };
     format!(
-        "cell {cell} {event}, so it may have had replicas that are not on record. {advice}, and then add --forget {id}"
+        "cell {cell} {event}, so the cluster may have had replicas that are not on record. On record: {listed}. \
+         Connect each other replica until it appears here, or erase its disk. Only then add --forget {id}"
     )
 }

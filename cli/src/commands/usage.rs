@@ -69,7 +69,7 @@ struct CollectArgs {
     /// Leave out the sizes. Measuring them opens every database
     #[arg(long)]
     no_sizes: bool,
-    /// Stop asking this node, which has left the cluster for good; may be given several times
+    /// Stop asking this node, which has left for good and whose disk is erased; may be given several times
     #[arg(long, value_name = "NODE")]
     forget: Vec<HexNodeId>,
     #[command(flatten)]
@@ -117,7 +117,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             Ok(()) => collected += 1,
             Err(error) if all.is_on_map(&node.id) => problems.push(format!("{node}: {error:#}")),
             Err(error) => problems.push(format!(
-                "{node} is not connected: {error:#}. If it has left for good, add --forget {}",
+                "{node} is not connected: {error:#}. If it has left for good, erase its disk, because `db erase` will no longer ask it, and add --forget {}",
                 node.id
             )),
         }

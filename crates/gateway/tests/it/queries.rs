@@ -355,10 +355,7 @@ async fn node_that_does_not_answer_leaves_the_outcome_unknown() {
     let server = Server::leading().await;
     server.node.script([Reply::Hang]);
     // The request must reach the node within its deadline, also on a busy machine.
-    let got = server
-        .query(SELECT)
-        .header("tidemark-deadline", "1s")
-        .await;
+    let got = server.query(SELECT).header("tidemark-deadline", "1s").await;
     got.failure(424, 7904, "unknown");
     assert_eq!(got.header("x-should-retry"), Some("false"));
 }

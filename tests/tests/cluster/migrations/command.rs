@@ -1,6 +1,7 @@
 //! `tidemark migrations` as a program.
 
 mod other_tools;
+mod statements;
 
 use std::path::Path;
 
