@@ -16,5 +16,6 @@ pub use self::message::{
     apply_patch,
 };
 pub use self::source::{
-    Precondition, QuerySource, Read, ReadAnswer, ReadOutcome, State, Subscription, Update, Watch,
+    Payer, Precondition, QuerySource, Read, ReadAnswer, ReadOutcome, State, Subscription, Update,
+    Watch,
 };

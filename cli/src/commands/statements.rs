@@ -3,6 +3,7 @@
 mod compile;
 mod types;
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -69,9 +70,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     );
     let released = stored(&mut schema).unwrap_or_default();
     warn_of_old_clients(&released, &definitions);
-    let sources = |all: &[Definition]| {
-        std::collections::BTreeSet::from_iter(all.iter().map(|it| it.source.clone()))
-    };
+    let sources = |all: &[Definition]| BTreeSet::from_iter(all.iter().map(|it| it.source.clone()));
     if sources(&released) != sources(&definitions) {
         note!(
             "the migrations have other statements. To release these: tidemark migrations new statements --statements {}",
@@ -83,10 +82,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             .and_then(|()| std::fs::write(&path, types::of(&compiled)));
         written.with_context(|| format!("write '{}'", path.display()))?;
     }
+    // Only the nodes know which claims an app has, so the reader must spot a misspelt one.
+    let claims = BTreeSet::from_iter(definitions.iter().flat_map(Definition::claims));
     Ok(writeln!(
         terminal::stdout(),
-        "checked {}",
-        counted(definitions.len() as u64, "statement")
+        "checked {}{}",
+        counted(definitions.len() as u64, "statement"),
+        String::from_iter(claims.iter().enumerate().map(|(index, name)| match index {
+            0 => format!(", with the claims ${name}"),
+            _ => format!(", ${name}"),
+        }))
     )?)
 }
 

@@ -17,7 +17,7 @@ import { send } from "./app/request.js";
 import { type Local, queryKey, recordEdits, toJson } from "./app/rows.js";
 import { type Snapshot, Store } from "./app/store.js";
 import { type Connection, type ConnectionOptions, connection } from "./connection.js";
-import { refused, TidemarkError } from "./error.js";
+import { type Outcome, refused, TidemarkError } from "./error.js";
 import { LiveSocket } from "./live.js";
 import { claimsOf, Renewal, type TokenSource, tokenFrom } from "./token.js";
 import { dialer, type SocketClass } from "./websocket.js";
@@ -41,7 +41,11 @@ export interface AppOptions extends Omit<ConnectionOptions, "token"> {
 export interface CallOptions<Api extends AnyApi, N extends keyof Api> {
   /** Changes the rows of live queries at once. The changes go when those queries have the write, or when it has failed. */
   optimistic?: ((local: Local<Api>, args: Args<Api, N>) => void) | undefined;
+  /** With `false`, the write neither waits for earlier ones nor holds up later ones. */
+  ordered?: boolean | undefined;
 }
+
+const WAITING_MAX = 1000;
 
 /** An app. Nothing is sent before the first call or watch. */
 export function connectApp<Api extends AnyApi = Untyped>(options: AppOptions): App<Api> {
@@ -60,6 +64,9 @@ export class App<Api extends AnyApi = Untyped> {
   #asked = 0;
   #answered = 0;
   #isRefreshDue = false;
+  /** It resolves when all ordered writes so far have ended. */
+  #writes: Promise<unknown> = Promise.resolve();
+  #waiting = 0;
 
   /** @internal */
   constructor({ app, token, WebSocket, ...options }: AppOptions) {
@@ -77,7 +84,7 @@ export class App<Api extends AnyApi = Untyped> {
     });
   }
 
-  /** Runs a read once, at the nearest node. It sees all earlier calls of this object. */
+  /** Runs a read once, at the nearest node. It sees all calls of this object that have ended. */
   async query<N extends ReadName<Api>>(name: N, args: Args<Api, N>): Promise<readonly Row<Api, N>[]> {
     const json = toJson(args ?? {});
     const read = async () => (await this.#send(name, json, true, await this.#token())) as Row<Api, N>[];
@@ -88,21 +95,31 @@ export class App<Api extends AnyApi = Untyped> {
     });
   }
 
-  /** Runs a write exactly once, and returns the rows of its last statement. It does not wait for live queries. */
+  /**
+   * Runs a write exactly once, after the earlier writes of this object, and returns the rows of its last statement. It does not
+   * wait for live queries.
+   */
   async call<N extends keyof Api & string>(
     name: N,
     args: Args<Api, N>,
-    { optimistic }: CallOptions<Api, N> = {},
+    { optimistic, ordered = true }: CallOptions<Api, N> = {},
   ): Promise<readonly Row<Api, N>[]> {
+    if (this.#waiting >= WAITING_MAX) throw refused(name, `${WAITING_MAX} writes are waiting already`);
     const json = toJson(args ?? {});
     const pending = this.#store.addPending(recordEdits<Api>((local) => optimistic?.(local, args)));
     let reached: string | undefined;
+    const onBookmark = (bookmark: string) => {
+      reached = bookmark;
+    };
+    const earlier = ordered ? this.#writes : undefined;
+    // The write is that of the user who is signed in now, however long it waits.
+    const sent = this.#token().then((token) => this.#send(name, json, false, token, earlier, onBookmark));
+    if (ordered) this.#writes = Promise.allSettled([earlier, sent]).then(() => {});
+    this.#waiting += 1;
     try {
-      const onBookmark = (bookmark: string) => {
-        reached = bookmark;
-      };
-      return (await this.#send(name, json, false, await this.#token(), onBookmark)) as Row<Api, N>[];
+      return (await sent) as Row<Api, N>[];
     } finally {
+      this.#waiting -= 1;
       this.#store.settle(pending, reached);
     }
   }
@@ -138,6 +155,7 @@ export class App<Api extends AnyApi = Untyped> {
 
   /** Asks for the token now. Call this when a user signs in or out. If the user has changed, all rows are cleared. */
   async refresh(): Promise<void> {
+    this.#store.reopen();
     try {
       await this.#token();
     } catch (error) {
@@ -181,9 +199,17 @@ export class App<Api extends AnyApi = Untyped> {
     throw error;
   }
 
-  async #send(name: string, args: string, isRead: boolean, token: string, onBookmark?: (bookmark: string) => void) {
+  async #send(
+    name: string,
+    args: string,
+    isRead: boolean,
+    token: string,
+    earlier?: Promise<unknown>,
+    onBookmark?: (bookmark: string) => void,
+  ) {
     const [user, { session }] = [this.#user, this.#store];
     const isWanted = () => user === this.#user;
+    await earlier;
     const rows = await send(this.#connection, {
       ...{ base: this.#base, name, args, isRead, token, isWanted, after: session.newest },
       renew: () => this.#token(),
@@ -192,11 +218,11 @@ export class App<Api extends AnyApi = Untyped> {
         session.observe(bookmark);
       },
     });
-    if (isRead && !isWanted()) throw signedOut("another user has signed in");
-    return rows;
+    if (isWanted()) return rows;
+    throw signedOut("another user has signed in", isRead ? "failed" : "committed");
   }
 }
 
-function signedOut(reason: string): TidemarkError {
-  return new TidemarkError("token", reason, { outcome: "failed", kind: "unauthenticated" });
+function signedOut(reason: string, outcome: Outcome = "failed"): TidemarkError {
+  return new TidemarkError("token", reason, { outcome, kind: "unauthenticated" });
 }

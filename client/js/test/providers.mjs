@@ -44,16 +44,14 @@ const provider = createServer((request, response) => {
   else toNodeHandler(auth)(request, response);
 });
 
-const app = (name, keys, rest) => `[${name}]
+const app = (name, keys) => `[${name}]
 issuer = "${issuer}"
 keys = "${issuer}${keys}"
 database = "notes"
 limits = { sql-time = "30s", core = 100 }
-${rest}\n`;
+require = { aud = ["${issuer}", "notes"] }\n`;
 const FILES = {
-  "apps.toml":
-    app("auth", "/api/auth/jwks", `require = { aud = "${issuer}" }`) +
-    app("own", "/own", 'require = { aud = "notes" }'),
+  "apps.toml": app("auth", "/api/auth/jwks") + app("own", "/own"),
   "statements.sql": `
     -- name: notes
     SELECT id, body FROM notes WHERE author = $sub ORDER BY id;
@@ -72,12 +70,14 @@ async function until(what, check) {
 async function startNode() {
   const words = ["primary", "--listen", `127.0.0.1:${port}`, "--apps-file", "apps.toml"];
   node = spawn(program, words, { cwd: folder, env, stdio: "ignore" });
-  await until("the node is ready", async () => (await fetch(`${url}/ready`).catch(() => undefined))?.ok);
+  await until("the node is ready", async () => {
+    assert.equal(node.exitCode, null, "the node has ended");
+    return (await fetch(`${url}/ready`).catch(() => undefined))?.ok;
+  });
 }
 
 async function stopNode() {
-  node.kill("SIGKILL");
-  await once(node, "exit");
+  if (node.kill("SIGKILL")) await once(node, "exit");
 }
 
 const status = async (name, token) =>
@@ -129,6 +129,7 @@ test("all three algorithms work, and a token that is not meant for the app is re
     "another key's signature": ownToken("ES256", { kid: "RS256", jku: `${issuer}/elsewhere` }),
     "other claims": ownToken("EdDSA").replace(/\..*\./, `.${ownToken("EdDSA", {}, { sub: "bob" }).split(".")[1]}.`),
     "another purpose": ownToken("RS256", { typ: "logout+jwt" }),
+    "a logout without a type": ownToken("RS256", {}, { events: { logout: {} } }),
     "an extension": ownToken("RS256", { crit: ["b64"] }),
     "another issuer": ownToken("RS256", {}, { iss: `${issuer}/` }),
     "another audience": ownToken("RS256", {}, { aud: "other" }),
@@ -236,4 +237,36 @@ test("a write whose answer is lost is sent again, and counts once", async () => 
   const client = connectApp({ url, app: "own", token: () => ownToken("ES256"), fetch: lossy, deadline: 60_000 });
   assert.deepEqual(await client.call("add", { id: 7, body: "once" }), [{ id: 7 }]);
   assert.deepEqual(await client.query("notes", {}), [{ id: 7, body: "once" }]);
+});
+
+test("a watch that a node has refused begins again by itself", async () => {
+  const client = connectApp({ url, app: "own", token: () => ownToken("ES256"), WebSocket, deadline: 60_000 });
+  const stop = client.watch("later", {}, () => {});
+  try {
+    await until("the refusal", () => client.snapshot("later", {}).error);
+    await writeFile(`${folder}/statements.sql`, "\n-- name: later\nSELECT $sub AS who;", { flag: "a" });
+    await tidemark("migrations new later --statements statements.sql");
+    await tidemark("migrations apply notes");
+    await until("the answer", () => client.snapshot("later", {}).rows?.[0].who === "ada");
+  } finally {
+    stop();
+  }
+});
+
+test("writes take effect in the order of their calls, however slow the first one is", async () => {
+  let delay = 400;
+  const uneven = async (input, init) => {
+    delay /= 2;
+    await new Promise((resolve) => setTimeout(resolve, delay));
+    return fetch(input, init);
+  };
+  const token = () => ownToken("ES256", {}, { sub: "orderly" });
+  const client = connectApp({ url, app: "own", token, fetch: uneven, deadline: 60_000 });
+  const ends = await Promise.allSettled(
+    ["first", "second", "third"].map((body) => client.call("add", { id: 8, body })),
+  );
+  assert.deepEqual(
+    ends.map((it) => it.reason?.kind),
+    [undefined, "conflict", "conflict"],
+  );
 });

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_protocol::Failure;
+use tidemark_protocol::live::Payer;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::settings::UserLimits;
@@ -17,6 +19,8 @@ use crate::settings::UserLimits;
 const BURST: Duration = Duration::from_secs(6);
 /// No user waits longer, however much they have taken.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The size of the answers of all of a user's live queries.
+const HELD_BYTES_MAX: usize = 16 << 20;
 const ACCOUNTS_MIN: usize = 1024;
 
 /// What a user does at a node.
@@ -32,6 +36,8 @@ pub enum Activity {
 pub struct Account {
     limits: UserLimits,
     state: Mutex<State>,
+    /// The user has taken more than their share of the processor.
+    spent: Notify,
 }
 
 #[derive(Debug)]
@@ -40,6 +46,8 @@ struct State {
     time_until: Instant,
     /// How many of each [`Activity`] are going on.
     open: [usize; 3],
+    /// The size of the answers of all live queries.
+    held_bytes: usize,
 }
 
 /// Counts one activity until it is dropped.
@@ -88,6 +96,36 @@ impl Account {
         let (now, mut state) = (Instant::now(), self.state.lock());
         let until = state.time_until.max(now) + time.min(WAIT_MAX).div_f64(self.limits.core);
         state.time_until = until.min(now + BURST + WAIT_MAX);
+        drop(state);
+        if until > now + BURST {
+            self.spent.notify_waiters();
+        }
+    }
+
+    /// Waits until [`Self::check_time`] fails.
+    pub async fn time_spent(&self) -> Failure {
+        loop {
+            let spent = self.spent.notified();
+            match self.check_time() {
+                Ok(()) => spent.await,
+                Err(failure) => return failure,
+            }
+        }
+    }
+
+    /// Notes that the answers of one socket have `new` bytes instead of `old`. Fails if they grow beyond the user's limit.
+    pub fn hold(&self, old: usize, new: usize) -> Result<(), Failure> {
+        let mut state = self.state.lock();
+        let total = state.held_bytes - old + new;
+        if new > old && total > HELD_BYTES_MAX {
+            let text = format!(
+                "{} {HELD_BYTES_MAX} bytes of live answers at this node",
+                Self::OVER_LIMIT
+            );
+            return Err(Failure::overloaded(text));
+        }
+        state.held_bytes = total;
+        Ok(())
     }
 
     /// Fails if the user has taken more than their share of the processor.
@@ -97,6 +135,12 @@ impl Account {
             Instant::now(),
             "processor time",
         )
+    }
+}
+
+impl Payer for Account {
+    fn charge(&self, time: Duration) {
+        Self::charge(self, time);
     }
 }
 
@@ -131,9 +175,16 @@ impl Accounts {
             calls_until: now,
             time_until: now,
             open: [0; 3],
+            held_bytes: 0,
         });
         let account = table.accounts.entry(subject.to_owned());
-        Arc::clone(account.or_insert_with(|| Arc::new(Account { limits, state })))
+        Arc::clone(account.or_insert_with(|| {
+            Arc::new(Account {
+                limits,
+                state,
+                spent: Notify::new(),
+            })
+        }))
     }
 }
 

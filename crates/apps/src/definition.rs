@@ -129,7 +129,8 @@ impl Definition {
             if word.is_none() {
                 all.push((statement, None));
             } else if step.only_reads {
-                let sql = condition(&format!("NOT EXISTS ({})", step.sql));
+                // SQLite ignores a DISTINCT right inside EXISTS, which changes what an OFFSET leaves.
+                let sql = condition(&format!("NOT EXISTS (SELECT 1 FROM ({}))", step.sql));
                 all.push((
                     Statement {
                         sql,

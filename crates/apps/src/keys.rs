@@ -22,6 +22,8 @@ use tracing::{info, warn};
 use crate::key_set::{Key, KeySet};
 use crate::token::refused;
 
+/// The message for a token whose key this node has not been able to fetch.
+pub const NO_KEY: &str = "This node does not have the token's key yet: try again";
 const INTERVAL: Duration = Duration::from_secs(600);
 const FAILED_INTERVAL: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(5);
@@ -252,6 +254,5 @@ fn store(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
 }
 
 fn unavailable() -> Failure {
-    Failure::unavailable("This node does not have the token's key yet: try again")
-        .retry_after(Duration::from_secs(1))
+    Failure::unavailable(NO_KEY).retry_after(Duration::from_secs(1))
 }

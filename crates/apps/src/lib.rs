@@ -26,6 +26,7 @@ pub use account::{Account, Activity, Permit};
 pub use app::{App, Apps};
 pub use definition::{Definition, Step, Transaction, last_rows};
 pub use key_set::KeySet;
+pub use keys::NO_KEY;
 pub use settings::UserLimits;
 pub use statements::{StatementsError, VIEW, is_name, parse_statements, view_sql};
 pub use token::User;

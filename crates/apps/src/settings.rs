@@ -85,11 +85,14 @@ pub(crate) fn parse(
             .map_err(|_| in_app("its name must be of letters, digits, '-' and '_'".to_owned()))?;
         settings.check(has_test_users).map_err(in_app)?;
         let clashes = |(_, other): &(_, &Settings)| {
-            other.issuer != settings.issuer && other.may_share_database(settings)
+            (&other.issuer, &other.require, &other.claims)
+                != (&settings.issuer, &settings.require, &settings.claims)
+                && other.may_share_database(settings)
         };
         if let Some((other, _)) = all.iter().find(clashes) {
             return Err(in_app(format!(
-                "app '{other}' has another issuer and can reach the same database, where the users of the two could have the same subject"
+                "app '{other}' can reach the same database, but has another `issuer`, `require` or `claims`. Statements cannot tell \
+                 the users of two apps apart: use one app, and let the statements check a claim"
             )));
         }
     }
@@ -277,6 +280,10 @@ mod tests {
                 "always the token's subject",
             ),
             (other("two", "user-{sub}"), "can reach the same database"),
+            (
+                other("one", "user-{sub}").replacen("aud =", "role = 'admin', aud =", 1),
+                "can reach the same database",
+            ),
             (
                 other("two", &format!("user-{}", "0f".repeat(16))),
                 "can reach the same database",

@@ -141,8 +141,8 @@ impl<'t> Parser<'t> {
         let token = token
             .ok_or_else(|| mistake(line, "a quote does not close, or the text has a zero byte"))?;
         if kind == TokenKind::Blank {
-            if let Some((key, value)) =
-                mark(token, &text[..start]).map_err(|it| mistake(line, it))?
+            if let Some((key, value)) = mark(token, &text[..start], self.tokens.is_empty())
+                .map_err(|it| mistake(line, it))?
             {
                 if key == "name" {
                     self.end_definition(text)?;
@@ -335,36 +335,57 @@ impl<'t> Parser<'t> {
 }
 
 /// Returns the key and the value of a comment that is a mark. `before` is the text before the comment.
-fn mark<'t>(blank: &'t str, before: &str) -> Result<Option<(String, &'t str)>, String> {
+fn mark<'t>(
+    blank: &'t str,
+    before: &str,
+    is_between_statements: bool,
+) -> Result<Option<(String, &'t str)>, String> {
     let Some(comment) = blank
         .strip_prefix("--")
         .or_else(|| blank.strip_prefix("/*"))
     else {
         return Ok(None);
     };
-    let comment = comment.trim_start_matches('-').trim();
+    let comment = comment
+        .trim_start_matches('-')
+        .trim_end_matches("*/")
+        .trim();
     let (key, value) = comment.split_once(':').unwrap_or((comment, ""));
     let key = key.trim().to_ascii_lowercase();
-    let is_line = blank.starts_with("--");
-    if key == "require" && is_line {
+    // Behind SQL, a comment describes that SQL.
+    let before = before.trim_end_matches([' ', '\t', '\u{feff}']);
+    let is_own_line = blank.starts_with("--") && (before.is_empty() || before.ends_with('\n'));
+    let is_mark = key == "shared"
+        || (comment.contains(':') && ["name", "require", "every", "returns"].contains(&&*key));
+    if is_mark && is_own_line {
         return Ok(Some((key, value.trim())));
     }
-    let words = Vec::from_iter(key.split_whitespace().take(3));
-    if matches!(
-        words[..],
-        ["require" | "requires" | "required"] | ["require" | "requires", _]
-    ) {
-        return Err("write this as `-- require: some_word`, or reword the comment".to_owned());
+    let (first, rest) = comment
+        .split_once([':', ' ', '\t'])
+        .unwrap_or((comment, ""));
+    let (first, rest) = (
+        first.to_ascii_lowercase(),
+        rest.trim_start_matches([':', ' ', '\t']),
+    );
+    let resembles =
+        |word: &str| first.len() <= word.len() + 1 && strsim::osa_distance(&first, word) <= 1;
+    if resembles("require")
+        && (key == first || is_name(rest))
+        && (is_between_statements || key == "require")
+    {
+        return Err("write this as `-- require: some_word`, on a line of its own above its statement, or reword the comment".to_owned());
     }
-    // Behind SQL, such a comment describes a column.
-    let begins_line = before
-        .trim_end_matches([' ', '\t', '\u{feff}'])
-        .chars()
-        .next_back()
-        .is_none_or(|it| it == '\n');
-    let is_mark =
-        key == "shared" || (comment.contains(':') && ["name", "every", "returns"].contains(&&*key));
-    Ok((is_mark && is_line && begins_line).then(|| (key, value.trim())))
+    let signature = rest
+        .split_once('(')
+        .filter(|it| it.1.ends_with(')'))
+        .map_or(rest, |it| it.0.trim_end());
+    if resembles("name") && is_name(signature) && is_between_statements {
+        return Err(
+            "write this as `-- name: some_name`, on a line of its own, or reword the comment"
+                .to_owned(),
+        );
+    }
+    Ok(None)
 }
 
 /// Returns a statement's SQL with numbered parameters, and where the value of each comes from.
@@ -493,8 +514,28 @@ mod tests {
             ),
             (
                 "DELETE FROM t WHERE u = $sub; -- require: x",
+                2,
+                "on a line of its own",
+            ),
+            (
+                "DELETE FROM t WHERE u = $sub;\n-- require: x",
                 1,
                 "must end with",
+            ),
+            (
+                "-- requrie: x\nDELETE FROM t WHERE u = $sub",
+                2,
+                "write this as",
+            ),
+            (
+                "DELETE FROM t WHERE u = $sub;\n-- name purge\nDELETE FROM t",
+                3,
+                "write this as",
+            ),
+            (
+                "DELETE FROM t WHERE u = $sub;\n-- nmae: purge(a text)\nDELETE FROM t",
+                3,
+                "write this as",
             ),
             ("PRAGMA foreign_keys = $sub", 2, "begins with PRAGMA"),
             ("SELECT $sub, :b", 2, "not among the arguments"),

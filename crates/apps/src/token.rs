@@ -106,6 +106,10 @@ impl App {
                 )));
             }
         }
+        // OpenID Connect's logout tokens may lack a type of their own.
+        if payload.get("events").is_some_and(Json::is_object) {
+            return Err(refused("is made for another purpose (events)"));
+        }
         match payload.get("cnf") {
             Some(_) => Err(refused(
                 "is bound to a key of its holder (cnf), which nodes cannot check",

@@ -114,7 +114,9 @@ pub(crate) fn arguments(declared: &[Declared], json: &[u8]) -> Result<Vec<Value>
     }
     let json = if json.is_empty() { b"{}" } else { json };
     let mut given: Map<String, Json> = serde_json::from_slice(json).map_err(|error| {
-        Failure::bad_request(format!("The arguments are not a JSON object: {error}"))
+        Failure::bad_request(format!(
+            "The arguments are not a valid JSON object: {error}"
+        ))
     })?;
     let mut values = Vec::with_capacity(declared.len());
     for wanted in declared {

@@ -115,6 +115,17 @@ async fn place(
     choose_cell(gateway, &from.settings(&template.entry)?, wanted, options).await
 }
 
+/// Whether this node or its directory knows a database of this name.
+pub(crate) async fn is_known(
+    gateway: &Gateway,
+    name: &str,
+    options: &RequestOptions,
+) -> Result<bool, Failure> {
+    let directory = &gateway.directory;
+    Ok(gateway.names.resolve(name).is_some()
+        || (directory.is_needed() && directory.find(name, options.deadline).await?.is_some()))
+}
+
 /// Creates the database of a request whose token has a template, unless it exists. If this fails, the request has not run.
 pub(crate) fn on_first_use<'r>(
     gateway: &'r Gateway,
@@ -143,7 +154,7 @@ pub(crate) fn on_first_use<'r>(
         if let Ok(own) = RequestOptions::read_within(time, &head.headers) {
             options.deadline = own.deadline;
         }
-        if directory.is_needed() && directory.find(&name, options.deadline).await?.is_some() {
+        if is_known(gateway, &name, &options).await? {
             return Ok(());
         }
         let created = create_missing(gateway, caller, head, &name, &options).await;

@@ -48,6 +48,12 @@ impl Precondition {
     }
 }
 
+/// The end user to whom a watch's processor time is charged, also if the watch has ended meanwhile.
+pub trait Payer: Debug + Send + Sync {
+    /// Counts this time. It must not block.
+    fn charge(&self, time: Duration);
+}
+
 /// A read by GET.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Read {
@@ -119,7 +125,7 @@ pub trait Subscription: Debug + Send {
 }
 
 /// A query to watch.
-#[derive(Clone, PartialEq, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Watch {
     /// The client's number for the watch.
     pub id: u64,
@@ -127,6 +133,8 @@ pub struct Watch {
     pub statement: Statement,
     /// Only the query of an end user has one.
     pub precondition: Option<Arc<Precondition>>,
+    /// Only the watch of an end user has one.
+    pub payer: Option<Arc<dyn Payer>>,
     /// The first answer is at this bookmark or later.
     pub after: Option<Bookmark>,
     /// Names the answer that the client has.
@@ -148,8 +156,6 @@ pub enum Update {
     Stale(String),
     /// The ids of watches, each with its share of the rows that runs have read. This is for the limits of their tokens.
     RowsRead(Vec<(u64, u64)>),
-    /// The socket's share of the processor time that the queries of end users have taken.
-    Worked(Duration),
     /// One watch has ended. The others continue.
     Refused {
         /// The client's number for the watch.
@@ -174,4 +180,6 @@ pub struct State {
     pub etags: Vec<(u64, ETag)>,
     /// The number of rows in the message.
     pub rows: u64,
+    /// The size of all answers that the socket now has.
+    pub held_bytes: usize,
 }

@@ -30,6 +30,14 @@ const STATEMENTS: &str = "
     INSERT INTO notes (body) VALUES ('removed');
     -- name: quotesOthers
     SELECT json_extract('{}', body) FROM notes WHERE author = 'eve' AND author <> $sub;
+    -- name: needsTwoLists
+    -- require: only_one
+    SELECT DISTINCT list FROM members WHERE list = 'ours' AND $sub <> '' LIMIT 1 OFFSET 1;
+    -- name: endless
+    -- every: 1s
+    WITH RECURSIVE n(i) AS (SELECT $sub UNION ALL SELECT i FROM n) SELECT count(*) FROM n;
+    -- name: large(size integer)
+    SELECT hex(zeroblob(:size)), $sub;
     -- name: org
     SELECT $org AS org;";
 

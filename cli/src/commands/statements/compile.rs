@@ -33,20 +33,34 @@ pub(super) fn compile(
     let tables = schema
         .texts("SELECT name, sql FROM sqlite_schema WHERE type = 'table'")
         .map_err(|it| (definition.line, it))?;
+    let triggers = schema
+        .texts("SELECT tbl_name, sql, name FROM sqlite_schema WHERE type = 'trigger'")
+        .map_err(|it| (definition.line, it))?;
     let (mut columns, mut warnings) = (Columns::default(), Vec::new());
     for step in &definition.steps {
         let failed = |message: String| (step.line, without_codes(&message).to_owned());
         schema.run(&step.sql, &mut columns).map_err(failed)?;
         let names =
             |table: &str| tokens(&step.sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(table));
-        if let Some(table) = tables
-            .iter()
-            .find(|it| !step.only_reads && replaces(&it[1]) && names(&it[0]))
-        {
+        if let Some(table) = tables.iter().find(|it| {
+            !step.only_reads && has_words(&it[1], "CONFLICT", "REPLACE") && names(&it[0])
+        }) {
             return Err(failed(format!(
                 "the table {} has ON CONFLICT REPLACE, which may delete another user's row",
                 table[0]
             )));
+        }
+        for trigger in triggers
+            .iter()
+            .filter(|it| !step.only_reads && names(&it[0]))
+        {
+            let (has, name) = (|one, next| has_words(&trigger[1], one, next), &trigger[2]);
+            if has("OR", "REPLACE") || has("REPLACE", "INTO") {
+                warnings.push((step.line, format!("may run the trigger {name}, whose REPLACE deletes whichever row is in the way")));
+            }
+            if has("INSTEAD", "OF") && step.require.is_some() {
+                warnings.push((step.line, format!("always fails its require if it runs the trigger {name}, because a view changes no row")));
+            }
         }
         let plan = schema
             .texts(&format!("EXPLAIN QUERY PLAN {}", step.sql))
@@ -96,10 +110,10 @@ pub(super) fn compile(
     Ok(Compiled { columns, warnings })
 }
 
-fn replaces(definition: &str) -> bool {
+fn has_words(definition: &str, one: &str, next: &str) -> bool {
     tokens(definition)
         .zip(tokens(definition).skip(1))
-        .any(|(first, second)| first.is("CONFLICT") && second.is("REPLACE"))
+        .any(|(first, second)| first.is(one) && second.is(next))
 }
 
 /// The offset in SQLite's message is not one of the file.

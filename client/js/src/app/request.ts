@@ -45,6 +45,7 @@ export async function send({ transport, deadline }: Connection, request: Request
   let { token } = request;
   let last: Miss | undefined;
   let hasRenewed = false;
+  let wasSlow = false;
   const interpret = (miss: Miss): Miss => {
     last = miss;
     // A read changes nothing, so its outcome is never unknown.
@@ -66,6 +67,10 @@ export async function send({ transport, deadline }: Connection, request: Request
       const isSame = lasting(renewed) === lasting(token);
       token = renewed;
       if (isSame) continue;
+    } else if (miss.kind === "deadline" && !wasSlow && performance.now() - began < deadline / 2) {
+      // A user's time in SQLite is short, so a stall of the node may have used it up.
+      wasSlow = true;
+      continue;
     } else if (mayGoOn && isRetryable(miss)) {
       hasRenewed = false;
       await new Promise((resolve) => setTimeout(resolve, Math.max(miss.wait, UNKNOWN_PAUSE_MS)));

@@ -89,7 +89,10 @@ export function queryKey(name: string, args: object): string {
 /** Writes arguments as a node reads them. Unlike `JSON.stringify`, it sorts members, and takes bigints and bytes. */
 export function toJson(value: unknown): string {
   if (value === undefined || value === null) return "null";
-  if (typeof value === "bigint" || value instanceof Uint8Array) return encode(value, "exact");
+  if (typeof value === "bigint" || value instanceof ArrayBuffer || ArrayBuffer.isView(value))
+    return encode(value, "exact");
+  // JSON would turn these into null. A node refuses this form as an argument.
+  if (typeof value === "number" && !Number.isFinite(value)) return `{"real":"${value}"}`;
   if (typeof value !== "object" || "toJSON" in value) return JSON.stringify(value) ?? "null";
   if (Array.isArray(value)) return `[${value.map(toJson).join()}]`;
   const members = Object.entries(value).filter(([, member]) => member !== undefined);

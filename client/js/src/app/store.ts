@@ -20,9 +20,16 @@ export interface Snapshot<Row> {
   readonly rows: readonly Row[] | undefined;
   readonly error: TidemarkError | undefined;
   readonly status: Status | "connecting" | "closed";
+  /** Why the status is `stale` or `offline`. */
+  readonly reason: string | undefined;
 }
 
-export const NO_ANSWER: Snapshot<never> = Object.freeze({ rows: undefined, error: undefined, status: "connecting" });
+export const NO_ANSWER: Snapshot<never> = Object.freeze({
+  rows: undefined,
+  error: undefined,
+  status: "connecting",
+  reason: undefined,
+});
 
 interface Entry {
   name: string;
@@ -34,6 +41,7 @@ interface Entry {
   bookmark: string;
   error: TidemarkError | undefined;
   status: Snapshot<never>["status"];
+  reason: string | undefined;
   /** Whether the snapshot must be made anew. */
   isChanged: boolean;
   snapshot: Snapshot<Rows[number]>;
@@ -48,7 +56,7 @@ export interface Pending {
 export interface StoreEvents {
   /** Returns a socket for this token. It must call `onState` after each state. */
   open(token: string, onState: () => void): LiveSocket;
-  /** A query waits for a valid token. `isRefused` says that a node did not accept the last one. */
+  /** A query waits for a valid token. `isRefused` says that a node did not accept the last one, or the query. */
   needsToken(isRefused: boolean): void;
   /** No query is left. */
   idle(): void;
@@ -103,10 +111,15 @@ export class Store {
     for (const entry of this.#entries.values()) if (!entry.watch) this.#watch(entry, this.#socket);
   }
 
-  /** Tells the queries that wait for a token why there is none. */
+  /** Lets the queries that a node has ended begin again with the next token. */
+  reopen(): void {
+    for (const entry of this.#entries.values()) if (entry.watch?.status === "closed") entry.watch = undefined;
+  }
+
+  /** Tells the queries that wait for a token why there is none. Their rows go, because the user may have signed out. */
   reportNoToken(error: TidemarkError): void {
     for (const entry of this.#entries.values()) {
-      if (!entry.watch) this.#change(entry, { status: "offline", error: entry.answer ? undefined : error });
+      if (!entry.watch) this.#change(entry, { status: "offline", answer: undefined, error });
     }
   }
 
@@ -136,7 +149,7 @@ export class Store {
   #watch(entry: Entry, socket: LiveSocket): void {
     const { name, args } = entry;
     const onResult = ({ results }: { results: Rows }) => this.#change(entry, { answer: results, error: undefined });
-    const onStatus = (status: Status) => this.#change(entry, { status });
+    const onStatus = (status: Status, reason?: string) => this.#change(entry, { status, reason });
     const onError = (error: TidemarkError) => this.#onError(entry, error);
     entry.watch = socket.watch({ name, args, onResult, onStatus, onError }, this.session);
   }
@@ -150,13 +163,17 @@ export class Store {
       this.#events.needsToken(true);
     } else if (kind === "unauthenticated") {
       this.#disconnect();
-      this.reportNoToken(error);
+      for (const it of this.#entries.values()) {
+        this.#change(it, { status: "offline", reason, error: it.answer ? undefined : error });
+      }
       this.#events.needsToken(true);
     } else {
       const shown =
         kind === "sql" ? new TidemarkError(entry.name, reason, { outcome: "failed", kind: "failed" }) : error;
       const status = entry.watch?.status === "closed" ? "closed" : entry.status;
       this.#change(entry, { answer: undefined, error: shown, status });
+      // The next token, a migration or a quieter moment may mend it.
+      if (status === "closed") this.#events.needsToken(true);
     }
   }
 
@@ -215,12 +232,13 @@ export class Store {
   /** Makes an entry's snapshot anew. Returns whether it differs. */
   #renew(key: string, entry: Entry): boolean {
     const { answer, error, status, snapshot: old } = entry;
+    const reason = status === "stale" || status === "offline" ? entry.reason : undefined;
     const edits = [...this.#pending].flatMap(({ edits }) => edits.filter(({ query }) => query === key));
     const edited = answer && edits.reduce((rows, edit) => edit.apply(rows), answer);
     const rows = edited && keepingIdentity(old.rows, edited);
     entry.isChanged = false;
-    if (rows === old.rows && error === old.error && status === old.status) return false;
-    entry.snapshot = Object.freeze({ rows, error, status });
+    if (rows === old.rows && error === old.error && status === old.status && reason === old.reason) return false;
+    entry.snapshot = Object.freeze({ rows, error, status, reason });
     return true;
   }
 }
@@ -232,6 +250,7 @@ function blank() {
     bookmark: "",
     error: undefined,
     status: "connecting",
+    reason: undefined,
     isChanged: true,
   } as const;
 }

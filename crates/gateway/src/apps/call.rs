@@ -7,6 +7,7 @@
 //! a write with a request id is refused only after the table of requests was asked.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::header::CACHE_CONTROL;
@@ -15,7 +16,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
-use tidemark_apps::{Transaction, User, last_rows};
+use tidemark_apps::{Account, Transaction, User, last_rows};
 use tidemark_protocol::live::{Precondition, ReadOutcome};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
@@ -135,6 +136,28 @@ enum Bound<'d> {
     Write(Transaction<'d>),
 }
 
+/// Charges a try that has failed, or whose client has hung up. Neither says how long SQLite has worked.
+struct Unfinished<'u> {
+    account: Option<&'u Account>,
+    begun: Instant,
+    sql_time: Duration,
+    /// The writer does not stop when the client leaves.
+    may_run_on: bool,
+}
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        if let Some(account) = self.account {
+            let at_least = if self.may_run_on {
+                self.sql_time
+            } else {
+                Duration::ZERO
+            };
+            account.charge(self.begun.elapsed().clamp(at_least, self.sql_time));
+        }
+    }
+}
+
 impl Routable for Call<'_> {
     type Output = Response;
 
@@ -173,24 +196,29 @@ impl Routable for Call<'_> {
                     .bind_read(&self.arguments, &user.claims)
                     .map(Bound::Read),
             };
-            let begun = Instant::now();
-            let tried = match bound {
-                Ok(Bound::Read(statement)) => self.read(database, &known, statement, options).await,
-                Ok(Bound::Write(transaction)) => {
-                    Box::pin(self.write(database, transaction, options)).await
-                }
+            let bound = match bound {
+                Ok(bound) => bound,
                 Err(_) if is_guess => continue,
                 Err(refusal) => return Box::pin(self.refuse(database, refusal, options)).await,
             };
-            match tried {
-                Err(failure) if Precondition::is_unmet(&failure) => {}
-                // A failure does not say how long SQLite has worked.
-                Err(failure) if is_of_statement(&failure) => {
-                    user.account
-                        .charge(begun.elapsed().min(definitions::sql_time(gateway, user)));
-                    return Err(failure);
+            let mut unfinished = Unfinished {
+                account: Some(&user.account),
+                begun: Instant::now(),
+                sql_time: definitions::sql_time(gateway, user),
+                may_run_on: self.is_post,
+            };
+            let tried = match bound {
+                Bound::Read(statement) => self.read(database, &known, statement, options).await,
+                Bound::Write(transaction) => {
+                    Box::pin(self.write(database, transaction, options)).await
                 }
-                tried => return tried,
+            };
+            unfinished.may_run_on = false;
+            unfinished
+                .account
+                .take_if(|_| !tried.as_ref().is_err_and(is_of_statement));
+            if !tried.as_ref().is_err_and(Precondition::is_unmet) {
+                return tried;
             }
         }
         Err(definitions::keeps_changing())
@@ -339,6 +367,10 @@ impl Call<'_> {
 fn is_of_statement(failure: &Failure) -> bool {
     matches!(
         failure.kind,
-        FailureKind::Sql | FailureKind::Forbidden | FailureKind::TooLarge | FailureKind::Deadline
+        FailureKind::Sql
+            | FailureKind::Forbidden
+            | FailureKind::TooLarge
+            | FailureKind::Deadline
+            | FailureKind::Unknown
     )
 }

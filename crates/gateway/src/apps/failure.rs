@@ -10,7 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use serde_json::json;
-use tidemark_apps::Account;
+use tidemark_apps::{Account, NO_KEY};
 use tidemark_protocol::live::Precondition;
 use tidemark_protocol::{Failure, FailureKind, RequestId, headers};
 use tracing::warn;
@@ -24,6 +24,8 @@ pub(super) const NO_APP: &str = "This node has no such app";
 /// The word of a `require` follows this.
 const REFUSED: &str = "The call was refused: ";
 const LOG_PAUSE_MS: u64 = 100;
+/// SQLite's text may quote a user's arguments.
+const LOG_CHARS_MAX: usize = 300;
 
 /// When a failed statement was last logged, in milliseconds since 1970. Users must not be able to flood the log.
 #[derive(Default)]
@@ -51,7 +53,9 @@ pub(crate) fn for_user(gateway: &Gateway, failure: Failure) -> Failure {
         NoDatabase if failure.message == NO_APP => return failure,
         Overloaded if failure.message.starts_with(Account::OVER_LIMIT) => return failure,
         Sql if is_conflict(&failure) => "The call would violate a constraint",
+        Sql if has_code(&failure, "FULL") => "The database is full",
         Sql => Precondition::HIDDEN_ERROR,
+        Unavailable if failure.message == NO_KEY => return failure,
         LostBookmark => "The database has lost the state of this bookmark: continue without it",
         NoDatabase => "The app's database does not exist",
         TooLarge => "The arguments, the answer or the changes are too large",
@@ -68,10 +72,14 @@ pub(crate) fn for_user(gateway: &Gateway, failure: Failure) -> Failure {
     }
 }
 
-/// SQLite's code is the last part of the message. Users' text may stand before it.
 fn is_conflict(failure: &Failure) -> bool {
+    has_code(failure, "CONSTRAINT")
+}
+
+/// SQLite's code is the last part of the message. Users' text may stand before it.
+fn has_code(failure: &Failure, wanted: &str) -> bool {
     let code = failure.message.rsplit_once(": SQLITE_");
-    failure.kind == FailureKind::Sql && code.is_some_and(|(_, code)| code.starts_with("CONSTRAINT"))
+    failure.kind == FailureKind::Sql && code.is_some_and(|(_, code)| code.starts_with(wanted))
 }
 
 /// Like [`Gateway::answer`], for a user.
@@ -123,9 +131,17 @@ fn respond(gateway: &Gateway, head: &Parts, failure: &Failure) -> Response {
         "refused"
     } else if is_conflict(failure) {
         "conflict"
+    } else if has_code(failure, "FULL") {
+        "full"
     } else if failure.kind == FailureKind::Sql {
         if gateway.apps.log.admits(gateway.environment.clock.unix_ms()) {
-            warn!(request, path = head.uri.path(), error = ?failure.message, "a named statement failed");
+            let error = String::from_iter(failure.message.chars().take(LOG_CHARS_MAX));
+            warn!(
+                request,
+                path = head.uri.path(),
+                ?error,
+                "a named statement failed"
+            );
         }
         "failed"
     } else {

@@ -41,7 +41,7 @@ use crate::http::options::{RequestOptions, deadline_passed};
 use crate::http::paths::{self, APPS, NamePath};
 use crate::http::{crc, envelope, header};
 use crate::metrics::Route;
-use crate::templates::ensure_at_leader;
+use crate::templates::{ensure_at_leader, is_known};
 
 /// The apps of a node, and what it keeps for their users.
 #[derive(Default)]
@@ -144,7 +144,13 @@ pub(crate) async fn ensure_database(gateway: Shared, path: NamePath, request: Re
     };
     let caller = &visit.caller(&gateway, Route::Create, &head);
     let work = async {
-        let options = RequestOptions::read_open_ended(&head.headers)?;
+        let mut options = RequestOptions::read_open_ended(&head.headers)?;
+        // Another user could choose the same id, and creating twice does no harm.
+        options.request = None;
+        // Users must not be able to fill the audit trail.
+        if is_known(&gateway, &visit.user.database, &options).await? {
+            return Ok(envelope::success(&json!({ "created": false }), None));
+        }
         ensure_at_leader(&gateway, caller, &head, &visit.user.database, &options).await
     };
     failure::answer(&gateway, caller, &head, work).await

@@ -33,6 +33,8 @@ pub(crate) struct NamedQueries {
     unknown: BTreeSet<u64>,
     /// The newest bookmark that the client has asked for.
     floor: Option<Bookmark>,
+    /// What the user's account counts for the answers of this socket.
+    held_bytes: usize,
 }
 
 struct Named {
@@ -73,6 +75,7 @@ impl NamedQueries {
             watches: BTreeMap::new(),
             unknown: BTreeSet::new(),
             floor: None,
+            held_bytes: 0,
         })
     }
 
@@ -89,9 +92,14 @@ impl NamedQueries {
                 .definition
                 .bind_read(arguments.as_bytes(), &self.user.claims)?,
             precondition: Some(Arc::clone(&known.precondition)),
+            payer: Some(self.user.account.clone()),
             after,
             every: known.definition.every,
-            run_max: Some(definitions::sql_time(&self.gateway, &self.user)),
+            // Rounds limit a run's processor time. By the clock, a short stall of the node would end the watch.
+            run_max: match known.definition.every {
+                Some(_) => Some(definitions::sql_time(&self.gateway, &self.user)),
+                None => named.run_max,
+            },
             ..*named
         })
     }
@@ -168,8 +176,12 @@ impl Subscription for NamedQueries {
                 }
                 continue;
             }
-            match self.inner.next().await {
-                Update::Worked(time) => self.user.account.charge(time),
+            let update = tokio::select! {
+                biased;
+                update = self.inner.next() => update,
+                failure = self.user.account.time_spent() => Update::Failed(failure),
+            };
+            match update {
                 Update::Refused { id, failure } if Precondition::is_unmet(&failure) => {
                     let named = self
                         .watches
@@ -183,6 +195,11 @@ impl Subscription for NamedQueries {
                 }
                 Update::Refused { id, failure } => return self.refuse(id, failure),
                 Update::State(state) => {
+                    if let Err(failure) = self.user.account.hold(self.held_bytes, state.held_bytes)
+                    {
+                        return Update::Failed(failure);
+                    }
+                    self.held_bytes = state.held_bytes;
                     for (id, etag) in &state.etags {
                         if let Some(named) = self.watches.get_mut(id) {
                             (named.watch.etag, named.tries) = (Some(*etag), 0);
@@ -197,6 +214,12 @@ impl Subscription for NamedQueries {
                 | Update::Failed(_)) => return update,
             }
         }
+    }
+}
+
+impl Drop for NamedQueries {
+    fn drop(&mut self) {
+        let _ = self.user.account.hold(self.held_bytes, 0);
     }
 }
 

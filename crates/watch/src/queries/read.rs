@@ -209,7 +209,7 @@ impl Reader<'_> {
                     return Ok(());
                 }
                 Update::Stale(_) if self.request.on_miss != OnMiss::Stale => break,
-                Update::State(_) | Update::Stale(_) | Update::Worked(_) => {}
+                Update::State(_) | Update::Stale(_) => {}
                 Update::RowsRead(shares) => {
                     self.tally.rows_read += shares.iter().map(|(_, rows)| rows).sum::<u64>();
                 }

@@ -153,8 +153,12 @@ impl Round {
                     view.read_tracked(statement, &control, sink)
                 })
             });
-            if due.query.precondition.is_some() {
-                self.runner.database.table.lock().charge_time(id, worked);
+            if let Some(payer) = &due.payer {
+                self.runner
+                    .database
+                    .table
+                    .lock()
+                    .charge_time(id, worked, &**payer);
             }
             match ran {
                 Err(ReadError::Deadline) if worked > work_max => return Ok(None),

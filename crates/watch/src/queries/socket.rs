@@ -20,7 +20,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_protocol::live::{ETag, State, Subscription, Update, Watch};
@@ -97,6 +96,7 @@ impl Subscription for Socket {
             id,
             statement,
             precondition,
+            payer,
             after,
             etag,
             patch,
@@ -126,9 +126,9 @@ impl Subscription for Socket {
                 );
                 return Err(Failure::bad_request(text));
             }
-            Some(every) => {
-                Source::Interval(Box::new(Interval::new(database, query, every, run_max)?))
-            }
+            Some(every) => Source::Interval(Box::new(Interval::new(
+                database, query, every, run_max, payer,
+            )?)),
             None if query.may_be_pragma() => {
                 return Err(needs_interval("is a PRAGMA or an EXPLAIN"));
             }
@@ -136,7 +136,7 @@ impl Subscription for Socket {
                 database
                     .table
                     .lock()
-                    .watch(&query, &self.wake, patch, run_max)?,
+                    .watch(&query, &self.wake, patch, run_max, payer)?,
             ),
         };
         database.work.notify_one();
@@ -177,17 +177,14 @@ impl Subscription for Socket {
                 self.charge()
             };
             if let Some(update) = charge.or_else(|| self.update()).or_else(|| self.charge()) {
-                self.has_charged = matches!(update, Update::RowsRead(_) | Update::Worked(_));
+                self.has_charged = matches!(update, Update::RowsRead(_));
                 match &update {
                     Update::Refused { id, .. } => self.unwatch(*id),
                     Update::State(_) | Update::Stale(_) => {
                         self.said_stale |= matches!(update, Update::Stale(_));
                         self.heartbeat = database.shared.heartbeats.next();
                     }
-                    Update::RowsRead(_)
-                    | Update::Worked(_)
-                    | Update::Forward(_)
-                    | Update::Failed(_) => {}
+                    Update::RowsRead(_) | Update::Forward(_) | Update::Failed(_) => {}
                 }
                 return update;
             }
@@ -233,21 +230,8 @@ impl Socket {
         })
     }
 
-    /// Takes the time that its watches have cost, or else the rows that were read for them, if there are any.
+    /// Takes the rows that were read for its watches, if there are any.
     fn charge(&mut self) -> Option<Update> {
-        let times = self
-            .watches
-            .values_mut()
-            .map(|watched| match &mut watched.source {
-                Source::Rounds(watcher) => {
-                    Duration::from_micros(watcher.worked_us.swap(0, Ordering::Relaxed))
-                }
-                Source::Interval(interval) => std::mem::take(&mut interval.worked),
-            });
-        let worked: Duration = times.sum();
-        if !worked.is_zero() {
-            return Some(Update::Worked(worked));
-        }
         let shares = self
             .watches
             .iter_mut()
@@ -415,6 +399,7 @@ impl Socket {
             bookmark,
             etags,
             rows,
+            held_bytes: self.watches.values().map(|it| it.bytes).sum(),
         }
     }
 }

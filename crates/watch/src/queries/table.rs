@@ -65,8 +65,8 @@ struct Entry {
     wants_patch: bool,
     /// The rows that rounds have read, until they are divided among the watchers.
     rows_read: u64,
-    /// Their processor time for end users, in microseconds, until it is divided likewise.
-    worked_us: u64,
+    /// Their processor time for end users, until it is divided likewise.
+    worked: Duration,
     used: Instant,
     counted: Option<Counted>,
 }
@@ -248,7 +248,7 @@ impl Table {
                 watchers: BTreeMap::new(),
                 wants_patch: false,
                 rows_read: 0,
-                worked_us: 0,
+                worked: Duration::ZERO,
                 used: now,
                 counted: None,
             };

@@ -2,11 +2,13 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Issuer, Reply, Seed, rounds, wait};
+use tokio::time::timeout;
 
 use super::{STATEMENTS, Site, call, outcome, try_call};
 
@@ -402,4 +404,39 @@ async fn limits_follow_the_user_and_not_the_token() {
         outcome(&call(node, &site.token("bob"), "POST notes/add", long, &[]).await),
         "too_large"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn require_counts_the_rows_that_its_select_returns() {
+    let site = Site::start(&[("ENAM", 1)], &[]).await;
+    let reply = call(
+        site.replica(),
+        &site.token("ada"),
+        "POST notes/needsTwoLists",
+        json!({}),
+        &[],
+    )
+    .await;
+    assert_eq!(outcome(&reply), "only_one");
+}
+
+/// No call is ever answered here, unless it is refused: SQLite may work for longer than the client waits.
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_whose_client_hangs_up_count_against_the_user() {
+    let strict =
+        "database = 'notes'\nlimits = { core = 0.001, sql-time = '3s', concurrent-calls = 1000 }";
+    let site = Site::start(&[("ENAM", 1)], &[("strict", strict)]).await;
+    let (api, args) = (site.cells.voters[0][0].api(), json!({}));
+    for line in ["GET strict/endless", "POST strict/endless"] {
+        let token = site.token(line);
+        let refused = wait::soon("the user is refused", async || {
+            let reply = timeout(
+                Duration::from_millis(200),
+                try_call(&api, &token, line, &args, &[]),
+            );
+            reply.await.ok()?.ok()
+        });
+        let refused = refused.await;
+        assert!(refused.text.contains("processor time"), "{}", refused.text);
+    }
 }

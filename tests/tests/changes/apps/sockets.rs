@@ -304,3 +304,33 @@ async fn token_for_one_query_is_renewed_only_by_one_for_the_same_query() {
         json!([["hello"], ["later"]])
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_runs_and_large_answers_count_against_the_user() {
+    let strict = "database = 'notes'\nlimits = { core = 0.005, sql-time = '1s' }";
+    let site = Site::start(&[("ENAM", 1)], &[("strict", strict)]).await;
+    let node = &site.cells.voters[0][0];
+    let mut socket = Socket::open(node, "strict", &site.token("ada")).await;
+    let mut refusal = socket.watch(1, "endless", json!({})).await;
+    if refusal["status"] == 408 {
+        refusal = socket.answer(1).await;
+    }
+    assert!(refusal.to_string().contains("processor time"), "{refusal}");
+
+    // Each answer has 100 kB, and a user may hold 16 MiB.
+    let mut sockets = Vec::new();
+    for count in 0.. {
+        if count % 50 == 0 {
+            sockets.push(Socket::open(node, "notes", &site.token("bob")).await);
+        }
+        let answer = sockets
+            .last_mut()
+            .unwrap()
+            .watch(count, "large", json!({ "size": 50_000 }))
+            .await;
+        if answer["rows"].is_null() {
+            assert_eq!((count, &answer["status"]), (167, &json!(429)), "{answer}");
+            break;
+        }
+    }
+}

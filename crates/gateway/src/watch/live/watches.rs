@@ -382,7 +382,6 @@ impl Watches {
                 }
                 return Ok(None);
             }
-            Update::Worked(_) => return Ok(None),
             Update::State(state) => {
                 self.search.count_usage(0, state.json.len());
                 // The answers may be for several tokens, which share the rows evenly.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_protocol::live::Payer;
 use tidemark_protocol::{Failure, Position};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -29,8 +30,7 @@ pub(super) struct Interval {
     last: Option<(Position, Instant)>,
     /// The rows that its own runs have read, until the socket takes them.
     pub(super) rows_read: u64,
-    /// The time that they have taken, if the query is an end user's.
-    pub(super) worked: Duration,
+    payer: Option<Arc<dyn Payer>>,
     _counted: Counted,
 }
 
@@ -41,12 +41,28 @@ struct Sample {
     _counted: Counted,
 }
 
+/// Charges the time of a run, also if that fails or is stopped.
+struct Bill<'p> {
+    payer: Option<&'p dyn Payer>,
+    begun: Instant,
+    at_most: Duration,
+}
+
+impl Drop for Bill<'_> {
+    fn drop(&mut self) {
+        if let Some(payer) = self.payer {
+            payer.charge(self.begun.elapsed().min(self.at_most));
+        }
+    }
+}
+
 impl Interval {
     pub(super) fn new(
         database: &WatchedDatabase,
         query: Arc<Query>,
         every: Duration,
         run_max: Option<Duration>,
+        payer: Option<Arc<dyn Payer>>,
     ) -> Result<Self, Failure> {
         let shared = &database.shared;
         shared.metrics.check_room(database.id, 1, query.bytes())?;
@@ -59,7 +75,7 @@ impl Interval {
             ready: None,
             last: None,
             rows_read: 0,
-            worked: Duration::ZERO,
+            payer,
             _counted,
         })
     }
@@ -75,19 +91,25 @@ impl Interval {
             let found = &self.ready.insert(outcome?).found;
             if found.has_run {
                 self.rows_read += found.answer.tally.rows_read;
-                if self.query.precondition.is_some() {
-                    self.worked += found.answer.tally.duration;
-                }
             }
         }
         if self.job.is_none() && self.ready.is_none() {
             let (oldest, due) = self.last.unwrap_or_else(|| (oldest, Instant::now()));
             let (database, query) = (Arc::clone(database), Arc::clone(&self.query));
-            let (every, run_max) = (self.every, self.run_max);
+            let (every, run_max, payer) = (self.every, self.run_max, self.payer.clone());
             self.job = Some(Job::spawn(socket, async move {
                 sleep_until(due).await;
                 loop {
-                    match Box::pin(sample(&database, &query, oldest, every, run_max)).await {
+                    match Box::pin(sample(
+                        &database,
+                        &query,
+                        oldest,
+                        every,
+                        run_max,
+                        payer.as_deref(),
+                    ))
+                    .await
+                    {
                         Ok(sample) => return Ok(sample),
                         Err(RunError::Failed(failure)) => return Err(failure),
                         // A round then finds the same, and the socket tells its client.
@@ -119,6 +141,7 @@ async fn sample(
     oldest: Position,
     every: Duration,
     run_max: Option<Duration>,
+    payer: Option<&dyn Payer>,
 ) -> Result<Sample, RunError> {
     let (shared, now) = (&database.shared, Instant::now());
     let present = shared
@@ -144,10 +167,20 @@ async fn sample(
                 has_run: false,
             },
         ),
-        (None, None) => (
-            now,
-            read::run(database, query, oldest, run_max, true).await?,
-        ),
+        (None, None) => {
+            let mut bill = Bill {
+                payer,
+                begun: now,
+                at_most: run_max.unwrap_or(Duration::MAX),
+            };
+            let found = read::run(database, query, oldest, run_max, true).await?;
+            bill.at_most = if found.has_run {
+                found.answer.tally.duration
+            } else {
+                Duration::ZERO
+            };
+            (now, found)
+        }
     };
     // A client that does not read holds this answer.
     let bytes = if found.has_run {

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tidemark_protocol::live::Payer;
 use tidemark_protocol::{Failure, Position};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -14,8 +15,8 @@ use crate::queries::query::{Answer, Query};
 
 /// No socket is woken to pay for fewer rows than this.
 const SHARE_ROWS_MIN: u64 = 1000;
-/// Nor for less processor time, in microseconds.
-const SHARE_US_MIN: u64 = 500;
+/// Processor time is divided once each watcher's share is this much.
+const SHARE_TIME_MIN: Duration = Duration::from_micros(100);
 
 /// One watch of one socket, as the table knows it.
 pub(crate) struct Watcher {
@@ -27,8 +28,7 @@ pub(crate) struct Watcher {
     pub(crate) refusal: OnceLock<Failure>,
     /// Its share of the rows that rounds have read, until the socket takes it.
     pub(crate) rows_read: AtomicU64,
-    /// Its share of their processor time, in microseconds, until the socket takes it.
-    pub(crate) worked_us: AtomicU64,
+    payer: Option<Arc<dyn Payer>>,
 }
 
 #[derive(Clone)]
@@ -44,6 +44,8 @@ pub(crate) struct Due {
     pub(crate) shown: Option<Shown>,
     pub(crate) wants_patch: bool,
     pub(crate) run_max: Option<Duration>,
+    /// It pays for the run if all watchers leave meanwhile.
+    pub(crate) payer: Option<Arc<dyn Payer>>,
 }
 
 impl Table {
@@ -53,6 +55,7 @@ impl Table {
         socket: &Arc<Notify>,
         wants_patch: bool,
         run_max: Option<Duration>,
+        payer: Option<Arc<dyn Payer>>,
     ) -> Result<Arc<Watcher>, Failure> {
         let known = self.ids.get(query).map(|id| &self.entries[id]);
         let is_first = known.is_none_or(|entry| entry.watchers.is_empty());
@@ -70,7 +73,7 @@ impl Table {
             socket: Arc::clone(socket),
             refusal: OnceLock::new(),
             rows_read: AtomicU64::new(0),
-            worked_us: AtomicU64::new(0),
+            payer,
         });
         let entry = self.entries.get_mut(&id).expect("it was found or added");
         entry.watchers.insert(watcher.id, Arc::clone(&watcher));
@@ -117,19 +120,21 @@ impl Table {
         }
     }
 
-    /// Divides the processor time of a run among the entry's watchers.
-    pub(crate) fn charge_time(&mut self, id: EntryId, time: Duration) {
-        let Some(entry) = self.entries.get_mut(&id) else {
-            return;
+    /// Divides the processor time of a run among the entry's watchers. If none is left, `first` pays.
+    pub(crate) fn charge_time(&mut self, id: EntryId, time: Duration, first: &dyn Payer) {
+        let Some(entry) = self
+            .entries
+            .get_mut(&id)
+            .filter(|it| !it.watchers.is_empty())
+        else {
+            return first.charge(time);
         };
-        entry.worked_us += u64::try_from(time.as_micros()).unwrap_or(0);
-        let share = entry.worked_us / entry.watchers.len().max(1) as u64;
-        if share >= SHARE_US_MIN {
-            entry.worked_us = 0;
-            for watcher in entry.watchers.values() {
-                watcher.worked_us.fetch_add(share, Ordering::Relaxed);
-                watcher.socket.notify_one();
-            }
+        entry.worked += time;
+        let share = entry.worked.div_f64(entry.watchers.len() as f64);
+        if share >= SHARE_TIME_MIN {
+            entry.worked = Duration::ZERO;
+            let payers = entry.watchers.values().filter_map(|it| it.payer.as_ref());
+            payers.for_each(|payer| payer.charge(share));
         }
     }
 
@@ -198,6 +203,7 @@ impl Table {
         let entry = self.entries.get(&id)?;
         Some(Due {
             run_max: entry.watchers.values().next()?.run_max,
+            payer: entry.watchers.values().next()?.payer.clone(),
             query: Arc::clone(&entry.query),
             shown: entry.shown.clone(),
             wants_patch: entry.wants_patch,
