@@ -152,7 +152,7 @@ impl Leader<'_> {
             .max_by_key(|it| (it.state == State::Visible, exists(it), it.deleted_ms));
         let found = found.map(|it| NamedDatabase::new(it.uuid, &it.name));
         found.ok_or_else(|| {
-            let text = format!("no cell has a record of a database {name_or_id}, whether it exists, was deleted or was erased. If it was lost in a recovery, it may remain in old backups and in the replicas' folders set-aside");
+            let text = format!("no cell has a record of a database {name_or_id}, whether it exists, was deleted or was erased. If it was lost in a recovery or with its cell, it may remain in old backups and on the disks of replicas");
             Failure::new(FailureKind::NoDatabase, text)
         })
     }
