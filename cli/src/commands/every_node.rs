@@ -177,7 +177,9 @@ fn describe_unlisted(
     let event = match cause {
         UnlistedCause::Upgraded => "began under a release before 0.3.0",
         UnlistedCause::Recovered => "was recovered",
-        UnlistedCause::Lost => "was removed as lost (nothing reaches its backup or its voters' disks: delete them)",
+        UnlistedCause::Lost => {
+            "was removed as lost (nothing reaches its backup or its voters' disks: delete them)"
+        }
     };
     let name = |it: &KnownReplica| it.url.clone().unwrap_or_else(|| it.node.to_string());
     let listed = Vec::from_iter(known.iter().filter(|it| it.unlisted.is_none()).map(name));

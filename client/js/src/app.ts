@@ -219,7 +219,7 @@ export class App<Api extends AnyApi = Untyped> {
       },
     });
     if (isWanted()) return rows;
-    throw signedOut("another user has signed in", isRead ? "failed" : "committed");
+    throw signedOut("the user who made the call has signed out", isRead ? "failed" : "committed");
   }
 }
 

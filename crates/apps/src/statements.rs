@@ -360,32 +360,38 @@ fn mark<'t>(
     if is_mark && is_own_line {
         return Ok(Some((key, value.trim())));
     }
-    let (first, rest) = comment
-        .split_once([':', ' ', '\t'])
-        .unwrap_or((comment, ""));
-    let (first, rest) = (
+    match resembled_mark(comment) {
+        Some(mark) if is_between_statements || key == "require" => Err(format!(
+            "write this as `-- {mark}`, on a line of its own above its statement, or reword the comment"
+        )),
+        Some(_) | None => Ok(None),
+    }
+}
+
+/// Returns an example of the mark that a comment may have been meant as. Ignoring either of these two would remove a guard.
+fn resembled_mark(comment: &str) -> Option<&'static str> {
+    let comment = comment.split("--").next().unwrap_or_default().trim_end();
+    let (first, rest) = comment.split_at(comment.find([':', ' ', '\t']).unwrap_or(comment.len()));
+    let (first, has_colon) = (
         first.to_ascii_lowercase(),
-        rest.trim_start_matches([':', ' ', '\t']),
+        rest.trim_start().starts_with(':'),
     );
-    let resembles =
-        |word: &str| first.len() <= word.len() + 1 && strsim::osa_distance(&first, word) <= 1;
-    if resembles("require")
-        && (key == first || is_name(rest))
-        && (is_between_statements || key == "require")
-    {
-        return Err("write this as `-- require: some_word`, on a line of its own above its statement, or reword the comment".to_owned());
+    let rest = rest.trim_start_matches([':', ' ', '\t']);
+    let resembles = |word: &str| {
+        let is_inflected = first.strip_prefix(word).is_some_and(|end| !end.is_empty());
+        first.len() <= word.len() + 1
+            && first.starts_with(&word[..1])
+            && strsim::osa_distance(&first, word) <= 1
+            && (!is_inflected || has_colon || rest.contains(['_', '(']))
+    };
+    let signature = rest.split_once('(').filter(|it| it.1.ends_with(')'));
+    if resembles("require") && (has_colon || rest.split_whitespace().count() <= 2) {
+        Some("require: some_word")
+    } else if resembles("name") && is_name(signature.map_or(rest, |it| it.0.trim_end())) {
+        Some("name: some_name")
+    } else {
+        None
     }
-    let signature = rest
-        .split_once('(')
-        .filter(|it| it.1.ends_with(')'))
-        .map_or(rest, |it| it.0.trim_end());
-    if resembles("name") && is_name(signature) && is_between_statements {
-        return Err(
-            "write this as `-- name: some_name`, on a line of its own, or reword the comment"
-                .to_owned(),
-        );
-    }
-    Ok(None)
 }
 
 /// Returns a statement's SQL with numbered parameters, and where the value of each comes from.
@@ -467,6 +473,25 @@ mod tests {
             assert_eq!(
                 (&again.source, &again.arguments),
                 (&definition.source, &definition.arguments)
+            );
+        }
+    }
+
+    #[test]
+    fn ordinary_comments_are_no_marks() {
+        for comment in [
+            "same owner",
+            "Game: chess",
+            "named parameters",
+            "name, title",
+            "requires login",
+            "TODO: index",
+        ] {
+            let text = format!("-- name: a\n-- {comment}\nSELECT $sub; -- {comment}");
+            assert_eq!(
+                parse_statements(&text).map(|it| it.len()),
+                Ok(1),
+                "{comment}"
             );
         }
     }

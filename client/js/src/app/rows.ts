@@ -87,15 +87,15 @@ export function queryKey(name: string, args: object): string {
 }
 
 /** Writes arguments as a node reads them. Unlike `JSON.stringify`, it sorts members, and takes bigints and bytes. */
-export function toJson(value: unknown): string {
+export function toJson(value: unknown, depth = 0): string {
   if (value === undefined || value === null) return "null";
   if (typeof value === "bigint" || value instanceof ArrayBuffer || ArrayBuffer.isView(value))
     return encode(value, "exact");
-  // JSON would turn these into null. A node refuses this form as an argument.
-  if (typeof value === "number" && !Number.isFinite(value)) return `{"real":"${value}"}`;
+  // JSON would turn these into null. A node refuses this form as an argument. Inside a JSON argument, null is usual.
+  if (depth < 2 && typeof value === "number" && !Number.isFinite(value)) return `{"real":"${value}"}`;
   if (typeof value !== "object" || "toJSON" in value) return JSON.stringify(value) ?? "null";
-  if (Array.isArray(value)) return `[${value.map(toJson).join()}]`;
+  if (Array.isArray(value)) return `[${value.map((item) => toJson(item, depth + 1)).join()}]`;
   const members = Object.entries(value).filter(([, member]) => member !== undefined);
   members.sort(([one], [other]) => (one < other ? -1 : 1));
-  return `{${members.map(([name, member]) => `${JSON.stringify(name)}:${toJson(member)}`).join()}}`;
+  return `{${members.map(([name, member]) => `${JSON.stringify(name)}:${toJson(member, depth + 1)}`).join()}}`;
 }
