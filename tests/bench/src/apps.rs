@@ -237,8 +237,10 @@ async fn flood(address: SocketAddr, request: Request, time: Duration) -> anyhow:
         let (mut stream, mut buffer) = (TcpStream::connect(address).await?, vec![0; 4096]);
         for number in first << 32.. {
             stream.write_all(&request(number)).await?;
+            let is_limit =
+                |text: String| text.starts_with("status 429") || text.starts_with("status 408");
             match read_answer(&mut stream, &mut buffer).await {
-                Err(error) if !error.to_string().starts_with("status 429") => return Err(error),
+                Err(error) if !is_limit(error.to_string()) => return Err(error),
                 Ok(()) | Err(_) => count.set(count.get() + 1.0),
             }
         }

@@ -18,6 +18,7 @@ pub(crate) mod subscription;
 mod tokens;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
@@ -42,6 +43,9 @@ use crate::http::paths::{self, APPS, NamePath};
 use crate::http::{crc, envelope, header};
 use crate::metrics::Route;
 use crate::templates::{ensure_at_leader, is_known};
+
+/// A user who is over a limit waits this long for the refusal. A client that retries at once would otherwise keep a core busy.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
 
 /// The apps of a node, and what it keeps for their users.
 #[derive(Default)]
@@ -102,8 +106,12 @@ impl Visit {
             .verify(&app, token, gateway.environment.clock.unix_ms())
             .await?;
         let user = Arc::clone(credential.user().expect("it was verified as a user's"));
+        let permit = user.account.enter(Activity::Call);
+        if permit.is_err() {
+            tokio::time::sleep(REFUSAL_PAUSE).await;
+        }
         Ok(Self {
-            _permit: user.account.enter(Activity::Call)?,
+            _permit: permit?,
             credential,
             user,
         })
