@@ -64,6 +64,7 @@ impl Subscription for Scripted {
             bookmark: cursor(1).bookmark,
             etags: Vec::new(),
             rows: 0,
+            held_bytes: 0,
         })
     }
 }
