@@ -86,7 +86,7 @@ export class App<Api extends AnyApi = Untyped> {
 
   /** Runs a read once, at the nearest node. It sees all calls of this object that have ended. */
   async query<N extends ReadName<Api>>(name: N, args: Args<Api, N>): Promise<readonly Row<Api, N>[]> {
-    const json = toJson(args ?? {});
+    const json = argumentsOf(name, args ?? {});
     const read = async () => (await this.#send(name, json, true, await this.#token())) as Row<Api, N>[];
     return read().catch((error: TidemarkError) => {
       if (!error.kind?.endsWith("_bookmark")) throw error;
@@ -105,7 +105,7 @@ export class App<Api extends AnyApi = Untyped> {
     { optimistic, ordered = true }: CallOptions<Api, N> = {},
   ): Promise<readonly Row<Api, N>[]> {
     if (this.#waiting >= WAITING_MAX) throw refused(name, `${WAITING_MAX} writes are waiting already`);
-    const json = toJson(args ?? {});
+    const json = argumentsOf(name, args ?? {});
     const pending = this.#store.addPending(recordEdits<Api>((local) => optimistic?.(local, args)));
     let reached: string | undefined;
     const onBookmark = (bookmark: string) => {
@@ -221,6 +221,13 @@ export class App<Api extends AnyApi = Untyped> {
     if (isWanted()) return rows;
     throw signedOut("the user who made the call has signed out", isRead ? "failed" : "committed");
   }
+}
+
+function argumentsOf(name: string, args: object): string {
+  for (const [key, value] of Object.entries(args)) {
+    if (typeof value === "number" && !Number.isFinite(value)) throw refused(name, `the argument ${key} is ${value}`);
+  }
+  return toJson(args);
 }
 
 function signedOut(reason: string, outcome: Outcome = "failed"): TidemarkError {

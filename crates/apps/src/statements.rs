@@ -370,13 +370,18 @@ fn mark<'t>(
 
 /// Returns an example of the mark that a comment may have been meant as. Ignoring either of these two would remove a guard.
 fn resembled_mark(comment: &str) -> Option<&'static str> {
-    let comment = comment.split("--").next().unwrap_or_default().trim_end();
-    let (first, rest) = comment.split_at(comment.find([':', ' ', '\t']).unwrap_or(comment.len()));
+    let comment = comment.split("--").next().unwrap_or_default();
+    let comment = comment
+        .trim_start_matches(['-', '@', '#', '*', ' '])
+        .trim_end();
+    // A comma continues a sentence.
+    let end = comment.find(|it: char| !it.is_alphanumeric() && it != ',');
+    let (first, rest) = comment.split_at(end.unwrap_or(comment.len()));
     let (first, has_colon) = (
         first.to_ascii_lowercase(),
         rest.trim_start().starts_with(':'),
     );
-    let rest = rest.trim_start_matches([':', ' ', '\t']);
+    let rest = rest.trim_start_matches(|it: char| !it.is_alphanumeric());
     let resembles = |word: &str| {
         let is_inflected = first.strip_prefix(word).is_some_and(|end| !end.is_empty());
         first.len() <= word.len() + 1
@@ -546,6 +551,16 @@ mod tests {
                 "DELETE FROM t WHERE u = $sub;\n-- require: x",
                 1,
                 "must end with",
+            ),
+            (
+                "-- @require(x)\nDELETE FROM t WHERE u = $sub",
+                2,
+                "write this as",
+            ),
+            (
+                "DELETE FROM t WHERE u = $sub;\n-- name = purge\nDELETE FROM t",
+                3,
+                "write this as",
             ),
             (
                 "-- requrie: x\nDELETE FROM t WHERE u = $sub",

@@ -88,9 +88,11 @@ pub trait OwnDatabases: Send + Sync + 'static {
     /// Makes the history of a hidden copy durable, and returns the statements that record its deletion.
     async fn record_removal(&self, local: LocalId) -> Result<Vec<Statement>, Failure>;
 
-    /// Records, at the home, the replicas that a cell knows. Those that are away may have copies of its former databases. Of a lost
-    /// cell it records that they are unknown.
-    async fn take_over_replicas(&self, cell: CellEntry, is_lost: bool) -> Result<(), Failure>;
+    /// Records, at the home, the replicas that a cell knows. Those that are away may have copies of its former databases.
+    async fn take_over_replicas(&self, cell: CellEntry) -> Result<(), Failure>;
+
+    /// Returns the statements which record that the replicas of a lost cell are unknown.
+    fn record_lost_replicas(&self, cell: &CellEntry) -> Vec<Statement>;
 
     fn regions(&self) -> &Regions;
 }

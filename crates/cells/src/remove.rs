@@ -61,7 +61,7 @@ impl Operations {
                 if !obstacles.is_empty() {
                     return refuse(&obstacles.join("; "));
                 }
-                self.databases.take_over_replicas(entry, false).await?;
+                self.databases.take_over_replicas(entry).await?;
             }
         }
         self.cluster
@@ -83,17 +83,14 @@ impl Operations {
                     "cell {cell} answers, so it is not lost: drain it, and remove it without --lost"
                 )));
             }
-            self.databases
-                .take_over_replicas(entry.clone(), true)
-                .await?;
             let _changing = self.cluster.lock_cells(term).await?;
             let entry = CellEntry {
                 state: CellState::Removed,
                 ..entry
             };
-            self.cluster
-                .write_catalogue(term, vec![set_cell(&entry), set_setting(LOST, cell, cell)])
-                .await?;
+            let mut statements = vec![set_cell(&entry), set_setting(LOST, cell, cell)];
+            statements.extend(self.databases.record_lost_replicas(&entry));
+            self.cluster.write_catalogue(term, statements).await?;
         }
         self.reconcile(term, self.gather(term, BTreeSet::new()).await?)
             .await?;

@@ -7,17 +7,20 @@ use futures_util::future::BoxFuture;
 use tidemark_cells::OwnDatabases;
 use tidemark_host::Deadline;
 use tidemark_moves::Moves;
+use tidemark_protocol::cluster::{Unlisted, UnlistedCause};
 use tidemark_protocol::placement::{CellEntry, MoveAction, MoveStatus};
-use tidemark_protocol::{DatabaseId, Failure, LocalId, Regions, Statement};
+use tidemark_protocol::{DatabaseId, Epoch, Failure, LocalId, Regions, Statement};
 
+use crate::catalogue::replicas;
 use crate::history::PastStates;
+use crate::replica_record::ReplicaRecord;
 
 type Work = BoxFuture<'static, Result<(), Failure>>;
 
 pub(crate) struct VoterDatabases {
     pub(crate) history: Arc<PastStates>,
     pub(crate) moves: Arc<Moves>,
-    pub(crate) take_over_replicas: Box<dyn Fn(CellEntry, bool) -> Work + Send + Sync>,
+    pub(crate) take_over_replicas: Box<dyn Fn(CellEntry) -> Work + Send + Sync>,
 }
 
 #[async_trait]
@@ -35,8 +38,20 @@ impl OwnDatabases for VoterDatabases {
         self.history.record_removal(local).await
     }
 
-    async fn take_over_replicas(&self, cell: CellEntry, is_lost: bool) -> Result<(), Failure> {
-        (self.take_over_replicas)(cell, is_lost).await
+    async fn take_over_replicas(&self, cell: CellEntry) -> Result<(), Failure> {
+        (self.take_over_replicas)(cell).await
+    }
+
+    fn record_lost_replicas(&self, cell: &CellEntry) -> Vec<Statement> {
+        let unlisted = Unlisted {
+            cell: cell.id,
+            cause: UnlistedCause::Lost,
+        };
+        replicas::record(&[ReplicaRecord::of_unlisted(
+            unlisted,
+            Epoch(0),
+            cell.region.clone(),
+        )])
     }
 
     fn regions(&self) -> &Regions {

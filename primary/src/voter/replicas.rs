@@ -94,32 +94,28 @@ impl Primary {
         asked.await
     }
 
-    /// Records the replicas of a cell that is about to be removed. Unless it is lost, its leader has just answered, and may run an
-    /// earlier version.
-    pub(crate) async fn take_over_replicas(
-        &self,
-        entry: CellEntry,
-        is_lost: bool,
-    ) -> Result<(), Failure> {
+    /// Records the replicas of a cell that is about to be removed. Its leader has just answered, and may run an earlier version.
+    pub(crate) async fn take_over_replicas(&self, entry: CellEntry) -> Result<(), Failure> {
         let cell = entry.id;
-        let unlisted = |cause, epoch| {
-            vec![ReplicaRecord::of_unlisted(
-                Unlisted { cell, cause },
-                epoch,
-                entry.region.clone(),
-            )]
-        };
         let no_leader =
             || Failure::unavailable(format!("cell {cell} has lost its leader: try again"));
-        let replicas = match self.catalogue.directory.leader(cell) {
-            _ if is_lost => unlisted(UnlistedCause::Lost, Epoch(0)),
-            None => return Err(no_leader()),
-            Some(url) => match self.ask_voter(cell, &url, Question::List).await {
-                Ok(replicas) => replicas,
-                Err(VoterError::UnknownRoute) => unlisted(UnlistedCause::Upgraded, Epoch::FIRST),
-                Err(VoterError::NotLeader) => return Err(no_leader()),
-                Err(VoterError::Failed(failure)) => return Err(failure),
-            },
+        let url = self
+            .catalogue
+            .directory
+            .leader(cell)
+            .ok_or_else(no_leader)?;
+        let replicas = match self.ask_voter(cell, &url, Question::List).await {
+            Ok(replicas) => replicas,
+            Err(VoterError::UnknownRoute) => {
+                let cause = UnlistedCause::Upgraded;
+                vec![ReplicaRecord::of_unlisted(
+                    Unlisted { cell, cause },
+                    Epoch::FIRST,
+                    entry.region,
+                )]
+            }
+            Err(VoterError::NotLeader) => return Err(no_leader()),
+            Err(VoterError::Failed(failure)) => return Err(failure),
         };
         record(&self.require_leader().await?, &replicas).await
     }

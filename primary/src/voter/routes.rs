@@ -45,9 +45,9 @@ impl Primary {
         let databases = VoterDatabases {
             history: Arc::clone(&self.history),
             moves: Arc::clone(&self.moves),
-            take_over_replicas: Box::new(move |cell, is_lost| {
+            take_over_replicas: Box::new(move |cell| {
                 let voter = Arc::clone(&voter);
-                Box::pin(async move { voter.take_over_replicas(cell, is_lost).await })
+                Box::pin(async move { voter.take_over_replicas(cell).await })
             }),
         };
         let operations = Operations::new(Arc::clone(&self.resources.cluster), Box::new(databases));
