@@ -420,7 +420,7 @@ async fn require_counts_the_rows_that_its_select_returns() {
     assert_eq!(outcome(&reply), "only_one");
 }
 
-/// No call is ever answered here, unless it is refused: SQLite may work for longer than the client waits.
+/// SQLite may work for longer than the client waits, so no slow call is answered. An unknown name costs no time.
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_whose_client_hangs_up_count_against_the_user() {
     let strict =
@@ -430,11 +430,10 @@ async fn calls_whose_client_hangs_up_count_against_the_user() {
     for line in ["GET strict/endless", "POST strict/endless"] {
         let token = site.token(line);
         let refused = wait::soon("the user is refused", async || {
-            let reply = timeout(
-                Duration::from_millis(200),
-                try_call(&api, &token, line, &args, &[]),
-            );
-            reply.await.ok()?.ok()
+            let slow = try_call(&api, &token, line, &args, &[]);
+            let _ = timeout(Duration::from_millis(200), slow).await;
+            let free = try_call(&api, &token, "GET strict/nothing", &args, &[]).await;
+            free.ok().filter(|it| it.status == 429)
         });
         let refused = refused.await;
         assert!(refused.text.contains("processor time"), "{}", refused.text);
