@@ -8,8 +8,9 @@
 //! - `leader` has what only the leader does. Its `query` is the path of a request.
 //! - `membership` begins the cell, and adds and removes members.
 //! - `history` finds past states, and `recovered_cell` begins a cell from them. `rehearsal` keeps such a cell apart.
+//! - `replication_source` connects the databases to replicas.
 //! - `catalogue` is the voter's view of the list of databases.
-//! - `state_machine` passes the committed log to the databases, and `replication_source` connects them to replicas.
+//! - `state_machine` passes the committed log to the databases.
 //! - `replica_record` is what the catalogue keeps of a replica.
 //! - `databases` opens, closes, removes, installs and repairs the copies.
 //! - `leader_tracker` knows which node leads.

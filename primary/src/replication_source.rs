@@ -12,8 +12,9 @@ use tidemark_history::Archive;
 use tidemark_protocol::cluster::KnownReplica;
 use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tidemark_replication::{Source, Withheld};
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
 
+use crate::catalogue::replicas;
 use crate::databases::Databases;
 use crate::leader_tracker::LeaderTracker;
 use crate::replica_record::ReplicaRecord;
@@ -22,8 +23,14 @@ use crate::replica_record::ReplicaRecord;
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 const UNRECORDED_MAX: usize = 65_536;
 
-/// The replicas that have connected, and that the catalogue has yet to record.
-pub(crate) type Unrecorded = watch::Sender<BTreeMap<NodeId, ReplicaRecord>>;
+/// What the streams share with the task that records their replicas.
+#[derive(Debug, Default)]
+pub(crate) struct Arrivals {
+    /// The replicas that have connected, and that the catalogue has yet to record.
+    pub(crate) unrecorded: watch::Sender<BTreeMap<NodeId, ReplicaRecord>>,
+    /// This is locked for writing while a record is removed, so that no stream begins on the strength of that record.
+    pub(crate) forgetting: RwLock<()>,
+}
 
 /// The parts of a voter that shipping needs.
 #[derive(Debug)]
@@ -32,7 +39,21 @@ pub(crate) struct VoterSource {
     pub(crate) consensus: Consensus,
     pub(crate) databases: Arc<Databases>,
     pub(crate) archive: Option<Arc<Archive>>,
-    pub(crate) unrecorded: Unrecorded,
+    pub(crate) arrivals: Arc<Arrivals>,
+}
+
+impl VoterSource {
+    /// Queues the record of a replica. Returns whether the queue had room.
+    fn queue(&self, replica: KnownReplica) -> bool {
+        let unrecorded = &self.arrivals.unrecorded;
+        if unrecorded.borrow().len() >= UNRECORDED_MAX {
+            tracing::warn!(replica = %replica.node, "a replica is not recorded, because {UNRECORDED_MAX} others wait for that");
+            return false;
+        }
+        let record = ReplicaRecord::new(replica, &self.databases.context.feed);
+        unrecorded.send_modify(|all| record.add_to(all));
+        true
+    }
 }
 
 #[async_trait]
@@ -62,13 +83,22 @@ impl Source for VoterSource {
         is_here.then_some(()).ok_or(Withheld::Dropped)
     }
 
-    fn note_replica(&self, replica: KnownReplica) {
-        if self.unrecorded.borrow().len() >= UNRECORDED_MAX {
-            tracing::warn!(replica = %replica.node, "a replica is not recorded, because {UNRECORDED_MAX} others wait for that");
+    async fn record_replica(&self, replica: KnownReplica) {
+        let node = replica.node;
+        let kept = self.arrivals.forgetting.read().await;
+        let is_queued = self.queue(replica);
+        if replicas::contains(&self.databases, node).await {
             return;
         }
-        let record = ReplicaRecord::new(replica, &self.databases.context.feed);
-        self.unrecorded.send_modify(|all| record.add_to(all));
+        drop(kept);
+        let mut unrecorded = self.arrivals.unrecorded.subscribe();
+        let written = unrecorded.wait_for(|all| is_queued && !all.contains_key(&node));
+        // This source holds the sender, so the wait cannot fail.
+        drop(written.await);
+    }
+
+    fn note_child(&self, child: KnownReplica) {
+        self.queue(child);
     }
 
     async fn open(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {

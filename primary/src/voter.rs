@@ -47,7 +47,7 @@ use crate::metrics::Metrics;
 use crate::pipeline::PipelineContext;
 use crate::recovered_cell::seed_cell;
 use crate::rehearsal::confine_rehearsal;
-use crate::replication_source::{Unrecorded, VoterSource};
+use crate::replication_source::{Arrivals, VoterSource};
 use crate::state_machine::StateMachine;
 
 /// The time for the last checkpoint at a graceful stop.
@@ -71,7 +71,7 @@ pub struct Primary {
     caught_up: AtomicBool,
     /// It is notified when something of an erased database was found here.
     remains_found: tokio::sync::Notify,
-    unrecorded: Unrecorded,
+    arrivals: Arc<Arrivals>,
     stop: CancellationToken,
     tasks: Tasks,
 }
@@ -150,9 +150,9 @@ impl Primary {
 
         let stop = CancellationToken::new();
         let tracker = LeaderTracker::new(Arc::clone(&config), consensus.clone(), stop.clone());
-        let unrecorded = Unrecorded::default();
+        let arrivals = Arc::<Arrivals>::default();
         let source = Box::new(VoterSource {
-            unrecorded: unrecorded.clone(),
+            arrivals: Arc::clone(&arrivals),
             tracker: Arc::clone(&tracker),
             consensus: consensus.clone(),
             databases: Arc::clone(&databases),
@@ -229,7 +229,7 @@ impl Primary {
             shipper,
             caught_up: AtomicBool::new(false),
             remains_found: tokio::sync::Notify::new(),
-            unrecorded,
+            arrivals,
             stop,
             tasks: Tasks::default(),
         })

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tidemark_host::DiskPath;
 use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{LocalId, Region};
+use tidemark_protocol::{LocalId, Region, Term};
 use tidemark_replication::stream::Introduction;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -82,6 +82,11 @@ impl CellStream {
             source_region: Mutex::new(None),
             disconnected_since: Mutex::new(Some(Instant::now())),
         }))
+    }
+
+    /// Whether a source has ever welcomed this replica on this stream. The term on disk is that of a welcome.
+    pub(crate) fn was_welcomed(&self) -> bool {
+        self.upstream.get().is_some() || self.terms.newest() > Term(0)
     }
 
     pub(crate) fn begin_use(self: &Arc<Self>) -> StreamUse {

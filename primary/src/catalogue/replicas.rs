@@ -2,11 +2,14 @@
 //!
 //! A replica that is cut off keeps its copies and its counts of usage, so a row stays until an operator has it forgotten.
 
+use std::sync::Arc;
+
 use tidemark_cells::Voter as _;
 use tidemark_cells::set_setting;
 use tidemark_protocol::{Epoch, Failure, LocalId, NodeId, Statement, Value};
 
-use super::{CatalogueView, statement, text};
+use super::{CatalogueView, read_internal, statement, text};
+use crate::databases::Databases;
 use crate::replica_record::ReplicaRecord;
 
 const SCHEMA: &str = "\
@@ -44,6 +47,13 @@ pub(crate) fn record(replicas: &[ReplicaRecord]) -> Vec<Statement> {
 pub(crate) fn forget(node: NodeId) -> Vec<Statement> {
     let delete = statement("DELETE FROM replicas WHERE node = ?", [text(node)]);
     vec![statement(SCHEMA, []), delete]
+}
+
+/// Whether the table is known to have this replica. A table that is missing or unreadable does not.
+pub(crate) async fn contains(databases: &Arc<Databases>, node: NodeId) -> bool {
+    let select = statement("SELECT 1 FROM replicas WHERE node = ?", [text(node)]);
+    let rows = read_internal(databases, LocalId::CATALOGUE, select).await;
+    rows.is_ok_and(|rows| !rows.is_empty())
 }
 
 /// Returns all replicas in the table, by id.

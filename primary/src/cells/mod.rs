@@ -15,8 +15,7 @@ use tidemark_protocol::{
 };
 use tokio::sync::watch;
 
-use crate::catalogue::{CATALOGUE_DEADLINE, CatalogueView, read_rows};
-use crate::failures::read_failure;
+use crate::catalogue::{CatalogueView, read_internal};
 
 /// Makes this voter's part in its cluster.
 pub(crate) fn cluster(
@@ -69,10 +68,7 @@ impl Voter for CatalogueView {
     }
 
     async fn read(&self, database: LocalId, query: Statement) -> Result<Vec<Vec<Value>>, Failure> {
-        let handle = self.databases.handle(database).await?;
-        let read = move || read_rows(handle.database(), query);
-        let rows = self.databases.context.on_sql_thread(read).await?;
-        rows.map_err(|error| read_failure(error, database.uuid_if_first(), CATALOGUE_DEADLINE))
+        read_internal(&self.databases, database, query).await
     }
 
     async fn write(

@@ -1,7 +1,8 @@
 //! Records every replica that connects to this voter or to one of its replicas, and lists those of all cells.
 //!
-//! The stream does not wait for the record, so that a replica can follow while the leader's disk is full. Until the cell has committed
-//! the record, it is only in this voter's memory. If the voter dies by then, the replica's next connection brings it again.
+//! A leader welcomes a new replica only when its record is committed, so whichever node fails, no replica has a page without a record.
+//! That covers children too, because a new child first asks a leader for its cell. A replica that is on record does not wait,
+//! so it can follow while the leader's disk is full. Only a change of its URL or region is written later.
 //!
 //! Each cell keeps its own records, so they do not depend on the home. The home takes over those of a cell that it removes.
 //!
@@ -49,7 +50,7 @@ pub(super) enum Question {
 impl Primary {
     /// Records replicas as they connect, until this voter stops.
     pub(super) async fn record_replicas(self: Arc<Self>) {
-        let mut unrecorded = self.unrecorded.subscribe();
+        let mut unrecorded = self.arrivals.unrecorded.subscribe();
         let rounds = async {
             // The voter holds the sender.
             while unrecorded.wait_for(|all| !all.is_empty()).await.is_ok() {
@@ -58,7 +59,7 @@ impl Primary {
                     .record_at_leader(records.values().cloned().collect())
                     .await
                 {
-                    Ok(()) => self.unrecorded.send_modify(|all| {
+                    Ok(()) => self.arrivals.unrecorded.send_modify(|all| {
                         all.retain(|node, record| records.get(node) != Some(record));
                     }),
                     Err(error) => {
@@ -163,12 +164,15 @@ impl Primary {
             Question::Forget(id) => {
                 let node = NodeId::from_text(&id)
                     .ok_or_else(|| Failure::bad_request(format!("'{id}' is not a node's id")))?;
+                let _forgetting = self.arrivals.forgetting.write().await;
                 if !connections(&self.context.feed, node).is_empty() {
                     let text =
                         format!("replica {id} is connected: stop it, and wait half a minute");
                     return Err(Failure::bad_request(text));
                 }
-                self.unrecorded.send_modify(|all| _ = all.remove(&node));
+                self.arrivals
+                    .unrecorded
+                    .send_modify(|all| _ = all.remove(&node));
                 let statements = match node == unlisted.replica.node {
                     true => vec![replicas::declare_complete(epoch)],
                     false => replicas::forget(node),
@@ -177,7 +181,7 @@ impl Primary {
             }
         }
         // A replica leaves these only once the table has it, so they are read first.
-        let unrecorded = Vec::from_iter(self.unrecorded.borrow().values().cloned());
+        let unrecorded = Vec::from_iter(self.arrivals.unrecorded.borrow().values().cloned());
         let mut all = [replicas::list(&self.catalogue).await?, unrecorded].concat();
         if !replicas::is_complete(&self.catalogue, epoch).await? {
             all.push(unlisted);
@@ -196,6 +200,9 @@ pub(super) async fn answer_voter(
 }
 
 async fn record(leader: &Leader<'_>, all: &[ReplicaRecord]) -> Result<(), Failure> {
+    fail::fail_point!("primary::record_replicas", |_| Err(Failure::unavailable(
+        "a test keeps the replicas from being recorded"
+    )));
     for batch in all.chunks(BATCH_MAX) {
         leader
             .write_catalogue(replicas::record(batch), None)

@@ -1,6 +1,6 @@
 //! How a child chooses its source.
 //!
-//! 1. A new child asks its upstream which cluster and cell that is, because a parent serves any cell.
+//! 1. A new child asks its upstream which cluster and cell that is, because a parent serves any cell. That leader also records the child.
 //! 2. It tries its parents in their order. The next one is tried too after a moment, and the first that accepts is followed.
 //! 3. Once each has failed, it also searches for the leader.
 //! 4. While it follows anything but its first parent, it keeps trying the earlier ones.
@@ -40,7 +40,8 @@ impl StreamClient {
             return self.search(pause, None, backoff).await;
         }
         sleep(pause).await;
-        if known_cell(&self.state, &self.stream).is_none() {
+        let is_new = !self.state.own.was_welcomed() && !self.stream.was_welcomed();
+        if is_new || known_cell(&self.state, &self.stream).is_none() {
             let leader = self.search(Duration::ZERO, None, backoff).await;
             let Some(introduction) = leader.introduction else {
                 return leader;

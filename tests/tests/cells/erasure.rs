@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cells, Reply, program, wait};
+use tidemark_tests::{Api, Cells, Node, Point, Reply, program, wait};
 
 use crate::PROGRAM;
 use crate::in_use::files;
@@ -452,6 +452,57 @@ async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten
     project.ok(forget[1], &[&ids[1], &uuid]).await;
     cells.replicas[0].start();
     assert_eq!(recorded(&api, "APAC").await, ids[0]);
+}
+
+/// At stake: a replica that has data, although its only record is in the memory of a leader or a parent.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_replicas_get_nothing_until_they_are_recorded_and_known_ones_do_not_wait() {
+    let mut cells = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
+    cells.create("tenant", 0).await;
+    write(&cells.api(0).await, "tenant", MARKER).await;
+    cells.add_replica("APAC", 0, &[]).await;
+    let recording = |actions| Point::Set {
+        name: "primary::record_replicas",
+        actions,
+    };
+    cells.voters[0][0].set_point(&recording("return")).await;
+    cells.replicas[0].kill_and_restart().await;
+    let bookmark = write(&cells.api(0).await, "tenant", "later").await;
+    let known = cells.replicas[0].api();
+    let read = known
+        .query("tenant", "SELECT * FROM notes")
+        .bookmark(&bookmark);
+    read.header("tidemark-on-miss", "error").ok().await;
+
+    let upstream = format!("--upstream={}", cells.voters[0][0].url());
+    let parent = format!("--parent={}", cells.replicas[0].url());
+    let mut new = [
+        cells.node("direct", &["replica", "--region=OC", &upstream]),
+        cells.node("child", &["replica", "--region=WEUR", &upstream, &parent]),
+    ];
+    new.iter_mut().for_each(Node::start);
+    wait::soon("the leader turns each away, and one twice", async || {
+        let log = cells.voters[0][0].log();
+        (log.matches("a replica must connect again").count() >= 3).then_some(())
+    })
+    .await;
+    for replica in &new {
+        assert_eq!(traces(&replica.data()), [] as [PathBuf; 0]);
+    }
+
+    cells.voters[0][0].set_point(&recording("off")).await;
+    for replica in &mut new {
+        let has_copy = async || (!traces(&replica.data()).is_empty()).then_some(());
+        wait::until("the replica has the marker", UPLOAD_WAIT, has_copy).await;
+        replica.kill();
+    }
+    cells.kill_cell(0);
+    cells.start_cell(0).await;
+    let project = Project::new(&cells.voters[0][0]);
+    let report = project.fails("db erase tenant --wait 0s", &[]).await;
+    for region in ["in OC: It", "in WEUR: It"] {
+        assert!(report.out.contains(region), "{report:?}");
+    }
 }
 
 /// At stake: a replica of which only a cell knew that has since been removed, and one that hides behind another's id.

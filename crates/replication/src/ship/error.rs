@@ -40,6 +40,10 @@ pub(crate) enum ShipError {
         "the cluster has several cells, and the replica's version knows only one: upgrade the replica"
     )]
     OneCell,
+    #[error(
+        "the replica is new, and the cell could not record it within {limit:?}: check that the voters have a majority and free disk space"
+    )]
+    Unrecorded { limit: Duration },
     #[error("the replica did not {what} within {limit:?}")]
     Silent { what: &'static str, limit: Duration },
     #[error("the thread that made a message panicked")]

@@ -49,6 +49,8 @@ use crate::stream::{
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The most messages of a replica that wait to be handled.
 const MESSAGES_AHEAD: usize = 64;
+/// The time for recording a new replica. The replica waits longer than this for its welcome.
+const RECORD_WAIT: Duration = Duration::from_secs(4);
 /// Time for a replica to close its side of a stream.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// After this many heartbeats without a message, the replica counts as gone. Any message counts, not only echoes: a replica with a
@@ -193,12 +195,12 @@ impl<'a> ReplicaStream<'a> {
         let packer = request.packed.then(packer).transpose();
         let packer = packer.map_err(ShipError::Pack)?;
         let (url, knows_cells) = (request.url.clone(), request.knows_cells);
-        shipper.source.note_replica(KnownReplica {
+        let replica = KnownReplica {
             node,
             region: region.clone(),
             url: url.clone(),
             unlisted: None,
-        });
+        };
         let mut stream = Self {
             shipper,
             sender: Sender::new(Box::pin(sink), packer, heartbeats, threads, metrics),
@@ -213,6 +215,13 @@ impl<'a> ReplicaStream<'a> {
             voters_sent: request.wants_voters.then(Vec::new),
             unanswered: 0,
         };
+        // The feed lists the replica by now, so no operator can have it forgotten meanwhile.
+        let recorded = timeout(RECORD_WAIT, shipper.source.record_replica(replica)).await;
+        if recorded.is_err() {
+            let error = ShipError::Unrecorded { limit: RECORD_WAIT };
+            tracing::warn!(replica = %node, %error, "a replica must connect again");
+            return Err(error);
+        }
         let heartbeat_ms = u32::try_from(shipper.config.heartbeat.as_millis()).unwrap_or(u32::MAX);
         stream
             .sender
@@ -376,7 +385,7 @@ impl<'a> ReplicaStream<'a> {
             }
             ReplicaMessage::Children { children } => {
                 for child in self.subscriber.set_children(children) {
-                    self.shipper.source.note_replica(child);
+                    self.shipper.source.note_child(child);
                 }
             }
             ReplicaMessage::Echo { stamp } => {

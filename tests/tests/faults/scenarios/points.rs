@@ -82,8 +82,13 @@ const REMOVAL: &[&str] = &[
 const BEGIN: &[&str] = &["primary::before_begin", "primary::after_begin"];
 /// Of a leader that gives a branch its content. Its tests are in `history::branch`.
 const BRANCH: &[&str] = &[crate::history::branch::BEFORE_FILL];
-/// Of a leader that copies a template. Its tests are in the suite `cells`.
-const TEMPLATE: &[&str] = &["primary::after_template", "sabotage::template"];
+/// Of templates, erasures and apps. Their tests are in the suites `cells` and `changes`.
+const TENANTS: &[&str] = &[
+    "primary::after_template",
+    "primary::record_replicas",
+    "sabotage::precondition",
+    "sabotage::template",
+];
 /// Of a node that starts. `large` and `overload` have their tests.
 const TIMEOUTS: &[&str] = &[
     "primary::long_timeouts",
@@ -417,7 +422,7 @@ fn every_point_has_its_test() {
     found.dedup();
     let lists = [
         LEADER, VOTER, WAL, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
-        REMOVAL, BEGIN, BRANCH, JOINING, GRANTING, CLAIMING, SOURCE, TARGET, CANCEL, TEMPLATE,
+        REMOVAL, BEGIN, BRANCH, JOINING, GRANTING, CLAIMING, SOURCE, TARGET, CANCEL, TENANTS,
         TIMEOUTS,
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
