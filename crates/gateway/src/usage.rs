@@ -34,7 +34,7 @@ use crate::metrics::Route;
 const MINUTE_MS: u64 = 60_000;
 /// Requests for different databases seldom wait for the same lock.
 const SHARDS: usize = 16;
-/// A database has at most this many regions in a day. The header that names the region is not authenticated.
+/// A database has at most this many regions in a day.
 const REGIONS_MAX: usize = 32;
 
 type Counts = HashMap<DatabaseId, DatabaseUsage, RandomState>;

@@ -179,7 +179,7 @@ pub struct Forwarder {
     client: HttpClient<Body>,
     pub(crate) node: Arc<dyn Node>,
     id: NodeId,
-    region: HeaderValue,
+    region: Region,
     pub(crate) directory: Arc<Directory>,
     random: Arc<dyn Random>,
     /// Counts the requests that were sent.
@@ -205,7 +205,7 @@ impl Forwarder {
             client: HttpClient::new(Arc::clone(&environment.connector), options),
             node,
             id,
-            region: HeaderValue::try_from(region.as_str()).expect("plain ASCII"),
+            region: region.clone(),
             directory: Arc::clone(directory),
             random: Arc::clone(&environment.random),
             forwarded,
@@ -389,7 +389,10 @@ impl Forwarder {
             out.insert(REQUEST_ID, plain(request.to_string()));
         }
         out.insert(FORWARDED_BY, plain(self.id.to_string()));
-        out.insert(ENTRY_REGION, self.region.clone());
+        out.remove(ENTRY_REGION);
+        if let Some(key) = self.node.bookmark_key() {
+            out.insert(ENTRY_REGION, plain(key.sign_region(self.region.as_str())));
+        }
         out.insert(NODE_ACCEPT_ENCODING, ZSTD);
         out.remove(CLUSTER);
         if let Some(cluster) = route.node().cluster() {

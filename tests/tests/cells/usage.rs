@@ -22,7 +22,10 @@ async fn usage_counts_once_for_the_region_of_the_client_through_retries_moves_an
     cells.create("shop", 0).await;
     let (home, replica) = (cells.api(0).await, cells.replicas[0].api());
     let project = Project::new(&cells.voters[0][0]);
-    home.query("shop", "CREATE TABLE t (n)").ok().await;
+    // A client cannot choose the region, at a leader or at a replica.
+    let claimed = "tidemark-entry-region";
+    let create = home.query("shop", "CREATE TABLE t (n)");
+    create.header(claimed, "OC 0123456789abcdef").ok().await;
     project.ok("usage collect", &[]).await;
     let created = totals(&home).await[0]["written"].clone();
 
@@ -35,11 +38,13 @@ async fn usage_counts_once_for_the_region_of_the_client_through_retries_moves_an
             let insert = replica.query("shop", "INSERT INTO t VALUES (1), (2)");
             let bookmark = insert
                 .header("tidemark-request-id", &request)
+                .header(claimed, "OC")
                 .ok()
                 .await
                 .bookmark();
             replica
                 .query("shop", "SELECT * FROM t")
+                .header(claimed, "OC")
                 .bookmark(&bookmark)
                 .ok()
                 .await;

@@ -101,6 +101,12 @@ impl Guard {
         }
     }
 
+    /// Returns the region of the node that has forwarded a request. A client cannot claim one.
+    pub(crate) fn entry_region(&self, head: &Parts) -> Option<Region> {
+        let text = header::text(&head.headers, ENTRY_REGION)?;
+        self.node.bookmark_key()?.signed_region(text)
+    }
+
     /// Counts usage of a database that came by way of the region `entry`, or else directly.
     pub(crate) fn count_usage(&self, database: DatabaseId, entry: Option<&Region>, usage: &Usage) {
         if let Some(counter) = &self.usage {
@@ -168,7 +174,7 @@ impl Caller<'_> {
 
     /// Notes the region in which the request of this head has entered the cluster.
     pub(crate) fn entered_at(mut self, head: &Parts) -> Self {
-        self.entry = entry_region(head);
+        self.entry = self.guard.entry_region(head);
         self
     }
 
@@ -350,11 +356,6 @@ impl Caller<'_> {
     fn object(&self, database: DatabaseId) -> Object {
         Object::database(self.guard.node.name(database), database)
     }
-}
-
-/// Returns the region of the node that has forwarded a request.
-pub(crate) fn entry_region(head: &Parts) -> Option<Region> {
-    header::parsed(&head.headers, ENTRY_REGION)
 }
 
 fn only_present(what: &str) -> Failure {

@@ -23,7 +23,7 @@ mod transaction_owners;
 
 pub use self::audit_trail::{AuditEntry, AuditTrail};
 pub(crate) use self::authenticator::{Authenticator, header_token, is_loopback};
-pub(crate) use self::caller::{Caller, Guard, Permissions, Purpose, entry_region, is_suspension};
+pub(crate) use self::caller::{Caller, Guard, Permissions, Purpose, is_suspension};
 pub use self::claims::Claims;
 pub(crate) use self::claims::{Grants, PresentedClaims};
 pub(crate) use self::credential::Credential;

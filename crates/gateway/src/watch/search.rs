@@ -20,7 +20,7 @@ use tidemark_router::{Access, Attempt, Routable};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::relay::Relay;
-use crate::access::{Caller, Credential, entry_region, is_suspension};
+use crate::access::{Caller, Credential, is_suspension};
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{APPS, OWN, no_database};
@@ -138,7 +138,7 @@ impl<O: Open> Search<O> {
     ) -> Result<Result<Found<O::Local>, Response>, Failure> {
         let options = RequestOptions::read(&head.headers)?;
         self.is_for_node = options.forwarded;
-        self.entry = entry_region(head);
+        self.entry = self.gateway.guard.entry_region(head);
         let mut opening = Opening::new(&self.gateway, caller, &self.name, wanted, credential)?;
         // Clients would not try again after 408.
         let late = |mut failure: Failure| {
