@@ -56,11 +56,16 @@ impl Issuer {
 
     /// Signs a token with these claims. Unless they have an `exp`, it does not expire in this century.
     pub fn sign(&self, claims: &Value) -> String {
+        self.sign_as(&Value::Null, claims)
+    }
+
+    /// Like [`Self::sign`], with `kind` as the header's `typ`.
+    pub fn sign_as(&self, kind: &Value, claims: &Value) -> String {
         let mut all = json!({ "iss": "tests", "aud": "tests", "exp": 4_102_444_800_u64 });
         all.as_object_mut()
             .expect("an object")
             .extend(claims.as_object().cloned().expect("an object"));
-        let signed = [json!({ "alg": "EdDSA" }), all]
+        let signed = [json!({ "alg": "EdDSA", "typ": kind }), all]
             .map(|it| BASE64_URL_SAFE_NO_PAD.encode(it.to_string()))
             .join(".");
         let signature = BASE64_URL_SAFE_NO_PAD.encode(self.pair.sign(signed.as_bytes()));

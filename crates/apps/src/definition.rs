@@ -1,7 +1,7 @@
 //! One named statement, and the SQL that a call of it runs.
 //!
-//! The engine knows nothing of definitions. Each condition is a SELECT that overflows an integer unless the condition holds,
-//! which undoes the transaction. The index of the failed text then says which condition it was.
+//! The engine knows nothing of definitions. Each condition is a SELECT that uses an invalid JSON path unless the condition holds,
+//! which undoes the transaction. SQLite's error quotes that path, and the index of the failed text says which condition it was.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use crate::values::{self, Claims, Declared};
 
 /// The only column of a condition.
 const CONDITION: &str = "tidemark_condition";
-const OVERFLOW: &str = "integer overflow";
+/// The invalid JSON path. It tells an unmet condition from an error in the SELECT that the condition contains.
+const UNMET: &str = "tidemark: the condition is not met";
 
 /// What a name stands for. A *read* is a single SELECT, and anything else is a *write*.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -182,7 +183,7 @@ impl<'d> Transaction<'d> {
     pub fn refusal(&self, failure: &Failure) -> Result<Option<&'d str>, Failure> {
         match failure.text.filter(|_| failure.kind == FailureKind::Sql) {
             Some(0) => Err(Precondition::unmet()),
-            Some(index) if failure.message.starts_with(OVERFLOW) => {
+            Some(index) if failure.message.contains(UNMET) => {
                 Ok(self.words.get(index).copied().flatten())
             }
             Some(_) | None => Ok(None),
@@ -191,7 +192,7 @@ impl<'d> Transaction<'d> {
 }
 
 fn condition(is_unmet: &str) -> String {
-    format!("SELECT abs(-9223372036854775807 - ({is_unmet})) AS {CONDITION}")
+    format!("SELECT json_type('0', iif({is_unmet}, '{UNMET}', NULL)) AS {CONDITION}")
 }
 
 /// Returns the columns and rows of a call's last statement, from D1's results with arrays. It needs no definition, because a

@@ -31,7 +31,7 @@ const FETCH_WAIT: Duration = Duration::from_secs(5);
 const KEPT_MS: u64 = 24 * 3600 * 1000;
 const SET_BYTES_MAX: usize = 1 << 20;
 
-/// Where the keys come from.
+/// The place from which a node reads an issuer's key set.
 #[derive(Debug)]
 pub(crate) enum KeySource {
     Url(Uri, Trust),

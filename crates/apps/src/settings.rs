@@ -20,23 +20,38 @@ use crate::values::Claims;
 /// Stands for any hexadecimal digit in the shape of a database's name.
 const ANY_DIGIT: &str = "?";
 
+type Required = BTreeMap<String, Json>;
+type MappedClaims = BTreeMap<String, String>;
+
 #[derive(Clone, PartialEq, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct Settings {
     /// Only an app for test users may lack it.
     pub(crate) issuer: Option<String>,
     keys: Option<String>,
     authorities: Option<PathBuf>,
+    /// The `typ` that a token's header must have.
+    pub(crate) token_type: Option<TokenType>,
     /// A claim must have this value, or one of these.
     #[serde(default)]
-    pub(crate) require: BTreeMap<String, Json>,
+    pub(crate) require: Required,
     /// Where the token has each claim that statements may use, besides `sub`.
     #[serde(default)]
-    pub(crate) claims: BTreeMap<String, String>,
+    pub(crate) claims: MappedClaims,
     database: String,
     pub(crate) template: Option<String>,
     #[serde(default)]
     pub(crate) limits: UserLimits,
+}
+
+/// The types of tokens that open an app. An issuer signs other things with the same key, such as `logout+jwt`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+pub(crate) enum TokenType {
+    #[serde(rename = "JWT")]
+    General,
+    /// The access token of RFC 9068.
+    #[serde(rename = "at+jwt")]
+    Access,
 }
 
 /// What one user may take of one node.
@@ -85,13 +100,11 @@ pub(crate) fn parse(
             .map_err(|_| in_app("its name must be of letters, digits, '-' and '_'".to_owned()))?;
         settings.check(has_test_users).map_err(in_app)?;
         let clashes = |(_, other): &(_, &Settings)| {
-            (&other.issuer, &other.require, &other.claims)
-                != (&settings.issuer, &settings.require, &settings.claims)
-                && other.may_share_database(settings)
+            other.users() != settings.users() && other.may_share_database(settings)
         };
         if let Some((other, _)) = all.iter().find(clashes) {
             return Err(in_app(format!(
-                "app '{other}' can reach the same database, but has another `issuer`, `require` or `claims`. Statements cannot tell \
+                "app '{other}' can reach the same database, but has another `issuer`, `token-type`, `require` or `claims`. Statements cannot tell \
                  the users of two apps apart: use one app, and let the statements check a claim"
             )));
         }
@@ -100,6 +113,12 @@ pub(crate) fn parse(
 }
 
 impl Settings {
+    /// Returns what decides who the app's users are.
+    fn users(&self) -> (Option<&str>, Option<TokenType>, &Required, &MappedClaims) {
+        let issuer = self.issuer.as_deref();
+        (issuer, self.token_type, &self.require, &self.claims)
+    }
+
     fn check(&self, has_test_users: bool) -> Result<(), String> {
         let is_for_test_users = has_test_users && self.issuer.is_none() && self.keys.is_none();
         if !is_for_test_users {

@@ -16,6 +16,7 @@ use tidemark_protocol::{Failure, FailureKind, RequestId};
 use crate::account::Account;
 use crate::app::App;
 use crate::key_set::Key;
+use crate::settings::TokenType;
 use crate::test_users;
 use crate::values::{self, Claims};
 
@@ -25,8 +26,6 @@ const SUBJECT_BYTES_MAX: usize = 255;
 /// The issuer's clock may be this much ahead.
 const LEEWAY_MS: u64 = 5000;
 const ALGORITHMS: [&str; 4] = ["RS256", "ES256", "EdDSA", "Ed25519"];
-/// An issuer signs other things with the same key, such as `logout+jwt`.
-const TYPES: [&str; 2] = ["jwt", "at+jwt"];
 
 /// The holder of a verified token.
 #[derive(derive_more::Debug)]
@@ -65,7 +64,7 @@ impl App {
         let (header, payload) = signed.split_once('.').ok_or_else(malformed)?;
         let header: Header = serde_json::from_slice(&decode(header)?).map_err(|_| malformed())?;
         let (payload, signature) = (decode(payload)?, decode(signature)?);
-        header.check()?;
+        let kind = header.check()?;
         let (key, is_test_user) = match (&self.test_users, &self.keys) {
             (Some(users), _) if header.kid.as_deref() == Some(test_users::KEY_ID) => {
                 (Arc::clone(&users.key), true)
@@ -84,14 +83,17 @@ impl App {
         match is_test_user {
             true if payload["aud"] != self.name => return Err(refused("is for another app")),
             true => {}
-            false => self.check_meant(&payload)?,
+            false => self.check_meant(kind, &payload)?,
         }
         let user = self.user_of(&payload, Some(key).filter(|_| !is_test_user), now_ms)?;
         user.check(now_ms).map(|()| user)
     }
 
     /// Fails unless the issuer has made the token for this app.
-    fn check_meant(&self, payload: &Json) -> Result<(), Failure> {
+    fn check_meant(&self, kind: TokenType, payload: &Json) -> Result<(), Failure> {
+        if self.settings.token_type.is_some_and(|it| it != kind) {
+            return Err(refused("is not of the type that the app requires (typ)"));
+        }
         if payload["iss"]
             .as_str()
             .is_none_or(|it| Some(it) != self.settings.issuer.as_deref())
@@ -159,16 +161,19 @@ impl App {
 }
 
 impl Header {
-    fn check(&self) -> Result<(), Failure> {
-        let kind = self.typ.as_deref().unwrap_or("jwt").to_ascii_lowercase();
+    /// Returns the token's type, or fails if no app takes such a token.
+    fn check(&self) -> Result<TokenType, Failure> {
         if !ALGORITHMS.contains(&self.alg.as_str()) {
-            Err(refused("must be signed with RS256, ES256 or EdDSA (alg)"))
-        } else if !TYPES.contains(&kind.strip_prefix("application/").unwrap_or(&kind)) {
-            Err(refused("is made for another purpose (typ)"))
-        } else if self.crit.is_some() {
-            Err(refused("needs an extension that nodes do not know (crit)"))
-        } else {
-            Ok(())
+            return Err(refused("must be signed with RS256, ES256 or EdDSA (alg)"));
+        }
+        if self.crit.is_some() {
+            return Err(refused("needs an extension that nodes do not know (crit)"));
+        }
+        let kind = self.typ.as_deref().unwrap_or("jwt").to_ascii_lowercase();
+        match kind.strip_prefix("application/").unwrap_or(&kind) {
+            "jwt" => Ok(TokenType::General),
+            "at+jwt" => Ok(TokenType::Access),
+            _ => Err(refused("is made for another purpose (typ)")),
         }
     }
 }

@@ -21,7 +21,7 @@ pub enum ValueType {
     Integer,
     Real,
     Blob,
-    /// It is bound as 0 or 1.
+    /// `true` or `false`, which is bound as 1 or 0.
     Boolean,
     /// Any JSON value. It is bound as its text.
     Json,

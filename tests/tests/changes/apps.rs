@@ -33,6 +33,9 @@ const STATEMENTS: &str = "
     -- name: needsTwoLists
     -- require: only_one
     SELECT DISTINCT list FROM members WHERE list = 'ours' AND $sub <> '' LIMIT 1 OFFSET 1;
+    -- name: needsSmall(n integer)
+    -- require: too_large
+    SELECT 1 WHERE abs(:n) < 10 AND $sub <> '';
     -- name: endless
     -- every: 1s
     WITH RECURSIVE n(i) AS (SELECT $sub UNION ALL SELECT i FROM n) SELECT count(*) FROM n;

@@ -420,6 +420,36 @@ async fn require_counts_the_rows_that_its_select_returns() {
     assert_eq!(outcome(&reply), "only_one");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn error_in_a_required_select_is_not_its_word() {
+    let site = Site::start(&[("ENAM", 1)], &[]).await;
+    let token = site.token("ada");
+    for (n, expected) in [(10, "too_large"), (i64::MIN, "failed")] {
+        let args = json!({ "n": n });
+        let reply = call(site.replica(), &token, "POST notes/needsSmall", args, &[]).await;
+        assert_eq!(outcome(&reply), expected);
+    }
+}
+
+/// At stake: an issuer's ID token that passes for an access token.
+#[tokio::test(flavor = "multi_thread")]
+async fn app_that_demands_access_tokens_refuses_all_others() {
+    let strict = "database = 'strict'\ntoken-type = 'at+jwt'";
+    let site = Site::start(&[("ENAM", 1)], &[("strict", strict)]).await;
+    site.create("strict").await;
+    for (kind, status) in [
+        (Value::Null, 401),
+        (json!("JWT"), 401),
+        (json!("at+jwt"), 400),
+        (json!("application/AT+JWT"), 400),
+    ] {
+        let token = site.issuer.sign_as(&kind, &json!({ "sub": "ada" }));
+        // Only a user who is admitted learns that an argument is missing.
+        let reply = call(site.replica(), &token, "POST strict/notes", json!({}), &[]).await;
+        assert_eq!(reply.status, status, "{kind}: {}", reply.text);
+    }
+}
+
 /// SQLite may work for longer than the client waits, so no slow call is answered. An unknown name costs no time.
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_whose_client_hangs_up_count_against_the_user() {
