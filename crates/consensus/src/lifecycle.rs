@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{Raft, RaftLogReader, RaftState};
@@ -45,6 +46,26 @@ impl Consensus {
         disk: Disk,
         transport: Arc<dyn Transport>,
         machine: impl Machine,
+    ) -> Result<Self, ConsensusError> {
+        Self::start_boxed(config, disk, transport, Box::new(machine)).await
+    }
+
+    /// A future that is not boxed is compiled in the crate that awaits it. This one brings all of openraft with it, and test
+    /// builds optimise this crate for its sake.
+    fn start_boxed(
+        config: ConsensusConfig,
+        disk: Disk,
+        transport: Arc<dyn Transport>,
+        machine: Box<dyn Machine>,
+    ) -> BoxFuture<'static, Result<Self, ConsensusError>> {
+        Box::pin(Self::recover(config, disk, transport, machine))
+    }
+
+    async fn recover(
+        config: ConsensusConfig,
+        disk: Disk,
+        transport: Arc<dyn Transport>,
+        machine: Box<dyn Machine>,
     ) -> Result<Self, ConsensusError> {
         let raft_config = Arc::new(config.validate()?);
         let fence = Fence::default();

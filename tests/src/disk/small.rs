@@ -1,10 +1,11 @@
 //! A cell whose nodes each have a file system of their own that can be filled.
 
 use std::fs::{File, OpenOptions};
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::fs::{FallocateFlags, fallocate};
 use tempfile::TempDir;
 
 use super::write_script;
@@ -79,9 +80,10 @@ impl SmallDiskCell {
     pub fn leave(node: &Node, mib: u64) {
         let disk = rustix::fs::statvfs(node.data()).expect("measure the disk");
         let bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(mib << 20);
-        let mut ballast = File::create_new(ballast(node)).expect("make the ballast");
-        std::io::copy(&mut std::io::repeat(0).take(bytes), &mut ballast)
-            .expect("write the ballast");
+        let ballast = File::create_new(ballast(node)).expect("make the ballast");
+        if bytes > 0 {
+            fallocate(&ballast, FallocateFlags::empty(), 0, bytes).expect("allocate the ballast");
+        }
     }
 
     /// Gives the room back.

@@ -126,7 +126,7 @@ impl MachineAdapter {
     /// `applied` is what the file at `path` says.
     pub(crate) fn new(
         node: NodeId,
-        machine: impl Machine,
+        machine: Box<dyn Machine>,
         applied: Applied,
         path: DiskPath,
         disk: Disk,
@@ -136,7 +136,7 @@ impl MachineAdapter {
         let own_command = signals.own_command.clone();
         Self {
             node,
-            machine: Mutex::new(Box::new(machine)),
+            machine: Mutex::new(machine),
             applied: applied.last,
             membership: applied.membership.clone(),
             installed: applied.last,

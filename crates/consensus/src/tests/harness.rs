@@ -115,7 +115,7 @@ pub(super) fn state_machine(directory: &DiskPath, machine: impl Machine) -> Mach
     let applied = Applied::read(&path).unwrap();
     MachineAdapter::new(
         NodeId(1),
-        machine,
+        Box::new(machine),
         applied,
         path,
         disk(),
