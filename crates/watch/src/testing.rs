@@ -21,7 +21,7 @@ use crate::{Copies, CopyInfo, OpenCopy};
 
 pub(crate) struct TestNode {
     pub(crate) id: DatabaseId,
-    /// What [`Copies::find`] says, but for the position.
+    /// What [`Copies::find`] says. Without a position, it says that of the database.
     pub(crate) info: Mutex<Option<CopyInfo>>,
     pub(crate) opened: Mutex<Option<Opened>>,
     pub(crate) directory: TempDir,
@@ -144,7 +144,7 @@ impl Copies for TestNode {
 
     fn find(&self, database: DatabaseId) -> Option<CopyInfo> {
         let info = self.info.lock().clone().filter(|_| database == self.id)?;
-        let position = Some(self.position());
+        let position = info.position.or_else(|| Some(self.position()));
         Some(CopyInfo { position, ..info })
     }
 

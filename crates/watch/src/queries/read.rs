@@ -104,10 +104,11 @@ impl Reader<'_> {
             return Ok(ReadOutcome::Forward(Why::UnknownDatabase));
         };
         let database = WatchedDatabase::attach(self.shared, request.database, &copy);
-        let oldest = self.at.unwrap_or(present);
+        let of_present = || database.table.lock().oldest_to_read(present);
+        let oldest = self.at.unwrap_or_else(of_present);
         let found = match kept(&database, &self.query, oldest) {
             Some(found) => Ok(found),
-            None if oldest != present => return Ok(ReadOutcome::Past),
+            None if self.at.is_some_and(|at| at != present) => return Ok(ReadOutcome::Past),
             None => {
                 self.query.check_single()?;
                 let run = run(&database, &self.query, oldest, request.run_max, false);

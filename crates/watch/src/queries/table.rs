@@ -53,6 +53,8 @@ pub(super) struct Table {
     shown_at: Option<Position>,
     /// `shown_at` must not pass the view of a round that runs.
     is_in_round: bool,
+    /// The newest state in which a run has found a precondition unmet.
+    unmet_at: Option<Position>,
 }
 
 struct Entry {
@@ -115,7 +117,17 @@ impl Table {
             due: BTreeSet::new(),
             shown_at: None,
             is_in_round: false,
+            unmet_at: None,
         }
+    }
+
+    /// Returns the oldest state that a read may show while the node reports `present`.
+    ///
+    /// Runs see a transaction a moment before the node reports it. If it has ended a precondition, the gateway looks up what has
+    /// changed, and an older answer would lead it to the same precondition again.
+    pub(super) fn oldest_to_read(&self, present: Position) -> Position {
+        let is_later = |at: &Position| at.epoch == present.epoch && includes(*at, present);
+        self.unmet_at.filter(is_later).unwrap_or(present)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -207,6 +219,9 @@ impl Table {
 
     /// Keeps the answer of a run, unless the entry has a better one.
     pub(super) fn store(&mut self, ticket: &Ticket, query: &Arc<Query>, answer: &Arc<Answer>) {
+        if answer.unmet().is_some() {
+            self.unmet_at = Some(self.oldest_to_read(answer.position));
+        }
         let is_current = !answer.is_volatile
             && self
                 .timeline

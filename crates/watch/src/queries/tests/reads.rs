@@ -1,6 +1,7 @@
 //! Reads by GET.
 
 use tidemark_protocol::contract::Past;
+use tidemark_protocol::live::Precondition;
 use tidemark_protocol::{FailureKind, Value, Why};
 
 use super::*;
@@ -27,6 +28,28 @@ async fn a_read_runs_again_only_after_a_write_to_its_pages() {
         (fixture.get(FIRST).await.body, fixture.runs()),
         (first.body, 2)
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_read_is_older_than_the_state_that_has_ended_a_precondition() {
+    let fixture = Fixture::new();
+    fixture.get(FIRST).await;
+    // The node has applied a write, and has yet to report it.
+    let reported = Some(fixture.node.position());
+    let written = fixture.node.write(SET_FIRST);
+    fixture.node.info.lock().as_mut().unwrap().position = reported;
+    let precondition = Precondition {
+        statement: statement("SELECT json(iif(n = 0, '0', 'no JSON')) FROM t WHERE id = 1"),
+        hides_errors: false,
+    };
+    let guarded = Read {
+        precondition: Some(Arc::new(precondition)),
+        ..fixture.request(LAST)
+    };
+    assert!(Precondition::is_unmet(
+        &fixture.read(guarded).await.unwrap_err()
+    ));
+    assert_eq!(fixture.get(FIRST).await.bookmark, written);
 }
 
 #[tokio::test(start_paused = true)]
