@@ -14,7 +14,7 @@
 
 import type { AnyApi, Args, ReadName, Row, Untyped } from "./app/api.js";
 import { send } from "./app/request.js";
-import { type Local, queryKey, recordEdits, toJson } from "./app/rows.js";
+import { type Local, queryKey, recordEdits, refusalOf, toJson } from "./app/rows.js";
 import { type Snapshot, Store } from "./app/store.js";
 import { type Connection, type ConnectionOptions, connection } from "./connection.js";
 import { type Outcome, refused, TidemarkError } from "./error.js";
@@ -224,9 +224,8 @@ export class App<Api extends AnyApi = Untyped> {
 }
 
 function argumentsOf(name: string, args: object): string {
-  for (const [key, value] of Object.entries(args)) {
-    if (typeof value === "number" && !Number.isFinite(value)) throw refused(name, `the argument ${key} is ${value}`);
-  }
+  const refusal = refusalOf(name, args);
+  if (refusal) throw refusal;
   return toJson(args);
 }
 

@@ -38,6 +38,8 @@ export async function tokenFrom(source: TokenSource, deadline: number): Promise<
 export class Renewal {
   readonly #renew: () => void;
   #timer: ReturnType<typeof setTimeout> | undefined;
+  /** When the timer ends, by `performance.now()`. */
+  #due = Number.POSITIVE_INFINITY;
   #failures = 0;
   #failedAt = 0;
 
@@ -63,10 +65,18 @@ export class Renewal {
 
   stop(): void {
     clearTimeout(this.#timer);
+    this.#due = Number.POSITIVE_INFINITY;
   }
 
+  /** An earlier plan stays. Each call of an app brings a token, and must not put off the next try of a refused query. */
   #plan(wait: number): void {
+    const due = performance.now() + wait;
+    if (due >= this.#due) return;
     this.stop();
-    this.#timer = setTimeout(this.#renew, wait);
+    this.#due = due;
+    this.#timer = setTimeout(() => {
+      this.stop();
+      this.#renew();
+    }, wait);
   }
 }

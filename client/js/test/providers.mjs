@@ -239,16 +239,32 @@ test("a write whose answer is lost is sent again, and counts once", async () => 
   assert.deepEqual(await client.query("notes", {}), [{ id: 7, body: "once" }]);
 });
 
-test("a watch that a node has refused begins again by itself", async () => {
+test("a watch whose argument is not a number fails as a call does", async () => {
+  const client = connectApp({ url, app: "own", token: () => ownToken("ES256"), WebSocket, deadline: 60_000 });
+  const args = { id: Number.NaN };
+  const stop = client.watch("notes", args, () => {});
+  try {
+    await until("the refusal", () => client.snapshot("notes", args).status === "closed");
+    assert.match(client.snapshot("notes", args).error.message, /the argument id is NaN/);
+    await assert.rejects(client.query("notes", args), /the argument id is NaN/);
+  } finally {
+    stop();
+  }
+});
+
+test("a watch that a node has refused begins again by itself, also between calls", async () => {
   const client = connectApp({ url, app: "own", token: () => ownToken("ES256"), WebSocket, deadline: 60_000 });
   const stop = client.watch("later", {}, () => {});
+  let calling;
   try {
     await until("the refusal", () => client.snapshot("later", {}).error);
+    calling = setInterval(() => client.query("notes", {}).catch(() => {}), 100);
     await writeFile(`${folder}/statements.sql`, "\n-- name: later\nSELECT $sub AS who;", { flag: "a" });
     await tidemark("migrations new later --statements statements.sql");
     await tidemark("migrations apply notes");
     await until("the answer", () => client.snapshot("later", {}).rows?.[0].who === "ada");
   } finally {
+    clearInterval(calling);
     stop();
   }
 });

@@ -29,8 +29,8 @@ pub struct Apps {
 pub struct App {
     pub name: String,
     pub(crate) settings: Settings,
-    /// An app that has only test users has none.
-    pub(crate) keys: Option<Keys>,
+    /// An app that has only test users has none. Apps with the same source of keys share them.
+    pub(crate) keys: Option<Arc<Keys>>,
     pub(crate) test_users: Option<Arc<TestUsers>>,
     pub(crate) accounts: Accounts,
     /// The file no longer has these settings, so what they have admitted must be checked anew.
@@ -57,23 +57,26 @@ impl Apps {
     /// Puts the `text` of the file at `path` into effect. If it is invalid, nothing changes. Unchanged apps keep their users.
     pub fn load(&self, path: &Path, text: &str) -> Result<(), String> {
         let folder = path.parent().unwrap_or(Path::new(""));
-        let mut all = BTreeMap::new();
-        for (name, settings) in settings::parse(text, self.has_test_users())? {
-            let app = match self.get(&name).filter(|it| it.settings == settings) {
-                Some(app) => app,
-                None => Arc::new(App {
-                    keys: settings
-                        .key_source(folder)
-                        .map_err(|it| format!("app '{name}': {it}"))?
-                        .map(Keys::new),
-                    name: name.clone(),
-                    settings,
-                    test_users: self.test_users.clone(),
-                    accounts: Accounts::default(),
-                    is_replaced: AtomicBool::new(false),
-                }),
+        let mut wanted = settings::parse(text, self.has_test_users())?;
+        let mut all = self.all.borrow().clone();
+        all.retain(|name, app| wanted.get(name) == Some(&app.settings));
+        wanted.retain(|name, _| !all.contains_key(name));
+        for (name, settings) in wanted {
+            let source = settings.key_source(folder);
+            let source = source.map_err(|it| format!("app '{name}': {it}"))?;
+            let keys = match all.values().find(|it| it.settings.has_keys_of(&settings)) {
+                Some(other) => other.keys.clone(),
+                None => source.map(|it| Arc::new(Keys::new(it))),
             };
-            all.insert(name, app);
+            let app = App {
+                keys,
+                name: name.clone(),
+                settings,
+                test_users: self.test_users.clone(),
+                accounts: Accounts::default(),
+                is_replaced: AtomicBool::new(false),
+            };
+            all.insert(name, Arc::new(app));
         }
         for (name, old) in self.all.send_replace(all) {
             let is_kept = self.get(&name).is_some_and(|new| Arc::ptr_eq(&new, &old));
@@ -87,9 +90,18 @@ impl Apps {
         let mut changes = self.all.subscribe();
         loop {
             let apps = Vec::from_iter(changes.borrow_and_update().values().cloned());
+            // The first app of those that share their keys fetches them.
+            let is_first = |(at, app): &(usize, &Arc<App>)| {
+                let mut earlier = apps[..*at].iter();
+                !earlier.any(|it| it.settings.has_keys_of(&app.settings))
+            };
             let each = apps
                 .iter()
-                .filter_map(|app| Some(app.keys.as_ref()?.keep(&app.name, &folder, &environment)));
+                .enumerate()
+                .filter(is_first)
+                .filter_map(|(_, app)| {
+                    Some(app.keys.as_ref()?.keep(&app.name, &folder, &environment))
+                });
             let all = join_all(Vec::from_iter(each));
             tokio::select! {
                 _ = changes.changed() => {}
@@ -107,5 +119,33 @@ impl App {
     /// Returns the template from which its databases are created on first use.
     pub fn template(&self) -> Option<&str> {
         self.settings.template.as_deref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    /// At stake: a key that the issuer has withdrawn, and that still opens an app which is seldom used.
+    #[test]
+    fn apps_with_one_source_share_its_keys_also_across_changes() {
+        let apps = Apps::default();
+        let load = |all: &[(&str, u16)]| {
+            let table = |(name, port): &(&str, u16)| {
+                format!(
+                    "[{name}]\nissuer = 'i'\nkeys = 'http://localhost:{port}'\nrequire.aud = 'a'\ndatabase = '{name}'\n"
+                )
+            };
+            let text = String::from_iter(all.iter().map(table));
+            apps.load(Path::new("apps.toml"), &text).unwrap();
+        };
+        let keys = |name| apps.get(name).unwrap().keys.clone().unwrap();
+        load(&[("b", 1), ("c", 1), ("d", 2)]);
+        assert!(Arc::ptr_eq(&keys("b"), &keys("c")) && !Arc::ptr_eq(&keys("b"), &keys("d")));
+        let first = keys("b");
+        load(&[("a", 1), ("b", 2), ("c", 1), ("d", 2)]);
+        assert!(Arc::ptr_eq(&keys("a"), &first) && Arc::ptr_eq(&keys("b"), &keys("d")));
     }
 }

@@ -113,6 +113,11 @@ pub(crate) fn parse(
 }
 
 impl Settings {
+    /// Whether both read their keys from the same place, and trust the same authorities for it.
+    pub(crate) fn has_keys_of(&self, other: &Self) -> bool {
+        (&self.keys, &self.authorities) == (&other.keys, &other.authorities)
+    }
+
     /// Returns what decides who the app's users are.
     fn users(&self) -> (Option<&str>, Option<TokenType>, &Required, &MappedClaims) {
         let issuer = self.issuer.as_deref();

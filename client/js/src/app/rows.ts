@@ -1,5 +1,6 @@
 /** The rows that a page shows: the node's answer with the optimistic changes over it. */
 
+import { refused, type TidemarkError } from "../error.js";
 import { encode } from "../values.js";
 import type { AnyApi, Args, ReadName, Row } from "./api.js";
 
@@ -86,12 +87,18 @@ export function queryKey(name: string, args: object): string {
   return `${name} ${toJson(args)}`;
 }
 
+/** Returns the error for an argument that JSON cannot express, if there is one. */
+export function refusalOf(name: string, args: object): TidemarkError | undefined {
+  const found = Object.entries(args).find(([, value]) => typeof value === "number" && !Number.isFinite(value));
+  return found && refused(name, `the argument ${found[0]} is ${found[1]}`);
+}
+
 /** Writes arguments as a node reads them. Unlike `JSON.stringify`, it sorts members, and takes bigints and bytes. */
 export function toJson(value: unknown, depth = 0): string {
   if (value === undefined || value === null) return "null";
   if (typeof value === "bigint" || value instanceof ArrayBuffer || ArrayBuffer.isView(value))
     return encode(value, "exact");
-  // JSON would turn these into null. A node refuses this form as an argument. Inside a JSON argument, null is usual.
+  // JSON would turn these into null, and they would equal it as keys. Inside a JSON argument, null is usual.
   if (depth < 2 && typeof value === "number" && !Number.isFinite(value)) return `{"real":"${value}"}`;
   if (typeof value !== "object" || "toJSON" in value) return JSON.stringify(value) ?? "null";
   if (Array.isArray(value)) return `[${value.map((item) => toJson(item, depth + 1)).join()}]`;

@@ -12,7 +12,7 @@ import { TidemarkError } from "../error.js";
 import type { LiveSocket } from "../live.js";
 import { call, type Status } from "../status.js";
 import type { Watch } from "../watch.js";
-import { type Edit, keepingIdentity, queryKey, type Rows, toJson } from "./rows.js";
+import { type Edit, keepingIdentity, queryKey, type Rows, refusalOf, toJson } from "./rows.js";
 
 /** What is known of a live query. It is the same object until something in it changes. */
 export interface Snapshot<Row> {
@@ -34,6 +34,8 @@ export const NO_ANSWER: Snapshot<never> = Object.freeze({
 interface Entry {
   name: string;
   args: string;
+  /** Why the arguments cannot be sent, if they cannot. */
+  refusal: TidemarkError | undefined;
   listeners: Set<() => void>;
   watch: Watch | undefined;
   /** The node's last answer, and the state in which it is true. */
@@ -89,7 +91,8 @@ export class Store {
     const key = queryKey(name, args);
     let entry = this.#entries.get(key);
     if (!entry) {
-      entry = { name, args: toJson(args), listeners: new Set(), ...blank(), snapshot: NO_ANSWER };
+      const refusal = refusalOf(name, args);
+      entry = { name, args: toJson(args), refusal, listeners: new Set(), ...blank(), snapshot: NO_ANSWER };
       this.#entries.set(key, entry);
       if (this.#socket) this.#watch(entry, this.#socket);
       else this.#events.needsToken(false);
@@ -147,7 +150,8 @@ export class Store {
   }
 
   #watch(entry: Entry, socket: LiveSocket): void {
-    const { name, args } = entry;
+    const { name, args, refusal } = entry;
+    if (refusal) return void this.#change(entry, { status: "closed", error: refusal });
     const onResult = ({ results }: { results: Rows }) => this.#change(entry, { answer: results, error: undefined });
     const onStatus = (status: Status, reason?: string) => this.#change(entry, { status, reason });
     const onError = (error: TidemarkError) => this.#onError(entry, error);
