@@ -97,10 +97,6 @@ impl Source for VoterSource {
         drop(written.await);
     }
 
-    fn note_child(&self, child: KnownReplica) {
-        self.queue(child);
-    }
-
     async fn open(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {
         let open: Arc<dyn OpenDatabase> = self.databases.wake(database).await?;
         Some(open)

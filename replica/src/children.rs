@@ -9,6 +9,7 @@
 //! - **Gaps.** That proof holds only for a database that arrives without a gap. Whatever breaks its stream first tells the children
 //!   *not yet* ([`crate::copy::relay`]). They ask again, and count no answer for the database meanwhile.
 //! - **A child that is ahead** also gets *not yet*, never an older image.
+//! - **Records.** A parent names a child to the leader, and welcomes it when a later probe is answered. The leader has recorded it by then.
 //! - **Kills.** Nothing about children is on disk. A child has verified all that it serves, and continues at any other source.
 //!
 //! A parent has no history. So it leaves a recovered cell, and any doubt about a state, to the leader.
@@ -28,6 +29,7 @@ use tidemark_protocol::placement::CellId;
 use tidemark_replication::{Feed, ShipperMetrics};
 
 use crate::cell_stream::CellStream;
+use crate::outbox::Outbox;
 
 /// The bytes of transactions that are kept for the children of one cell. A child that is further behind gets an image.
 const FEED_BYTES_MAX: usize = 16 << 20;
@@ -37,6 +39,8 @@ const FEED_BYTES_MAX: usize = 16 << 20;
 pub(crate) struct Children {
     /// By [`CellStream::cell`].
     feeds: Mutex<BTreeMap<Option<CellId>, Weak<Feed>>>,
+    /// It is held while a list of children is made and queued, so that an older list never replaces a newer one.
+    reporting: Mutex<()>,
     metrics: ShipperMetrics,
 }
 
@@ -44,6 +48,7 @@ impl Children {
     pub(crate) fn new(registry: &mut Registry) -> Self {
         Self {
             feeds: Mutex::default(),
+            reporting: Mutex::default(),
             metrics: ShipperMetrics::of_parent(registry),
         }
     }
@@ -68,6 +73,12 @@ impl Children {
     pub(crate) fn of(&self, stream: &CellStream) -> Vec<ReplicaStatus> {
         self.feed_in_use(stream)
             .map_or_else(Vec::new, |feed| feed.replicas())
+    }
+
+    /// Tells the leader of this cell which children follow it, if they have changed.
+    pub(crate) fn report(&self, stream: &CellStream, outbox: &Outbox) {
+        let _reporting = self.reporting.lock();
+        outbox.children(self.of(stream));
     }
 
     /// Makes the children that lack the catalogue of this cell look a database up again.

@@ -45,7 +45,7 @@ pub(crate) struct Welcome {
 struct Waiting {
     echo: Option<u64>,
     controls: VecDeque<ReplicaMessage>,
-    /// The newest probe. It is sent after the control messages, because it covers them.
+    /// The newest probe. It is sent after the control messages and the list of children, because it covers them.
     ask: Option<u64>,
     hashes: VecDeque<HashList>,
     /// The newest list of children, and whether it has yet to be sent.
@@ -184,12 +184,12 @@ impl Outbox {
         if let Some(message) = waiting.controls.pop_front() {
             return Some(message);
         }
-        if let Some(stamp) = waiting.ask.take() {
-            return Some(ReplicaMessage::Ask { stamp });
-        }
         if std::mem::take(&mut waiting.children.1) {
             let children = waiting.children.0.clone();
             return Some(ReplicaMessage::Children { children });
+        }
+        if let Some(stamp) = waiting.ask.take() {
+            return Some(ReplicaMessage::Ask { stamp });
         }
         if let Some(list) = waiting.hashes.front_mut() {
             let message = list.next();

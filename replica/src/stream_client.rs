@@ -34,7 +34,9 @@ use futures_util::{SinkExt, StreamExt};
 use tidemark_host::budget::{Holder, Permit};
 use tidemark_host::{Backoff, Environment, Io};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Term};
-use tidemark_replication::stream::{self, CLOSE_LACKS, Introduction, SourceMessage};
+use tidemark_replication::stream::{
+    self, CLOSE_LACKS, CLOSE_UNRECORDED, Introduction, SourceMessage,
+};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::WebSocketStream;
@@ -384,7 +386,7 @@ impl StreamClient {
                 observe_term(&self.state, &self.stream, term).await?;
                 self.stream.heartbeat.set(Instant::now());
                 outbox.echo(stamp);
-                outbox.children(self.state.resources.children.of(&self.stream));
+                self.state.resources.children.report(&self.stream, outbox);
                 backoff.reset(); // the connection works
             }
             SourceMessage::Current { stamp, term } => {
@@ -510,6 +512,9 @@ async fn receive(
                 let database = why.reason.as_str().parse();
                 let lacks = |database| ConnectionError::Lacks { database };
                 Err(database.map_or(ConnectionError::Closed, lacks))
+            }
+            Some(Ok(Message::Close(Some(why)))) if u16::from(why.code) == CLOSE_UNRECORDED => {
+                Err(ConnectionError::Unrecorded)
             }
             Some(Ok(Message::Close(_))) | None => Err(ConnectionError::Closed),
             Some(Ok(Message::Ping(bytes) | Message::Pong(bytes)))

@@ -33,13 +33,8 @@ pub trait Source: Debug + Send + Sync {
         region: &Region,
     ) -> Result<(), Withheld>;
 
-    /// Resolves when the cluster has a durable record of a replica that has connected. Until then the replica gets nothing.
-    ///
-    /// A parent need not wait, because a leader has welcomed each child before the child's first stream from a parent.
-    async fn record_replica(&self, _replica: KnownReplica) {}
-
-    /// Notes that a replica has connected to one of this node's replicas.
-    fn note_child(&self, _child: KnownReplica) {}
+    /// Resolves when the cell has committed a record of a replica that has connected, to this node or to one of its replicas.
+    async fn record_replica(&self, replica: KnownReplica);
 
     /// Notes that the replica wants no more of the database.
     fn unfollow(&self, _database: LocalId) {}

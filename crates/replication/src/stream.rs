@@ -41,8 +41,8 @@ use self::pages::ENTRY_BYTES;
 pub use self::children::CHILDREN_MAX;
 pub use self::error::StreamError;
 pub use self::handshake::{
-    ASKS, CELLS, CHILD, CHILDREN, CLOSE_LACKS, Holds, Introduction, Lineage, PACKED, Parent,
-    RESUMES, TOLD_VOTERS, says,
+    ASKS, CELLS, CHILD, CHILDREN, CLOSE_LACKS, CLOSE_UNRECORDED, Holds, Introduction, Lineage,
+    PACKED, Parent, RESUMES, TOLD_VOTERS, says,
 };
 pub use self::pages::{Pages, PagesBuilder};
 

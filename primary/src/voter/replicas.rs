@@ -1,7 +1,7 @@
 //! Records every replica that connects to this voter or to one of its replicas, and lists those of all cells.
 //!
 //! A leader welcomes a new replica only when its record is committed, so whichever node fails, no replica has a page without a record.
-//! That covers children too, because a new child first asks a leader for its cell. A replica that is on record does not wait,
+//! It answers the next probe of a parent only when the children that the parent has named are recorded too. A replica that is on record does not wait,
 //! so it can follow while the leader's disk is full. Only a change of its URL or region is written later.
 //!
 //! Each cell keeps its own records, so they do not depend on the home. The home takes over those of a cell that it removes.

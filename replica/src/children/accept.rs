@@ -114,7 +114,7 @@ async fn accept(
         regions: state.config.regions.clone(),
         heartbeat: leader.heartbeat,
     };
-    let source = ParentSource::new(state, stream, &feed, introduction.term, outbox.ending());
+    let source = ParentSource::new(state, stream, &feed, introduction.term, Arc::clone(&outbox));
     let (threads, metrics) = (
         Arc::clone(&state.resources.threads),
         children.metrics.clone(),

@@ -9,19 +9,20 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidemark_engine::{Database, OpenDatabase};
+use tidemark_protocol::cluster::KnownReplica;
 use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tidemark_replication::stream::Lineage;
 use tidemark_replication::{Feed, Source, Withheld};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::cell_stream::StreamUse;
 use crate::config::WAKE_WAIT;
 use crate::copy::{DatabaseCopy, OpenCopy};
 use crate::copy_status::Condition;
 use crate::demand::{self, Kept};
+use crate::outbox::Outbox;
 use crate::sabotage;
 use crate::state::ReplicaState;
 
@@ -37,8 +38,8 @@ pub(super) struct ParentSource {
     stream: StreamUse,
     feed: Arc<Feed>,
     term: watch::Sender<Option<Term>>,
-    /// It is cancelled when the connection to the leader ends.
-    ended: CancellationToken,
+    /// The connection to the leader.
+    outbox: Arc<Outbox>,
     wanted: Mutex<BTreeMap<LocalId, Wanted>>,
 }
 
@@ -54,16 +55,21 @@ impl ParentSource {
         stream: StreamUse,
         feed: &Arc<Feed>,
         term: Term,
-        ended: CancellationToken,
+        outbox: Arc<Outbox>,
     ) -> Self {
         Self {
             state: Arc::clone(state),
             stream,
             feed: Arc::clone(feed),
             term: watch::Sender::new(Some(term)),
-            ended,
+            outbox,
             wanted: Mutex::default(),
         }
+    }
+
+    /// An answer to a probe may then be of another connection.
+    fn has_ended(&self) -> bool {
+        self.outbox.ending().is_cancelled()
     }
 
     /// Returns the copy of a database that may lie in `region`, and keeps it for the child. Begins to fetch one that is not here.
@@ -138,7 +144,7 @@ impl Source for ParentSource {
         let answer = self.stream.probes.later_answer(is_urgent);
         Box::pin(async move {
             sabotage::answers_probes_itself()
-                || (timeout(CONFIRM_WAIT, answer).await.is_ok() && !self.ended.is_cancelled())
+                || (timeout(CONFIRM_WAIT, answer).await.is_ok() && !self.has_ended())
         })
     }
 
@@ -158,6 +164,16 @@ impl Source for ParentSource {
             return Err(Withheld::NotYet);
         }
         Ok(())
+    }
+
+    /// If the connection to the leader ends meanwhile, so does the child's stream, before it carries any page.
+    async fn record_replica(&self, _: KnownReplica) {
+        if self.outbox.takes_children {
+            let children = &self.state.resources.children;
+            children.report(&self.stream, &self.outbox);
+            let answer = self.stream.probes.later_answer(true);
+            self.outbox.ending().run_until_cancelled(answer).await;
+        }
     }
 
     fn unfollow(&self, database: LocalId) {

@@ -30,6 +30,10 @@ pub(crate) enum ConnectionError {
     Refused { status: StatusCode, text: String },
     #[error("the source closed the stream")]
     Closed,
+    #[error(
+        "the cell must record a new replica before it sends any data, and cannot: check that its voters have a majority and free disk space"
+    )]
+    Unrecorded,
     #[error("the node does not lead, but {} does", .leader.url)]
     NotLeading { leader: Leader },
     #[error("nothing came for {silence:?}")]
@@ -70,7 +74,7 @@ impl ConnectionError {
             Self::Connect(_) => "connect",
             Self::Slow { .. } => "slow",
             Self::Socket(_) | Self::Refused { .. } => "socket",
-            Self::Closed => "closed",
+            Self::Closed | Self::Unrecorded => "closed",
             Self::NotLeading { .. } => "redirect",
             Self::Silent { .. } => "silent",
             Self::Message(_) | Self::Unpack(_) => "message",

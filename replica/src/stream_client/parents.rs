@@ -1,6 +1,7 @@
 //! How a child chooses its source.
 //!
-//! 1. A new child asks its upstream which cluster and cell that is, because a parent serves any cell. That leader also records the child.
+//! 1. A new child asks its upstream which cluster and cell that is, because a parent serves any cell. That leader records the
+//!    child, so the parent's own stream need not wait for that.
 //! 2. It tries its parents in their order. The next one is tried too after a moment, and the first that accepts is followed.
 //! 3. Once each has failed, it also searches for the leader.
 //! 4. While it follows anything but its first parent, it keeps trying the earlier ones.

@@ -415,11 +415,6 @@ async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten
         .await;
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     let ids = [recorded(&api, "APAC").await, recorded(&api, "OC").await];
-    wait::soon("the parent reports its child", async || {
-        let map = api.get("/tidemark/v1/cluster").await.ok()?;
-        map.text.contains("\"parent\"").then_some(())
-    })
-    .await;
     let refused = project.fails("db erase tenant --forget", &[&ids[0]]).await;
     assert!(refused.err.contains("a connected replica"), "{refused:?}");
 
@@ -450,8 +445,16 @@ async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten
         "{report:?}"
     );
     project.ok(forget[1], &[&ids[1], &uuid]).await;
-    cells.replicas[0].start();
-    assert_eq!(recorded(&api, "APAC").await, ids[0]);
+    // Each is on record again before its stream begins, also the child.
+    for (replica, id) in cells.replicas.iter_mut().zip(&ids) {
+        let welcomes = |log: String| log.matches("the stream is up").count();
+        let before = welcomes(replica.log());
+        replica.start();
+        let is_welcomed = async || (welcomes(replica.log()) > before).then_some(());
+        wait::soon("the replica follows", is_welcomed).await;
+        let known = api.get("/tidemark/v1/replicas").await.unwrap();
+        assert!(known.text.contains(id), "{}", known.text);
+    }
 }
 
 /// At stake: a replica that has data, although its only record is in the memory of a leader or a parent.
@@ -481,12 +484,9 @@ async fn new_replicas_get_nothing_until_they_are_recorded_and_known_ones_do_not_
         cells.node("child", &["replica", "--region=WEUR", &upstream, &parent]),
     ];
     new.iter_mut().for_each(Node::start);
-    wait::soon("the leader turns each away, and one twice", async || {
-        let log = cells.voters[0][0].log();
-        (log.matches("a replica must connect again").count() >= 3).then_some(())
-    })
-    .await;
     for replica in &new {
+        let is_told = async || replica.log().contains("must record a new").then_some(());
+        wait::soon("the replica is turned away, and says why", is_told).await;
         assert_eq!(traces(&replica.data()), [] as [PathBuf; 0]);
     }
 

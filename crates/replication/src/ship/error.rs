@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use axum::extract::ws::CloseFrame;
 use tidemark_protocol::{LocalId, Position, Term};
 
 use super::images::HashesError;
-use crate::stream::StreamError;
+use crate::stream::{CLOSE_LACKS, CLOSE_UNRECORDED, StreamError};
 
 /// The time for the first message to arrive, and for a small one to be sent.
 pub(super) const REPLICA_WAIT: Duration = Duration::from_secs(60);
@@ -52,4 +53,19 @@ pub(crate) enum ShipError {
     Pack(#[source] std::io::Error),
     #[error(transparent)]
     Hashes(#[from] HashesError),
+}
+
+impl ShipError {
+    /// Returns what tells the replica why its stream ends, if it needs to know.
+    pub(super) fn close_frame(&self) -> Option<CloseFrame> {
+        let (code, reason) = if let Self::Lacks { database, .. } = self {
+            (CLOSE_LACKS, database.to_string())
+        } else if let Self::Unrecorded { .. } = self {
+            (CLOSE_UNRECORDED, String::new())
+        } else {
+            return None;
+        };
+        let reason = reason.into();
+        Some(CloseFrame { code, reason })
+    }
 }

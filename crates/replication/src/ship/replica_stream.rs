@@ -23,7 +23,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::ws::{CloseFrame, Message, WebSocket};
+use axum::extract::ws::{Message, WebSocket};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{SplitSink, SplitStream};
@@ -41,8 +41,8 @@ use super::sender::{Heartbeats, Sender};
 use crate::feed::{After, Hold, Subscriber};
 use crate::source::Withheld;
 use crate::stream::{
-    CLOSE_LACKS, Lineage, ReplicaMessage, SourceMessage, VOTER_URL_BYTES_MAX,
-    VOTERS_PER_MESSAGE_MAX, begins_message,
+    Lineage, ReplicaMessage, SourceMessage, VOTER_URL_BYTES_MAX, VOTERS_PER_MESSAGE_MAX,
+    begins_message,
 };
 
 /// The bytes that are sent of one database before the next one is served.
@@ -215,11 +215,8 @@ impl<'a> ReplicaStream<'a> {
             voters_sent: request.wants_voters.then(Vec::new),
             unanswered: 0,
         };
-        // The feed lists the replica by now, so no operator can have it forgotten meanwhile.
-        let recorded = timeout(RECORD_WAIT, shipper.source.record_replica(replica)).await;
-        if recorded.is_err() {
-            let error = ShipError::Unrecorded { limit: RECORD_WAIT };
-            tracing::warn!(replica = %node, %error, "a replica must connect again");
+        if let Err(error) = stream.record(replica).await {
+            stream.sender.close(error.close_frame()).await;
             return Err(error);
         }
         let heartbeat_ms = u32::try_from(shipper.config.heartbeat.as_millis()).unwrap_or(u32::MAX);
@@ -235,6 +232,19 @@ impl<'a> ReplicaStream<'a> {
         Ok(stream)
     }
 
+    /// Waits for the record of a replica that the feed lists already. So no operator can have it forgotten meanwhile.
+    fn record(&self, replica: KnownReplica) -> impl Future<Output = Result<(), ShipError>> + 'a {
+        let (shipper, node) = (self.shipper, replica.node);
+        async move {
+            let recorded = timeout(RECORD_WAIT, shipper.source.record_replica(replica)).await;
+            recorded.map_err(|_| {
+                let error = ShipError::Unrecorded { limit: RECORD_WAIT };
+                tracing::warn!(replica = %node, %error, "a replica must connect again");
+                error
+            })
+        }
+    }
+
     async fn run(mut self, mut admitted: Admitted) -> ShipError {
         let (shipper, term) = (self.shipper, self.term);
         let mut serving = shipper.source.term();
@@ -248,14 +258,7 @@ impl<'a> ReplicaStream<'a> {
             Err(error) = self.work() => error,
         };
         shipper.metrics.replicas.dec();
-        let mut why = None;
-        if let ShipError::Lacks { database, .. } = &error {
-            why = Some(CloseFrame {
-                code: CLOSE_LACKS,
-                reason: database.to_string().into(),
-            });
-        }
-        self.sender.close(why).await;
+        self.sender.close(error.close_frame()).await;
         if matches!(error, ShipError::Lacks { .. }) {
             tracing::error!(%error, "a replica has more than this cell");
             // A socket that is closed with unread bytes is reset, and the replica would not learn why.
@@ -384,8 +387,9 @@ impl<'a> ReplicaStream<'a> {
                 self.next_probe = Some(Probe::Confirming(stamp, confirm));
             }
             ReplicaMessage::Children { children } => {
+                // The parent takes the answer to its next probe as proof of these records.
                 for child in self.subscriber.set_children(children) {
-                    self.shipper.source.note_child(child);
+                    self.record(child).await?;
                 }
             }
             ReplicaMessage::Echo { stamp } => {

@@ -25,6 +25,8 @@ pub const CHILDREN: &str = "children";
 /// The code with which a source closes the stream when a replica holds a state that the source [lacks](Lineage::Lacks). The
 /// reason is the UUID of the database.
 pub const CLOSE_LACKS: u16 = 4001;
+/// The code with which a source closes the stream when its cell cannot commit the record of a new replica.
+pub const CLOSE_UNRECORDED: u16 = 4002;
 
 /// Whether a source's database went through a state that a replica holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
