@@ -16,7 +16,6 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use siphasher::sip::SipHasher24;
 
-use crate::Region;
 use crate::id::{ClusterId, DatabaseId, LocalId};
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
@@ -41,24 +40,6 @@ impl BookmarkKey {
         let mut hasher = SipHasher24::new_with_key(&self.0);
         hasher.write(b"tidemark: which cluster");
         ClusterId(hasher.finish())
-    }
-
-    /// Returns the value of the header [`ENTRY_REGION`](crate::headers::ENTRY_REGION). Only nodes can make it, and no client sees it.
-    pub fn sign_region(&self, region: &str) -> String {
-        let mut hasher = SipHasher24::new_with_key(&self.0);
-        hasher.write(b"tidemark: the region in which a request has entered: ");
-        hasher.write(region.as_bytes());
-        format!("{region} {:016x}", hasher.finish())
-    }
-
-    /// Returns the region in a text that [`Self::sign_region`] has made with this key.
-    pub fn signed_region(&self, text: &str) -> Option<Region> {
-        let (region, _) = text.rsplit_once(' ')?;
-        let expected = self.sign_region(region);
-        // Compare all bytes, so that the time does not reveal how many were right.
-        let bytes = expected.bytes().zip(text.bytes());
-        let difference = bytes.fold(0, |all, (one, other)| all | (one ^ other));
-        (difference == 0 && expected.len() == text.len()).then(|| region.parse().ok())?
     }
 
     fn check(&self, epoch: Epoch, seq: Seq, tag: u32, checksum: StateChecksum) -> u32 {

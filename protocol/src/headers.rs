@@ -20,8 +20,8 @@ pub const REQUEST_ID: &str = "tidemark-request-id";
 pub const VALUES: &str = "tidemark-values";
 /// On a request that another node passed on: which. Such a request is never passed on again.
 pub const FORWARDED_BY: &str = "tidemark-forwarded-by";
-/// Accompanies [`FORWARDED_BY`] with that node's region, for which the request's usage is counted. It counts only if it is
-/// [signed](crate::BookmarkKey::sign_region).
+/// Accompanies [`FORWARDED_BY`] with that node's region, for which the request's usage is counted. A space and a signature follow
+/// the region, so that no client can claim one.
 pub const ENTRY_REGION: &str = "tidemark-entry-region";
 /// On a request that another node passed on, and on the answer to it: [`crate::crc::MessageCrc`].
 pub const GUARD: &str = "tidemark-guard";

@@ -15,9 +15,8 @@ use tidemark_protocol::node::{
 };
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    Admin, BookmarkKey, Call, ClusterId, DatabaseId, Epoch, Execute, Executed, Failure,
-    FailureKind, Health, Lists, LocalId, Names, Operation, Position, Region, Seq, Sql,
-    StateChecksum,
+    Admin, Call, ClusterId, DatabaseId, Epoch, Execute, Executed, Failure, FailureKind, Health,
+    Lists, LocalId, Names, Operation, Position, Region, Seq, Sql, StateChecksum,
 };
 use tidemark_replication::read::verify;
 use tokio::time::Instant;
@@ -254,10 +253,6 @@ impl Health for Replica {
 
     fn cluster(&self) -> Option<ClusterId> {
         self.state.cluster()
-    }
-
-    fn bookmark_key(&self) -> Option<BookmarkKey> {
-        self.state.key_and_region().map(|(key, _)| key)
     }
 
     fn upstream(&self) -> Option<String> {

@@ -76,6 +76,11 @@ impl Directory {
         })
     }
 
+    /// Returns the secrets with which this node proves that it is one.
+    pub fn secret(&self) -> &ClusterSecret {
+        self.client.secret()
+    }
+
     /// Whether [`Self::cells`] has a list. It takes no lock.
     pub fn has_cells(&self) -> bool {
         self.has_cells.load(Ordering::Acquire)

@@ -240,7 +240,15 @@ impl Gateway {
         let now = self.environment.clock.unix_ms();
         let is_revoked = |token: &str| self.names.is_revoked(token);
         let (who, permissions) = self.authenticator.check(head, now, is_revoked);
-        self.guard.caller(route, who, permissions).entered_at(head)
+        self.guard
+            .caller(route, who, permissions)
+            .entered_at(self.entry_region(head))
+    }
+
+    /// Returns the region of the node that has forwarded a request. A client cannot claim one.
+    pub(crate) fn entry_region(&self, head: &Parts) -> Option<Region> {
+        let given = header::text(&head.headers, header::ENTRY_REGION)?;
+        self.directory.secret().verify(given)?.parse().ok()
     }
 
     /// Returns the caller of a request that carries an upload or download link instead of a token.

@@ -47,6 +47,10 @@ impl PeerClient {
         }
     }
 
+    pub fn secret(&self) -> &ClusterSecret {
+        &self.secret
+    }
+
     /// Begins a request to the node whose base URL is `url`.
     pub fn request(&self, method: Method, url: &str, path: &str, body: Bytes) -> PeerRequest {
         let url = format!("{}{path}", url.trim_end_matches('/'));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use hyper::http::header::{AUTHORIZATION, ORIGIN};
 use hyper::http::{HeaderMap, HeaderValue};
+use ring::hmac;
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
@@ -72,8 +73,26 @@ impl ClusterSecret {
     /// The header that shows the cluster secret, or else the replica secret, if there is one.
     pub fn shown(&self) -> HeaderMap {
         let secrets = self.0.borrow();
-        let first = secrets.cluster.iter().chain(&secrets.replica).take(1);
+        let first = secrets.all().take(1);
         first.map(|first| (AUTHORIZATION, first.clone())).collect()
+    }
+
+    /// Appends a space and a signature to `text`. Without a secret anybody can make it, as anybody can act as a node then.
+    pub fn sign(&self, text: &str) -> String {
+        let secrets = self.0.borrow();
+        signed(secrets.all().next(), text)
+    }
+
+    /// Returns the text that a node has [signed](Self::sign) with a secret of either kind.
+    pub fn verify<'t>(&self, given: &'t str) -> Option<&'t str> {
+        let (text, _) = given.rsplit_once(' ')?;
+        let is_by = |secret| bool::from(signed(secret, text).as_bytes().ct_eq(given.as_bytes()));
+        let secrets = self.0.borrow();
+        let is_signed = match secrets.all().next() {
+            Some(_) => secrets.all().map(Some).any(is_by),
+            None => is_by(None),
+        };
+        is_signed.then_some(text)
     }
 
     /// Admits a request whose headers carry the cluster secret.
@@ -113,7 +132,20 @@ fn bearers<S: AsRef<str>>(
     secrets.collect()
 }
 
+/// The signature is the first eight bytes of an HMAC-SHA-256, in hex.
+fn signed(secret: Option<&HeaderValue>, text: &str) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret.map_or(&[], HeaderValue::as_bytes));
+    let tag = hmac::sign(&key, text.as_bytes());
+    let first = tag.as_ref().first_chunk().expect("a tag has 32 bytes");
+    format!("{text} {:016x}", u64::from_be_bytes(*first))
+}
+
 impl Secrets {
+    /// A node sends the first of these.
+    fn all(&self) -> impl Iterator<Item = &HeaderValue> {
+        self.cluster.iter().chain(&self.replica)
+    }
+
     /// Without a secret, any web page could send requests through a browser. Browsers set `Origin` on WebSockets and on all
     /// requests that may change something, and nodes never do.
     fn know(&self, route: OpenTo, headers: &HeaderMap) -> bool {
@@ -154,6 +186,21 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    #[test]
+    fn text_is_believed_only_if_a_known_secret_has_signed_it() {
+        let voter = ClusterSecret::new(&["new", "old"]).unwrap();
+        voter.change_replica(&["of replicas"]).unwrap();
+        let by = |secrets: &[&str]| ClusterSecret::new(secrets).unwrap().sign("WEUR");
+        for secret in ["new", "old", "of replicas"] {
+            assert_eq!(voter.verify(&by(&[secret])), Some("WEUR"));
+        }
+        let other_text = by(&["new"]).replace("WEUR", "ENAM");
+        for forged in [&by(&["guessed"]), &by(&[]), &other_text, "WEUR", "WEUR "] {
+            assert_eq!(voter.verify(forged), None, "{forged}");
+        }
+        assert_eq!(ClusterSecret::default().verify(&by(&[])), Some("WEUR"));
+    }
 
     #[test]
     fn page_of_a_browser_is_refused_where_no_secret_is_asked_for() {

@@ -389,10 +389,8 @@ impl Forwarder {
             out.insert(REQUEST_ID, plain(request.to_string()));
         }
         out.insert(FORWARDED_BY, plain(self.id.to_string()));
-        out.remove(ENTRY_REGION);
-        if let Some(key) = self.node.bookmark_key() {
-            out.insert(ENTRY_REGION, plain(key.sign_region(self.region.as_str())));
-        }
+        let region = self.directory.secret().sign(self.region.as_str());
+        out.insert(ENTRY_REGION, plain(region));
         out.insert(NODE_ACCEPT_ENCODING, ZSTD);
         out.remove(CLUSTER);
         if let Some(cluster) = route.node().cluster() {

@@ -20,8 +20,8 @@ use tidemark_protocol::node::{
     NodeStatus, ReplicaStatus, RevokedToken, Role,
 };
 use tidemark_protocol::{
-    BookmarkKey, Call, CellId, ClusterId, DatabaseId, Execute, Executed, Failure, FailureKind,
-    Freshness, Health, Lists, LocalId, Names, NodeId, ReadContract, RequestId, Sql,
+    Call, CellId, ClusterId, DatabaseId, Execute, Executed, Failure, FailureKind, Freshness,
+    Health, Lists, LocalId, Names, NodeId, ReadContract, RequestId, Sql,
 };
 use tokio::time::sleep;
 
@@ -262,10 +262,6 @@ impl Health for Primary {
 
     fn cluster(&self) -> Option<ClusterId> {
         Some(self.catalogue.get()?.cluster())
-    }
-
-    fn bookmark_key(&self) -> Option<BookmarkKey> {
-        Some(*self.catalogue.get()?.bookmark_key())
     }
 
     fn upstream(&self) -> Option<String> {

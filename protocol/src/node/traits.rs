@@ -12,7 +12,6 @@ use super::{
     ListDatabases, NodeStatus, Operation, Performed, RefusedSource, ReplicaStatus, RevokedToken,
 };
 use crate::attributes::Restrictions;
-use crate::bookmark::BookmarkKey;
 use crate::cluster::Counted;
 use crate::contract::Why;
 use crate::error::Failure;
@@ -173,11 +172,6 @@ pub trait Health: Send + Sync {
 
     /// Returns the node's cluster, once it is known.
     fn cluster(&self) -> Option<ClusterId> {
-        None
-    }
-
-    /// Returns the key that all nodes of the cluster share, once it is known.
-    fn bookmark_key(&self) -> Option<BookmarkKey> {
         None
     }
 

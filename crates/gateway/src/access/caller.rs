@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::http::request::Parts;
 use parking_lot::Mutex;
 use tidemark_host::Deadline;
 use tidemark_protocol::pattern::NamePattern;
@@ -30,7 +29,6 @@ pub(crate) use self::sql::Purpose;
 use super::audit::{Audit, Object, Principal};
 use super::transaction_owners::Owners;
 use super::{Credential, Grants, RateLimit};
-use crate::http::header::{self, ENTRY_REGION};
 use crate::limits::Limits;
 use crate::metrics::Route;
 use crate::usage::UsageCounter;
@@ -101,12 +99,6 @@ impl Guard {
         }
     }
 
-    /// Returns the region of the node that has forwarded a request. A client cannot claim one.
-    pub(crate) fn entry_region(&self, head: &Parts) -> Option<Region> {
-        let text = header::text(&head.headers, ENTRY_REGION)?;
-        self.node.bookmark_key()?.signed_region(text)
-    }
-
     /// Counts usage of a database that came by way of the region `entry`, or else directly.
     pub(crate) fn count_usage(&self, database: DatabaseId, entry: Option<&Region>, usage: &Usage) {
         if let Some(counter) = &self.usage {
@@ -172,9 +164,9 @@ impl Caller<'_> {
         }
     }
 
-    /// Notes the region in which the request of this head has entered the cluster.
-    pub(crate) fn entered_at(mut self, head: &Parts) -> Self {
-        self.entry = self.guard.entry_region(head);
+    /// Notes the region in which the request has entered the cluster, if another node has forwarded it.
+    pub(crate) fn entered_at(mut self, entry: Option<Region>) -> Self {
+        self.entry = entry;
         self
     }
 

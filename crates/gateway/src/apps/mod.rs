@@ -123,7 +123,9 @@ impl Visit {
         route: Route,
         head: &Parts,
     ) -> Caller<'g> {
-        gateway.caller_of(route, &self.credential).entered_at(head)
+        gateway
+            .caller_of(route, &self.credential)
+            .entered_at(gateway.entry_region(head))
     }
 }
 

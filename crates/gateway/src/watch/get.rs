@@ -77,7 +77,7 @@ pub(crate) async fn run(
     };
     let caller = &gateway
         .caller_of(Route::CachedQuery, &credential)
-        .entered_at(&head);
+        .entered_at(gateway.entry_region(&head));
     let work = async {
         let (database, query) = (database?, query?);
         paths::check_database(&database)?;

@@ -138,7 +138,7 @@ impl<O: Open> Search<O> {
     ) -> Result<Result<Found<O::Local>, Response>, Failure> {
         let options = RequestOptions::read(&head.headers)?;
         self.is_for_node = options.forwarded;
-        self.entry = self.gateway.guard.entry_region(head);
+        self.entry = self.gateway.entry_region(head);
         let mut opening = Opening::new(&self.gateway, caller, &self.name, wanted, credential)?;
         // Clients would not try again after 408.
         let late = |mut failure: Failure| {
