@@ -32,7 +32,7 @@ use tokio::sync::{OnceCell, watch};
 
 use crate::databases::{Databases, DatabasesError};
 use crate::error::PrimaryError;
-use crate::failures::{not_leading, read_failure};
+use crate::failures::not_leading;
 use crate::leader_tracker::LeaderTracker;
 use crate::pipeline::{DatabaseHandle, WriteResult};
 
@@ -58,18 +58,6 @@ pub(crate) fn add_attributes(database: LocalId, attributes: &Attributes) -> Stat
         add,
         [text(ATTRIBUTES), text(attributes.to_json()), text(database)],
     )
-}
-
-/// Reads the committed state of an internal database.
-pub(crate) async fn read_internal(
-    databases: &Arc<Databases>,
-    database: LocalId,
-    query: Statement,
-) -> Result<Vec<Vec<Value>>, Failure> {
-    let handle = databases.handle(database).await?;
-    let read = move || read_rows(handle.database(), query);
-    let rows = databases.context.on_sql_thread(read).await?;
-    rows.map_err(|error| read_failure(error, database.uuid_if_first(), CATALOGUE_DEADLINE))
 }
 
 /// The effect of a newer catalogue.

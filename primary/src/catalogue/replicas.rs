@@ -8,7 +8,7 @@ use tidemark_cells::Voter as _;
 use tidemark_cells::set_setting;
 use tidemark_protocol::{Epoch, Failure, LocalId, NodeId, Statement, Value};
 
-use super::{CatalogueView, read_internal, statement, text};
+use super::{CatalogueView, read_rows, statement, text};
 use crate::databases::Databases;
 use crate::replica_record::ReplicaRecord;
 
@@ -50,10 +50,12 @@ pub(crate) fn forget(node: NodeId) -> Vec<Statement> {
 }
 
 /// Whether the table is known to have this replica. A table that is missing or unreadable does not.
+///
+/// It reads on the caller's thread, so that a replica can connect while tenants keep all SQL threads busy.
 pub(crate) async fn contains(databases: &Arc<Databases>, node: NodeId) -> bool {
     let select = statement("SELECT 1 FROM replicas WHERE node = ?", [text(node)]);
-    let rows = read_internal(databases, LocalId::CATALOGUE, select).await;
-    rows.is_ok_and(|rows| !rows.is_empty())
+    let catalogue = databases.handle(LocalId::CATALOGUE).await;
+    catalogue.is_ok_and(|it| read_rows(it.database(), select).is_ok_and(|rows| !rows.is_empty()))
 }
 
 /// Returns all replicas in the table, by id.

@@ -15,7 +15,8 @@ use tidemark_protocol::{
 };
 use tokio::sync::watch;
 
-use crate::catalogue::{CatalogueView, read_internal};
+use crate::catalogue::{CATALOGUE_DEADLINE, CatalogueView, read_rows};
+use crate::failures::read_failure;
 
 /// Makes this voter's part in its cluster.
 pub(crate) fn cluster(
@@ -68,7 +69,10 @@ impl Voter for CatalogueView {
     }
 
     async fn read(&self, database: LocalId, query: Statement) -> Result<Vec<Vec<Value>>, Failure> {
-        read_internal(&self.databases, database, query).await
+        let handle = self.databases.handle(database).await?;
+        let read = move || read_rows(handle.database(), query);
+        let rows = self.databases.context.on_sql_thread(read).await?;
+        rows.map_err(|error| read_failure(error, database.uuid_if_first(), CATALOGUE_DEADLINE))
     }
 
     async fn write(

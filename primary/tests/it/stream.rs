@@ -395,13 +395,18 @@ fn heartbeats_go_on_while_a_large_transaction_waits_for_a_thread() {
         let position = Some(write("CREATE TABLE t(v)").await.bookmark.claimed());
         write(&format!("INSERT INTO t VALUES (zeroblob({ROW_BYTES}))")).await;
         let (address, server) = serve(&primary).await;
-        let mut follower = Follower::connect(address, 9, "").await;
+        // A replica needs a thread only for its first welcome, which waits for its record.
+        Follower::connect(address, 9, "")
+            .await
+            .until(is_heartbeat)
+            .await;
 
         let busy = [(); THREADS].map(|()| {
             let (held, released) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || released.recv());
             held
         });
+        let mut follower = Follower::connect(address, 9, "").await;
         let follow = ReplicaMessage::Follow {
             database: LocalId::first(database),
             position,
