@@ -252,6 +252,25 @@ test("a watch whose argument is not a number fails as a call does", async () => 
   }
 });
 
+test("calls with a refused token do not each open a socket", async () => {
+  let sockets = 0;
+  class Counted extends WebSocket {
+    constructor(...words) {
+      super(...words);
+      sockets += 1;
+    }
+  }
+  const token = `${await ownToken("ES256")}AAAA`;
+  const client = connectApp({ url, app: "own", token: () => token, WebSocket: Counted, deadline: 60_000 });
+  const stop = client.watch("notes", {}, () => {});
+  try {
+    for (let call = 0; call < 60; call++) await assert.rejects(client.query("notes", {}));
+    assert.ok(sockets > 0 && sockets < 15, `${sockets} sockets`);
+  } finally {
+    stop();
+  }
+});
+
 test("a watch that a node has refused begins again by itself, also between calls", async () => {
   const client = connectApp({ url, app: "own", token: () => ownToken("ES256"), WebSocket, deadline: 60_000 });
   const stop = client.watch("later", {}, () => {});

@@ -72,6 +72,8 @@ export class Store {
   readonly #pending = new Set<Pending>();
   /** It is set while there is a token that no node has refused. */
   #socket: LiveSocket | undefined;
+  /** The newest token that a socket has had. Once that socket is gone, only `reopen` lets the token open another. */
+  #tried: string | undefined;
   #isPublishDue = false;
 
   constructor(events: StoreEvents) {
@@ -108,7 +110,9 @@ export class Store {
 
   /** Takes the newest token of the same user, and begins the watches that have waited for one. */
   takeToken(token: string): void {
-    if (this.isIdle) return;
+    // Each call brings the token, and must not repeat a refused one faster than the planned tries do.
+    if (this.isIdle || (!this.#socket && token === this.#tried)) return;
+    this.#tried = token;
     this.#socket ??= this.#events.open(token, () => this.#publish());
     this.#socket.renew(token);
     for (const entry of this.#entries.values()) if (!entry.watch) this.#watch(entry, this.#socket);
@@ -116,6 +120,7 @@ export class Store {
 
   /** Lets the queries that a node has ended begin again with the next token. */
   reopen(): void {
+    this.#tried = undefined;
     for (const entry of this.#entries.values()) if (entry.watch?.status === "closed") entry.watch = undefined;
   }
 
@@ -129,6 +134,7 @@ export class Store {
   /** Forgets all answers, edits and bookmarks. The queries begin again with the next token. */
   clear(): void {
     this.#disconnect();
+    this.#tried = undefined;
     this.session = new Bookmark("");
     this.#pending.clear();
     for (const entry of this.#entries.values()) Object.assign(entry, blank());
