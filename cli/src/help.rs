@@ -42,7 +42,7 @@ const REPLICATION: Group = (
     "Replicas",
     "upstream parent copies copies-disk copies-idle pin stream-compression",
 );
-const NODE: [Group; 7] = [
+const NODE: [Group; 8] = [
     (
         "Cluster",
         "advertise credentials cluster cluster-secret-file cluster-secret replica-secret-file replica-secret via",
@@ -55,6 +55,7 @@ const NODE: [Group; 7] = [
         "TLS",
         "tls-cert tls-key tls-ca plain-http node-certificates",
     ),
+    ("Encryption at rest", "data-key-file data-key-command"),
     (
         "Limits",
         "requests token-requests token-rows database-rows statements-deadline sql-time sql-limits \

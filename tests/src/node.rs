@@ -108,6 +108,25 @@ impl Node {
         self.arguments.extend(words);
     }
 
+    /// Where [`Node::give_key`] puts its key.
+    pub fn key_file(&self) -> PathBuf {
+        self.directory.join("data.key")
+    }
+
+    /// Has it encrypt its directory from its next start on.
+    pub fn give_key(&mut self) {
+        std::fs::create_dir_all(&self.directory).expect("make the node's directory");
+        let key = format!("{:064x}\n", fastrand::u128(..));
+        std::fs::write(self.key_file(), key).expect("write the node's key");
+        self.add_arguments([format!("--data-key-file={}", self.key_file().display())]);
+    }
+
+    /// Kills it, and starts it with a key. Waits until it has encrypted its directory and is ready.
+    pub async fn restart_with_key(&mut self) {
+        self.give_key();
+        self.kill_and_restart().await;
+    }
+
     /// What it is called in messages.
     pub fn name(&self) -> &str {
         &self.name
@@ -180,8 +199,10 @@ impl Node {
             .env(points::VARIABLE, points::STDIN)
             .stdout(log.try_clone().expect("a second handle of the log"))
             .stderr(log);
-        // Settings of whoever runs the tests are not the tests'.
-        for (variable, _) in std::env::vars().filter(|(name, _)| name.starts_with("TIDEMARK_")) {
+        // Settings of whoever runs the tests are not the tests', except a key for all nodes.
+        let is_foreign =
+            |name: &str| name.starts_with("TIDEMARK_") && name != "TIDEMARK_DATA_KEY_FILE";
+        for (variable, _) in std::env::vars().filter(|(name, _)| is_foreign(name)) {
             command.env_remove(variable);
         }
         let mut process = command.spawn().expect("start the node's process");

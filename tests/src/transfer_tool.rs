@@ -89,7 +89,8 @@ impl TransferTool {
         self.ended(database, "import", first).await
     }
 
-    async fn begin_file(&self, database: &str, file: &[u8], source: Value) -> Value {
+    /// Uploads a file, and returns the request that would import it.
+    pub async fn upload(&self, database: &str, file: &[u8]) -> Value {
         let hash: [u8; 16] = Md5::digest(file).into();
         let etag = format!("{:032x}", u128::from_be_bytes(hash));
         let init = json!({ "action": "init", "etag": etag });
@@ -98,9 +99,12 @@ impl TransferTool {
         let put = self.api.send(Method::PUT, path, &[], file.to_owned());
         let put = put.await.expect("the node answers");
         assert_eq!(put.status, 200, "{}", put.text);
-        let filename = &invited["filename"];
-        let ingest =
-            json!({ "action": "ingest", "etag": etag, "filename": filename, "source": source });
+        json!({ "action": "ingest", "etag": etag, "filename": invited["filename"] })
+    }
+
+    async fn begin_file(&self, database: &str, file: &[u8], source: Value) -> Value {
+        let mut ingest = self.upload(database, file).await;
+        ingest["source"] = source;
         self.ask(database, "import", ingest).await
     }
 

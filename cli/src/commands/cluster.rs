@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use tidemark_server::config::REGION_DEFAULT;
-use tidemark_server::config::credentials::{BACKUP_KEY, CERTIFICATE};
+use tidemark_server::config::credentials::{BACKUP_KEY, CERTIFICATE, DATA_KEY};
 
 use self::authority::VALID_MAX;
 use self::folder::{CONFIGURATION, ExistingNode, Folder, HOME, MONITORING, NODES, Node, Peers};
@@ -37,6 +37,9 @@ enum Command {
         /// Where the voters keep an encrypted backup: `s3://BUCKET/PREFIX` or `file:///FOLDER` [default: no backup]
         #[arg(long, value_name = "URL", value_parser = backup_url)]
         backup: Option<String>,
+        /// Give each node a key of its own that encrypts its data directory, also the nodes that are added later
+        #[arg(long)]
+        encrypt: bool,
     },
     /// Make the same for nodes that the cluster gets later
     Add {
@@ -115,7 +118,11 @@ fn host(text: &str) -> Result<String, String> {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let output = match &args.command {
-        Command::Init { nodes, backup } => init(nodes, backup.as_deref())?,
+        Command::Init {
+            nodes,
+            backup,
+            encrypt,
+        } => init(nodes, backup.as_deref(), *encrypt)?,
         Command::Add { new_cell, nodes } => add(nodes, *new_cell)?,
         Command::Renew(args) => renew(args)?,
     };
@@ -123,11 +130,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn init(args: &NodesArgs, backup: Option<&str>) -> anyhow::Result<String> {
+fn init(args: &NodesArgs, backup: Option<&str>, encrypts: bool) -> anyhow::Result<String> {
     let (primary, replica) = (&args.primary, &args.replica);
     let FolderArgs { dir, names, valid } = &args.folder;
     let nodes = new_cell(args, 1, None)?;
-    Folder::create(dir, &nodes, names, backup, *valid)?;
+    Folder::create(dir, &nodes, names, backup, encrypts, *valid)?;
 
     let shown = dir.display();
     let mut output = format!(
@@ -144,6 +151,12 @@ fn init(args: &NodesArgs, backup: Option<&str>) -> anyhow::Result<String> {
             "\nThe cluster has no backup: --backup URL sets one up."
         ),
     };
+    if encrypts {
+        let _ = writeln!(
+            output,
+            "Each node's {DATA_KEY} encrypts its data directory. That protects the data only if the key is on another disk."
+        );
+    }
     let _ = writeln!(
         output,
         "The folder {shown}/{MONITORING} is for Prometheus, and holds no secret."

@@ -61,6 +61,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 
+    /// File of the key of that directory, if it is encrypted
+    #[arg(long, env = "TIDEMARK_DATA_KEY_FILE", value_name = "FILE")]
+    data_key_file: Option<PathBuf>,
+
     /// Have indexes compared with their tables, too (SQLite's integrity_check instead of quick_check)
     #[arg(long, requires = "data")]
     full: bool,
@@ -83,7 +87,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let deadline = Deadline::after(args.deadline);
     if let Some(directory) = &args.data {
         let options = offline::Options {
-            directory: &DiskPath::system(directory),
+            directory: &offline::unlock(
+                &DiskPath::system(directory),
+                args.data_key_file.as_deref(),
+            )?,
             depth: if args.full { Depth::Full } else { Depth::Quick },
             repair: args.repair,
             output: terminal::OUTPUT,

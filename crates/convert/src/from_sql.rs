@@ -2,9 +2,11 @@
 
 use std::io::BufWriter;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use tidemark_engine::{SqlFile, SqliteFile};
+use tidemark_host::DiskFile;
 use tidemark_protocol::convert::{FileFormat, OutputFile};
 use tidemark_protocol::dump::quoted;
 
@@ -51,7 +53,8 @@ pub fn from_sql(
 const BUILT: &str = "export.db";
 
 fn built(sql: &Path, work: &Path, statement_bytes: usize) -> anyhow::Result<SqliteFile> {
-    let sql = SqlFile::open(std::fs::File::open(sql)?).context("read the export")?;
+    let sql = Arc::new(DiskFile::from(std::fs::File::open(sql)?));
+    let sql = SqlFile::open(sql).context("read the export")?;
     Ok(SqliteFile::create(
         &work.join(BUILT),
         sql.text(),

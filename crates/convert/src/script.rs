@@ -1,11 +1,13 @@
 //! The SQL of an import, in a temporary file, with its MD5 and the source line of each statement.
 
 use std::io::{BufWriter, Write};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use md5::{Digest as _, Md5};
 use tempfile::NamedTempFile;
 use tidemark_engine::SqlFile;
+use tidemark_host::DiskFile;
 use tidemark_protocol::convert::{Converted, Origin};
 use tidemark_protocol::{ValueRef, dump};
 
@@ -37,7 +39,7 @@ impl ScriptFile {
     /// Returns this script with its foreign keys checked only at the end, if it is an export with a unique index. Those of D1
     /// and of earlier releases create it after the rows, even if a foreign key needs it.
     pub fn with_keys_checked_last(&self) -> anyhow::Result<Option<Self>> {
-        let sql = SqlFile::open(self.file.reopen()?)?;
+        let sql = SqlFile::open(Arc::new(DiskFile::from(self.file.reopen()?)))?;
         let text = sql.text();
         if !text.starts_with(dump::FIRST_LINE.trim_end())
             || !text.contains("\nCREATE UNIQUE INDEX ")

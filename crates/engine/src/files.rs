@@ -93,6 +93,18 @@ pub(crate) fn apart(work: impl FnOnce() + Send + 'static) {
     let _ = thread::Builder::new().spawn(work);
 }
 
+/// Runs a test in a plain directory, and in an encrypted one.
+#[cfg(test)]
+pub(crate) fn on_each_disk(test: impl Fn(&DiskPath)) {
+    use tidemark_encryption::{DataKey, EncryptedDisk};
+
+    let home = tidemark_host::TempDir::new().expect("a directory");
+    test(home.path());
+    if crate::CAN_MAP_ENCRYPTED_FILES {
+        test(&EncryptedDisk::over(home.path(), &DataKey::generate()));
+    }
+}
+
 /// Marks a closed database as damaged. It then has no position until a whole copy replaces it. Its files are kept under other
 /// names until then, because they may be the best copy that is left. A crash on the way leaves at least the mark.
 pub fn mark_damaged(directory: &DiskPath, reason: &str) -> Result<(), EngineError> {

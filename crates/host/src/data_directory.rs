@@ -8,6 +8,8 @@ use crate::DiskPath;
 pub const IDENTITY: &str = "node.toml";
 /// Is locked while a process uses the directory.
 pub const LOCK: &str = "node.lock";
+/// The address that the node listens on, for scripts.
+pub const LISTEN: &str = "listen";
 /// Has a directory for each copy of a database.
 pub const DATABASES: &str = "databases";
 /// In a copy's directory: a file that is written to replace the database's.
@@ -28,6 +30,37 @@ pub const RESERVE: &str = "reserve";
 pub const SPOOL: &str = "spool";
 /// The copies that a replica kept when its source was restored.
 pub const SET_ASIDE: &str = "set-aside";
+
+/// All that a node keeps directly in its data directory. A directory with any other name is not encrypted in place.
+pub const NAMES: &[&str] = &[
+    IDENTITY,
+    LOCK,
+    LISTEN,
+    DATABASES,
+    LOG,
+    APPLIED,
+    MANIFEST,
+    ARCHIVE,
+    RESERVE,
+    SPOOL,
+    SET_ASIDE,
+    "app-keys",
+    "audit",
+    "cells",
+    "cluster",
+    "joining",
+    "log.erased",
+    "log.synced",
+    "probe",
+    "rehearsal",
+    "restored",
+    "restored-ends",
+    "scrub",
+    "settings",
+    "term",
+    "term.copy",
+    "usage",
+];
 
 /// Returns the directory of a database's copy in the data directory `data`.
 pub fn copy_in(data: &DiskPath, database: LocalId) -> DiskPath {

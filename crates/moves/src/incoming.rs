@@ -75,7 +75,7 @@ impl Incoming {
             self.pages.keep_in(Box::new(file)).map_err(no_room)?;
         }
         match page {
-            PageNo(1) => self.pages.replace(0, image),
+            PageNo(1) => self.pages.replace(0, image).map_err(no_room)?,
             _ => self.pages.try_push(page, image).map_err(no_room)?,
         }
         let number = page.0 as usize;

@@ -10,14 +10,18 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use tidemark_archive::{Appender, Start};
 use tidemark_consensus::{RestoredRequests, is_copy};
+use tidemark_encryption::{DataKey, EncryptedDisk};
 use tidemark_engine::Prepared;
+use tidemark_history::backup::BackupStore;
 use tidemark_host::data_directory::copy_in;
 use tidemark_host::{DiskPath, SystemClock};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq};
+use tidemark_server::{encrypt_new_directory, unlock_folder};
 
 use super::evidence::{Evidence, Goal, age, begins_with};
 use super::moves::Moves;
+use super::options::Keys;
 use super::surviving_copies::install;
 use super::{Found, Options, Output, Remains, Source, Workspace, cells};
 
@@ -55,19 +59,30 @@ impl Recovery<'_> {
     pub(crate) fn open<T>(
         self,
         directory: &DiskPath,
+        keys: &Keys,
         work: impl FnOnce(&Remains<'_>) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let workspace = Workspace::within(directory, self.output)?;
-        let mut sources = Source::open_all(self.given, self.options, &workspace)?;
+        let unlock = |given: &DiskPath| match BackupStore::is_url(given) {
+            true => Ok(given.clone()),
+            false => unlock_folder(given, keys.all.as_ref(), "--source-key-file"),
+        };
+        let given: anyhow::Result<Vec<_>> = self.given.iter().map(unlock).collect();
+        let mut sources = Source::open_all(&given?, self.options, &workspace)?;
         work(&Remains::begin(&mut sources, self.options, &workspace)?)
     }
 }
 
 /// Prints the state of every database. Fails if anything is missing, unless the operator accepts that.
 pub fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
-    recovery.open(&DiskPath::system(std::env::temp_dir()), |remains| {
-        find_all(remains, recovery, None)
-    })?;
+    let (keys, mut scratch) = (
+        Keys::read(recovery.options)?,
+        DiskPath::system(std::env::temp_dir()),
+    );
+    if keys.all.is_some() && tidemark_engine::CAN_MAP_ENCRYPTED_FILES {
+        scratch = EncryptedDisk::over(&scratch, &DataKey::generate());
+    }
+    recovery.open(&scratch, &keys, |remains| find_all(remains, recovery, None))?;
     let done = "nothing was written: add --data DIR to make a cell of these states";
     Ok(writeln!(recovery.output, "{done}")?)
 }
@@ -75,6 +90,7 @@ pub fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
 /// Prints the same as [`report`], and makes the data directory of a new cell.
 pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> {
     let in_data = || format!("write to '{}'", data.display());
+    let keys = Keys::read(recovery.options)?;
     data.create_dir_all().with_context(in_data)?;
     let there = data.list().with_context(in_data)?;
     ensure!(
@@ -82,11 +98,16 @@ pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> 
         "'{}' is not empty: a cluster begins in a directory of its own",
         data.display()
     );
+    let encrypted = keys
+        .of_target()
+        .map(|keys| encrypt_new_directory(data, keys));
+    let encrypted = encrypted.transpose()?;
+    let data = encrypted.as_ref().unwrap_or(data);
     tidemark_primary::begin_restore(data).with_context(in_data)?;
     if recovery.options.rehearsal {
         tidemark_primary::mark_rehearsal(data).with_context(in_data)?;
     }
-    let filled = recovery.open(data, |remains| fill(remains, recovery, data));
+    let filled = recovery.open(data, &keys, |remains| fill(remains, recovery, data));
     let verdict = filled.inspect_err(|_| {
         if let Err(error) = empty(data) {
             recovery.output.note(format_args!(
@@ -96,6 +117,15 @@ pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> 
         }
     })?;
     let data = data.display();
+    match (&encrypted, &keys.all) {
+        (Some(_), _) => recovery.output.note(format_args!(
+            "note: '{data}' is encrypted: give its node the same --data-key-file"
+        )),
+        (None, Some(_)) => recovery.output.note(format_args!(
+            "note: '{data}' is not encrypted, because --data-key-file is not given"
+        )),
+        (None, None) => {}
+    }
     if recovery.options.rehearsal {
         return Ok(writeln!(
             recovery.output,

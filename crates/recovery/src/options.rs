@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 
+use tidemark_encryption::NodeKeys;
 use tidemark_protocol::ClusterId;
 use tidemark_protocol::placement::CellId;
 use tidemark_server::config::JurisdictionStore;
+use tidemark_server::read_key_file;
 
 /// The flags that `recover` and `restore` share.
 #[derive(clap::Args, Debug)]
@@ -39,4 +41,33 @@ pub struct Options {
     /// File with authorities in PEM that the store's certificate may be from, beside those of the system and of AWS_CA_BUNDLE
     #[arg(long, env = "TIDEMARK_TLS_CA", value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
+    /// File of the key of an encrypted data directory among the sources (repeat it for more)
+    #[arg(long, value_name = "FILE")]
+    source_key_file: Vec<PathBuf>,
+    /// File of the key that is to encrypt the new data directory. It is also tried for the sources
+    #[arg(long, env = "TIDEMARK_DATA_KEY_FILE", value_name = "FILE")]
+    data_key_file: Option<PathBuf>,
+}
+
+/// The keys of data directories.
+#[derive(Debug)]
+pub(crate) struct Keys {
+    /// All that are given. If the new directory has one, that is the first.
+    pub(crate) all: Option<NodeKeys>,
+    encrypts_target: bool,
+}
+
+impl Keys {
+    pub(crate) fn read(options: &Options) -> anyhow::Result<Self> {
+        let files = options.data_key_file.iter().chain(&options.source_key_file);
+        let all: anyhow::Result<Vec<_>> = files.map(|it| read_key_file(it)).collect();
+        Ok(Self {
+            all: all?.into_iter().reduce(NodeKeys::and),
+            encrypts_target: options.data_key_file.is_some(),
+        })
+    }
+
+    pub(crate) fn of_target(&self) -> Option<&NodeKeys> {
+        self.all.as_ref().filter(|_| self.encrypts_target)
+    }
 }

@@ -8,6 +8,7 @@ use tidemark_host::DiskPath;
 use tidemark_protocol::{Bookmark, Catalogue, DatabaseId, LocalId, Moment, Seq};
 
 use crate::moves::Moves;
+use crate::options::Keys;
 use crate::{Found, Goal, Recovery, Remains};
 
 /// Writes each of `databases` as a SQLite file into the folder `data`. A bookmark in `at` takes the place of the goal.
@@ -23,7 +24,7 @@ pub fn write_files(
     );
     data.create_dir_all()
         .with_context(|| format!("make '{}'", data.display()))?;
-    recovery.open(data, |remains| {
+    recovery.open(data, &Keys::read(recovery.options)?, |remains| {
         write_each(remains, recovery, data, databases, at)
     })
 }

@@ -17,6 +17,7 @@
 mod local_ids;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -26,7 +27,7 @@ use tidemark_engine::{Depth, Finding, Inspection, Severity};
 use tidemark_host::data_directory::{DATABASES, copy_in};
 use tidemark_host::{DiskPath, if_there};
 use tidemark_protocol::{DatabaseId, LocalId, NodeId, Position, Seq};
-use tidemark_server::{Identity, IdleDirectory};
+use tidemark_server::{Identity, IdleDirectory, read_key_file, unlock_folder};
 use tokio::time::timeout;
 
 use crate::Output;
@@ -68,6 +69,13 @@ pub struct Inspected {
     pub databases: BTreeMap<LocalId, Inspection>,
     /// What the folders are whose names no client knows.
     pub local_ids: Vec<String>,
+}
+
+/// Returns a data directory on the disk that can read it. A missing or wrong key is no damage, and fails as [`Unread`].
+pub fn unlock(directory: &DiskPath, key_file: Option<&Path>) -> anyhow::Result<DiskPath> {
+    let keys = key_file.map(read_key_file).transpose();
+    let unlocked = keys.and_then(|keys| unlock_folder(directory, keys.as_ref(), "--data-key-file"));
+    unlocked.with_context(|| Unread(format!("'{directory}' was not looked at")))
 }
 
 /// Inspects, reports, and repairs if asked to. Fails if damage remains.

@@ -92,6 +92,9 @@ impl Config {
             file.apply_to(&mut config);
         }
         settings.apply_to(&mut config);
+        if let Some(of_systemd) = std::env::var_os("CREDENTIALS_DIRECTORY") {
+            credentials::fill_in_data_key(&mut config, of_systemd.as_ref());
+        }
         if let Some(folder) = config.credentials.clone() {
             credentials::fill_in(&mut config, &folder);
         }
@@ -195,7 +198,8 @@ impl Config {
             budget: Arc::clone(budget),
             import_bytes_max: self.import_bytes,
             age_max: self.spool_age,
-            converter: self.converter.clone(),
+            // The converter opens its files by itself, and would leave them readable.
+            converter: self.converter.clone().filter(|_| !self.has_data_key()),
             ..defaults
         }
     }

@@ -2,11 +2,14 @@
 //!
 //! ```text
 //! <data>/node.toml   node id, incarnation, role, cluster; written at the first start, compared at every other
+//!                    and the wrapped key of an encrypted directory
 //! <data>/node.lock   locked as long as the process lives
 //! <data>/listen      address served now; rewritten at every start
 //! <data>/audit       who did what, and was refused what: see `tidemark audit`
 //! <data>/spool       files that are imported or exported; emptied at every start
 //! ```
+
+pub(crate) mod encryption;
 
 use std::fs::TryLockError;
 use std::io;
@@ -14,16 +17,18 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
-use tidemark_host::data_directory::{IDENTITY, LOCK};
+use tidemark_encryption::NodeKeys;
+use tidemark_host::data_directory::{IDENTITY, LISTEN, LOCK};
 use tidemark_host::{DiskFile, DiskPath, ReserveDisk, SystemRandom};
 use tidemark_protocol::env::Random;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Incarnation, NodeId};
 use tokio_util::sync::CancellationToken;
 
+use self::encryption::{Encryption, NodeFile};
 use crate::config::Config;
+use crate::node_keys;
 
-const LISTEN_FILE: &str = "listen";
 const IDENTITY_COMMENT: &str = "\
 # Identity of this node, written at its first start. Do not edit or copy: no two nodes may have the
 # same id, and an id is never used again. The incarnation names this life of the directory: a voter
@@ -35,6 +40,7 @@ const IDENTITY_COMMENT: &str = "\
 pub struct DataDirectory {
     directory: DiskPath,
     identity: Identity,
+    pub(crate) encryption: Option<Encryption>,
     /// The node's request to stop, once it runs. That ends the writes that wait for room on the disk.
     stop: Arc<OnceLock<CancellationToken>>,
     /// The lock ends with the file handle.
@@ -102,6 +108,9 @@ pub enum DataDirectoryError {
         got: String,
         expected: String,
     },
+    /// Its key is missing or wrong, or `node.toml` cannot be read or written.
+    #[error(transparent)]
+    Unusable(#[from] anyhow::Error),
 }
 
 impl DataDirectory {
@@ -119,12 +128,13 @@ impl DataDirectory {
             &config.cluster,
             config.node_id,
             new_id,
+            node_keys::of(config)?,
             &SystemRandom,
         )?;
         if role == Role::Primary {
             let stop = Arc::clone(&opened.stop);
             let may_wait = move || stop.get().is_some_and(|stop| !stop.is_cancelled());
-            let disk = ReserveDisk::open(&config.data, may_wait);
+            let disk = ReserveDisk::open(&opened.directory, may_wait);
             let disk = disk.map_err(io_error("measure the disk of", &opened.directory))?;
             opened.directory = DiskPath::new(Arc::new(disk), &config.data);
         }
@@ -138,6 +148,7 @@ impl DataDirectory {
         cluster: &str,
         node: Option<NodeId>,
         new_id: NewId,
+        keys: Option<NodeKeys>,
         random: &dyn Random,
     ) -> Result<Self, DataDirectoryError> {
         directory
@@ -145,9 +156,11 @@ impl DataDirectory {
             .map_err(io_error("make", directory))?;
         let lock = lock(directory, DiskPath::create)?;
         let path = directory.join(IDENTITY);
-        let identity = match path.read_to_string() {
-            Ok(text) => parse_identity(&path, &text)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        let file = NodeFile::read(directory)?;
+        let encryption = Encryption::unlock(directory, file.as_ref(), keys)?;
+        let identity = match file {
+            Some(file) if !file.awaits_identity() => parse_identity(&path, &file.identity)?,
+            file => {
                 let new = match (node, new_id) {
                     (Some(given), _) => given,
                     (None, NewId::Random) => new_node_id(random),
@@ -164,11 +177,11 @@ impl DataDirectory {
                     cluster: cluster.to_owned(),
                 };
                 let text = toml::to_string(&identity).expect("plain fields");
-                path.replace(format!("{IDENTITY_COMMENT}{text}").as_bytes())
-                    .map_err(io_error("write", &path))?;
+                let mut file = file.unwrap_or_default();
+                file.identity = format!("{IDENTITY_COMMENT}{text}");
+                file.write(directory)?;
                 identity
             }
-            Err(error) => return Err(io_error("read", &path)(error)),
         };
         let directory = directory.to_owned();
         if let Some(expected) = node
@@ -197,8 +210,11 @@ impl DataDirectory {
             });
         }
         Ok(Self {
-            directory,
+            directory: encryption
+                .as_ref()
+                .map_or(directory, |it| it.encrypted.clone()),
             identity,
+            encryption,
             stop: Arc::default(),
             _lock: lock,
         })
@@ -220,7 +236,7 @@ impl DataDirectory {
 
     /// Records the address that the node listens on, for scripts that gave it port 0.
     pub(crate) fn write_address(&self, address: SocketAddr) -> Result<(), DataDirectoryError> {
-        let path = self.directory.join(LISTEN_FILE);
+        let path = self.directory.join(LISTEN);
         let line = format!("{address}\n");
         // The disk may be full.
         if path.read_to_string().is_ok_and(|old| old == line) {
@@ -244,8 +260,9 @@ impl IdleDirectory {
     pub fn take(directory: &DiskPath) -> Result<Self, DataDirectoryError> {
         let lock = lock(directory, DiskPath::open)?;
         let path = directory.join(IDENTITY);
-        let text = path.read_to_string().map_err(io_error("read", &path))?;
-        let identity = parse_identity(&path, &text)?;
+        let file = NodeFile::read(directory)?;
+        let file = file.ok_or_else(|| io_error("read", &path)(io::ErrorKind::NotFound.into()))?;
+        let identity = parse_identity(&path, &file.identity)?;
         Ok(Self {
             identity,
             _lock: lock,
@@ -338,7 +355,15 @@ mod tests {
         role: Role,
         cluster: &str,
     ) -> Result<DataDirectory, DataDirectoryError> {
-        DataDirectory::open_as(directory, role, cluster, None, NewId::Random, &SystemRandom)
+        DataDirectory::open_as(
+            directory,
+            role,
+            cluster,
+            None,
+            NewId::Random,
+            None,
+            &SystemRandom,
+        )
     }
 
     #[test]
@@ -359,7 +384,15 @@ mod tests {
         let directory = TempDir::new().unwrap();
         let open = |node| {
             let (role, random) = (Role::Primary, &SystemRandom);
-            DataDirectory::open_as(directory.path(), role, "c", node, NewId::Required, random)
+            DataDirectory::open_as(
+                directory.path(),
+                role,
+                "c",
+                node,
+                NewId::Required,
+                None,
+                random,
+            )
         };
         let nobody = open(None).unwrap_err();
         assert!(

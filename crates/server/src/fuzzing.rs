@@ -5,11 +5,13 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use tidemark_encryption::{NodeKeys, WrappedKey};
 use tidemark_protocol::node::Role;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{self, Config, Secret};
 use crate::data_directory::Identity;
+use crate::data_directory::encryption::NodeFile;
 
 /// A configuration file, for a node of either role.
 pub fn configuration(text: &str) {
@@ -30,14 +32,20 @@ pub fn configuration(text: &str) {
 
 /// Parses `node.toml`, and checks that the result survives being written and read again.
 pub fn identity(text: &str) {
+    if let Ok(file) = NodeFile::parse(text) {
+        assert!(file.identity.len() <= text.len());
+    }
     if let Ok(identity) = toml::from_str::<Identity>(text) {
         let written = toml::to_string(&identity).expect("plain fields");
         assert_eq!(toml::from_str(&written), Ok(identity));
     }
 }
 
-/// A file of tokens.
+/// A file of tokens or of keys, and a wrapped key.
 pub fn secrets(text: &str) {
+    let any = || NodeKeys::parse(&"0".repeat(64)).expect("a key");
+    let keys = NodeKeys::parse(text).unwrap_or_else(|_| any());
+    assert!(keys.unwrap_key(&WrappedKey(text.to_owned())).is_err());
     if let Ok(secrets) = Secret::read(Path::new("tokens"), text) {
         assert!(!secrets.is_empty());
     }

@@ -14,6 +14,7 @@ mod file_handles;
 pub mod fuzzing;
 pub mod logging;
 mod metrics;
+mod node_keys;
 mod run;
 mod secrets;
 mod server;
@@ -21,7 +22,9 @@ mod signal;
 mod telemetry;
 mod tls;
 
+pub use data_directory::encryption::{encrypt_new_directory, unlock_folder};
 pub use data_directory::{DataDirectory, DataDirectoryError, Identity, IdleDirectory};
+pub use node_keys::read_key_file;
 pub use run::{bind, run, run_in};
 pub use secrets::Secrets;
 pub use server::{Server, Setup};

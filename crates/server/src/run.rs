@@ -2,7 +2,8 @@
 //!
 //! 1. The caller binds the listener first, so that a port in use is found before any file is touched.
 //! 2. The [`DataDirectory`] is locked. Certificates and secrets are read, and read again whenever they change.
-//! 3. The [`Server`] recovers from its files, and then serves.
+//! 3. If the node has a data key, the files that are still plain are encrypted.
+//! 4. The [`Server`] recovers from its files, and then serves.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -63,6 +64,16 @@ pub fn run_in(
     Box::pin(async move {
         let tls = Tls::open(&config).await?;
         let secrets = Secrets::open(&config)?;
+        if let Some(encryption) = directory.encryption.clone() {
+            let stop = stop.clone();
+            let complete = move || encryption.complete(|| !stop.is_cancelled());
+            tokio::task::spawn_blocking(complete).await??;
+            if config.archive.is_some() && config.archive_key.is_none() {
+                tracing::warn!(
+                    "the backup is not encrypted, although the data directory is: set archive-key"
+                );
+            }
+        }
         let memory = usize::try_from(config.memory()).unwrap_or(usize::MAX);
         let handles = file_handles::raise_limit() / config.nodes_in_process;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -101,7 +112,18 @@ pub fn run_in(
             );
         }
         directory.wait_for_room_until(stop.clone());
+        let follow_keys = async {
+            match directory
+                .encryption
+                .as_ref()
+                .zip(config.data_key_file.as_ref())
+            {
+                Some((encryption, file)) => encryption.follow(file).await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
+            never = follow_keys => match never {},
             ended = serve(setup, &directory, &tls, listener, stop) => ended,
             never = tls.reload_on_change() => match never {},
             never = secrets.reload_on_change() => match never {},

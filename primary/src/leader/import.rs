@@ -1,9 +1,10 @@
 //! Imports a file of SQL as one transaction, without loading it into memory.
 
-use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use tidemark_engine::{SqlFile, SqlFileError};
 use tidemark_host::{Deadline, on_thread};
+use tidemark_protocol::env::StoredFile;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{Call, DatabaseId, Failure, FailureKind};
 
@@ -14,7 +15,7 @@ impl Leader<'_> {
     pub(crate) async fn import(
         &self,
         database: DatabaseId,
-        file: OwnedFd,
+        file: Arc<dyn StoredFile>,
         call: Call,
     ) -> Result<Answer, Failure> {
         let deadline = Deadline::of(&call);
@@ -33,7 +34,7 @@ impl Leader<'_> {
     }
 
     /// Reads the whole file once, to check its encoding.
-    async fn open_sql(&self, file: OwnedFd) -> Result<SqlFile, Failure> {
+    async fn open_sql(&self, file: Arc<dyn StoredFile>) -> Result<SqlFile, Failure> {
         let opened = on_thread(&*self.context.environment.threads, || SqlFile::open(file)).await;
         let opened = opened.unwrap_or_else(|| {
             let panicked = std::io::Error::other("the thread that read it panicked");

@@ -50,7 +50,7 @@ impl Primary {
                 within(deadline, leader().await?.suggest_indexes(id, sql, deadline)).await?
             }),
             Operation::Import(id, file) => boxed(async move {
-                let answer = leader().await?.import(id, file.into(), call).await?;
+                let answer = leader().await?.import(id, file, call).await?;
                 self.acknowledge(answer).await
             }),
             Operation::Export(id, options, output) => boxed(async move {

@@ -1,6 +1,6 @@
 //! The operations of a node, and the rule by which each is allowed and audited.
 
-use std::fs::File;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +9,7 @@ use crate::attributes::{Attributes, DatabaseAccess};
 use crate::bookmark::Bookmark;
 use crate::dump::{DumpOptions, DumpOutput};
 use crate::embedded::Wanted;
+use crate::env::StoredFile;
 use crate::erasure::{Branches, Erasure};
 use crate::id::DatabaseId;
 use crate::pattern::NamePattern;
@@ -38,7 +39,7 @@ pub enum Operation {
     SuggestIndexes(DatabaseId, String),
     /// Runs a file of UTF-8 as one transaction, by [`Rules::Script`](super::Rules::Script). The file may be larger than memory,
     /// and does not change any more. The call must have an id. Returns the `Answer`.
-    Import(DatabaseId, File),
+    Import(DatabaseId, Arc<dyn StoredFile>),
     /// Writes the state of any node's copy as SQL text. Reads and writes continue meanwhile. Returns `Exported`.
     Export(DatabaseId, DumpOptions, DumpOutput),
     /// Writes a past state as SQL text. Returns `Exported`.

@@ -13,8 +13,11 @@ pub trait Backing: Debug + Send + Sync {
     /// Returns the content.
     fn bytes(&self) -> &[u8];
 
-    /// Returns the bytes for writing.
-    fn bytes_mut(&mut self) -> &mut [u8];
+    /// Returns the bytes for writing, unless only [`Self::overwrite`] can change them.
+    fn bytes_mut(&mut self) -> Option<&mut [u8]>;
+
+    /// Replaces bytes that it has. After a failure these are undefined.
+    fn overwrite(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()>;
 
     /// Appends all of `bytes`, or nothing if there is no room.
     fn extend(&mut self, bytes: &[u8]) -> io::Result<()>;
@@ -43,11 +46,20 @@ impl Buffer {
         }
     }
 
-    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
+    pub(super) fn bytes_mut(&mut self) -> Option<&mut [u8]> {
         match self {
-            Self::Memory(buffer) => buffer,
+            Self::Memory(buffer) => Some(buffer),
             Self::Elsewhere(backing) => backing.bytes_mut(),
         }
+    }
+
+    /// Never fails in memory.
+    pub(super) fn overwrite(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Memory(buffer) => buffer[offset..][..bytes.len()].copy_from_slice(bytes),
+            Self::Elsewhere(backing) => backing.overwrite(offset, bytes)?,
+        }
+        Ok(())
     }
 
     /// Adds a page with its number. Never fails in memory.

@@ -75,29 +75,31 @@ impl TransactionBuilder {
         entry(&self.buffer.bytes()[HEADER_BYTES..], index)
     }
 
-    /// Puts another image in place of the one pushed as number `index`, from 0.
-    pub fn replace(&mut self, index: usize, image: &[u8; PAGE_SIZE]) {
+    /// Puts another image in place of the one pushed as number `index`, from 0. After a failure that image is undefined.
+    pub fn replace(&mut self, index: usize, image: &[u8; PAGE_SIZE]) -> io::Result<()> {
         assert!(
             index < self.image_count(),
             "image {index} of {}",
             self.image_count()
         );
         let start = HEADER_BYTES + index * ENTRY_BYTES + 4;
-        self.buffer.bytes_mut()[start..start + PAGE_SIZE].copy_from_slice(image);
+        self.buffer.overwrite(start, image)
     }
 
-    /// Forgets the images for whose number `keep` is false. The others keep their order.
-    pub fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) {
+    /// Forgets the images for whose number `keep` is false. The others keep their order. A failure changes nothing.
+    pub fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) -> io::Result<()> {
         let at = |index: usize| HEADER_BYTES + index * ENTRY_BYTES;
+        let wanted = (0..self.image_count()).filter(|index| keep(*index));
+        let Some(record) = self.buffer.bytes_mut() else {
+            return self.keep_only(wanted);
+        };
         let mut kept = 0;
-        for index in 0..self.image_count() {
-            if keep(index) {
-                let image = at(index)..at(index + 1);
-                self.buffer.bytes_mut().copy_within(image, at(kept));
-                kept += 1;
-            }
+        for index in wanted {
+            record.copy_within(at(index)..at(index + 1), at(kept));
+            kept += 1;
         }
         self.truncate(kept);
+        Ok(())
     }
 
     /// Forgets all images but the first `count`.
@@ -121,36 +123,28 @@ impl TransactionBuilder {
         order.sort_unstable();
         let same_pages = order.chunk_by(|(page, _), (next, _)| page == next);
         let last = same_pages.filter_map(|same| Some(same.last()?.1));
-        let Buffer::Elsewhere(backing) = &self.buffer else {
-            self.rearrange(last);
-            return Ok(());
+        self.keep_only(last)
+    }
+
+    /// Keeps the images with these numbers, in this order. A failure changes nothing.
+    fn keep_only(&mut self, wanted: impl Iterator<Item = usize>) -> io::Result<()> {
+        let backing = match &mut self.buffer {
+            Buffer::Elsewhere(backing) => backing.another()?,
+            Buffer::Memory(record) => {
+                let count = rearrange(record[HEADER_BYTES..].as_chunks_mut().0, wanted);
+                self.truncate(count);
+                return Ok(());
+            }
         };
         let mut kept = Self {
-            buffer: Buffer::Elsewhere(backing.another()?),
+            buffer: Buffer::Elsewhere(backing),
         };
         kept.buffer.extend(&[0; HEADER_BYTES])?;
-        for (page, image) in last.map(|index| self.image(index)) {
+        for (page, image) in wanted.map(|index| self.image(index)) {
             kept.try_push(page, image)?;
         }
         *self = kept;
         Ok(())
-    }
-
-    /// Keeps the images with these numbers, in this order. It works in place, because a node reserves the memory of a record once.
-    fn rearrange(&mut self, wanted: impl Iterator<Item = usize>) {
-        // Where each image is now, and which image each place has.
-        let mut places = Vec::from_iter(0..self.image_count());
-        let mut images = places.clone();
-        let (entries, _) = self.buffer.bytes_mut()[HEADER_BYTES..].as_chunks_mut::<ENTRY_BYTES>();
-        let mut count = 0;
-        for image in wanted {
-            let from = places[image];
-            entries.swap(count, from);
-            images.swap(count, from);
-            places[images[from]] = from;
-            count += 1;
-        }
-        self.truncate(count);
     }
 
     /// Seals the record. `answer` is recorded if it is within [`ANSWER_BYTES_MAX`].
@@ -191,15 +185,31 @@ impl TransactionBuilder {
         fields.put_u32_le(narrow(answer.len()));
         fields.put_u32_le(0); // reserved
         debug_assert_eq!(fields.len(), HEADER_BYTES);
-        let record = self.buffer.bytes_mut();
-        record[..HEADER_BYTES].copy_from_slice(&fields);
-        let crc = crc32fast::hash(&record[CRC_FROM..]);
-        record[12..16].copy_from_slice(&crc.to_le_bytes());
+        self.buffer.overwrite(0, &fields).map_err(no_room)?;
+        let crc = crc32fast::hash(&self.buffer.bytes()[CRC_FROM..]).to_le_bytes();
+        self.buffer.overwrite(12, &crc).map_err(no_room)?;
         let mut order = PageOrder::default();
-        order.follow(record);
+        order.follow(self.buffer.bytes());
         let is_in_memory = self.is_in_memory();
         Transaction::read(self.buffer.freeze(), &order, is_in_memory)
     }
+}
+
+/// Moves the entries with these numbers to the front, in this order, and returns their count. It works in place, because a node
+/// reserves the memory of a record once.
+fn rearrange(entries: &mut [[u8; ENTRY_BYTES]], wanted: impl Iterator<Item = usize>) -> usize {
+    // Where each image is now, and which image each place has.
+    let mut places = Vec::from_iter(0..entries.len());
+    let mut images = places.clone();
+    let mut count = 0;
+    for image in wanted {
+        let from = places[image];
+        entries.swap(count, from);
+        images.swap(count, from);
+        places[images[from]] = from;
+        count += 1;
+    }
+    count
 }
 
 #[cfg(test)]

@@ -118,8 +118,13 @@ impl Backing for Elsewhere {
         &self.bytes
     }
 
-    fn bytes_mut(&mut self) -> &mut [u8] {
-        &mut self.bytes
+    fn bytes_mut(&mut self) -> Option<&mut [u8]> {
+        None
+    }
+
+    fn overwrite(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        self.bytes[offset..][..bytes.len()].copy_from_slice(bytes);
+        Ok(())
     }
 
     fn extend(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -154,7 +159,7 @@ fn a_record_is_the_same_wherever_it_is_kept() {
         for (number, seed) in [(2, 2), (5, 3), (7, 4)] {
             builder.push(PageNo(number), &page(seed));
         }
-        builder.retain(|index| index != 3);
+        builder.retain(|index| index != 3).unwrap();
         builder.finish(header(), b"[1]").unwrap()
     };
     let (inside, outside) = (build(None), build(Some(Elsewhere::with_room(1 << 20))));

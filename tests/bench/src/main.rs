@@ -21,6 +21,7 @@ mod changes;
 mod churn;
 mod density;
 mod empty;
+mod encrypted;
 mod faces;
 mod history;
 mod http;
@@ -89,6 +90,16 @@ enum What {
         /// Another build of `tidemark`, such as the last release, to read and update beside this one.
         #[arg(long, value_name = "PROGRAM")]
         other: Option<String>,
+    },
+    /// What a data key costs: reads and updates at a voter without one and at a voter with one. Rounds alternate between them.
+    Encrypted {
+        /// Seconds per round.
+        #[arg(long, default_value = "1")]
+        seconds: f64,
+        #[arg(long, default_value = "21")]
+        rounds: usize,
+        #[arg(long, default_value = "16")]
+        connections: u64,
     },
     /// What TLS and signed tokens cost: point reads on kept connections with and without them, by the CPU of the node. Rounds
     /// alternate between them.
@@ -350,6 +361,11 @@ async fn main() -> anyhow::Result<()> {
             rounds,
             connections,
         } => secured::run(Duration::from_secs_f64(seconds), rounds, &connections).await,
+        What::Encrypted {
+            seconds,
+            rounds,
+            connections,
+        } => encrypted::run(Duration::from_secs_f64(seconds), rounds, connections).await,
         What::Steady(args) => steady::run(args).await,
         What::Faces {
             seconds,

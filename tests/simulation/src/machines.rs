@@ -8,8 +8,8 @@ use std::sync::atomic::AtomicBool;
 use anyhow::Context as _;
 use tidemark_consensus::ManifestFile;
 use tidemark_engine::{Rebuild, Stored};
-use tidemark_host::DiskPath;
 use tidemark_host::data_directory::{DATABASES, copy_in};
+use tidemark_host::{DiskPath, SystemDisk};
 use tidemark_protocol::{CellId, Epoch, LocalId, PageNo, Position, Seq};
 
 use crate::layout::cell_of;
@@ -86,15 +86,12 @@ impl Machines {
     pub(crate) fn recover(&self) -> anyhow::Result<()> {
         let mut disks = Vec::new();
         for voter in &self.voters {
-            let disk = DiskPath::system(voter.disk());
+            let disk = voter.data_on(SystemDisk);
             disks.push((ManifestFile::load(&disk)?.1, disk));
         }
         let newest = disks.into_iter().max_by_key(|(manifest, _)| manifest.index);
         let (manifest, source) = newest.context("the cell has no voter")?;
-        let (target, epoch) = (
-            DiskPath::system(self.spare.disk()),
-            Epoch(Epoch::FIRST.0 + 1),
-        );
+        let (target, epoch) = (self.spare.data_on(SystemDisk), Epoch(Epoch::FIRST.0 + 1));
         target.create_dir_all()?;
         tidemark_primary::begin_restore(&target)?;
         let mut positions = HashMap::new();

@@ -4,8 +4,9 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tidemark_encryption::{DataKey, EncryptedDisk};
 use tidemark_host::budget::{Budget, Holder, Sizes};
-use tidemark_host::{DiskPath, Environment};
+use tidemark_host::{Disk, DiskPath, Environment};
 use tidemark_net::Listen;
 use tidemark_primary::Primary;
 use tidemark_protocol::node::Role;
@@ -41,6 +42,8 @@ pub(crate) struct Site {
     pub(crate) region: Region,
     pub(crate) incarnation: Incarnation,
     pub(crate) folders: Mutex<Folders>,
+    /// What encrypts its files.
+    pub(crate) key: Option<DataKey>,
     pub(crate) power: watch::Sender<Power>,
     pub(crate) connector: SimConnector,
     pub(crate) health: Arc<Mutex<Health>>,
@@ -70,6 +73,15 @@ impl Site {
     pub(crate) fn disk(&self) -> std::path::PathBuf {
         let folders = self.folders.lock();
         folders.unwrap_or_else(PoisonError::into_inner).now()
+    }
+
+    /// Returns its folder on this disk, as its node sees it.
+    pub(crate) fn data_on(&self, disk: impl Disk) -> DiskPath {
+        let plain = DiskPath::new(Arc::new(disk), self.disk());
+        match &self.key {
+            Some(key) => EncryptedDisk::over(&plain, key),
+            None => plain,
+        }
     }
 
     fn draw(&self) -> fastrand::Rng {
@@ -214,6 +226,7 @@ impl Site {
         let threads = SimThreads::new(Arc::clone(&self.scheduler), self.draw(), self.pause_max);
         let random = SeededRandom(Mutex::new(self.draw()));
         let flushes = (self.role == Role::Primary).then(|| self.draw());
+        let disk = lock(&self.folders).begin(&self.health, flushes)?;
         Ok(Environment {
             budget: self.budget(),
             threads: Arc::new(threads),
@@ -223,7 +236,7 @@ impl Site {
             }),
             random: Arc::new(random),
             connector: Arc::new(self.connector.clone()),
-            disk: Arc::new(lock(&self.folders).begin(&self.health, flushes)?),
+            disk: Arc::clone(self.data_on(disk).disk()),
         })
     }
 

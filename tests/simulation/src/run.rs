@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidemark_checker::Recorder;
+use tidemark_encryption::DataKey;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Incarnation, NodeId, Region};
 use tokio::sync::watch;
@@ -51,6 +52,8 @@ pub struct Options {
     pub broken: Vec<String>,
     /// What may happen to disks, besides being slow.
     pub disk_faults: Vec<DiskFault>,
+    /// Whether each node encrypts its files.
+    pub keys: bool,
     /// Time under faults. `None`: of the seed.
     pub work: Option<Duration>,
     /// Clients that begin to write and forget to commit: instead of faults, it is looked at what they cost.
@@ -110,7 +113,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let mut sites = sites(
         (layout, replaced),
         tuning,
-        root.path(),
+        (root.path(), options.keys),
         &mut random,
         &scheduler,
         &time,
@@ -268,7 +271,7 @@ impl Runner<'_> {
 fn sites(
     (layout, replaced): (Layout, Option<u64>),
     tuning: Tuning,
-    root: &Path,
+    (root, has_keys): (&Path, bool),
     random: &mut fastrand::Rng,
     scheduler: &Arc<Scheduler>,
     time: &Arc<Time>,
@@ -296,6 +299,9 @@ fn sites(
             role,
             node,
             folders: Mutex::new(Folders::new(root.join(&name))),
+            key: has_keys.then(|| {
+                DataKey::from_bytes(std::array::from_fn(|at| node.0.to_le_bytes()[at / 8]))
+            }),
             name,
             region,
             incarnation: Incarnation(random.u128(..)),

@@ -60,7 +60,7 @@ const DISK_FAULTS: &str = "--disk-faults=power,full,broken";
 fn clusters_whose_disks_lose_power_fill_and_fail_keep_what_they_promise() {
     for more in [
         &["--minutes", "5"][..],
-        &["--minutes", "3", "--changes", "--work", "30"],
+        &["--minutes", "3", "--changes", "--work", "30", "--keys"],
     ] {
         let (succeeded, text) = sim(&[&[DISK_FAULTS, "--seed", "1"], more].concat());
         assert!(succeeded, "{text}");

@@ -18,9 +18,9 @@ const MARKER: &str = "forget-me-forget-me-forget-me-4711";
 /// The uploader looks for work every ten seconds.
 const UPLOAD_WAIT: Duration = Duration::from_secs(90);
 
-/// Whether these bytes have the marker, also within a zstd frame.
-fn has_marker(bytes: &[u8]) -> bool {
-    let is_in = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(MARKER);
+/// Whether these bytes have a marker, also within a zstd frame.
+pub(crate) fn has(bytes: &[u8], marker: &str) -> bool {
+    let is_in = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(marker);
     let mut frames =
         (0..bytes.len()).filter(|at| bytes[*at..].starts_with(&[0x28, 0xb5, 0x2f, 0xfd]));
     is_in(bytes)
@@ -38,7 +38,7 @@ fn has_marker(bytes: &[u8]) -> bool {
 fn traces(folder: &Path) -> Vec<PathBuf> {
     let mut found = files(folder);
     found.retain(|path| {
-        !path.ends_with("reserve") && has_marker(&std::fs::read(path).unwrap_or_default())
+        !path.ends_with("reserve") && has(&std::fs::read(path).unwrap_or_default(), MARKER)
     });
     found
 }
@@ -49,7 +49,7 @@ async fn ask(api: &Api, method: Method, rest: &str, body: Value) -> Reply {
         .unwrap()
 }
 
-async fn done(api: &Api, method: Method, rest: &str, body: Value) -> Value {
+pub(crate) async fn done(api: &Api, method: Method, rest: &str, body: Value) -> Value {
     let mut reply = ask(api, method, rest, body).await;
     assert_eq!(reply.status, 200, "{rest}: {}", reply.text);
     reply.json["result"].take()

@@ -1,5 +1,6 @@
 //! End-to-end tests of clusters with several cells, of moves, and of replicas that hold few databases or feed others.
 
+mod encryption;
 mod erasure;
 mod in_use;
 mod joining;

@@ -290,7 +290,10 @@ async fn a_replacement_that_does_not_fit_gives_its_room_back() {
     let mut small = SmallDiskCell::start(PROGRAM, alone, 64).await;
     small.cell.stop().await;
     let data = small.cell.voters[0].data();
-    let disk = ReserveDisk::open(&data, || panic!("a write waits for room")).expect("a reserve");
+    let disk = ReserveDisk::open(&DiskPath::system(&data), || {
+        panic!("a write waits for room")
+    })
+    .expect("a reserve");
     let table = DiskPath::new(Arc::new(disk), data.join("table"));
     let write = |bytes| table.try_replace_with(|file| file.write_all(&vec![1; bytes]));
     write(20 << 20).expect("it fits");

@@ -10,12 +10,14 @@
 //! administrator.token   opens everything              of the owner alone
 //! names                 by which clients reach all nodes, beside each one's own; one a line
 //! backup, backup.key    the URL and the key of the backup, if there is one
+//! encrypt               a mark: each node gets a data key
 //! monitoring/           for Prometheus; without secrets
 //! nodes/HOST/           what that node needs, and no more; copied there
 //!     tidemark.toml     where it is and whom it knows
 //!     certificate.pem   and its key
 //!     authorities.pem, token-keys.pem, replica-secret
 //!     cluster-secret, backup.key    on voters only
+//!     data.key          with that mark; no other folder has a copy
 //! ```
 //!
 //! The folders of the nodes are also the list of them.
@@ -34,7 +36,7 @@ use tidemark_host::SystemClock;
 use tidemark_protocol::Right;
 use tidemark_protocol::env::Clock as _;
 use tidemark_server::config::credentials::{
-    AUTHORITIES, BACKUP_KEY, CERTIFICATE, CLUSTER_SECRET, REPLICA_SECRET, TOKEN_KEYS,
+    AUTHORITIES, BACKUP_KEY, CERTIFICATE, CLUSTER_SECRET, DATA_KEY, REPLICA_SECRET, TOKEN_KEYS,
 };
 use tidemark_server::config::{self, REGION_DEFAULT};
 
@@ -48,6 +50,7 @@ const TOKEN_KEY: &str = "token-key.pem";
 const ADMINISTRATOR: &str = "administrator.token";
 const NAMES: &str = "names";
 const BACKUP: &str = "backup";
+const ENCRYPT: &str = "encrypt";
 pub(super) const MONITORING: &str = "monitoring";
 /// The number of the first cell.
 pub(super) const HOME: &str = "0";
@@ -127,6 +130,7 @@ impl Folder {
         nodes: &[(Site, Node)],
         names: &[String],
         backup: Option<&str>,
+        encrypts: bool,
         valid: Duration,
     ) -> anyhow::Result<()> {
         let shown = path.display();
@@ -145,6 +149,10 @@ impl Folder {
             backup: backup.map(str::to_owned),
         };
         folder.fill()?;
+        if encrypts {
+            let text = "While this file is here, each new node gets a data key.\n";
+            private_file::create(&folder.path.join(ENCRYPT), text)?;
+        }
         folder.add_names(names)?;
         std::fs::create_dir(folder.path.join(NODES))?;
         for (site, node) in nodes {
@@ -195,7 +203,6 @@ impl Folder {
             tidemark: Some(BTreeMap::from(rights)),
             ..Claims::default()
         };
-        let secret = || token::random_hex() + &token::random_hex() + "\n";
         for (name, content) in [
             (AUTHORITY_KEY, self.authority.key()),
             (AUTHORITIES, self.authority.certificate()?),
@@ -238,6 +245,9 @@ impl Folder {
             let content = std::fs::read_to_string(&from);
             let content = content.with_context(|| format!("read '{}'", from.display()))?;
             private_file::create(&staging.path().join(name), &content)?;
+        }
+        if self.path.join(ENCRYPT).try_exists()? {
+            private_file::create(&staging.path().join(DATA_KEY), &secret())?;
         }
         let certificate = self.certificate(site, valid)?;
         private_file::create(&staging.path().join(CERTIFICATE), &certificate)?;
@@ -315,6 +325,11 @@ impl ExistingNode {
         };
         Ok(Self { folder, site, cell })
     }
+}
+
+/// Returns a line of 64 random hexadecimal digits.
+fn secret() -> String {
+    token::random_hex() + &token::random_hex() + "\n"
 }
 
 /// Returns the lines of a file that need not exist.

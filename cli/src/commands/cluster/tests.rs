@@ -22,7 +22,11 @@ fn output(dir: &Path, words: &[&str]) -> anyhow::Result<String> {
     let dir = dir.to_str().unwrap();
     let line = [&["cluster", words[0], "--dir", dir], &words[1..]].concat();
     match Line::try_parse_from(line)?.args.command {
-        Command::Init { nodes, backup } => init(&nodes, backup.as_deref()),
+        Command::Init {
+            nodes,
+            backup,
+            encrypt,
+        } => init(&nodes, backup.as_deref(), encrypt),
         Command::Add { new_cell, nodes } => add(&nodes, new_cell),
         Command::Renew(args) => renew(&args),
     }
@@ -77,6 +81,7 @@ fn each_node_gets_what_it_needs_and_no_more() {
     let b = config(&dir, "b.example", Role::Primary);
     assert_eq!(b.node_id.map(|id| id.0), Some(2));
     assert_eq!(b.voters.len(), 3);
+    assert_eq!(b.data_key_file, None);
     assert_eq!(b.advertise.as_deref(), Some("https://b.example:8787"));
     let d = config(&dir, "d.example", Role::Replica);
     assert_eq!(d.region.as_str(), "WEUR");
@@ -105,6 +110,20 @@ fn each_node_gets_what_it_needs_and_no_more() {
             path.display()
         );
     }
+}
+
+#[test]
+fn each_node_of_an_encrypted_cluster_gets_a_key_of_its_own() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("cluster");
+    output(&dir, &["init", "--primary", "ENAM=a.example", "--encrypt"]).unwrap();
+    output(&dir, &["add", "--replica", "OC=b.example"]).unwrap();
+    let [first, later] =
+        [("a.example", Role::Primary), ("b.example", Role::Replica)].map(|(node, role)| {
+            let file = config(&dir, node, role).data_key_file.unwrap();
+            tidemark_server::read_key_file(&file).unwrap().fingerprint()
+        });
+    assert_ne!(first, later);
 }
 
 #[test]

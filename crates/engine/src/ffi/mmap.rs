@@ -3,8 +3,12 @@
 use std::io;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
+use std::sync::Arc;
 
 use memmap2::{Mmap, MmapMut, MmapOptions, UncheckedAdvice};
+use tidemark_protocol::env::StoredFile;
+
+use super::PagedView;
 
 /// Maps the first `span` bytes of a file that has no name: nobody else can open it, change it or cut it. It may be
 /// shorter still; what lies beyond its end must not be touched.
@@ -39,27 +43,36 @@ enum Mapping {
     Same(Mmap),
     /// With changes, which are in memory alone.
     Changed(MmapMut),
+    /// Of an encrypted file, with or without changes.
+    Paged(PagedView),
 }
 
 impl MappedText {
     /// Reads all of it once. If it is no text, returns the offset and the value of the first byte that shows it.
-    pub(crate) fn open(file: BorrowedFd<'_>) -> io::Result<Result<Self, (usize, u8)>> {
-        // SAFETY: the caller sees to it that the file does not change.
-        let map = unsafe { MmapOptions::new().map(&file)? };
-        let checked = std::str::from_utf8(&map).map(|_| ());
-        let checked = checked.map_err(|error| (error.valid_up_to(), map[error.valid_up_to()]));
-        Ok(checked.map(|()| Self(Mapping::Same(map))))
+    pub(crate) fn open(file: &Arc<dyn StoredFile>) -> io::Result<Result<Self, (usize, u8)>> {
+        let mapping = match file.to_map() {
+            // SAFETY: the caller sees to it that the file does not change.
+            Some(file) => Mapping::Same(unsafe { MmapOptions::new().map(file)? }),
+            None => Mapping::paged(file, Vec::new(), "")?,
+        };
+        let bytes = mapping.bytes();
+        let checked = std::str::from_utf8(bytes).map(|_| ());
+        let checked = checked.map_err(|error| (error.valid_up_to(), bytes[error.valid_up_to()]));
+        Ok(checked.map(|()| Self(mapping)))
     }
 
     /// The text of the same file with each of these stretches overwritten: by this word, which is no longer than any of
     /// them, and blanks. Lines stay lines.
     pub(crate) fn without(
-        file: BorrowedFd<'_>,
-        stretches: impl IntoIterator<Item = Range<usize>>,
-        word: &str,
+        file: &Arc<dyn StoredFile>,
+        stretches: Vec<Range<usize>>,
+        word: &'static str,
     ) -> io::Result<Self> {
+        let Some(plain) = file.to_map() else {
+            return Mapping::paged(file, stretches, word).map(Self);
+        };
         // SAFETY: as above. What is changed here is not in the file.
-        let mut map = unsafe { MmapOptions::new().map_copy(&file)? };
+        let mut map = unsafe { MmapOptions::new().map_copy(plain)? };
         for stretch in stretches {
             blank_out(&mut map[stretch], word);
         }
@@ -67,12 +80,45 @@ impl MappedText {
     }
 
     pub(crate) fn text(&self) -> &str {
-        let bytes: &[u8] = match &self.0 {
-            Mapping::Same(map) => map,
-            Mapping::Changed(map) => map,
-        };
         // SAFETY: it was looked at when it was opened, and whole statements were overwritten since.
-        unsafe { std::str::from_utf8_unchecked(bytes) }
+        unsafe { std::str::from_utf8_unchecked(self.0.bytes()) }
+    }
+}
+
+impl Mapping {
+    fn paged(
+        file: &Arc<dyn StoredFile>,
+        stretches: Vec<Range<usize>>,
+        word: &'static str,
+    ) -> io::Result<Self> {
+        let length = usize::try_from(file.size()?).map_err(io::Error::other)?;
+        let file = Arc::clone(file);
+        let source = move |chunk: &mut [u8], offset: usize| {
+            file.fill_at(chunk, offset as u64)?;
+            for stretch in &stretches {
+                let (from, to) = (
+                    stretch.start.max(offset),
+                    stretch.end.min(offset + chunk.len()),
+                );
+                if from < to {
+                    let rest = word.get(from - stretch.start..).unwrap_or_default();
+                    blank_out(
+                        &mut chunk[from - offset..to - offset],
+                        &rest[..rest.len().min(to - from)],
+                    );
+                }
+            }
+            Ok(())
+        };
+        PagedView::new(length, Box::new(source)).map(Self::Paged)
+    }
+
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Same(map) => map,
+            Self::Changed(map) => map,
+            Self::Paged(view) => view.bytes(),
+        }
     }
 }
 

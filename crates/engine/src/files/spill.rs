@@ -5,16 +5,18 @@
 //! memory.
 //!
 //! Bytes are added by writing to the file, so a full disk causes an error and not a signal. Existing bytes may be changed
-//! through the map. If the disk cannot read them back, the process ends with `SIGBUS` and recovers from its log.
+//! through the map, unless the file is encrypted. If the disk cannot read them back, the process ends with `SIGBUS` and recovers from its log.
 
 use std::io;
+use std::os::fd::AsFd as _;
 
 use bytes::Bytes;
 use memmap2::MmapMut;
 use tidemark_host::{DiskFile, DiskPath};
+use tidemark_protocol::env::StoredFile as _;
 use tidemark_protocol::transaction::{Backing, RECORD_BYTES_MAX};
 
-use crate::ffi::{map, unmap};
+use crate::ffi::{PagedView, map, unmap};
 use crate::files;
 
 /// Most bytes of one: a transaction that runs may have two images of each page.
@@ -28,10 +30,16 @@ pub struct Spill {
     directory: DiskPath,
     file: DiskFile,
     /// There until the end.
-    map: Option<MmapMut>,
+    map: Option<View>,
     length: usize,
     /// The longest that it ever was.
     touched: usize,
+}
+
+#[derive(Debug)]
+enum View {
+    Plain(MmapMut),
+    Encrypted(PagedView),
 }
 
 impl Spill {
@@ -41,13 +49,28 @@ impl Spill {
     /// An empty one on the disk of `directory`.
     pub fn new(directory: &DiskPath) -> io::Result<Self> {
         let file = directory.temporary_file()?;
+        let view = if let Some(plain) = file.to_map() {
+            View::Plain(map(plain.as_fd(), SPAN)?)
+        } else {
+            let file = file.clone();
+            let source = move |into: &mut [u8], offset| file.fill_at(into, offset as u64).map(drop);
+            View::Encrypted(PagedView::new(SPAN, Box::new(source))?)
+        };
         Ok(Self {
-            map: Some(map(file.to_map()?, SPAN)?),
+            map: Some(view),
             directory: directory.to_owned(),
             file,
             length: 0,
             touched: 0,
         })
+    }
+
+    fn write(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        let written = self.file.write_all_at(bytes, offset as u64);
+        if let Some(View::Encrypted(view)) = &mut self.map {
+            view.forget(offset..offset + bytes.len())?;
+        }
+        written
     }
 }
 
@@ -60,7 +83,10 @@ impl Drop for Spill {
         let file = self.file.clone();
         let touched = self.touched;
         files::apart(move || {
-            unmap(map, touched);
+            match map {
+                View::Plain(map) => unmap(map, touched),
+                View::Encrypted(view) => drop(view),
+            }
             drop(file);
         });
     }
@@ -68,11 +94,25 @@ impl Drop for Spill {
 
 impl Backing for Spill {
     fn bytes(&self) -> &[u8] {
-        &self.map.as_ref().expect(MAPPED)[..self.length]
+        match self.map.as_ref().expect(MAPPED) {
+            View::Plain(map) => &map[..self.length],
+            View::Encrypted(view) => &view.bytes()[..self.length],
+        }
     }
 
-    fn bytes_mut(&mut self) -> &mut [u8] {
-        &mut self.map.as_mut().expect(MAPPED)[..self.length]
+    fn bytes_mut(&mut self) -> Option<&mut [u8]> {
+        match self.map.as_mut().expect(MAPPED) {
+            View::Plain(map) => Some(&mut map[..self.length]),
+            View::Encrypted(_) => None,
+        }
+    }
+
+    fn overwrite(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        match self.bytes_mut() {
+            Some(all) => all[offset..][..bytes.len()].copy_from_slice(bytes),
+            None => self.write(offset, bytes)?,
+        }
+        Ok(())
     }
 
     fn extend(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -81,7 +121,7 @@ impl Backing for Spill {
             let text = format!("a transaction of {length} bytes, at most {SPAN}");
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }
-        self.file.write_all_at(bytes, self.length as u64)?;
+        self.write(self.length, bytes)?;
         self.length = length;
         self.touched = self.touched.max(length);
         Ok(())
@@ -113,29 +153,29 @@ impl AsRef<[u8]> for Frozen {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::disallowed_methods)] // Tests reach files directly.
-
-    use tidemark_host::TempDir;
-
     use super::*;
 
     #[test]
     fn what_was_added_changed_and_undone_is_there_for_all_who_have_it() {
-        let directory = TempDir::new().expect("a directory");
-        let mut spill = Box::new(Spill::new(directory.path()).expect("made"));
-        spill.extend(b"tide mark").expect("room");
-        spill.bytes_mut()[4] = b'-';
-        spill.truncate(6);
-        spill.extend(b"arks").expect("room");
-        let mut another = spill.another().expect("made");
-        assert_eq!(another.bytes(), b"");
-        another.extend(&[7; 100_000]).expect("room");
-        let frozen = spill.freeze();
-        let piece = frozen.slice(5..);
-        drop(frozen);
-        assert_eq!(&piece[..], b"marks");
-        assert_eq!(another.freeze(), [7; 100_000][..]);
-        let names = std::fs::read_dir(directory.path()).expect("read").count();
-        assert_eq!(names, 0, "no file has a name");
+        files::on_each_disk(|directory| {
+            let mut spill = Box::new(Spill::new(directory).expect("made"));
+            spill.extend(b"tide mark").expect("room");
+            assert_eq!(spill.bytes(), b"tide mark");
+            spill.overwrite(4, b"-").expect("room");
+            assert_eq!(spill.bytes(), b"tide-mark");
+            spill.truncate(6);
+            spill.extend(b"arks").expect("room");
+            let mut another = spill.another().expect("made");
+            assert_eq!(another.bytes(), b"");
+            another.extend(&[7; 100_000]).expect("room");
+            let mut third = spill.another().expect("made");
+            third.extend(&another.freeze()).expect("room");
+            let frozen = spill.freeze();
+            let piece = frozen.slice(5..);
+            drop(frozen);
+            assert_eq!(&piece[..], b"marks");
+            assert_eq!(third.freeze(), [7; 100_000][..]);
+            assert_eq!(directory.list().expect("read"), [], "no file has a name");
+        });
     }
 }

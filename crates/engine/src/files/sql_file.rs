@@ -2,14 +2,16 @@
 
 use std::io;
 use std::ops::Range;
-use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+
+use tidemark_protocol::env::StoredFile;
 
 use crate::ffi::MappedText;
 
 /// A file of SQL, in UTF-8. It is read where it is, so it takes no memory to speak of, and must not change meanwhile.
 #[derive(Debug)]
 pub struct SqlFile {
-    file: OwnedFd,
+    file: Arc<dyn StoredFile>,
     text: MappedText,
 }
 
@@ -33,10 +35,9 @@ impl From<io::Error> for SqlFileError {
 }
 
 impl SqlFile {
-    /// Maps it and reads it once, to see that it is text. A node takes the descriptor from [`tidemark_host::OpenFile::to_map`].
-    pub fn open(file: impl Into<OwnedFd>) -> Result<Self, SqlFileError> {
-        let file = file.into();
-        match MappedText::open(file.as_fd())? {
+    /// Maps it and reads it once, to see that it is text.
+    pub fn open(file: Arc<dyn StoredFile>) -> Result<Self, SqlFileError> {
+        match MappedText::open(&file)? {
             Ok(text) => Ok(Self { file, text }),
             Err((at, byte)) => Err(SqlFileError::Encoding { at, byte }),
         }
@@ -49,26 +50,48 @@ impl SqlFile {
     /// See [`MappedText::without`].
     pub(crate) fn without(
         &self,
-        stretches: impl IntoIterator<Item = Range<usize>>,
-        word: &str,
+        stretches: Vec<Range<usize>>,
+        word: &'static str,
     ) -> io::Result<MappedText> {
-        MappedText::without(self.file.as_fd(), stretches, word)
+        MappedText::without(&self.file, stretches, word)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use super::*;
+    use crate::files::on_each_disk;
+
+    fn open(directory: &tidemark_host::DiskPath, content: &[u8]) -> Result<SqlFile, SqlFileError> {
+        let file = directory.temporary_file().expect("a file");
+        file.write_all_at(content, 0).expect("written");
+        SqlFile::open(Arc::new(file))
+    }
 
     #[test]
     fn bytes_that_are_no_text_are_named() {
-        let mut file = tempfile::tempfile().expect("a file");
-        file.write_all(b"SELECT '\xff'").expect("written");
-        let refused = SqlFile::open(file).expect_err("no text").to_string();
-        assert_eq!(refused, "the file is not UTF-8: byte 8 is 0xff");
-        let empty = SqlFile::open(tempfile::tempfile().expect("a file"));
-        assert_eq!(empty.expect("text").text(), "");
+        on_each_disk(|directory| {
+            let refused = open(directory, b"SELECT '\xff'").expect_err("no text");
+            assert_eq!(refused.to_string(), "the file is not UTF-8: byte 8 is 0xff");
+            assert_eq!(open(directory, b"").expect("text").text(), "");
+        });
+    }
+
+    #[test]
+    fn stretches_are_taken_out_wherever_they_lie() {
+        on_each_disk(|directory| {
+            let text = "one line\n".repeat(20_000);
+            let file = open(directory, text.as_bytes()).expect("text");
+            for start in (65_536 - 12..65_538).chain([0]) {
+                let stretches = vec![start..start + 10, 70_000..170_000];
+                let mut expected = text.clone().into_bytes();
+                for stretch in stretches.clone() {
+                    crate::ffi::blank_out(&mut expected[stretch], "word");
+                }
+                let without = file.without(stretches, "word").expect("mapped");
+                assert!(without.text().as_bytes() == expected, "from {start}");
+            }
+            assert!(file.text() == text);
+        });
     }
 }

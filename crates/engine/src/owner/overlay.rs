@@ -218,7 +218,10 @@ impl Overlay {
             return;
         }
         let newest: HashSet<usize> = self.written.values().copied().collect();
-        current.retain(|index| newest.contains(&index));
+        // Without room for that, the superseded images stay.
+        if current.retain(|index| newest.contains(&index)).is_err() {
+            return;
+        }
         for index in 0..current.image_count() {
             let (page, _) = current.image(index);
             self.written.insert(page, index);
@@ -341,7 +344,7 @@ impl Overlay {
             }
             let older = self.written.get(&page).copied();
             if let Some(index) = older.filter(|index| !commit && *index >= self.fixed) {
-                current.replace(index, image);
+                (current.replace(index, image)).map_err(|error| no_room(&error))?;
                 continue;
             }
             let added = current.try_push(page, image);

@@ -273,7 +273,8 @@ mod tests {
         let sql = format!("\u{feff}PRAGMA foreign_keys=OFF;\n{row};\nSELECT 'é';");
         let mut file = tempfile::tempfile().expect("a file");
         std::io::Write::write_all(&mut file, sql.as_bytes()).expect("written");
-        let file = SqlFile::open(file).expect("text");
+        let file =
+            SqlFile::open(std::sync::Arc::new(tidemark_host::DiskFile::from(file))).expect("text");
         let by_file = Script::new(Rules::Script, Input::File(&file)).expect("read");
         let statements = texts(&sql);
         let by_text = taken(Rules::Script, &statements);

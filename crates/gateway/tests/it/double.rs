@@ -496,10 +496,12 @@ impl Double {
         &self,
         call: Call,
         database: DatabaseId,
-        file: impl std::io::Read,
+        file: std::sync::Arc<dyn tidemark_protocol::env::StoredFile>,
     ) -> Result<Answer, Failure> {
+        let mut sql = vec![0; file.size().unwrap().try_into().unwrap()];
+        file.fill_at(&mut sql, 0).unwrap();
         let statement = Statement {
-            sql: std::io::read_to_string(file).unwrap(),
+            sql: String::from_utf8(sql).unwrap(),
             params: Vec::new(),
         };
         let execute = Execute {

@@ -17,6 +17,7 @@ use bytes::{BufMut, Bytes};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
+use tidemark_encryption::parse_keys;
 
 use super::{BackupError, io};
 
@@ -55,23 +56,7 @@ impl EncryptionKeys {
 
     /// The error says what is wrong, and reveals nothing of the keys.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let lines = text.lines().map(str::trim).enumerate();
-        let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-        let keys = lines.map(|(index, line)| {
-            let secret = secret(line).ok_or_else(|| {
-                format!(
-                    "line {} has {} characters, expected 64 hexadecimal digits, as `openssl rand -hex 32` prints them",
-                    index + 1,
-                    line.chars().count()
-                )
-            });
-            secret.map(Key::new)
-        });
-        let keys = keys.collect::<Result<Arc<[_]>, _>>()?;
-        if keys.is_empty() {
-            return Err("it has no key".to_owned());
-        }
-        Ok(Self(keys))
+        Ok(Self(parse_keys(text)?.into_iter().map(Key::new).collect()))
     }
 
     /// The name of the key that encrypts.
@@ -152,15 +137,6 @@ impl Key {
 /// The nonce of a key that encrypts once.
 fn zero_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
-}
-
-fn secret(line: &str) -> Option<[u8; KEY_BYTES]> {
-    let fits = line.len() == 2 * KEY_BYTES && line.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let mut secret = [0; KEY_BYTES];
-    for (index, byte) in secret.iter_mut().enumerate().filter(|_| fits) {
-        *byte = u8::from_str_radix(&line[2 * index..2 * index + 2], 16).ok()?;
-    }
-    fits.then_some(secret)
 }
 
 #[cfg(test)]

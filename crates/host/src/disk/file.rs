@@ -1,7 +1,10 @@
 //! An open file of a disk.
 
+use std::fs::File;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::sync::Arc;
+
+use tidemark_protocol::env::StoredFile;
 
 use super::OpenFile;
 
@@ -59,6 +62,26 @@ impl DiskFile {
         }
         let text = "failed to fill whole buffer";
         Err(io::Error::new(ErrorKind::UnexpectedEof, text))
+    }
+}
+
+impl From<File> for DiskFile {
+    fn from(file: File) -> Self {
+        Self::new(Arc::new(file), false)
+    }
+}
+
+impl StoredFile for DiskFile {
+    fn size(&self) -> io::Result<u64> {
+        self.size()
+    }
+
+    fn fill_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.fill_at(into, offset)
+    }
+
+    fn to_map(&self) -> Option<&File> {
+        self.key_id().is_none().then(|| self.system_file())
     }
 }
 

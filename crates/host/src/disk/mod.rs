@@ -12,7 +12,6 @@ mod temp_dir;
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
-use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -149,6 +148,11 @@ pub trait OpenFile: Send + Sync + 'static {
         self.system_file().write_all(bytes)
     }
 
+    /// Like [`Self::append`], but returns how many of the bytes it took. After an error it has taken none.
+    fn append_some(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.system_file().write(bytes)
+    }
+
     fn set_len(&self, size: u64) -> io::Result<()> {
         self.system_file().set_len(size)
     }
@@ -171,7 +175,7 @@ pub trait OpenFile: Send + Sync + 'static {
 
     /// Gives this empty file the content of `from` by sharing its blocks. After `false` the caller must write all of it.
     fn try_share_blocks(&self, from: &dyn OpenFile) -> bool {
-        os::try_share_blocks(from.system_file(), self.system_file())
+        from.key_id().is_none() && os::try_share_blocks(from.system_file(), self.system_file())
     }
 
     /// Takes the space for this many bytes from the file's start, without changing its length. Returns `false` if the file
@@ -180,9 +184,9 @@ pub trait OpenFile: Send + Sync + 'static {
         os::try_allocate(self.system_file(), bytes)
     }
 
-    /// Returns a descriptor that shows this file's content when it is mapped into memory.
-    fn to_map(&self) -> io::Result<BorrowedFd<'_>> {
-        Ok(self.system_file().as_fd())
+    /// Returns a number that stands for the key with which the machine's file is encrypted, if it is.
+    fn key_id(&self) -> Option<u128> {
+        None
     }
 }
 

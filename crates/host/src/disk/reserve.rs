@@ -9,8 +9,7 @@
 //! voter also starts on a full disk. It is filled again whenever somebody measures the disk and there is room.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::FileExt;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -18,7 +17,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Disk, Mode, OpenFile, Space, SystemDisk};
+use super::{Disk, DiskPath, Metadata, Mode, OpenFile, Space, SystemDisk};
 use crate::data_directory::{ARCHIVE, IMAGE_NEW, IMAGE_PART, LOG, RESERVE, SPOOL};
 
 /// The reserve frees only this much more than a write needs, because another program may take it.
@@ -33,12 +32,16 @@ const TRY_EVERY: Duration = Duration::from_millis(200);
 const ROOM_BYTES_MIN: u64 = 1 << 20;
 const REFUSALS_MAX: u32 = 3;
 
-/// The machine's disk, with a reserve in one data directory.
+/// The machine's disk, encrypted or not, with a reserve in one data directory. It lies above the encryption, so that a write
+/// holds none of that layer's locks while it waits for room.
 #[derive(Debug)]
 pub struct ReserveDisk(Arc<Reserve>);
 
 #[derive(derive_more::Debug)]
 struct Reserve {
+    /// The disk through which the content of files passes.
+    #[debug(skip)]
+    below: Arc<dyn Disk>,
     /// The data directory, as it was given and without links.
     roots: [PathBuf; 2],
     /// The bytes that the file holds. It changes only under this lock.
@@ -72,12 +75,13 @@ impl ReserveDisk {
     /// Takes over the reserve of a data directory that this process has locked, and fills it as far as there is room. A write that finds
     /// no room waits for as long as `may_wait` says so.
     pub fn open(
-        directory: &Path,
+        directory: &DiskPath,
         may_wait: impl Fn() -> bool + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let held = SystemDisk.metadata(&directory.join(RESERVE));
         let disk = Self(Arc::new(Reserve {
-            roots: [directory.to_owned(), SystemDisk.canonicalize(directory)?],
+            below: Arc::clone(directory.disk()),
+            roots: [directory.to_path_buf(), SystemDisk.canonicalize(directory)?],
             held: Mutex::new(held.map_or(0, |it| it.allocated)),
             may_wait: Box::new(may_wait),
         }));
@@ -208,9 +212,9 @@ fn is_full(error: &io::Error) -> bool {
 impl Disk for ReserveDisk {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
         if !mode.writes || !self.0.covers(path) {
-            return SystemDisk.open(path, mode);
+            return self.0.below.open(path, mode);
         }
-        let file = self.0.repeat(0, || SystemDisk.open(path, mode))?;
+        let file = self.0.repeat(0, || self.0.below.open(path, mode))?;
         let is_image = path.ends_with(IMAGE_PART) || path.ends_with(IMAGE_NEW);
         let kind = match (is_image, mode.may_fail) {
             (true, _) => Kind::Image,
@@ -222,7 +226,7 @@ impl Disk for ReserveDisk {
 
     /// A file in the log's directory holds a transaction that the log has accepted, and must not fail.
     fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        let make = || SystemDisk.temporary_file(directory);
+        let make = || self.0.below.temporary_file(directory);
         Ok(match self.0.inside(directory) {
             Some(inside) if inside == Path::new(LOG) => {
                 self.guard(self.0.repeat(0, make)?, Kind::Essential)
@@ -230,6 +234,10 @@ impl Disk for ReserveDisk {
             Some(_) => self.guard(make()?, Kind::Temporary),
             None => make()?,
         })
+    }
+
+    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        self.0.below.metadata(path)
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
@@ -299,18 +307,40 @@ impl OpenFile for Guarded {
         self.file.system_file()
     }
 
+    fn key_id(&self) -> Option<u128> {
+        self.file.key_id()
+    }
+
+    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.file.read_at(into, offset)
+    }
+
+    fn set_len(&self, size: u64) -> io::Result<()> {
+        self.write(0, || self.file.set_len(size))
+    }
+
+    fn metadata(&self) -> io::Result<Metadata> {
+        self.file.metadata()
+    }
+
+    fn try_share_blocks(&self, from: &dyn OpenFile) -> bool {
+        self.file.try_share_blocks(from)
+    }
+
+    fn try_allocate(&self, bytes: u64) -> io::Result<bool> {
+        self.file.try_allocate(bytes)
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.admit(bytes.len())?;
-        let write = || FileExt::write_all_at(self.system_file(), bytes, offset);
-        self.write(bytes.len(), write)
+        self.write(bytes.len(), || self.file.write_all_at(bytes, offset))
     }
 
     /// Continues behind the part that a full disk has taken.
     fn append(&self, mut bytes: &[u8]) -> io::Result<()> {
         self.admit(bytes.len())?;
         while !bytes.is_empty() {
-            let write = || self.system_file().write(bytes);
-            match self.write(bytes.len(), write) {
+            match self.write(bytes.len(), || self.file.append_some(bytes)) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(written) => bytes = &bytes[written..],
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}

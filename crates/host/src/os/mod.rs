@@ -1,6 +1,6 @@
 //! What only Linux has, with a fallback for macOS and other Unix systems.
 //!
-//! Two such things lie elsewhere: the engine's `write_back`, which needs `unsafe`, and the program's allocator.
+//! Three such things lie elsewhere: the engine's `write_back` and `paged_view`, which need `unsafe`, and the program's allocator.
 //! `.ci/macos` compiles this module by itself, so it may use only `std` and `rustix`.
 //!
 //! Trap: on macOS, `fsync` leaves data in the drive's cache. [`std::fs::File::sync_all`] and `sync_data` flush that too, so

@@ -11,7 +11,7 @@ const READ_WAIT: Duration = Duration::from_secs(60);
 
 /// Returns a line for each moved or hidden database. It reads a temporary copy of the catalogue, because opening writes.
 pub(super) fn explain(databases: &DiskPath) -> anyhow::Result<Vec<String>> {
-    let copy = TempDir::new()?;
+    let copy = TempDir::with_prefix_in(".tmp", &databases.with_path(std::env::temp_dir()))?;
     for file in databases.join(LocalId::CATALOGUE.to_string()).list()? {
         file.copy(&copy.path().join(file.name()))?;
     }

@@ -18,6 +18,17 @@ pub const CLUSTER_SECRET: &str = "cluster-secret";
 pub const REPLICA_SECRET: &str = "replica-secret";
 /// The key that encrypts the backup. Only the voters of a cluster with a backup have it.
 pub const BACKUP_KEY: &str = "backup.key";
+/// The key that encrypts the node's data directory, if the cluster has such keys.
+pub const DATA_KEY: &str = "data.key";
+
+/// Uses the data key in this folder, if it has one and no other is set. One that may be there but cannot be seen counts too.
+#[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
+pub(super) fn fill_in_data_key(config: &mut Config, folder: &Path) {
+    let file = folder.join(DATA_KEY);
+    if !config.has_data_key() && file.try_exists().unwrap_or(true) {
+        config.data_key_file = Some(file);
+    }
+}
 
 /// Uses the files of this folder for the settings that are not set individually.
 #[allow(
@@ -39,6 +50,7 @@ pub(super) fn fill_in(config: &mut Config, folder: &Path) {
     if config.archive_key.is_none() && config.archive.as_deref().is_some_and(BackupStore::is_url) {
         config.archive_key = file(BACKUP_KEY).filter(|file| file.exists());
     }
+    fill_in_data_key(config, folder);
     if !config.has_replica_secret() {
         config.replica_secret_file = file(REPLICA_SECRET).filter(|file| file.exists());
     }

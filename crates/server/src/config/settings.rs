@@ -84,6 +84,19 @@ settings! {
     #[arg(long, env = "TIDEMARK_DATA", value_name = "DIR")]
     data: PathBuf => data: PathBuf = PathBuf::from("data");
 
+    /// File of this node's key, which encrypts its directory
+    ///
+    /// It has 64 hexadecimal digits a line. The first key is used, and the others are former ones. A directory that is not yet
+    /// encrypted is encrypted at the start. The default is the systemd credential data.key, or that file in --credentials.
+    #[arg(long, env = "TIDEMARK_DATA_KEY_FILE", value_name = "FILE")]
+    data_key_file: PathBuf => data_key_file: Option<PathBuf> = None;
+
+    /// Shell command that prints the content of that file
+    ///
+    /// It runs once, at the start, and has a minute.
+    #[arg(long, env = "TIDEMARK_DATA_KEY_COMMAND", value_name = "COMMAND", hide_short_help = true)]
+    data_key_command: String => data_key_command: Option<String> = None;
+
     /// Address to listen on [default: 127.0.0.1:8787]
     ///
     /// Port 0 takes any free port.

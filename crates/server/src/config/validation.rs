@@ -89,6 +89,13 @@ pub(crate) enum Problem {
     Ratio { got: f64 },
     #[error("{setting} and {setting}-file are both set: keep one")]
     TwoSecrets { setting: &'static str },
+    #[error("data-key-file and data-key-command are both set: keep one")]
+    TwoDataKeys,
+    #[error(
+        "archive: names a folder, but a node with a data key keeps its history in its data directory, beside the wrapped key: \
+         move the folder to `archive` there, or link or mount it there"
+    )]
+    HistoryApartFromKey,
     #[error("{setting}: is set, and archive names no place for a copy, such as s3://BUCKET/PREFIX")]
     NoStore { setting: &'static str },
     #[error("archive-jurisdiction: '{name}' is none of {known}")]
@@ -121,6 +128,10 @@ impl Config {
 
     pub(crate) fn has_replica_secret(&self) -> bool {
         self.replica_secret.is_some() || self.replica_secret_file.is_some()
+    }
+
+    pub(crate) fn has_data_key(&self) -> bool {
+        self.data_key_file.is_some() || self.data_key_command.is_some()
     }
 
     /// Whether clients need no token.
@@ -215,6 +226,16 @@ impl Config {
         }
         if role == Role::Primary && self.has_replica_secret() && !self.has_cluster_secret() {
             problems.push(Problem::ReplicaSecretAlone);
+        }
+        if self.data_key_file.is_some() && self.data_key_command.is_some() {
+            problems.push(Problem::TwoDataKeys);
+        }
+        let is_folder = self
+            .archive
+            .as_deref()
+            .is_some_and(|it| !BackupStore::is_url(it));
+        if role == Role::Primary && is_folder && self.has_data_key() {
+            problems.push(Problem::HistoryApartFromKey);
         }
         self.validate_archive(&mut problems);
         if let Some(url) = &self.otlp_endpoint {

@@ -40,6 +40,9 @@ struct Args {
     /// What may happen to disks, besides being slow
     #[arg(long, value_name = "FAULT", value_delimiter = ',', num_args = 0..)]
     disk_faults: Vec<DiskFault>,
+    /// Have each node encrypt its files
+    #[arg(long)]
+    keys: bool,
     /// Go on after a violation
     #[arg(long)]
     keep_going: bool,
@@ -86,6 +89,7 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         changes: args.changes,
         broken: args.broken.clone(),
         disk_faults: args.disk_faults.clone(),
+        keys: args.keys,
         work: args.work.map(Duration::from_secs),
         forgetful: args.forgetful,
         failovers: args.failovers,
@@ -125,6 +129,7 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         command.args(["--once", "--seed", &seed.to_string()]);
         command.args(args.cells.then_some("--cells"));
         command.args(args.changes.then_some("--changes"));
+        command.args(args.keys.then_some("--keys"));
         command.arg("--disk-faults").args(&disk_faults);
         for point in &args.broken {
             command.args(["--break", point]);
@@ -153,9 +158,10 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
             writeln!(out, "{shown}\nVIOLATION, seed {seed}: {violation}")?;
             let cells = if args.cells { " --cells" } else { "" };
             let changes = if args.changes { " --changes" } else { "" };
+            let keys = if args.keys { " --keys" } else { "" };
             writeln!(
                 out,
-                "replay: tidemark-sim --once --seed {seed}{cells}{changes} --disk-faults {}",
+                "replay: tidemark-sim --once --seed {seed}{cells}{changes}{keys} --disk-faults {}",
                 disk_faults.join(",")
             )?;
             if !args.keep_going {

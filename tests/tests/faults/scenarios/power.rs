@@ -34,6 +34,10 @@ async fn nodes_whose_power_fails_lose_nothing_that_was_acknowledged() {
     let seed = Seed::of("nodes_whose_power_fails_lose_nothing_that_was_acknowledged");
     let mut random = seed.stream(0);
     let mut powered = PoweredCell::start(PROGRAM, LAYOUT).await;
+    // A majority has keys, so that encrypted files alone may have an acknowledged write.
+    for voter in &mut powered.cell.voters[1..] {
+        voter.restart_with_key().await;
+    }
     let mut workload = Workload::start(&powered.cell, seed, LOAD).await;
     let mut lost = Lost::default();
     for round in 0..rounds(4) {

@@ -78,7 +78,7 @@ fn each_container_has_the_certificate_of_its_name() {
 
 #[test]
 fn unit_hands_a_node_all_files_of_its_folder() {
-    let (_home, dir) = made("--primary ENAM=db-1.example --backup s3://backups/tidemark");
+    let (_home, dir) = made("--primary ENAM=db-1.example --backup s3://backups/tidemark --encrypt");
     let folder = std::fs::read_dir(dir.join("nodes/db-1.example")).expect("a folder");
     let files = folder.map(|file| file.expect("a file").file_name());
     let files: BTreeSet<_> = files

@@ -382,15 +382,13 @@ async fn execute(
     let read = spawn_blocking(move || {
         let (spooled, file) = encoding::in_utf_8(file, &spool)?;
         let warning = cut_off::check(&file, spooled.bytes())?;
-        let to_map = file.to_map().and_then(|it| it.try_clone_to_owned());
-        let to_map = to_map.map_err(|error| encoding::unreadable(&error))?;
-        Ok::<_, Failure>((spooled, to_map.into(), warning))
+        Ok::<_, Failure>((spooled, file, warning))
     });
     let (spooled, file, warning) = read.await.expect("reading a file does not panic")?;
     if let Some(warning) = warning {
         warn(warning);
     }
-    let import = Operation::Import(database, file);
+    let import = Operation::Import(database, Arc::new(file));
     let answer = caller
         .run(import, Deadline::after(deadline), Some(request))
         .await?;

@@ -282,7 +282,7 @@ impl PageStore {
             }
         };
         let slot = if let Some(slot) = self.free_slots.pop() {
-            file.bytes_mut().as_chunks_mut().0[slot as usize] = *content;
+            file.overwrite(slot as usize * PAGE_SIZE, content)?;
             slot
         } else {
             let slot = u32::try_from(file.bytes().len() / PAGE_SIZE).map_err(io::Error::other)?;

@@ -1,0 +1,194 @@
+//! A disk that encrypts the content of files on another disk. Their names, sizes and times stay visible.
+
+use std::collections::HashMap;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tidemark_host::data_directory::{IDENTITY, LISTEN, LOCK, RESERVE, SPOOL};
+use tidemark_host::{Disk, DiskPath, Metadata, Mode, OpenFile, SlowDisk, Space};
+
+use crate::DataKey;
+use crate::cipher::{Cipher, MAGIC, Nonce};
+use crate::file::{EncryptedFile, Shared, content_size};
+use crate::keys::random;
+
+/// These are read without the key, and have nothing of a database.
+const PLAIN: [&str; 4] = [IDENTITY, LISTEN, LOCK, RESERVE];
+/// [`find_encrypted_file`] looks at so many files at most.
+const SAMPLE: usize = 16;
+
+/// Encrypts all that is written through it. A process must have only one for a directory that it writes to.
+#[derive(derive_more::Debug)]
+#[debug("EncryptedDisk")]
+pub struct EncryptedDisk {
+    below: Arc<dyn Disk>,
+    cipher: Arc<Cipher>,
+    open: Mutex<OpenFiles>,
+}
+
+struct OpenFiles {
+    /// By device and inode, because a file may be renamed while it is open.
+    shared: HashMap<(u64, u64), Weak<Shared>>,
+    /// Closed files are forgotten when there are this many entries.
+    sweep_at: usize,
+    /// It begins at random, and counts in the half that the numbers of sectors leave alone.
+    last_nonce: u128,
+}
+
+impl EncryptedDisk {
+    /// Returns the same path on a new disk, which encrypts with this key.
+    pub fn over(path: &DiskPath, key: &DataKey) -> DiskPath {
+        let disk = Self {
+            below: Arc::clone(path.disk()),
+            cipher: Arc::new(Cipher::new(key)),
+            open: Mutex::new(OpenFiles {
+                shared: HashMap::new(),
+                sweep_at: 0,
+                last_nonce: u128::from_le_bytes(random()),
+            }),
+        };
+        DiskPath::new(Arc::new(disk), path.to_path_buf())
+    }
+
+    fn encrypting(&self, file: Arc<dyn OpenFile>) -> io::Result<Arc<dyn OpenFile>> {
+        let seen = file.system_file().metadata()?;
+        if !seen.is_file() {
+            return Ok(file);
+        }
+        let shared = self.open.lock().share((seen.dev(), seen.ino()));
+        let cipher = Arc::clone(&self.cipher);
+        Ok(Arc::new(EncryptedFile::new(shared, cipher, file)))
+    }
+}
+
+impl OpenFiles {
+    fn share(&mut self, inode: (u64, u64)) -> Arc<Shared> {
+        if let Some(shared) = self.shared.get(&inode).and_then(Weak::upgrade) {
+            return shared;
+        }
+        if self.shared.len() >= self.sweep_at {
+            self.shared.retain(|_, shared| shared.strong_count() > 0);
+            self.sweep_at = 2 * self.shared.len() + 64;
+        }
+        self.last_nonce = self.last_nonce.wrapping_add(1 << 64);
+        let shared = Arc::new(Shared::new(Nonce(self.last_nonce)));
+        self.shared.insert(inode, Arc::downgrade(&shared));
+        shared
+    }
+}
+
+pub(crate) fn stays_plain(path: &Path) -> bool {
+    let name = path.file_name().and_then(|it| it.to_str());
+    name.is_some_and(|name| PLAIN.contains(&name.strip_suffix(".new").unwrap_or(name)))
+}
+
+/// Whether some key has encrypted this file, which is on a plain disk.
+pub(crate) fn has_header(path: &DiskPath) -> io::Result<bool> {
+    let mut magic = [0; MAGIC.len()];
+    path.open()?.fill_at(&mut magic, 0)?;
+    Ok(magic == MAGIC)
+}
+
+/// Looks at a few files in and below a folder on a plain disk, and returns one that is encrypted. It passes over what it cannot
+/// read, and over the spool, whose bytes clients choose. This keeps encrypted files that have lost their key from being taken for damaged ones.
+pub fn find_encrypted_file(folder: &DiskPath) -> Option<DiskPath> {
+    let (mut paths, mut files) = (vec![(folder.clone(), 0)], 0);
+    while let Some((path, depth)) = paths.pop().filter(|_| files < SAMPLE) {
+        if path.is_file() {
+            files += 1;
+            if has_header(&path).unwrap_or(false) {
+                return Some(path);
+            }
+        } else if depth < 3 && path.name() != SPOOL {
+            let inside = path.list().unwrap_or_default();
+            paths.extend(inside.into_iter().map(|it| (it, depth + 1)));
+        }
+    }
+    None
+}
+
+impl Disk for EncryptedDisk {
+    fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
+        if stays_plain(path) {
+            return self.below.open(path, mode);
+        }
+        // An append rewrites the last block. An emptied file keeps its header, since a crash could pair a new one with old content.
+        let below = Mode {
+            appends: false,
+            truncates: false,
+            ..mode
+        };
+        let file = self.encrypting(self.below.open(path, below)?)?;
+        if mode.truncates {
+            file.set_len(0)?;
+        }
+        Ok(file)
+    }
+
+    fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        self.encrypting(self.below.temporary_file(directory)?)
+    }
+
+    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        let mut seen = self.below.metadata(path)?;
+        if seen.is_file && !stays_plain(path) {
+            seen.size = content_size(seen.size);
+        }
+        Ok(seen)
+    }
+
+    fn temporary_dir(&self, directory: &Path, prefix: &str) -> io::Result<PathBuf> {
+        self.below.temporary_dir(directory, prefix)
+    }
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        self.below.list(directory)
+    }
+
+    fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {
+        self.below.canonicalize(path)
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.below.create_dir(path)
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.below.create_dir_all(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.below.rename(from, to)
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.below.hard_link(from, to)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.below.remove_file(path)
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.below.remove_dir(path)
+    }
+
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.below.remove_dir_all(path)
+    }
+
+    fn space(&self, path: &Path) -> io::Result<Space> {
+        self.below.space(path)
+    }
+
+    fn try_sync_file_system(&self, path: &Path) -> io::Result<bool> {
+        self.below.try_sync_file_system(path)
+    }
+
+    fn slow(self: Arc<Self>) -> Option<Arc<dyn SlowDisk>> {
+        Arc::clone(&self.below).slow()
+    }
+}

@@ -1,0 +1,305 @@
+//! An encrypted file: a header, the content in blocks, and one block of padding.
+//!
+//! A crash leaves of it what it would leave of a plain file, for these reasons:
+//!
+//! - A write changes only the blocks that it touches. A block lies within a sector of the disk, so it is old or new, and both
+//!   have the same bytes outside of the write.
+//! - The padding makes the file cover its last block at any length. So the length needs no field, and changes as atomically
+//!   as the file's.
+//! - A block that never reached the disk has zeros, and reads as zeros.
+//! - The header is written once, before the first content, and the first sync covers it. So a file without a header was never
+//!   synced, or is damaged. It reads as zeros.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use tidemark_host::{Metadata, OpenFile};
+
+use crate::cipher::{BLOCK, Cipher, HEADER, Nonce, SECTOR};
+
+/// What a file with content takes besides.
+pub(crate) const OVERHEAD: u64 = (HEADER + BLOCK) as u64;
+/// Reads and writes go through a buffer of at most this size.
+const PIECE: usize = 256 << 10;
+
+/// Returns the length of the content of a file that has this size on the disk.
+pub(crate) fn content_size(stored: u64) -> u64 {
+    stored.saturating_sub(OVERHEAD)
+}
+
+/// What all handles of a file have in common.
+pub(crate) struct Shared {
+    /// Held for any change.
+    changing: Mutex<()>,
+    /// The nonce, once the header was read. A write of a part of a block holds this exclusively: a read beside it could see
+    /// half of the block's new bytes, which would garble those that stay.
+    nonce: RwLock<Option<Nonce>>,
+    /// The nonce that the file gets if it has no header.
+    fresh: Nonce,
+    /// The content has at least this length. It changes only under `changing`.
+    length: AtomicU64,
+}
+
+impl Shared {
+    pub(crate) fn new(fresh: Nonce) -> Self {
+        Self {
+            changing: Mutex::default(),
+            nonce: RwLock::default(),
+            fresh,
+            length: AtomicU64::new(0),
+        }
+    }
+}
+
+pub(crate) struct EncryptedFile {
+    /// It is dropped before the handle, after which another file may get the inode.
+    shared: Arc<Shared>,
+    cipher: Arc<Cipher>,
+    below: Arc<dyn OpenFile>,
+}
+
+/// Proves that no other thread changes the file.
+type Changing<'f> = MutexGuard<'f, ()>;
+
+/// Returns how far `offset` lies behind the last multiple of `unit`.
+fn past(offset: u64, unit: usize) -> usize {
+    usize::try_from(offset % unit as u64).expect("less than the unit")
+}
+
+fn at_most(limit: u64, wanted: usize) -> usize {
+    usize::try_from(limit).map_or(wanted, |limit| limit.min(wanted))
+}
+
+impl EncryptedFile {
+    pub(crate) fn new(shared: Arc<Shared>, cipher: Arc<Cipher>, below: Arc<dyn OpenFile>) -> Self {
+        Self {
+            shared,
+            cipher,
+            below,
+        }
+    }
+
+    /// Returns the length of the content, or a smaller number that is at least `needed`.
+    fn length(&self, needed: u64, changing: Option<&Changing<'_>>) -> io::Result<u64> {
+        let known = self.shared.length.load(SeqCst);
+        if known >= needed {
+            return Ok(known);
+        }
+        // A read waits for no write.
+        let lock = changing.map_or_else(|| self.shared.changing.try_lock(), |_| None);
+        let length = self.metadata()?.size;
+        if changing.is_some() || lock.is_some() {
+            self.shared.length.store(length, SeqCst);
+        }
+        Ok(length)
+    }
+
+    /// Reads stored bytes until `into` is full or the file ends.
+    fn fill_stored(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        let mut done = 0;
+        while done < into.len() {
+            match self.below.read_at(&mut into[done..], offset + done as u64) {
+                Ok(0) => break,
+                Ok(read) => done += read,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(done)
+    }
+
+    fn nonce(&self) -> io::Result<Option<Nonce>> {
+        if let Some(nonce) = *self.shared.nonce.read() {
+            return Ok(Some(nonce));
+        }
+        let (mut nonce, mut header) = (self.shared.nonce.write(), [0; HEADER]);
+        self.fill_stored(&mut header, 0)?;
+        *nonce = nonce.or_else(|| self.cipher.read_header(&header));
+        Ok(*nonce)
+    }
+
+    /// Gives the file a header, unless it has one.
+    fn nonce_to_write(&self, _: &Changing<'_>) -> io::Result<Nonce> {
+        if let Some(nonce) = self.nonce()? {
+            return Ok(nonce);
+        }
+        let stored = self.below.metadata()?.size;
+        if stored > HEADER as u64 {
+            // The content has read as zeros, and must go on doing so under the new header.
+            self.below.set_len(0)?;
+            self.below.set_len(stored)?;
+            self.below.sync_all()?;
+        }
+        let nonce = self.shared.fresh;
+        self.below.write_all_at(&self.cipher.header(nonce), 0)?;
+        *self.shared.nonce.write() = Some(nonce);
+        Ok(nonce)
+    }
+
+    /// Reads whole blocks from the start of a sector. Returns fewer bytes only if the file was cut meanwhile.
+    fn read_blocks(&self, nonce: Nonce, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        let no_rewrite = self.shared.nonce.read();
+        let read = self.fill_stored(into, HEADER as u64 + offset)? / BLOCK * BLOCK;
+        drop(no_rewrite);
+        (self.cipher).decrypt(nonce, offset / SECTOR as u64, &mut into[..read]);
+        Ok(read)
+    }
+
+    /// Reads bytes that the content has.
+    fn read_piece(&self, nonce: Nonce, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        let before = past(offset, SECTOR);
+        if before == 0 && into.len().is_multiple_of(BLOCK) {
+            return self.read_blocks(nonce, into, offset);
+        }
+        let mut blocks = vec![0; (before + into.len()).next_multiple_of(BLOCK)];
+        let read = self.read_blocks(nonce, &mut blocks, offset - before as u64)?;
+        let read = read.saturating_sub(before).min(into.len());
+        into[..read].copy_from_slice(&blocks[before..before + read]);
+        Ok(read)
+    }
+
+    fn write_piece(&self, bytes: &[u8], offset: u64, changing: &Changing<'_>) -> io::Result<()> {
+        let (nonce, end) = (self.nonce_to_write(changing)?, offset + bytes.len() as u64);
+        let length = self.length(end.next_multiple_of(BLOCK as u64), Some(changing))?;
+        // The buffer begins with the sector, and is written from the first block that changes.
+        let (from, kept) = (past(offset, SECTOR), past(offset, BLOCK));
+        let (sector, to) = (offset - from as u64, from + bytes.len());
+        let blocks = to.next_multiple_of(BLOCK);
+        let mut buffer = vec![0; to + BLOCK];
+        let before = at_most(length.saturating_sub(offset - kept as u64), kept);
+        let after = at_most(length.saturating_sub(end), blocks - to);
+        for (start, count) in [(from - kept, before), (to, after)] {
+            if count > 0 {
+                self.read_piece(nonce, &mut buffer[start..][..count], sector + start as u64)?;
+            }
+        }
+        buffer[from..to].copy_from_slice(bytes);
+        (self.cipher).encrypt(nonce, sector / SECTOR as u64, &mut buffer[..blocks]);
+        let stored = &buffer[from - kept..if end > length { to + BLOCK } else { blocks }];
+        let _no_read = (before + after > 0).then(|| self.shared.nonce.write());
+        (self.below).write_all_at(stored, HEADER as u64 + offset - kept as u64)?;
+        self.shared.length.fetch_max(end, SeqCst);
+        Ok(())
+    }
+
+    fn write(&self, mut bytes: &[u8], mut offset: u64, changing: &Changing<'_>) -> io::Result<()> {
+        if !bytes.is_empty() {
+            self.clear_padding(offset, changing)?;
+        }
+        while !bytes.is_empty() {
+            let (piece, rest) = bytes.split_at(bytes.len().min(PIECE - past(offset, SECTOR)));
+            self.write_piece(piece, offset, changing)?;
+            (bytes, offset) = (rest, offset + piece.len() as u64);
+        }
+        Ok(())
+    }
+
+    /// Prepares a hole that ends at `offset`. The padding of a file that was cut still has old content.
+    fn clear_padding(&self, offset: u64, changing: &Changing<'_>) -> io::Result<()> {
+        let length = self.length(offset, Some(changing))?;
+        let clean = (length + BLOCK as u64).next_multiple_of(BLOCK as u64);
+        let zeros = at_most(clean.min(offset).saturating_sub(length), 2 * BLOCK);
+        match zeros {
+            0 => Ok(()),
+            _ => self.write_piece(&[0; 2 * BLOCK][..zeros], length, changing),
+        }
+    }
+
+    fn resize(&self, size: u64, changing: &Changing<'_>) -> io::Result<()> {
+        self.shared.length.store(0, SeqCst);
+        if size == 0 {
+            let stored = self.below.metadata()?.size;
+            return self.below.set_len(stored.min(HEADER as u64));
+        }
+        self.clear_padding(size, changing)?;
+        self.shared.length.store(0, SeqCst);
+        self.below.set_len(size + OVERHEAD)
+    }
+}
+
+impl OpenFile for EncryptedFile {
+    fn system_file(&self) -> &File {
+        self.below.system_file()
+    }
+
+    fn key_id(&self) -> Option<u128> {
+        Some(u128::from_le_bytes(self.cipher.proof(Nonce(0))))
+    }
+
+    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        let length = self.length(offset.saturating_add(into.len() as u64), None)?;
+        let wanted = at_most(length.saturating_sub(offset), into.len());
+        let Some(nonce) = self.nonce()? else {
+            into[..wanted].fill(0);
+            return Ok(wanted);
+        };
+        let mut done = 0;
+        for piece in into[..wanted].chunks_mut(PIECE) {
+            let read = self.read_piece(nonce, piece, offset + done as u64)?;
+            done += read;
+            if read < piece.len() {
+                break;
+            }
+        }
+        Ok(done)
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write(bytes, offset, &self.shared.changing.lock())
+    }
+
+    fn append(&self, bytes: &[u8]) -> io::Result<()> {
+        self.append_some(bytes).map(drop)
+    }
+
+    /// Appends all, or nothing.
+    fn append_some(&self, bytes: &[u8]) -> io::Result<usize> {
+        let changing = self.shared.changing.lock();
+        let end = self.length(u64::MAX, Some(&changing))?;
+        if let Err(error) = self.write(bytes, end, &changing) {
+            self.resize(end, &changing)?;
+            return Err(error);
+        }
+        Ok(bytes.len())
+    }
+
+    fn set_len(&self, size: u64) -> io::Result<()> {
+        self.resize(size, &self.shared.changing.lock())
+    }
+
+    fn metadata(&self) -> io::Result<Metadata> {
+        let seen = self.below.metadata()?;
+        let size = content_size(seen.size);
+        Ok(Metadata { size, ..seen })
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.below.sync_all()
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.below.sync_data()
+    }
+
+    fn try_lock(&self) -> Result<(), TryLockError> {
+        self.below.try_lock()
+    }
+
+    /// The header is shared too, so both files have one nonce from then on.
+    fn try_share_blocks(&self, from: &dyn OpenFile) -> bool {
+        let _changing = self.shared.changing.lock();
+        let mut nonce = self.shared.nonce.write();
+        *nonce = None;
+        from.key_id() == self.key_id() && self.below.try_share_blocks(from.system_file())
+    }
+
+    fn try_allocate(&self, bytes: u64) -> io::Result<bool> {
+        self.below.try_allocate(bytes + OVERHEAD)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,162 @@
+#![allow(clippy::unwrap_used)]
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use tidemark_host::{DiskPath, Mode, TempDir};
+
+use super::*;
+use crate::{DataKey, EncryptedDisk};
+
+/// One file, as the machine has it and as a node sees it.
+struct Both {
+    stored: DiskPath,
+    key: DataKey,
+    _home: TempDir,
+}
+
+impl Both {
+    fn new() -> Self {
+        let home = TempDir::new().unwrap();
+        Self {
+            stored: home.path().join("file"),
+            key: DataKey::generate(),
+            _home: home,
+        }
+    }
+
+    /// Each call stands for a new process.
+    fn seen(&self) -> DiskPath {
+        EncryptedDisk::over(&self.stored, &self.key)
+    }
+}
+
+fn bytes(random: &mut fastrand::Rng, length_max: usize) -> Vec<u8> {
+    let length = random.usize(1..=length_max);
+    Vec::from_iter((0..length).map(|_| random.u8(1..)))
+}
+
+#[test]
+fn it_behaves_like_a_plain_file_through_any_handles() {
+    for seed in 0..60 {
+        let (mut random, both) = (fastrand::Rng::with_seed(seed), Both::new());
+        let scale = [40, 1500, 2 * PIECE][[0, 0, 1, 1, 1, 2][random.usize(..6)]];
+        let paths = [both.stored.with_file_name("plain"), both.seen()];
+        let mut handles = Vec::new();
+        for _ in 0..if scale > PIECE { 15 } else { 150 } {
+            let (offset, content) = (random.usize(..2 * scale) as u64, bytes(&mut random, scale));
+            let step = if handles.is_empty() {
+                0
+            } else {
+                random.u8(..12)
+            };
+            let mode = match step {
+                0 => Some(Mode::CREATE),
+                1 => Some(Mode::WRITE),
+                _ => None,
+            };
+            handles.extend(mode.map(|mode| paths.each_ref().map(|it| it.open_with(mode).unwrap())));
+            let files = &handles[random.usize(..handles.len())];
+            let read = [0, 1].map(|at| {
+                match step {
+                    2..4 => files[at].set_len(offset),
+                    4..6 => paths[at].open_with(Mode::APPEND).unwrap().append(&content),
+                    6..10 => files[at].write_all_at(&content, offset),
+                    _ => Ok(()),
+                }
+                .unwrap();
+                let mut part = vec![9; content.len()];
+                let read = files[at].fill_at(&mut part, offset / 2).unwrap();
+                (part[..read].to_vec(), paths[at].size().unwrap())
+            });
+            assert!(read[0] == read[1], "seed {seed}");
+            assert!(
+                paths[0].read().unwrap() == both.seen().read().unwrap(),
+                "seed {seed}"
+            );
+        }
+    }
+}
+
+#[test]
+fn equal_content_is_stored_differently_in_each_place_and_file() {
+    let both = Both::new();
+    let paths = [both.seen(), both.seen().with_file_name("other")];
+    let mut blocks = std::collections::HashSet::new();
+    for path in paths {
+        path.write([0; 8192]).unwrap();
+        let stored = both.stored.with_path(&path).read().unwrap();
+        blocks.extend(stored[HEADER..][..8192].chunks(BLOCK).map(<[u8]>::to_vec));
+    }
+    assert_eq!(blocks.len(), 2 * 8192 / BLOCK);
+}
+
+#[test]
+fn torn_write_changes_no_byte_outside_of_it() {
+    let mut random = fastrand::Rng::with_seed(2);
+    for _ in 0..500 {
+        let (both, old) = (Both::new(), bytes(&mut random, 1500));
+        both.seen().write(&old).unwrap();
+        let mut torn = both.stored.read().unwrap();
+        let (offset, new) = (random.usize(..=old.len()), bytes(&mut random, 1500));
+        let file = both.seen().open_with(Mode::WRITE).unwrap();
+        file.write_all_at(&new, offset as u64).unwrap();
+        let after = both.stored.read().unwrap();
+        let length = random.usize(torn.len()..=after.len());
+        torn.resize(after.len(), 0);
+        for (sector, written) in torn.chunks_mut(SECTOR).zip(after.chunks(SECTOR)) {
+            if random.bool() {
+                sector.copy_from_slice(written);
+            }
+        }
+        both.stored.write(&torn[..length]).unwrap();
+        let left = both.seen().read().unwrap();
+        assert!(left.len() >= old.len());
+        for (at, byte) in left.iter().enumerate() {
+            let written = at.checked_sub(offset).and_then(|at| new.get(at));
+            assert!(byte == old.get(at).unwrap_or(&0) || Some(byte) == written);
+        }
+    }
+}
+
+#[test]
+fn file_whose_header_was_lost_has_zeros_before_and_after_a_write() {
+    let both = Both::new();
+    both.seen().write([7; 100]).unwrap();
+    let stored = both.stored.open_with(Mode::WRITE).unwrap();
+    stored.write_all_at(&[0; HEADER], 0).unwrap();
+    assert_eq!(both.seen().read().unwrap(), [0; 100]);
+    let file = both.seen().open_with(Mode::APPEND).unwrap();
+    file.append(&[1]).unwrap();
+    assert_eq!(both.seen().read().unwrap(), [&[0; 100][..], &[1]].concat());
+}
+
+#[test]
+fn read_beside_writes_to_the_same_block_sees_the_bytes_that_stay() {
+    let both = Both::new();
+    let (path, is_done) = (both.seen(), AtomicBool::new(false));
+    path.write(*b"stays...").unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let file = path.open_with(Mode::WRITE).unwrap();
+            (0..20_000_u32).for_each(|it| file.write_all_at(&it.to_le_bytes(), 8).unwrap());
+            is_done.store(true, Relaxed);
+        });
+        let (file, mut read) = (path.open().unwrap(), [0; 8]);
+        while !is_done.load(Relaxed) {
+            file.read_exact_at(&mut read, 0).unwrap();
+            assert_eq!(&read, b"stays...");
+        }
+    });
+}
+
+#[test]
+fn copy_is_readable_on_the_disk_that_it_was_made_on() {
+    let both = Both::new();
+    both.seen().write("content").unwrap();
+    let plain = both.stored.with_file_name("plain");
+    let other = EncryptedDisk::over(&plain.with_file_name("other"), &DataKey::generate());
+    for to in [both.seen().with_file_name("same"), other, plain] {
+        both.seen().copy(&to).unwrap();
+        assert_eq!(to.read().unwrap(), b"content");
+    }
+}

@@ -1,0 +1,324 @@
+//! Whether a data directory is encrypted, and with which key.
+//!
+//! Two lines of `node.toml` say so, and stay plain. They are durable before the first encrypted file is written. A release without
+//! encryption refuses the file, and shows the first of these lines with its comment.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::path::Path;
+
+use anyhow::{Context as _, bail, ensure};
+use serde::Deserialize;
+use tidemark_encryption::{
+    DataKey, EncryptedDisk, NodeKeys, PlainFiles, WrappedKey, find_encrypted_file,
+};
+use tidemark_host::data_directory::{ARCHIVE, IDENTITY};
+use tidemark_host::{DiskPath, if_there};
+use tracing::{info, warn};
+
+use crate::node_keys;
+
+/// The content of `node.toml`.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct NodeFile {
+    /// The lines of the identity. A recovery writes none.
+    pub(crate) identity: String,
+    record: Option<Record>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Record {
+    encrypted: Extent,
+    wrapped_key: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Extent {
+    /// Some files may still be plain, so nothing reads any.
+    Partly,
+    Wholly,
+}
+
+impl NodeFile {
+    /// Returns `None` if the directory has none.
+    pub(crate) fn read(directory: &DiskPath) -> anyhow::Result<Option<Self>> {
+        let path = directory.join(IDENTITY);
+        let text = if_there(path.read_to_string());
+        let text = text.with_context(|| format!("cannot read '{path}'"))?;
+        let file = text.as_deref().map(Self::parse).transpose();
+        file.with_context(|| format!("cannot understand '{path}'"))
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self, toml::de::Error> {
+        let is_of_record =
+            |line: &&str| line.starts_with("encrypted") || line.starts_with("wrapped-key");
+        let (record, identity): (String, String) =
+            text.split_inclusive('\n').partition(is_of_record);
+        let record = (!record.is_empty()).then(|| toml::from_str(&record));
+        Ok(Self {
+            identity,
+            record: record.transpose()?,
+        })
+    }
+
+    /// Whether a recovery has written it, so that the node has no identity yet.
+    pub(crate) fn awaits_identity(&self) -> bool {
+        self.record.is_some() && self.identity.is_empty()
+    }
+
+    pub(crate) fn write(&self, directory: &DiskPath) -> anyhow::Result<()> {
+        let (path, mut text) = (directory.join(IDENTITY), self.identity.clone());
+        if let Some(record) = &self.record {
+            if !text.is_empty() && !text.ends_with('\n') {
+                text.push('\n');
+            }
+            let extent = format!("{:?}", record.encrypted).to_lowercase();
+            text += &format!(
+                "encrypted = \"{extent}\" # This directory is encrypted. It needs its key, and a release that has --data-key-file.\n\
+                 wrapped-key = \"{}\" # Without this line, no key opens the files.\n",
+                record.wrapped_key
+            );
+        }
+        let written = path.replace(text.as_bytes());
+        written.with_context(|| format!("cannot write '{path}'"))
+    }
+
+    /// Returns the data key, unless the directory is plain. `flag` is what would give the keys.
+    fn unlock(
+        &self,
+        directory: &DiskPath,
+        keys: Option<&NodeKeys>,
+        flag: &str,
+    ) -> anyhow::Result<Option<DataKey>> {
+        let Some(record) = &self.record else {
+            return Ok(None);
+        };
+        let wrapped = WrappedKey(record.wrapped_key.clone());
+        let keys = keys.with_context(|| {
+            format!(
+                "'{directory}' is encrypted, and no key is given: name the key with the fingerprint {} in {flag}",
+                wrapped.fingerprint()
+            )
+        })?;
+        let key = keys.unwrap_key(&wrapped).with_context(|| {
+            format!("'{directory}' is encrypted, and {flag} does not open its {IDENTITY}")
+        })?;
+        Ok(Some(key))
+    }
+
+    fn set(&mut self, encrypted: Extent, key: &DataKey, keys: &NodeKeys) {
+        let WrappedKey(wrapped_key) = keys.wrap(key);
+        self.record = Some(Record {
+            encrypted,
+            wrapped_key,
+        });
+    }
+
+    fn is_partly_encrypted(&self) -> bool {
+        (self.record.as_ref()).is_some_and(|it| it.encrypted == Extent::Partly)
+    }
+}
+
+/// Fails if a folder has encrypted files, although no `node.toml` says so.
+fn check_plain(folder: &DiskPath) -> anyhow::Result<()> {
+    if let Some(file) = find_encrypted_file(folder) {
+        bail!(
+            "'{file}' is encrypted, and '{folder}' lacks the {IDENTITY} that has its wrapped key: use the whole data directory, or \
+             put that file back"
+        );
+    }
+    Ok(())
+}
+
+/// The keys of a node's directory, which it has locked.
+#[derive(Clone, Debug)]
+pub(crate) struct Encryption {
+    /// The directory on the plain disk.
+    plain: DiskPath,
+    /// The same on the disk that encrypts.
+    pub(super) encrypted: DiskPath,
+    key: DataKey,
+    keys: NodeKeys,
+}
+
+impl Encryption {
+    /// Checks the keys, and changes nothing. Returns `None` for a plain directory without keys.
+    pub(super) fn unlock(
+        plain: &DiskPath,
+        file: Option<&NodeFile>,
+        keys: Option<NodeKeys>,
+    ) -> anyhow::Result<Option<Self>> {
+        let key = match file.filter(|file| file.record.is_some()) {
+            Some(file) => file.unlock(plain, keys.as_ref(), "--data-key-file")?,
+            None => check_plain(plain).map(|()| None)?,
+        };
+        let Some(keys) = keys else { return Ok(None) };
+        ensure!(
+            tidemark_engine::CAN_MAP_ENCRYPTED_FILES,
+            "only a node on Linux can have a data key: use the system's encryption of the disk instead"
+        );
+        let key = key.unwrap_or_else(DataKey::generate);
+        Ok(Some(Self {
+            plain: plain.clone(),
+            encrypted: EncryptedDisk::over(plain, &key),
+            key,
+            keys,
+        }))
+    }
+
+    fn file(&self) -> anyhow::Result<NodeFile> {
+        NodeFile::read(&self.plain)?
+            .with_context(|| format!("'{}' has lost its {IDENTITY}", self.plain))
+    }
+
+    /// Encrypts the files that are plain, and has the first key wrap the data key. Blocks.
+    pub(crate) fn complete(&self, goes_on: impl FnMut() -> bool) -> anyhow::Result<()> {
+        let (mut file, directory) = (self.file()?, &self.plain);
+        if file.record.is_none() || file.is_partly_encrypted() {
+            let doing = || format!("encrypt '{directory}'");
+            let files = PlainFiles::of(directory).with_context(doing)?;
+            if files.count() > 0 {
+                file.set(Extent::Partly, &self.key, &self.keys);
+                file.write(directory)?;
+                let (bytes, files) = (files.bytes, files.count());
+                info!(
+                    files,
+                    bytes, "encrypting the data directory; the node serves after that"
+                );
+            }
+            files
+                .encrypt(&self.encrypted, goes_on)
+                .with_context(doing)?;
+            file.set(Extent::Wholly, &self.key, &self.keys);
+            file.write(directory)?;
+        }
+        let is_changed = self.wrap_with(&self.keys)?;
+        if !is_changed {
+            info!(key = %self.keys.fingerprint(), "the data directory is encrypted");
+        }
+        Ok(())
+    }
+
+    /// Returns whether another key has wrapped the data key before. A crash leaves the old wrapping or the new one.
+    fn wrap_with(&self, keys: &NodeKeys) -> anyhow::Result<bool> {
+        let (mut file, key) = (self.file()?, keys.fingerprint());
+        let wrapped = file.record.take().map(|it| WrappedKey(it.wrapped_key));
+        if wrapped.is_some_and(|it| it.fingerprint() == key) {
+            return Ok(false);
+        }
+        file.set(Extent::Wholly, &self.key, keys);
+        file.write(&self.plain)?;
+        info!(%key, "the data directory has a new key, and no longer needs any other");
+        Ok(true)
+    }
+
+    /// Changes the key whenever the first one in this file does. A failure is repeated at the next change or start.
+    pub(crate) async fn follow(&self, path: &Path) -> Infallible {
+        // A pipe can be read only once.
+        if !self.plain.with_path(path).is_file() {
+            return pending().await;
+        }
+        tidemark_net::follow_files(&[path], Vec::new(), |content| {
+            let changed = node_keys::parse(&content[0]).and_then(|keys| self.wrap_with(&keys));
+            if let Err(error) = changed {
+                let (path, error) = (path.display(), format!("{error:#}"));
+                warn!(%path, %error, "cannot change the key of the data directory: keep the former key");
+            }
+        })
+        .await
+    }
+}
+
+/// Returns a folder that a command is to read, on the disk that can. It may be a data directory, the history in one, or any other.
+/// `flag` is what would give the keys.
+pub fn unlock_folder(
+    folder: &DiskPath,
+    keys: Option<&NodeKeys>,
+    flag: &str,
+) -> anyhow::Result<DiskPath> {
+    let absolute = std::path::absolute(folder).map(|it| folder.with_path(it));
+    let starts = [absolute, folder.canonicalize()].into_iter().flatten();
+    let mut above = starts
+        .filter(|it| it.ends_with(ARCHIVE))
+        .filter_map(|it| it.parent());
+    let directory = above.find(|it| it.join(IDENTITY).exists());
+    let directory = directory.unwrap_or_else(|| folder.clone());
+    let file = match NodeFile::read(&directory) {
+        Ok(Some(file)) if file.record.is_some() => file,
+        Err(error) if find_encrypted_file(folder).is_some() => return Err(error),
+        // Those who read a plain folder report what is wrong with it.
+        Ok(_) | Err(_) => return check_plain(folder).map(|()| folder.clone()),
+    };
+    ensure!(
+        !file.is_partly_encrypted(),
+        "'{directory}' is partly encrypted: start its node with its key, which encrypts the rest"
+    );
+    let key = file.unlock(&directory, keys, flag)?;
+    Ok(key.map_or_else(|| folder.clone(), |key| EncryptedDisk::over(folder, &key)))
+}
+
+/// Makes an empty directory an encrypted one, and returns it on the disk that encrypts.
+pub fn encrypt_new_directory(directory: &DiskPath, keys: &NodeKeys) -> anyhow::Result<DiskPath> {
+    let (mut file, key) = (NodeFile::default(), DataKey::generate());
+    file.set(Extent::Wholly, &key, keys);
+    file.write(directory)?;
+    Ok(EncryptedDisk::over(directory, &key))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use tidemark_host::TempDir;
+
+    use super::*;
+    use crate::Identity;
+
+    fn keys() -> NodeKeys {
+        NodeKeys::parse(&"1".repeat(64)).unwrap()
+    }
+
+    /// Earlier releases read all of `node.toml` as an identity.
+    #[test]
+    fn earlier_release_refuses_the_directory_and_shows_why() {
+        let home = TempDir::new().unwrap();
+        encrypt_new_directory(home.path(), &keys()).unwrap();
+        let text = home.path().join(IDENTITY).read_to_string().unwrap();
+        let error = toml::from_str::<Identity>(&text).unwrap_err().to_string();
+        assert!(error.contains("This directory is encrypted"), "{error}");
+    }
+
+    #[test]
+    fn directory_that_is_partly_encrypted_is_read_by_no_command_and_completed_by_a_start() {
+        let home = TempDir::new().unwrap();
+        let plain = home.path();
+        for name in [IDENTITY, "chain", "applied"] {
+            plain.join(name).write("# plain").unwrap();
+        }
+        let unlock = || {
+            let file = NodeFile::read(plain).unwrap();
+            Encryption::unlock(plain, file.as_ref(), Some(keys()))
+        };
+        let (first, mut is_first) = (unlock().unwrap().unwrap(), true);
+        first
+            .complete(|| std::mem::take(&mut is_first))
+            .unwrap_err();
+        let refused = unlock_folder(plain, Some(&keys()), "").unwrap_err();
+        assert!(refused.to_string().contains("partly"), "{refused}");
+        unlock().unwrap().unwrap().complete(|| true).unwrap();
+        let encrypted = unlock_folder(plain, Some(&keys()), "").unwrap();
+        for name in ["chain", "applied"] {
+            assert_eq!(encrypted.join(name).read().unwrap(), b"# plain");
+        }
+
+        plain.join(IDENTITY).remove_file().unwrap();
+        for error in [
+            unlock().unwrap_err(),
+            unlock_folder(plain, None, "").unwrap_err(),
+        ] {
+            assert!(error.to_string().contains("lacks the node.toml"), "{error}");
+        }
+    }
+}

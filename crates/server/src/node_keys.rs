@@ -1,0 +1,82 @@
+//! Gets a node's keys from a file or from a command.
+
+use std::io::Read as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use tidemark_encryption::NodeKeys;
+
+use crate::config::Config;
+
+/// The time that a key service has for its answer.
+const COMMAND_WAIT: Duration = Duration::from_secs(60);
+/// No more than this is read of a command's output.
+const OUTPUT_BYTES_MAX: u64 = 64 << 10;
+
+/// Returns the keys that a configuration names, if it names any. Blocks.
+pub(crate) fn of(config: &Config) -> anyhow::Result<Option<NodeKeys>> {
+    match (&config.data_key_file, &config.data_key_command) {
+        (Some(path), _) => read_key_file(path).context("data-key-file").map(Some),
+        (None, Some(line)) => run(line, COMMAND_WAIT)
+            .context("data-key-command")
+            .map(Some),
+        (None, None) => Ok(None),
+    }
+}
+
+/// Reads a file of keys.
+#[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
+pub fn read_key_file(path: &Path) -> anyhow::Result<NodeKeys> {
+    let read = std::fs::read(path).map_err(anyhow::Error::from);
+    let keys = read.and_then(|content| parse(&content));
+    keys.with_context(|| format!("read the keys in '{}'", path.display()))
+}
+
+pub(crate) fn parse(content: &[u8]) -> anyhow::Result<NodeKeys> {
+    NodeKeys::parse(&String::from_utf8_lossy(content)).map_err(anyhow::Error::msg)
+}
+
+/// The command's errors go to the node's standard error.
+fn run(line: &str, wait: Duration) -> anyhow::Result<NodeKeys> {
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", line]).stdin(Stdio::null());
+    let mut child = command.stdout(Stdio::piped()).spawn().context("run it")?;
+    let (process, (tell, told)) = (rustix::process::Pid::from_child(&child), mpsc::channel());
+    std::thread::spawn(move || {
+        let (pipe, mut output) = (child.stdout.take().expect("it is piped"), Vec::new());
+        let read = pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut output);
+        // Nobody listens after the deadline.
+        let _ = tell.send(read.and(child.wait()).map(|status| (status, output)));
+    });
+    let ended = told.recv_timeout(wait).map_err(|_| {
+        let _ = rustix::process::kill_process(process, rustix::process::Signal::KILL);
+        anyhow!("it did not end within {wait:?}")
+    });
+    let (status, output) = ended?.context("wait for it")?;
+    ensure!(status.success(), "it ended with {status}");
+    parse(&output).context("read the keys in its output")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_gives_keys_only_if_it_ends_well_and_in_time() {
+        let key = "7".repeat(64);
+        let keys = run(&format!("echo {key}"), COMMAND_WAIT).expect("a key");
+        let expected = parse(key.as_bytes()).expect("a key");
+        assert_eq!(keys.fingerprint(), expected.fingerprint());
+        for (line, wait, cause) in [
+            (format!("echo {key}; exit 3"), COMMAND_WAIT, "status: 3"),
+            ("echo denied".to_owned(), COMMAND_WAIT, "line 1 has 6"),
+            ("exec sleep 600".to_owned(), Duration::ZERO, "did not end"),
+        ] {
+            let error = format!("{:#}", run(&line, wait).expect_err("no key"));
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}
