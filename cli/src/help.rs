@@ -42,20 +42,19 @@ const REPLICATION: Group = (
     "Replicas",
     "upstream parent copies copies-disk copies-idle pin stream-compression",
 );
-const NODE: [Group; 8] = [
+const NODE: [Group; 7] = [
     (
         "Cluster",
         "advertise credentials cluster cluster-secret-file cluster-secret replica-secret-file replica-secret via",
     ),
     (
         "Access",
-        "token-file token token-key-file token-signing-key token-audience apps-file allow-origin",
+        "token-file token token-key-file token-signing-key token-audience apps-file allow-origin data-key-file data-key-command",
     ),
     (
         "TLS",
         "tls-cert tls-key tls-ca plain-http node-certificates",
     ),
-    ("Encryption at rest", "data-key-file data-key-command"),
     (
         "Limits",
         "requests token-requests token-rows database-rows statements-deadline sql-time sql-limits \

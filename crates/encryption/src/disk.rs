@@ -11,7 +11,7 @@ use tidemark_host::data_directory::{IDENTITY, LISTEN, LOCK, RESERVE, SPOOL};
 use tidemark_host::{Disk, DiskPath, Metadata, Mode, OpenFile, SlowDisk, Space};
 
 use crate::DataKey;
-use crate::cipher::{Cipher, MAGIC, Nonce};
+use crate::cipher::{Cipher, HEADER, Nonce, has_magic};
 use crate::file::{EncryptedFile, Shared, content_size};
 use crate::keys::random;
 
@@ -53,14 +53,15 @@ impl EncryptedDisk {
         DiskPath::new(Arc::new(disk), path.to_path_buf())
     }
 
-    fn encrypting(&self, file: Arc<dyn OpenFile>) -> io::Result<Arc<dyn OpenFile>> {
+    /// Returns `None` for a directory.
+    fn encrypting(&self, file: &Arc<dyn OpenFile>) -> io::Result<Option<EncryptedFile>> {
         let seen = file.system_file().metadata()?;
         if !seen.is_file() {
-            return Ok(file);
+            return Ok(None);
         }
         let shared = self.open.lock().share((seen.dev(), seen.ino()));
         let cipher = Arc::clone(&self.cipher);
-        Ok(Arc::new(EncryptedFile::new(shared, cipher, file)))
+        Ok(Some(EncryptedFile::new(shared, cipher, Arc::clone(file))))
     }
 }
 
@@ -87,9 +88,9 @@ pub(crate) fn stays_plain(path: &Path) -> bool {
 
 /// Whether some key has encrypted this file, which is on a plain disk.
 pub(crate) fn has_header(path: &DiskPath) -> io::Result<bool> {
-    let mut magic = [0; MAGIC.len()];
-    path.open()?.fill_at(&mut magic, 0)?;
-    Ok(magic == MAGIC)
+    let mut header = [0; HEADER];
+    path.open()?.fill_at(&mut header, 0)?;
+    Ok(has_magic(&header))
 }
 
 /// Looks at a few files in and below a folder on a plain disk, and returns one that is encrypted. It passes over what it cannot
@@ -121,15 +122,29 @@ impl Disk for EncryptedDisk {
             truncates: false,
             ..mode
         };
-        let file = self.encrypting(self.below.open(path, below)?)?;
-        if mode.truncates {
-            file.set_len(0)?;
+        let below = self.below.open(path, below)?;
+        let Some(file) = self.encrypting(&below)? else {
+            return Ok(below);
+        };
+        match (file.is_foreign()?, mode.truncates) {
+            (true, true) => below.set_len(0)?,
+            (true, false) => {
+                let text = format!(
+                    "'{}' is not encrypted with its directory's key. If a plain file was put there, set `encrypted` to \"partly\" \
+                     in {IDENTITY}, and the next start encrypts it",
+                    path.display()
+                );
+                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            }
+            (false, true) => file.set_len(0)?,
+            (false, false) => {}
         }
-        Ok(file)
+        Ok(Arc::new(file))
     }
 
     fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        self.encrypting(self.below.temporary_file(directory)?)
+        let file = self.encrypting(&self.below.temporary_file(directory)?)?;
+        Ok(Arc::new(file.ok_or(io::ErrorKind::IsADirectory)?))
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {

@@ -7,8 +7,8 @@
 //! - The padding makes the file cover its last block at any length. So the length needs no field, and changes as atomically
 //!   as the file's.
 //! - A block that never reached the disk has zeros, and reads as zeros.
-//! - The header is written once, before the first content, and the first sync covers it. So a file without a header was never
-//!   synced, or is damaged. It reads as zeros.
+//! - The header is written once, before the first content, and the first sync covers it. So a file whose header is all
+//!   zeros was never synced, or is damaged. It reads as zeros. A file with any other header that the key cannot read is not opened.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -119,6 +119,17 @@ impl EncryptedFile {
         self.fill_stored(&mut header, 0)?;
         *nonce = nonce.or_else(|| self.cipher.read_header(&header));
         Ok(*nonce)
+    }
+
+    /// Whether it is plain, or of another key, or has a header that is damaged beyond recognition.
+    pub(crate) fn is_foreign(&self) -> io::Result<bool> {
+        if self.nonce()?.is_some() {
+            return Ok(false);
+        }
+        // Another handle must not be writing the header meanwhile.
+        let (_changing, mut header) = (self.shared.changing.lock(), [0; HEADER]);
+        self.fill_stored(&mut header, 0)?;
+        Ok(header != [0; HEADER] && self.cipher.read_header(&header).is_none())
     }
 
     /// Gives the file a header, unless it has one.

@@ -4,9 +4,11 @@
 //! work goes on where it was. The caller marks the directory as partly encrypted before, and as wholly encrypted after.
 
 use std::io;
+use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::path::Path;
 
 use tidemark_host::DiskPath;
-use tidemark_host::data_directory::{NAMES, SPOOL};
+use tidemark_host::data_directory::{SPOOL, is_own};
 
 use crate::disk::{has_header, stays_plain};
 use crate::file::OVERHEAD;
@@ -16,10 +18,12 @@ use crate::file::OVERHEAD;
 pub enum InPlaceError {
     #[error("'{path}' is not one of a node's files: move it out of the data directory")]
     Foreign { path: DiskPath },
+    #[error(
+        "'{path}' is a link, and the file that it leads to would stay readable: put that file in its place"
+    )]
+    Link { path: DiskPath },
     #[error("that needs {needed} bytes of free disk, and there are {free}")]
     Room { needed: u64, free: u64 },
-    #[error("the node was stopped; its next start continues")]
-    Stopped,
     #[error("cannot read or write '{path}'")]
     Io { path: DiskPath, source: io::Error },
 }
@@ -52,18 +56,11 @@ impl PlainFiles {
         let mut found = Self {
             root: root.clone(),
             files: Vec::new(),
-            folders: vec![root.clone()],
+            folders: Vec::new(),
             bytes: 0,
             largest: 0,
         };
-        for path in root.list().map_err(at(root))? {
-            let name = path.name().trim_end_matches(UNFINISHED);
-            match name.trim_end_matches(".new") {
-                name if name.starts_with('.') || [SPOOL, "lost+found"].contains(&name) => {}
-                name if NAMES.contains(&name) => found.add(&path)?,
-                _ => return Err(InPlaceError::Foreign { path }),
-            }
-        }
+        found.add_folder(root, Some(""))?;
         // A header and the padding may each take a block of the file system.
         let needed = found.largest + 2 * OVERHEAD * found.files.len() as u64;
         match root.space().map_err(at(root))?.free {
@@ -72,35 +69,59 @@ impl PlainFiles {
         }
     }
 
-    fn add(&mut self, path: &DiskPath) -> Result<(), InPlaceError> {
-        let seen = path.metadata().map_err(at(path))?;
-        if seen.is_dir && path.name() != "lost+found" {
-            self.folders.push(path.clone());
-            let inside = path.list().map_err(at(path))?;
-            return inside.iter().try_for_each(|it| self.add(it));
-        }
-        if path.name().ends_with(UNFINISHED) {
-            return path.remove_file().map_err(at(path));
-        }
-        let has_content = seen.is_file && seen.size > 0 && !stays_plain(path);
-        if has_content && !has_header(path).map_err(at(path))? {
-            self.files.push(path.clone());
-            self.bytes += seen.size;
-            self.largest = self.largest.max(seen.size);
+    /// `checked` is the folder's name for [`is_own`]. Those further down have the files of one database or cell, and have none.
+    fn add_folder(&mut self, folder: &DiskPath, checked: Option<&str>) -> Result<(), InPlaceError> {
+        self.folders.push(folder.clone());
+        let real = folder.canonicalize().map_err(at(folder))?;
+        for path in folder.list().map_err(at(folder))? {
+            let (name, is_top) = (path.name(), checked == Some(""));
+            if name.starts_with('.') || name == "lost+found" || is_top && name == SPOOL {
+                continue;
+            }
+            if checked.is_some_and(|folder| !is_own(folder, name.trim_end_matches(UNFINISHED))) {
+                return Err(InPlaceError::Foreign { path });
+            }
+            let seen = path.metadata().map_err(at(&path))?;
+            if seen.is_dir {
+                self.add_folder(&path, is_top.then_some(name))?;
+            } else if name.ends_with(UNFINISHED) {
+                path.remove_file().map_err(at(&path))?;
+            } else if seen.is_file
+                && seen.size > 0
+                && !stays_plain(&path)
+                && !has_header(&path).map_err(at(&path))?
+            {
+                if path.canonicalize().map_err(at(&path))? != real.join(name) {
+                    return Err(InPlaceError::Link { path });
+                }
+                self.bytes += seen.size;
+                self.largest = self.largest.max(seen.size);
+                self.files.push(path);
+            }
         }
         Ok(())
+    }
+
+    /// Whether this file is among them, by whichever path.
+    pub fn contains(&self, path: &Path) -> bool {
+        let Ok(real) = self.root.with_path(path).canonicalize() else {
+            return false;
+        };
+        let mut namesakes = self.files.iter().filter(|it| it.name() == real.name());
+        namesakes.any(|it| it.canonicalize().is_ok_and(|it| it == real))
     }
 
     pub fn count(&self) -> usize {
         self.files.len()
     }
 
-    /// Encrypts them durably, with the disk of `encrypted`. It asks `goes_on` before each file.
+    /// Encrypts them durably, with the disk of `encrypted`. It asks `goes_on` before each file, and returns `false` if that
+    /// has stopped it.
     pub fn encrypt(
         self,
         encrypted: &DiskPath,
         mut goes_on: impl FnMut() -> bool,
-    ) -> Result<(), InPlaceError> {
+    ) -> Result<bool, InPlaceError> {
         // Every start empties the spool. Its files are the only ones that begin with what a client chose.
         let spool = self.root.join(SPOOL);
         for path in spool.list().unwrap_or_default() {
@@ -109,17 +130,26 @@ impl PlainFiles {
         }
         for path in &self.files {
             if !goes_on() {
-                return Err(InPlaceError::Stopped);
+                return Ok(false);
             }
             let copy = encrypted.with_path(path);
             let copy = copy.with_file_name(format!("{}{UNFINISHED}", path.name()));
-            let copied = path.copy(&copy).and_then(|file| file.sync_all());
+            let copied = copy_durably(path, &copy);
             let copied = copied.inspect_err(|_| _ = copy.remove_file());
             copied.and_then(|()| copy.rename(path)).map_err(at(path))?;
         }
         let sync = |folder: &DiskPath| folder.sync().map_err(at(folder));
-        self.folders.iter().try_for_each(sync)
+        self.folders.iter().try_for_each(sync).map(|()| true)
     }
+}
+
+/// The copy gets the file's permissions, and its owner if this process may give it that.
+fn copy_durably(from: &DiskPath, to: &DiskPath) -> io::Result<()> {
+    let (seen, copy) = (from.open()?.system_file().metadata()?, from.copy(to)?);
+    let _ = fchown(copy.system_file(), Some(seen.uid()), Some(seen.gid()));
+    // Some file systems have no permissions.
+    let _ = copy.system_file().set_permissions(seen.permissions());
+    copy.sync_all()
 }
 
 #[cfg(test)]
@@ -134,7 +164,8 @@ mod tests {
     #[test]
     fn work_that_is_broken_off_after_each_file_ends_with_all_files_encrypted_once() {
         let home = TempDir::new().unwrap();
-        let (plain, names) = (home.path(), ["chain", "log/1", "databases/a/main.db"]);
+        let database = "databases/00000000-0000-0000-0000-000000000000/main.db";
+        let (plain, names) = (home.path(), ["chain", "log/r-1.wal", database]);
         for name in names.iter().chain(&["spool/upload", "node.toml"]) {
             let path = plain.join(name);
             path.parent().unwrap().create_dir_all().unwrap();
@@ -147,7 +178,7 @@ mod tests {
             let (files, mut is_first) = (PlainFiles::of(plain).unwrap(), true);
             assert_eq!(files.count(), left);
             let ended = files.encrypt(&encrypted, || std::mem::take(&mut is_first));
-            assert_eq!(ended.is_ok(), left == 1);
+            assert_eq!(ended.unwrap(), left == 1);
         }
         for name in names {
             assert!(has_header(&plain.join(name)).unwrap());
@@ -160,9 +191,34 @@ mod tests {
 
     #[test]
     fn file_of_the_operator_is_refused() {
+        for name in [
+            "data.key",
+            "archive/data.key",
+            "archive/node-2/reach",
+            "log/notes",
+        ] {
+            let home = TempDir::new().unwrap();
+            let path = home.path().join(name);
+            path.parent().unwrap().create_dir_all().unwrap();
+            path.write("mine").unwrap();
+            let refused = PlainFiles::of(home.path()).unwrap_err();
+            assert!(matches!(refused, InPlaceError::Foreign { .. }), "{refused}");
+        }
+    }
+
+    #[test]
+    fn link_to_a_file_is_refused_and_a_private_file_stays_private() {
         let home = TempDir::new().unwrap();
-        home.path().join("data.key").write("mine").unwrap();
+        let (private, link) = (home.path().join("chain"), home.path().join("applied"));
+        let mode = tidemark_host::Mode::CREATE.private();
+        private.open_with(mode).unwrap().append(b"mine").unwrap();
+        std::os::unix::fs::symlink(&private, &link).unwrap();
         let refused = PlainFiles::of(home.path()).unwrap_err();
-        assert!(matches!(refused, InPlaceError::Foreign { .. }), "{refused}");
+        assert!(matches!(refused, InPlaceError::Link { .. }), "{refused}");
+        link.remove_file().unwrap();
+        let encrypted = EncryptedDisk::over(home.path(), &DataKey::generate());
+        let files = PlainFiles::of(home.path()).unwrap();
+        assert!(files.contains(&private) && files.encrypt(&encrypted, || true).unwrap());
+        assert_eq!(std::fs::metadata(&private).unwrap().mode() & 0o777, 0o600);
     }
 }

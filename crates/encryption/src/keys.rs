@@ -70,7 +70,7 @@ pub enum UnwrapError {
 }
 
 /// The keys that an operator gives a node. The first one wraps, and all of them unwrap. There is at least one.
-#[derive(Clone, derive_more::Debug)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("NodeKeys(..)")]
 pub struct NodeKeys(Vec<[u8; KEY_BYTES]>);
 

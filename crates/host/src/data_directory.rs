@@ -31,36 +31,40 @@ pub const SPOOL: &str = "spool";
 /// The copies that a replica kept when its source was restored.
 pub const SET_ASIDE: &str = "set-aside";
 
-/// All that a node keeps directly in its data directory. A directory with any other name is not encrypted in place.
-pub const NAMES: &[&str] = &[
-    IDENTITY,
-    LOCK,
-    LISTEN,
-    DATABASES,
-    LOG,
-    APPLIED,
-    MANIFEST,
-    ARCHIVE,
-    RESERVE,
-    SPOOL,
-    SET_ASIDE,
-    "app-keys",
-    "audit",
-    "cells",
-    "cluster",
-    "joining",
-    "log.erased",
-    "log.synced",
-    "probe",
-    "rehearsal",
-    "restored",
-    "restored-ends",
-    "scrub",
-    "settings",
-    "term",
-    "term.copy",
-    "usage",
-];
+/// In a history: the incarnation of the data directory that writes it.
+pub const OWNER: &str = "owner";
+
+/// Whether a node may have written `name` into this folder of its data directory, or into the directory itself if `folder` is
+/// empty. A directory that has any other name is not encrypted in place.
+pub fn is_own(folder: &str, name: &str) -> bool {
+    const OTHERS: &str = "app-keys audit cells cluster joining log.erased log.synced probe rehearsal restored restored-ends \
+        scrub settings term term.copy usage";
+    const OF_HISTORY: &str =
+        "copy copy-erased copy-places copy-unproved copy-until ends fetched owner reach";
+
+    let name = name.trim_end_matches(".new");
+    let is_among = |names: &str| names.split(' ').any(|it| it == name);
+    let begins_with_id = name
+        .get(..36)
+        .is_some_and(|it| it.parse::<LocalId>().is_ok());
+    match folder {
+        "" => {
+            let shared = [
+                IDENTITY, LOCK, LISTEN, DATABASES, LOG, APPLIED, MANIFEST, ARCHIVE, RESERVE, SPOOL,
+                SET_ASIDE,
+            ];
+            shared.contains(&name) || is_among(OTHERS)
+        }
+        ARCHIVE => begins_with_id || is_among(OF_HISTORY),
+        DATABASES => begins_with_id,
+        LOG => name.starts_with("r-") || name == "LOCK",
+        SET_ASIDE => name.starts_with("before-epoch-"),
+        "app-keys" => name.len() == 32,
+        "audit" => name.starts_with("deeds") || name.starts_with("refusals"),
+        "cells" | "usage" => name.starts_with(|it: char| it.is_ascii_digit()),
+        _ => true,
+    }
+}
 
 /// Returns the directory of a database's copy in the data directory `data`.
 pub fn copy_in(data: &DiskPath, database: LocalId) -> DiskPath {

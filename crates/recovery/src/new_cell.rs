@@ -65,7 +65,11 @@ impl Recovery<'_> {
         let workspace = Workspace::within(directory, self.output)?;
         let unlock = |given: &DiskPath| match BackupStore::is_url(given) {
             true => Ok(given.clone()),
-            false => unlock_folder(given, keys.all.as_ref(), "--source-key-file"),
+            false => unlock_folder(
+                given,
+                keys.all.as_ref(),
+                "--source-key-file or --data-key-file",
+            ),
         };
         let given: anyhow::Result<Vec<_>> = self.given.iter().map(unlock).collect();
         let mut sources = Source::open_all(&given?, self.options, &workspace)?;

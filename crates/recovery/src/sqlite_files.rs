@@ -24,7 +24,13 @@ pub fn write_files(
     );
     data.create_dir_all()
         .with_context(|| format!("make '{}'", data.display()))?;
-    recovery.open(data, &Keys::read(recovery.options)?, |remains| {
+    let keys = Keys::read(recovery.options)?;
+    if keys.all.is_some() {
+        recovery
+            .output
+            .note("note: the SQLite files are not encrypted");
+    }
+    recovery.open(data, &keys, |remains| {
         write_each(remains, recovery, data, databases, at)
     })
 }

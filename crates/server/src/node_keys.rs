@@ -30,6 +30,10 @@ pub(crate) fn of(config: &Config) -> anyhow::Result<Option<NodeKeys>> {
 /// Reads a file of keys.
 #[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
 pub fn read_key_file(path: &Path) -> anyhow::Result<NodeKeys> {
+    ensure!(
+        path.exists() || parse(path.as_os_str().as_encoded_bytes()).is_err(),
+        "a key is given where the name of its file belongs"
+    );
     let read = std::fs::read(path).map_err(anyhow::Error::from);
     let keys = read.and_then(|content| parse(&content));
     keys.with_context(|| format!("read the keys in '{}'", path.display()))

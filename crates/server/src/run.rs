@@ -65,9 +65,13 @@ pub fn run_in(
         let tls = Tls::open(&config).await?;
         let secrets = Secrets::open(&config)?;
         if let Some(encryption) = directory.encryption.clone() {
-            let stop = stop.clone();
-            let complete = move || encryption.complete(|| !stop.is_cancelled());
-            tokio::task::spawn_blocking(complete).await??;
+            let (stop, own) = (stop.clone(), directory.identity().incarnation);
+            let key_file = config.data_key_file.clone();
+            let complete =
+                move || encryption.complete(own, key_file.as_deref(), || !stop.is_cancelled());
+            if !tokio::task::spawn_blocking(complete).await?? {
+                return Ok(());
+            }
             if config.archive.is_some() && config.archive_key.is_none() {
                 tracing::warn!(
                     "the backup is not encrypted, although the data directory is: set archive-key"
@@ -113,12 +117,8 @@ pub fn run_in(
         }
         directory.wait_for_room_until(stop.clone());
         let follow_keys = async {
-            match directory
-                .encryption
-                .as_ref()
-                .zip(config.data_key_file.as_ref())
-            {
-                Some((encryption, file)) => encryption.follow(file).await,
+            match &directory.encryption {
+                Some(encryption) => encryption.follow(config.data_key_file.as_deref()).await,
                 None => std::future::pending().await,
             }
         };

@@ -131,6 +131,20 @@ fn file_whose_header_was_lost_has_zeros_before_and_after_a_write() {
 }
 
 #[test]
+fn file_that_is_plain_or_of_another_key_is_not_opened_unless_it_is_emptied() {
+    let both = Both::new();
+    let other = EncryptedDisk::over(&both.stored, &DataKey::generate());
+    for writer in [&both.stored, &other] {
+        writer.write("not ours").unwrap();
+        let refused = both.seen().open_with(Mode::WRITE).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::InvalidData);
+        assert_eq!(writer.read().unwrap(), b"not ours");
+        both.seen().write("ours").unwrap();
+        assert_eq!(both.seen().read().unwrap(), b"ours");
+    }
+}
+
+#[test]
 fn read_beside_writes_to_the_same_block_sees_the_bytes_that_stay() {
     let both = Both::new();
     let (path, is_done) = (both.seen(), AtomicBool::new(false));

@@ -91,7 +91,7 @@ pub const PAGES: PageFormat = PageFormat {
 /// The name of the archive's folder in a data directory.
 pub const FOLDER: &str = tidemark_host::data_directory::ARCHIVE;
 /// This file names the incarnation that owns the folder.
-const OWNER: &str = "owner";
+const OWNER: &str = tidemark_host::data_directory::OWNER;
 /// The extension of temporary files and folders. A start removes them.
 const SCRATCH: &str = "scratch";
 /// A transaction waits in memory at most this long until it is written.

@@ -281,7 +281,7 @@ settings! {
     /// Share of new traces to keep, 0 to 1 [default: 1]
     ///
     /// A request that belongs to a trace is kept if that trace is.
-    #[arg(long, env = "TIDEMARK_OTLP_RATIO", value_name = "SHARE")]
+    #[arg(long, env = "TIDEMARK_OTLP_RATIO", value_name = "SHARE", hide_short_help = true)]
     otlp_ratio: f64 => otlp_ratio: f64 = 1.0;
 
     /// Time to keep serving after a stop signal [default: 200ms]

@@ -6,17 +6,25 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
 use tidemark_encryption::{
     DataKey, EncryptedDisk, NodeKeys, PlainFiles, WrappedKey, find_encrypted_file,
 };
-use tidemark_host::data_directory::{ARCHIVE, IDENTITY};
+use tidemark_host::data_directory::{ARCHIVE, IDENTITY, OWNER, SET_ASIDE};
 use tidemark_host::{DiskPath, if_there};
-use tracing::{info, warn};
+use tidemark_protocol::Incarnation;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::{error, info};
 
 use crate::node_keys;
+
+/// The pause before a change of the key is tried again, and how many failures are logged as one.
+const TRY_EVERY: Duration = Duration::from_secs(2);
+const TRIES_PER_WARNING: u64 = 30;
 
 /// The content of `node.toml`.
 #[derive(Clone, Default, Debug)]
@@ -102,8 +110,9 @@ impl NodeFile {
                 wrapped.fingerprint()
             )
         })?;
-        let key = keys.unwrap_key(&wrapped).with_context(|| {
-            format!("'{directory}' is encrypted, and {flag} does not open its {IDENTITY}")
+        let key = keys.unwrap_key(&wrapped);
+        let key = key.with_context(|| {
+            format!("'{directory}' is encrypted, and cannot be opened with the keys of {flag}")
         })?;
         Ok(Some(key))
     }
@@ -151,7 +160,11 @@ impl Encryption {
         keys: Option<NodeKeys>,
     ) -> anyhow::Result<Option<Self>> {
         let key = match file.filter(|file| file.record.is_some()) {
-            Some(file) => file.unlock(plain, keys.as_ref(), "--data-key-file")?,
+            Some(file) => file.unlock(
+                plain,
+                keys.as_ref(),
+                "--data-key-file or --data-key-command",
+            )?,
             None => check_plain(plain).map(|()| None)?,
         };
         let Some(keys) = keys else { return Ok(None) };
@@ -173,65 +186,124 @@ impl Encryption {
             .with_context(|| format!("'{}' has lost its {IDENTITY}", self.plain))
     }
 
-    /// Encrypts the files that are plain, and has the first key wrap the data key. Blocks.
-    pub(crate) fn complete(&self, goes_on: impl FnMut() -> bool) -> anyhow::Result<()> {
+    /// Encrypts the files that are plain. Returns `false` if `goes_on` has stopped that. Blocks.
+    pub(crate) fn complete(
+        &self,
+        own: Incarnation,
+        key_file: Option<&Path>,
+        goes_on: impl FnMut() -> bool,
+    ) -> anyhow::Result<bool> {
         let (mut file, directory) = (self.file()?, &self.plain);
-        if file.record.is_none() || file.is_partly_encrypted() {
-            let doing = || format!("encrypt '{directory}'");
-            let files = PlainFiles::of(directory).with_context(doing)?;
-            if files.count() > 0 {
-                file.set(Extent::Partly, &self.key, &self.keys);
-                file.write(directory)?;
-                let (bytes, files) = (files.bytes, files.count());
-                info!(
-                    files,
-                    bytes, "encrypting the data directory; the node serves after that"
-                );
-            }
-            files
-                .encrypt(&self.encrypted, goes_on)
-                .with_context(doing)?;
-            file.set(Extent::Wholly, &self.key, &self.keys);
+        if file.record.is_some() && !file.is_partly_encrypted() {
+            return Ok(true);
+        }
+        let doing = || format!("encrypt '{directory}'");
+        let files = PlainFiles::of(directory).with_context(doing)?;
+        check_ownership(&files, directory, own, key_file).with_context(doing)?;
+        if files.count() > 0 {
+            file.set(Extent::Partly, &self.key, &self.keys);
             file.write(directory)?;
+            let (bytes, files) = (files.bytes, files.count());
+            info!(
+                files,
+                bytes, "encrypting the data directory; the node serves after that"
+            );
         }
-        let is_changed = self.wrap_with(&self.keys)?;
-        if !is_changed {
-            info!(key = %self.keys.fingerprint(), "the data directory is encrypted");
+        if !files
+            .encrypt(&self.encrypted, goes_on)
+            .with_context(doing)?
+        {
+            info!("the data directory is partly encrypted, and the next start continues");
+            return Ok(false);
         }
-        Ok(())
+        file.set(Extent::Wholly, &self.key, &self.keys);
+        file.write(directory).map(|()| true)
     }
 
-    /// Returns whether another key has wrapped the data key before. A crash leaves the old wrapping or the new one.
-    fn wrap_with(&self, keys: &NodeKeys) -> anyhow::Result<bool> {
+    /// Has the first key wrap the data key. A crash leaves the old wrapping or the new one.
+    ///
+    /// The present key must be among the others. Otherwise a file that was overwritten by mistake would void the operator's copy.
+    fn wrap_with(&self, keys: &NodeKeys) -> anyhow::Result<()> {
         let (mut file, key) = (self.file()?, keys.fingerprint());
+        file.unlock(&self.plain, Some(keys), "the changed file")?;
         let wrapped = file.record.take().map(|it| WrappedKey(it.wrapped_key));
         if wrapped.is_some_and(|it| it.fingerprint() == key) {
-            return Ok(false);
+            info!(%key, "the data directory is encrypted, and needs only this key");
+            return Ok(());
         }
         file.set(Extent::Wholly, &self.key, keys);
         file.write(&self.plain)?;
         info!(%key, "the data directory has a new key, and no longer needs any other");
-        Ok(true)
+        Ok(())
     }
 
-    /// Changes the key whenever the first one in this file does. A failure is repeated at the next change or start.
-    pub(crate) async fn follow(&self, path: &Path) -> Infallible {
-        // A pipe can be read only once.
-        if !self.plain.with_path(path).is_file() {
-            return pending().await;
-        }
-        tidemark_net::follow_files(&[path], Vec::new(), |content| {
-            let changed = node_keys::parse(&content[0]).and_then(|keys| self.wrap_with(&keys));
-            if let Err(error) = changed {
-                let (path, error) = (path.display(), format!("{error:#}"));
-                warn!(%path, %error, "cannot change the key of the data directory: keep the former key");
+    /// Keeps the directory under the first of the node's keys, as they were at the start or are now in this file. A change that
+    /// fails, as on a full disk, is tried again.
+    pub(crate) async fn follow(&self, path: Option<&Path>) -> Infallible {
+        let (tell, mut wanted) = watch::channel(Ok(self.keys.clone()));
+        let read = async {
+            // A pipe can be read only once.
+            let Some(path) = path.filter(|it| self.plain.with_path(it).is_file()) else {
+                return pending().await;
+            };
+            tidemark_net::follow_files(&[path], Vec::new(), |content| {
+                let keys = node_keys::parse(&content[0]);
+                let keys = keys.map_err(|error| format!("'{}': {error}", path.display()));
+                tell.send_if_modified(|known| std::mem::replace(known, keys.clone()) != keys);
+            })
+            .await
+        };
+        let apply = async {
+            let mut failures = 0;
+            loop {
+                let keys = wanted.borrow_and_update().clone();
+                let Err(error) = keys
+                    .map_err(anyhow::Error::msg)
+                    .and_then(|it| self.wrap_with(&it))
+                else {
+                    // The sender outlives this loop.
+                    let _ = wanted.changed().await;
+                    failures = 0;
+                    continue;
+                };
+                if failures % TRIES_PER_WARNING == 0 {
+                    let error = format!("{error:#}");
+                    error!(%error, "the data directory still needs its former key: keep that among the node's keys");
+                }
+                let is_changed = timeout(TRY_EVERY, wanted.changed()).await.is_ok();
+                failures = if is_changed { 0 } else { failures + 1 };
             }
-        })
-        .await
+        };
+        tokio::select! {
+            never = read => never,
+            never = apply => never,
+        }
     }
 }
 
-/// Returns a folder that a command is to read, on the disk that can. It may be a data directory, the history in one, or any other.
+/// Fails if encrypting these files would lock somebody out: this node from its key, or another node from its history.
+fn check_ownership(
+    files: &PlainFiles,
+    directory: &DiskPath,
+    own: Incarnation,
+    key_file: Option<&Path>,
+) -> anyhow::Result<()> {
+    if let Some(path) = key_file.filter(|it| files.contains(it)) {
+        bail!(
+            "the key '{}' lies in it: move that file to another disk",
+            path.display()
+        );
+    }
+    let (history, own) = (directory.join(ARCHIVE), own.to_string());
+    let owner = history.join(OWNER);
+    ensure!(
+        !files.contains(&owner) || owner.read_to_string().is_ok_and(|it| it.trim() == own),
+        "'{history}' has the history of another data directory: give this node a folder of its own"
+    );
+    Ok(())
+}
+
+/// Returns a folder that a command is to read, on the disk that can. It may be a data directory, its history, copies that it has set aside, or any other.
 /// `flag` is what would give the keys.
 pub fn unlock_folder(
     folder: &DiskPath,
@@ -240,9 +312,9 @@ pub fn unlock_folder(
 ) -> anyhow::Result<DiskPath> {
     let absolute = std::path::absolute(folder).map(|it| folder.with_path(it));
     let starts = [absolute, folder.canonicalize()].into_iter().flatten();
-    let mut above = starts
-        .filter(|it| it.ends_with(ARCHIVE))
-        .filter_map(|it| it.parent());
+    let parts = starts.flat_map(|it| std::iter::successors(Some(it), DiskPath::parent).take(2));
+    let parts = parts.filter(|it| [ARCHIVE, SET_ASIDE].contains(&it.name()));
+    let mut above = parts.filter_map(|it| it.parent());
     let directory = above.find(|it| it.join(IDENTITY).exists());
     let directory = directory.unwrap_or_else(|| folder.clone());
     let file = match NodeFile::read(&directory) {
@@ -291,6 +363,47 @@ mod tests {
     }
 
     #[test]
+    fn own_key_and_history_of_another_node_are_not_encrypted() {
+        let home = TempDir::new().unwrap();
+        let (plain, own) = (home.path(), Incarnation(1));
+        plain.join(ARCHIVE).create_dir().unwrap();
+        for name in [IDENTITY, "scrub", "archive/owner"] {
+            plain.join(name).write(own.to_string()).unwrap();
+        }
+        let encryption = Encryption::unlock(plain, None, Some(keys()))
+            .unwrap()
+            .unwrap();
+        for (node, key, cause) in [
+            (own, "scrub", "lies in it"),
+            (Incarnation(2), "none", "another data"),
+        ] {
+            let refused = encryption.complete(node, Some(&plain.join(key)), || true);
+            assert!(format!("{:#}", refused.unwrap_err()).contains(cause));
+            assert_eq!(find_encrypted_file(plain), None);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn key_changes_once_it_can_be_written_and_never_without_the_present_one() {
+        let home = TempDir::new().unwrap();
+        let (plain, new) = (home.path(), NodeKeys::parse(&"2".repeat(64)).unwrap());
+        encrypt_new_directory(plain, &keys()).unwrap();
+        let (file, both) = (NodeFile::read(plain).unwrap(), new.clone().and(keys()));
+        let encryption = Encryption::unlock(plain, file.as_ref(), Some(both))
+            .unwrap()
+            .unwrap();
+        encryption.wrap_with(&new).unwrap_err();
+        let obstacle = plain.join("node.toml.new");
+        obstacle.create_dir().unwrap();
+        let mut following = std::pin::pin!(encryption.follow(None));
+        timeout(3 * TRY_EVERY, &mut following).await.unwrap_err();
+        unlock_folder(plain, Some(&keys()), "").unwrap();
+        obstacle.remove_dir().unwrap();
+        timeout(3 * TRY_EVERY, &mut following).await.unwrap_err();
+        unlock_folder(plain, Some(&new), "").unwrap();
+    }
+
+    #[test]
     fn directory_that_is_partly_encrypted_is_read_by_no_command_and_completed_by_a_start() {
         let home = TempDir::new().unwrap();
         let plain = home.path();
@@ -302,16 +415,28 @@ mod tests {
             Encryption::unlock(plain, file.as_ref(), Some(keys()))
         };
         let (first, mut is_first) = (unlock().unwrap().unwrap(), true);
-        first
-            .complete(|| std::mem::take(&mut is_first))
-            .unwrap_err();
+        let own = Incarnation(1);
+        let goes_on = || std::mem::take(&mut is_first);
+        assert!(!first.complete(own, None, goes_on).unwrap());
         let refused = unlock_folder(plain, Some(&keys()), "").unwrap_err();
         assert!(refused.to_string().contains("partly"), "{refused}");
-        unlock().unwrap().unwrap().complete(|| true).unwrap();
+        assert!(
+            unlock()
+                .unwrap()
+                .unwrap()
+                .complete(own, None, || true)
+                .unwrap()
+        );
         let encrypted = unlock_folder(plain, Some(&keys()), "").unwrap();
         for name in ["chain", "applied"] {
             assert_eq!(encrypted.join(name).read().unwrap(), b"# plain");
         }
+
+        let aside = encrypted.join("set-aside/before-epoch-2");
+        aside.create_dir_all().unwrap();
+        aside.join("term").write("7").unwrap();
+        let aside = unlock_folder(&plain.with_path(&aside), Some(&keys()), "").unwrap();
+        assert_eq!(aside.join("term").read().unwrap(), b"7");
 
         plain.join(IDENTITY).remove_file().unwrap();
         for error in [
