@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use tidemark_host::DiskPath;
+use tidemark_server::{read_key_file, unlock_folder};
 
 use crate::api::Api;
 use crate::points::{self, Point};
@@ -22,6 +24,9 @@ use crate::wait;
 const LOG_LINES_SHOWN: usize = 60;
 /// What ends a process that ends itself.
 const SIGABRT: i32 = 6;
+/// The variable that gives all nodes and commands of a run a key.
+const KEY_OF_ALL: &str = "TIDEMARK_DATA_KEY_FILE";
+const ENCRYPTED_HEADER_BYTES: usize = 4096;
 /// What nodes log.
 const LOG_FILTER: &str = "info,openraft=warn";
 
@@ -113,12 +118,31 @@ impl Node {
         self.directory.join("data.key")
     }
 
-    /// Has it encrypt its directory from its next start on.
+    /// Has it encrypt its directory from its next start on, unless all nodes have a key already.
     pub fn give_key(&mut self) {
+        if self.key().is_some() {
+            return;
+        }
         std::fs::create_dir_all(&self.directory).expect("make the node's directory");
         let key = format!("{:064x}\n", fastrand::u128(..));
         std::fs::write(self.key_file(), key).expect("write the node's key");
         self.add_arguments([format!("--data-key-file={}", self.key_file().display())]);
+    }
+
+    fn key(&self) -> Option<PathBuf> {
+        let own = Some(self.key_file()).filter(|it| it.exists());
+        own.or_else(|| std::env::var_os(KEY_OF_ALL).map(PathBuf::from))
+    }
+
+    /// Returns the content of one of its files as the node reads it, and the offset at which that is stored.
+    pub fn read_file(&self, path: &Path) -> std::io::Result<(Vec<u8>, usize)> {
+        let Some(key) = self.key() else {
+            return Ok((std::fs::read(path)?, 0));
+        };
+        let keys = read_key_file(&key).expect("read the node's key");
+        let data = unlock_folder(&DiskPath::system(self.data()), Some(&keys), "the test");
+        let content = data.expect("open its directory").with_path(path).read()?;
+        Ok((content, ENCRYPTED_HEADER_BYTES))
     }
 
     /// Kills it, and starts it with a key. Waits until it has encrypted its directory and is ready.
@@ -200,8 +224,7 @@ impl Node {
             .stdout(log.try_clone().expect("a second handle of the log"))
             .stderr(log);
         // Settings of whoever runs the tests are not the tests', except a key for all nodes.
-        let is_foreign =
-            |name: &str| name.starts_with("TIDEMARK_") && name != "TIDEMARK_DATA_KEY_FILE";
+        let is_foreign = |name: &str| name.starts_with("TIDEMARK_") && name != KEY_OF_ALL;
         for (variable, _) in std::env::vars().filter(|(name, _)| is_foreign(name)) {
             command.env_remove(variable);
         }

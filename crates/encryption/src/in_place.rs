@@ -5,13 +5,13 @@
 
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
-use std::path::Path;
 
-use tidemark_host::DiskPath;
 use tidemark_host::data_directory::{SPOOL, is_own};
+use tidemark_host::{DiskFile, DiskPath};
 
 use crate::disk::{has_header, stays_plain};
 use crate::file::OVERHEAD;
+use crate::parse_keys;
 
 /// Why a directory was not encrypted.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,6 @@ pub enum InPlaceError {
 /// The files of a directory that are still to be encrypted.
 #[derive(Debug)]
 pub struct PlainFiles {
-    root: DiskPath,
     files: Vec<DiskPath>,
     folders: Vec<DiskPath>,
     /// The sum of the files' sizes.
@@ -39,6 +38,8 @@ pub struct PlainFiles {
     largest: u64,
 }
 
+/// A file up to this size is refused if it reads as keys, wherever it lies.
+const KEY_FILE_BYTES_MAX: u64 = 4000;
 /// The suffix of a copy that is being written.
 const UNFINISHED: &str = ".encrypting";
 
@@ -54,7 +55,6 @@ impl PlainFiles {
     /// after all, it must not be left out.
     pub fn of(root: &DiskPath) -> Result<Self, InPlaceError> {
         let mut found = Self {
-            root: root.clone(),
             files: Vec::new(),
             folders: Vec::new(),
             bytes: 0,
@@ -75,6 +75,7 @@ impl PlainFiles {
         let real = folder.canonicalize().map_err(at(folder))?;
         for path in folder.list().map_err(at(folder))? {
             let (name, is_top) = (path.name(), checked == Some(""));
+            // Every start empties the spool, whose files are the only ones that begin with what a client chose.
             if name.starts_with('.') || name == "lost+found" || is_top && name == SPOOL {
                 continue;
             }
@@ -94,6 +95,13 @@ impl PlainFiles {
                 if path.canonicalize().map_err(at(&path))? != real.join(name) {
                     return Err(InPlaceError::Link { path });
                 }
+                if seen.size <= KEY_FILE_BYTES_MAX
+                    && path
+                        .read_to_string()
+                        .is_ok_and(|it| parse_keys(&it).is_ok())
+                {
+                    return Err(InPlaceError::Foreign { path });
+                }
                 self.bytes += seen.size;
                 self.largest = self.largest.max(seen.size);
                 self.files.push(path);
@@ -102,13 +110,8 @@ impl PlainFiles {
         Ok(())
     }
 
-    /// Whether this file is among them, by whichever path.
-    pub fn contains(&self, path: &Path) -> bool {
-        let Ok(real) = self.root.with_path(path).canonicalize() else {
-            return false;
-        };
-        let mut namesakes = self.files.iter().filter(|it| it.name() == real.name());
-        namesakes.any(|it| it.canonicalize().is_ok_and(|it| it == real))
+    pub fn contains(&self, path: &DiskPath) -> bool {
+        self.files.contains(path)
     }
 
     pub fn count(&self) -> usize {
@@ -122,12 +125,6 @@ impl PlainFiles {
         encrypted: &DiskPath,
         mut goes_on: impl FnMut() -> bool,
     ) -> Result<bool, InPlaceError> {
-        // Every start empties the spool. Its files are the only ones that begin with what a client chose.
-        let spool = self.root.join(SPOOL);
-        for path in spool.list().unwrap_or_default() {
-            let removed = path.remove_file().or_else(|_| path.remove_dir_all());
-            removed.map_err(at(&path))?;
-        }
         for path in &self.files {
             if !goes_on() {
                 return Ok(false);
@@ -143,13 +140,18 @@ impl PlainFiles {
     }
 }
 
-/// The copy gets the file's permissions, and its owner if this process may give it that.
 fn copy_durably(from: &DiskPath, to: &DiskPath) -> io::Result<()> {
-    let (seen, copy) = (from.open()?.system_file().metadata()?, from.copy(to)?);
-    let _ = fchown(copy.system_file(), Some(seen.uid()), Some(seen.gid()));
-    // Some file systems have no permissions.
-    let _ = copy.system_file().set_permissions(seen.permissions());
+    let copy = from.copy(to)?;
+    copy_rights(&from.open()?, &copy)?;
     copy.sync_all()
+}
+
+/// Gives a file the permissions and the owner of another, as far as this process and the file system can.
+pub fn copy_rights(from: &DiskFile, to: &DiskFile) -> io::Result<()> {
+    let seen = from.system_file().metadata()?;
+    let _ = fchown(to.system_file(), Some(seen.uid()), Some(seen.gid()));
+    let _ = to.system_file().set_permissions(seen.permissions());
+    Ok(())
 }
 
 #[cfg(test)]
@@ -166,7 +168,7 @@ mod tests {
         let home = TempDir::new().unwrap();
         let database = "databases/00000000-0000-0000-0000-000000000000/main.db";
         let (plain, names) = (home.path(), ["chain", "log/r-1.wal", database]);
-        for name in names.iter().chain(&["spool/upload", "node.toml"]) {
+        for name in names.iter().chain(&["node.toml"]) {
             let path = plain.join(name);
             path.parent().unwrap().create_dir_all().unwrap();
             path.write(name).unwrap();
@@ -185,7 +187,6 @@ mod tests {
             assert_eq!(encrypted.join(name).read_to_string().unwrap(), name);
         }
         assert_eq!(plain.join("node.toml").read().unwrap(), b"node.toml");
-        assert!(!plain.join("spool/upload").exists());
         assert!(find_encrypted_file(plain).is_some());
     }
 
@@ -196,11 +197,13 @@ mod tests {
             "archive/data.key",
             "archive/node-2/reach",
             "log/notes",
+            "probe/data.key",
         ] {
             let home = TempDir::new().unwrap();
             let path = home.path().join(name);
             path.parent().unwrap().create_dir_all().unwrap();
-            path.write("mine").unwrap();
+            let content = if name.ends_with(".key") { "7" } else { "mine" };
+            path.write(content.repeat(64)).unwrap();
             let refused = PlainFiles::of(home.path()).unwrap_err();
             assert!(matches!(refused, InPlaceError::Foreign { .. }), "{refused}");
         }

@@ -66,9 +66,7 @@ pub fn run_in(
         let secrets = Secrets::open(&config)?;
         if let Some(encryption) = directory.encryption.clone() {
             let (stop, own) = (stop.clone(), directory.identity().incarnation);
-            let key_file = config.data_key_file.clone();
-            let complete =
-                move || encryption.complete(own, key_file.as_deref(), || !stop.is_cancelled());
+            let complete = move || encryption.complete(own, || !stop.is_cancelled());
             if !tokio::task::spawn_blocking(complete).await?? {
                 return Ok(());
             }

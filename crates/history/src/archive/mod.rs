@@ -241,7 +241,8 @@ impl Archive {
         match begun.await {
             Ok(()) => self.enqueue(transaction.clone()).await,
             Err(error) => {
-                tracing::warn!(%database, %error, "a transaction is not kept in the history");
+                let causes = tidemark_protocol::with_causes(&error);
+                tracing::warn!(%database, error = %causes, "a transaction is not kept in the history");
                 self.shared.record_gap(database, self.now_ms());
                 if matches!(error, HistoryError::Archive(_)) {
                     // All databases share the disk that failed.

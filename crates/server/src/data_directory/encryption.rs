@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
 use tidemark_encryption::{
-    DataKey, EncryptedDisk, NodeKeys, PlainFiles, WrappedKey, find_encrypted_file,
+    DataKey, EncryptedDisk, NodeKeys, PlainFiles, WrappedKey, copy_rights, find_encrypted_file,
 };
 use tidemark_host::data_directory::{ARCHIVE, IDENTITY, OWNER, SET_ASIDE};
 use tidemark_host::{DiskPath, if_there};
@@ -89,7 +89,10 @@ impl NodeFile {
                 record.wrapped_key
             );
         }
+        let former = path.open().ok();
         let written = path.replace(text.as_bytes());
+        let written =
+            written.and_then(|()| former.map_or(Ok(()), |it| copy_rights(&it, &path.open()?)));
         written.with_context(|| format!("cannot write '{path}'"))
     }
 
@@ -190,7 +193,6 @@ impl Encryption {
     pub(crate) fn complete(
         &self,
         own: Incarnation,
-        key_file: Option<&Path>,
         goes_on: impl FnMut() -> bool,
     ) -> anyhow::Result<bool> {
         let (mut file, directory) = (self.file()?, &self.plain);
@@ -199,7 +201,7 @@ impl Encryption {
         }
         let doing = || format!("encrypt '{directory}'");
         let files = PlainFiles::of(directory).with_context(doing)?;
-        check_ownership(&files, directory, own, key_file).with_context(doing)?;
+        check_history(&files, directory, own).with_context(doing)?;
         if files.count() > 0 {
             file.set(Extent::Partly, &self.key, &self.keys);
             file.write(directory)?;
@@ -281,19 +283,8 @@ impl Encryption {
     }
 }
 
-/// Fails if encrypting these files would lock somebody out: this node from its key, or another node from its history.
-fn check_ownership(
-    files: &PlainFiles,
-    directory: &DiskPath,
-    own: Incarnation,
-    key_file: Option<&Path>,
-) -> anyhow::Result<()> {
-    if let Some(path) = key_file.filter(|it| files.contains(it)) {
-        bail!(
-            "the key '{}' lies in it: move that file to another disk",
-            path.display()
-        );
-    }
+/// Fails if encrypting these files would lock another node out of its history.
+fn check_history(files: &PlainFiles, directory: &DiskPath, own: Incarnation) -> anyhow::Result<()> {
     let (history, own) = (directory.join(ARCHIVE), own.to_string());
     let owner = history.join(OWNER);
     ensure!(
@@ -363,24 +354,20 @@ mod tests {
     }
 
     #[test]
-    fn own_key_and_history_of_another_node_are_not_encrypted() {
+    fn history_of_another_node_is_not_encrypted() {
         let home = TempDir::new().unwrap();
-        let (plain, own) = (home.path(), Incarnation(1));
+        let (plain, owner) = (home.path(), Incarnation(1));
         plain.join(ARCHIVE).create_dir().unwrap();
-        for name in [IDENTITY, "scrub", "archive/owner"] {
-            plain.join(name).write(own.to_string()).unwrap();
+        for name in [IDENTITY, "archive/owner"] {
+            plain.join(name).write(owner.to_string()).unwrap();
         }
         let encryption = Encryption::unlock(plain, None, Some(keys()))
             .unwrap()
             .unwrap();
-        for (node, key, cause) in [
-            (own, "scrub", "lies in it"),
-            (Incarnation(2), "none", "another data"),
-        ] {
-            let refused = encryption.complete(node, Some(&plain.join(key)), || true);
-            assert!(format!("{:#}", refused.unwrap_err()).contains(cause));
-            assert_eq!(find_encrypted_file(plain), None);
-        }
+        let refused = encryption.complete(Incarnation(2), || true).unwrap_err();
+        assert!(format!("{refused:#}").contains("another data directory"));
+        assert_eq!(find_encrypted_file(plain), None);
+        assert!(encryption.complete(owner, || true).unwrap());
     }
 
     #[tokio::test(start_paused = true)]
@@ -417,16 +404,10 @@ mod tests {
         let (first, mut is_first) = (unlock().unwrap().unwrap(), true);
         let own = Incarnation(1);
         let goes_on = || std::mem::take(&mut is_first);
-        assert!(!first.complete(own, None, goes_on).unwrap());
+        assert!(!first.complete(own, goes_on).unwrap());
         let refused = unlock_folder(plain, Some(&keys()), "").unwrap_err();
         assert!(refused.to_string().contains("partly"), "{refused}");
-        assert!(
-            unlock()
-                .unwrap()
-                .unwrap()
-                .complete(own, None, || true)
-                .unwrap()
-        );
+        assert!(unlock().unwrap().unwrap().complete(own, || true).unwrap());
         let encrypted = unlock_folder(plain, Some(&keys()), "").unwrap();
         for name in ["chain", "applied"] {
             assert_eq!(encrypted.join(name).read().unwrap(), b"# plain");

@@ -160,9 +160,9 @@ impl Trial {
         node.freeze();
         let files = [main.with_file_name("main.db-wal"), main];
         let flip = files.iter().find_map(|path| {
-            let bytes = std::fs::read(path).ok()?;
+            let (bytes, start) = node.read_file(path).ok()?;
             let offset = bytes.windows(row.len()).rposition(|found| found == row)?;
-            Flip::at(path, offset + 4, 0)
+            Flip::at(path, start + offset + 4, 0)
         });
         node.thaw();
         (victim, flip.expect("the row is in a file"))

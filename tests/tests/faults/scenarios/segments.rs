@@ -35,7 +35,7 @@ pub(super) fn is_reused(voter: &Node) -> bool {
     const SALT_AT: usize = 4 + 1 + (1 + 17) + 3 * (1 + 16) + (1 + 16);
     let last = files(voter, "wal").max().expect("a log has a segment");
     // It may be purged by now.
-    let bytes = std::fs::read(last).unwrap_or_default();
+    let (bytes, _) = voter.read_file(&last).unwrap_or_default();
     let has_purged = bytes.get(SALT_AT - 2 * (1 + 16)) == Some(&1);
     has_purged && bytes[SALT_AT..SALT_AT + 4] != [0; 4]
 }
