@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tidemark_host::{DiskPath, Mode, TempDir};
 
 use super::*;
-use crate::{DataKey, EncryptedDisk};
+use crate::{DataKey, EncryptedDisk, NodeKeys, WrappedKey};
 
 /// One file, as the machine has it and as a node sees it.
 struct Both {
@@ -173,4 +173,27 @@ fn copy_is_readable_on_the_disk_that_it_was_made_on() {
         both.seen().copy(&to).unwrap();
         assert_eq!(to.read().unwrap(), b"content");
     }
+}
+
+/// OpenSSL has made these bytes, by the description of the format.
+#[test]
+fn file_and_wrapped_key_of_version_1_are_read() {
+    let wrapped = WrappedKey(
+        include_str!("../../testdata/wrapped-key-1.txt")
+            .trim()
+            .to_owned(),
+    );
+    let keys = NodeKeys::parse(&"1".repeat(64)).unwrap();
+    assert_eq!(keys.fingerprint(), wrapped.fingerprint());
+    let both = Both {
+        key: keys.unwrap_key(&wrapped).unwrap(),
+        ..Both::new()
+    };
+    both.stored
+        .write(include_bytes!("../../testdata/file-1.bin"))
+        .unwrap();
+    assert_eq!(
+        both.seen().read_to_string().unwrap(),
+        "tidemark".repeat(70) + "end"
+    );
 }
