@@ -34,7 +34,12 @@ const SET_BYTES_MAX: usize = 1 << 20;
 /// The place from which a node reads an issuer's key set.
 #[derive(Debug)]
 pub(crate) enum KeySource {
-    Url(Uri, Trust),
+    Url {
+        url: Uri,
+        trust: Trust,
+        /// The name under which the node stores the set.
+        file_name: String,
+    },
     File(PathBuf),
 }
 
@@ -122,10 +127,7 @@ impl Keys {
         environment: &Environment,
     ) -> Infallible {
         let (file, interval) = match &self.source {
-            KeySource::Url(url, _) => (
-                Some(folder.join(crate::short_hash(&url.to_string()))),
-                INTERVAL,
-            ),
+            KeySource::Url { file_name, .. } => (Some(folder.join(file_name)), INTERVAL),
             KeySource::File(_) => (None, Duration::ZERO),
         };
         if let Some(file) = file.clone().filter(|_| self.current.load().is_none()) {
@@ -182,7 +184,7 @@ impl Keys {
                 && let Some(Err(error)) =
                     on_thread(&*environment.threads, move || store(&file, &stored)).await
             {
-                warn!(app = name, %error, "the issuer's keys cannot be stored, so a restart will need the issuer");
+                warn!(app = name, %error, "the issuer's keys cannot be stored, so a restart may need the issuer");
             }
             sleep(PAUSE.saturating_sub(ended.elapsed())).await;
             let _ = timeout(interval.saturating_sub(PAUSE), wanted).await;
@@ -198,7 +200,7 @@ impl Keys {
             KeySource::File(path) => tokio::fs::read(path)
                 .await
                 .map_err(|error| format!("read '{}': {error}", path.display()))?,
-            KeySource::Url(url, trust) => get(url, trust)
+            KeySource::Url { url, trust, .. } => get(url, trust)
                 .await
                 .map_err(|reason| format!("get {url}: {reason}"))?,
         };
@@ -232,15 +234,29 @@ async fn get(url: &Uri, trust: &Trust) -> Result<Vec<u8>, String> {
 }
 
 /// A file that cannot be read only means that the issuer is needed.
+fn read(file: &DiskPath) -> Option<Stored> {
+    serde_json::from_slice(&if_there(file.read()).ok()??).ok()
+}
+
 fn load(file: &DiskPath) -> Option<(KeySet, u64)> {
-    let stored: Stored = serde_json::from_slice(&if_there(file.read()).ok()??).ok()?;
+    let stored = read(file)?;
     Some((
         KeySet::parse(stored.set.as_bytes()).ok()?,
         stored.fetched_ms,
     ))
 }
 
+/// If that fails, an older set that differs is removed: it may have a key that the issuer has withdrawn.
 fn store(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
+    write(file, stored).inspect_err(|_| {
+        if read(file).is_some_and(|old| old.set != stored.set) {
+            // The caller reports the first failure.
+            let _ = file.remove_file();
+        }
+    })
+}
+
+fn write(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
     let folder = file.parent().expect("it is in a folder");
     // On a voter, a write to a full disk would wait and take from the reserve.
     if folder
@@ -255,4 +271,29 @@ fn store(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
 
 fn unavailable() -> Failure {
     Failure::unavailable(NO_KEY).retry_after(Duration::from_secs(1))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use tidemark_host::TempDir;
+
+    use super::*;
+
+    #[test]
+    fn set_that_cannot_be_stored_leaves_no_other_one_behind() {
+        let home = TempDir::new().unwrap();
+        let file = home.path().join("keys");
+        let set = |text: &str| Stored {
+            fetched_ms: 1,
+            set: text.to_owned(),
+        };
+        store(&file, &set("old")).unwrap();
+        home.path().join("keys.new").create_dir().unwrap();
+        store(&file, &set("old")).unwrap_err();
+        assert!(file.exists());
+        store(&file, &set("new")).unwrap_err();
+        assert!(!file.exists());
+    }
 }

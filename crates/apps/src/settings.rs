@@ -10,12 +10,11 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
 use tidemark_net::Trust;
 use tidemark_protocol::d1;
-use tidemark_protocol::{Failure, FailureKind, Value};
+use tidemark_protocol::{Failure, FailureKind};
 
 use crate::key_set::KeySet;
 use crate::keys::KeySource;
 use crate::statements::check_name;
-use crate::values::Claims;
 
 /// Stands for any hexadecimal digit in the shape of a database's name.
 const ANY_DIGIT: &str = "?";
@@ -108,6 +107,28 @@ pub(crate) fn parse(
                  the users of two apps apart: use one app, and let the statements check a claim"
             )));
         }
+        let mixes = |(_, other): &(_, &Settings)| {
+            let is_by_claims = other.database.contains('{') && settings.database.contains('{');
+            is_by_claims
+                && other.database != settings.database
+                && other.may_share_database(settings)
+        };
+        if let Some((other, _)) = all.iter().find(mixes) {
+            return Err(in_app(format!(
+                "app '{other}' makes names of the same form from other claims, so equal values would open one database: give \
+                 one `database` another prefix"
+            )));
+        }
+        let fills_template = |(_, other): &(_, &Settings)| {
+            let template = settings.template.as_deref();
+            other.issuer != settings.issuer && template.is_some_and(|it| other.may_reach(it))
+        };
+        if let Some((other, _)) = all.iter().find(fills_template) {
+            return Err(in_app(format!(
+                "the users of app '{other}' can write to its template, and have another `issuer`. Their rows would belong to \
+                 whoever has the same subject here: use a template that no app opens"
+            )));
+        }
     }
     Ok(all)
 }
@@ -184,12 +205,17 @@ impl Settings {
     }
 
     /// Returns the name of a user's database. A claim becomes a hash, since most subjects are no valid names.
-    pub(crate) fn database_of(&self, claims: &Claims) -> Result<String, Failure> {
-        let name = self.database_with(|name| match claims.get(name)? {
-            // Lists and objects are bound as JSON. Unrelated users may both have an empty one.
-            Value::Text(text) if !text.starts_with(['[', '{']) => Some(crate::short_hash(text)),
-            Value::Integer(number) => Some(crate::short_hash(&number.to_string())),
-            Value::Text(_) | Value::Null | Value::Real(_) | Value::Blob(_) => None,
+    pub(crate) fn database_of<'t>(
+        &self,
+        claim: impl Fn(&str) -> Option<&'t Json>,
+    ) -> Result<String, Failure> {
+        let name = self.database_with(|name| match claim(name)? {
+            // Unrelated users may both have `false`, or an empty list, also as a text.
+            Json::String(text) if !text.is_empty() && !text.starts_with(['[', '{']) => {
+                Some(crate::short_hash(text))
+            }
+            Json::Number(number) => Some(crate::short_hash(&number.as_i64()?.to_string())),
+            Json::String(_) | Json::Null | Json::Bool(_) | Json::Array(_) | Json::Object(_) => None,
         });
         name.map_err(|claim| {
             let text = format!("The token lacks the claim ${claim} as a text or a whole number, which chooses the database");
@@ -209,10 +235,17 @@ impl Settings {
     }
 
     fn may_share_database(&self, other: &Self) -> bool {
-        let [one, other] = [self, other].map(|it| {
-            it.database_with(|_| Some(ANY_DIGIT.repeat(32)))
-                .unwrap_or_default()
-        });
+        self.may_reach(&other.shape())
+    }
+
+    fn shape(&self) -> String {
+        let shape = self.database_with(|_| Some(ANY_DIGIT.repeat(32)));
+        shape.unwrap_or_default()
+    }
+
+    /// `other` is the name of a database, or the shape of such names.
+    fn may_reach(&self, other: &str) -> bool {
+        let one = self.shape();
         let fits = |shape: u8, byte: u8| {
             shape == byte || (ANY_DIGIT.as_bytes() == [shape] && byte.is_ascii_hexdigit())
         };
@@ -221,6 +254,15 @@ impl Settings {
                 .bytes()
                 .zip(other.bytes())
                 .all(|(a, b)| fits(a, b) || fits(b, a))
+    }
+
+    /// A set that one authority has vouched for must not be loaded once the operator trusts another.
+    fn name_of_stored_keys(&self, url: &Uri) -> String {
+        let pinned = self
+            .authorities
+            .as_ref()
+            .map(|it| format!("\n{}", it.display()));
+        crate::short_hash(&format!("{url}{}", pinned.unwrap_or_default()))
     }
 
     /// Returns where the keys come from. Paths are relative to `folder`.
@@ -265,7 +307,12 @@ impl Settings {
             })?,
             None => Trust::system(),
         };
-        Ok(Some(KeySource::Url(url, trust)))
+        let file_name = self.name_of_stored_keys(&url);
+        Ok(Some(KeySource::Url {
+            url,
+            trust,
+            file_name,
+        }))
     }
 }
 
@@ -276,6 +323,28 @@ mod tests {
     use super::*;
 
     const APP: &str = "[a]\nissuer = 'one'\nkeys = 'https://id.example/keys'\nrequire = { aud = 'a' }\ndatabase = 'user-{sub}'\n";
+
+    #[test]
+    fn only_a_text_or_a_whole_number_chooses_a_database() {
+        let all = parse(APP, false).unwrap();
+        let database = |json: &str| {
+            let claim: Json = serde_json::from_str(json).unwrap();
+            all["a"].database_of(|_| Some(&claim)).ok()
+        };
+        assert_eq!(database("1").unwrap(), database("\"1\"").unwrap());
+        for shared in ["false", "true", "null", "\"\"", "[]", "{}", "\"[]\"", "0.5"] {
+            assert_eq!(database(shared), None, "{shared}");
+        }
+    }
+
+    #[test]
+    fn keys_are_stored_for_their_url_and_their_authorities() {
+        let [system, pinned] = ["", "authorities = 'ours.pem'"].map(|line| {
+            let all = parse(&format!("{APP}{line}"), false).unwrap();
+            all["a"].name_of_stored_keys(&Uri::default())
+        });
+        assert_ne!(system, pinned);
+    }
 
     #[test]
     fn settings_that_would_let_strangers_in_are_refused() {
@@ -304,6 +373,14 @@ mod tests {
                 "always the token's subject",
             ),
             (other("two", "user-{sub}"), "can reach the same database"),
+            (
+                other("one", "user-{org}").replace("require", "claims = { org = 'org' }\nrequire"),
+                "from other claims",
+            ),
+            (
+                other("two", "notes").replacen("require", "template = 'notes'\nrequire", 1),
+                "can write to its template",
+            ),
             (
                 other("one", "user-{sub}").replacen("aud =", "role = 'admin', aud =", 1),
                 "can reach the same database",

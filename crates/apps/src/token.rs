@@ -139,19 +139,19 @@ impl App {
             return Err(refused("is not valid yet (nbf)"));
         }
         let mut claims = Claims::from([("sub".to_owned(), subject.into())]);
-        for (name, place) in &self.settings.claims {
+        let given = |name: &str| {
             // A test user's token has each claim under the name that statements use.
-            let given = claim(payload, if key.is_some() { place } else { name });
-            claims.extend(
-                given
-                    .and_then(values::claim)
-                    .map(|value| (name.clone(), value)),
-            );
+            let place = self.settings.claims.get(name).filter(|_| key.is_some());
+            claim(payload, place.map_or(name, String::as_str))
+        };
+        for name in self.settings.claims.keys() {
+            let value = given(name).and_then(values::claim);
+            claims.extend(value.map(|value| (name.clone(), value)));
         }
         Ok(User {
             app: Arc::clone(self),
             subject: subject.to_owned(),
-            database: self.settings.database_of(&claims)?,
+            database: self.settings.database_of(given)?,
             claims,
             account: self.accounts.of(subject, self.settings.limits),
             key,
