@@ -14,7 +14,7 @@ pub(crate) const SECTOR: usize = 512;
 /// A whole page, so that a database's pages stay aligned with those of the file system.
 pub(crate) const HEADER: usize = 4096;
 
-const MAGIC: [u8; 8] = *b"TMENC\0\0\x01";
+pub(crate) const MAGIC: [u8; 8] = *b"TMENC\0\0\x01";
 /// The header says everything twice, so that a flipped bit does not cost the whole file.
 const COPY: usize = HEADER / 2;
 /// The number of the sector whose tweak proves a header. No file is that long.
@@ -100,11 +100,6 @@ impl Cipher {
             rest.starts_with(&self.proof(nonce)).then_some(nonce)
         })
     }
-}
-
-/// Whether some key has written this header.
-pub(crate) fn has_magic(header: &[u8; HEADER]) -> bool {
-    header.chunks(COPY).any(|copy| copy.starts_with(&MAGIC))
 }
 
 fn mask(blocks: &mut [[u8; BLOCK]], masks: &[u128]) {

@@ -11,7 +11,7 @@ use tidemark_host::data_directory::{IDENTITY, LISTEN, LOCK, RESERVE, SPOOL};
 use tidemark_host::{Disk, DiskPath, Metadata, Mode, OpenFile, SlowDisk, Space};
 
 use crate::DataKey;
-use crate::cipher::{Cipher, HEADER, Nonce, has_magic};
+use crate::cipher::{Cipher, MAGIC, Nonce};
 use crate::file::{EncryptedFile, Shared, content_size};
 use crate::keys::random;
 
@@ -86,11 +86,12 @@ pub(crate) fn stays_plain(path: &Path) -> bool {
     name.is_some_and(|name| PLAIN.contains(&name.strip_suffix(".new").unwrap_or(name)))
 }
 
-/// Whether some key has encrypted this file, which is on a plain disk.
+/// Whether some key has encrypted this file, which is on a plain disk. The header's second copy does not count, because a plain file
+/// has bytes there that a client chose.
 pub(crate) fn has_header(path: &DiskPath) -> io::Result<bool> {
-    let mut header = [0; HEADER];
-    path.open()?.fill_at(&mut header, 0)?;
-    Ok(has_magic(&header))
+    let mut magic = [0; MAGIC.len()];
+    path.open()?.fill_at(&mut magic, 0)?;
+    Ok(magic == MAGIC)
 }
 
 /// Looks at a few files in and below a folder on a plain disk, and returns one that is encrypted. It passes over what it cannot

@@ -191,6 +191,15 @@ mod tests {
     }
 
     #[test]
+    fn plain_file_is_known_as_plain_whatever_its_rows_are() {
+        let home = TempDir::new().unwrap();
+        let content = [b"TMREQ\0\0\x01".to_vec(), crate::cipher::MAGIC.repeat(1000)];
+        home.path().join("chain").write(content.concat()).unwrap();
+        assert_eq!(find_encrypted_file(home.path()), None);
+        assert_eq!(PlainFiles::of(home.path()).unwrap().count(), 1);
+    }
+
+    #[test]
     fn file_of_the_operator_is_refused() {
         for name in [
             "data.key",
