@@ -29,6 +29,8 @@ const FAILED_INTERVAL: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(5);
 const FETCH_WAIT: Duration = Duration::from_secs(5);
 const KEPT_MS: u64 = 24 * 3600 * 1000;
+/// The digits that a stored set's name has for the URL, and as many for the authorities.
+const NAME_DIGITS: usize = 16;
 const SET_BYTES_MAX: usize = 1 << 20;
 
 /// The place from which a node reads an issuer's key set.
@@ -246,14 +248,26 @@ fn load(file: &DiskPath) -> Option<(KeySet, u64)> {
     ))
 }
 
-/// If that fails, an older set that differs is removed: it may have a key that the issuer has withdrawn.
+/// Names the stored set. One that some authorities have vouched for must not be loaded once the operator trusts others.
+pub(crate) fn file_name(url: &Uri, authorities: &[u8]) -> String {
+    let parts = [
+        url.to_string(),
+        String::from_utf8_lossy(authorities).into_owned(),
+    ];
+    String::from_iter(parts.map(|it| crate::short_hash(&it)[..NAME_DIGITS].to_owned()))
+}
+
+/// Also removes the older sets of this URL that differ, even if it fails: they may have a key that the issuer has withdrawn.
 fn store(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
-    write(file, stored).inspect_err(|_| {
-        if read(file).is_some_and(|old| old.set != stored.set) {
-            // The caller reports the first failure.
-            let _ = file.remove_file();
+    let written = write(file, stored);
+    let folder = file.parent().expect("it is in a folder");
+    for other in if_there(folder.list())?.unwrap_or_default() {
+        let has_url = other.name().starts_with(&file.name()[..NAME_DIGITS]);
+        if has_url && read(&other).is_some_and(|old| old.set != stored.set) {
+            if_there(other.remove_file())?;
         }
-    })
+    }
+    written
 }
 
 fn write(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
@@ -282,18 +296,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn set_that_cannot_be_stored_leaves_no_other_one_behind() {
+    fn new_set_leaves_no_other_one_of_its_url_behind_even_if_it_cannot_be_stored() {
         let home = TempDir::new().unwrap();
-        let file = home.path().join("keys");
+        let [file, pinned, of_another] =
+            [("/one", ""), ("/one", "ours"), ("/two", "")].map(|(url, authorities)| {
+                home.path()
+                    .join(file_name(&Uri::from_static(url), authorities.as_bytes()))
+            });
+        assert_ne!(file, pinned);
         let set = |text: &str| Stored {
             fetched_ms: 1,
             set: text.to_owned(),
         };
-        store(&file, &set("old")).unwrap();
-        home.path().join("keys.new").create_dir().unwrap();
+        for path in [&file, &pinned, &of_another] {
+            store(path, &set("old")).unwrap();
+        }
+        file.with_extension("new").create_dir().unwrap();
         store(&file, &set("old")).unwrap_err();
-        assert!(file.exists());
+        assert!(file.exists() && pinned.exists());
         store(&file, &set("new")).unwrap_err();
-        assert!(!file.exists());
+        assert!(!file.exists() && !pinned.exists() && of_another.exists());
     }
 }

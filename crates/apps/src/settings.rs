@@ -13,7 +13,7 @@ use tidemark_protocol::d1;
 use tidemark_protocol::{Failure, FailureKind};
 
 use crate::key_set::KeySet;
-use crate::keys::KeySource;
+use crate::keys::{KeySource, file_name};
 use crate::statements::check_name;
 
 /// Stands for any hexadecimal digit in the shape of a database's name.
@@ -256,15 +256,6 @@ impl Settings {
                 .all(|(a, b)| fits(a, b) || fits(b, a))
     }
 
-    /// A set that one authority has vouched for must not be loaded once the operator trusts another.
-    fn name_of_stored_keys(&self, url: &Uri) -> String {
-        let pinned = self
-            .authorities
-            .as_ref()
-            .map(|it| format!("\n{}", it.display()));
-        crate::short_hash(&format!("{url}{}", pinned.unwrap_or_default()))
-    }
-
     /// Returns where the keys come from. Paths are relative to `folder`.
     #[allow(
         clippy::disallowed_methods,
@@ -307,7 +298,14 @@ impl Settings {
             })?,
             None => Trust::system(),
         };
-        let file_name = self.name_of_stored_keys(&url);
+        let pinned = self
+            .authorities
+            .as_ref()
+            .map(|it| std::fs::read(folder.join(it)));
+        let pinned = pinned
+            .transpose()
+            .map_err(|error| format!("authorities: {error}"))?;
+        let file_name = file_name(&url, &pinned.unwrap_or_default());
         Ok(Some(KeySource::Url {
             url,
             trust,
@@ -335,15 +333,6 @@ mod tests {
         for shared in ["false", "true", "null", "\"\"", "[]", "{}", "\"[]\"", "0.5"] {
             assert_eq!(database(shared), None, "{shared}");
         }
-    }
-
-    #[test]
-    fn keys_are_stored_for_their_url_and_their_authorities() {
-        let [system, pinned] = ["", "authorities = 'ours.pem'"].map(|line| {
-            let all = parse(&format!("{APP}{line}"), false).unwrap();
-            all["a"].name_of_stored_keys(&Uri::default())
-        });
-        assert_ne!(system, pinned);
     }
 
     #[test]
