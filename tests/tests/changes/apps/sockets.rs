@@ -15,6 +15,8 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 use super::{STATEMENTS, Site, call, outcome};
 use crate::PROGRAM;
 
+const SERVED_BY: &str = "tidemark-served-by";
+
 pub(super) struct Socket(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
 impl Socket {
@@ -102,6 +104,16 @@ async fn follows_old_definitions(site: &Site) -> [bool; 3] {
     );
     let note = |id| json!({ "list": "ours", "id": id, "body": "hidden" });
     let added = call(site.replica(), &token, "POST notes/add", note(1), &[]).await;
+    // Either node may come to answer the later read, so each must have run the old definition itself.
+    let after = [("x-d1-bookmark", &*added.bookmark())];
+    let read_at = async |node| call(node, &token, "GET notes/notes", ours.clone(), &after).await;
+    let of_voter = read_at(&site.cells.voters[0][0]).await;
+    wait::soon("the replica answers from its own copy", async || {
+        let reply = read_at(site.replica()).await;
+        assert_eq!(outcome(&reply), hidden);
+        (reply.headers[SERVED_BY] != of_voter.headers[SERVED_BY]).then_some(())
+    })
+    .await;
     let mut socket = Socket::open(site.replica(), "notes", &token).await;
     socket
         .send(json!({ "type": "watch", "id": 1, "name": "notes", "args": ours }))
