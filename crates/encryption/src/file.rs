@@ -11,7 +11,7 @@
 //!   zeros was never synced, or is damaged. It reads as zeros. A file with any other header that the key cannot read is not opened.
 
 use std::fs::{File, TryLockError};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -97,26 +97,12 @@ impl EncryptedFile {
         Ok(length)
     }
 
-    /// Reads stored bytes until `into` is full or the file ends.
-    fn fill_stored(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut done = 0;
-        while done < into.len() {
-            match self.below.read_at(&mut into[done..], offset + done as u64) {
-                Ok(0) => break,
-                Ok(read) => done += read,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(done)
-    }
-
     fn nonce(&self) -> io::Result<Option<Nonce>> {
         if let Some(nonce) = *self.shared.nonce.read() {
             return Ok(Some(nonce));
         }
         let (mut nonce, mut header) = (self.shared.nonce.write(), [0; HEADER]);
-        self.fill_stored(&mut header, 0)?;
+        self.below.fill_at(&mut header, 0)?;
         *nonce = nonce.or_else(|| self.cipher.read_header(&header));
         Ok(*nonce)
     }
@@ -128,7 +114,7 @@ impl EncryptedFile {
         }
         // Another handle must not be writing the header meanwhile.
         let (_changing, mut header) = (self.shared.changing.lock(), [0; HEADER]);
-        self.fill_stored(&mut header, 0)?;
+        self.below.fill_at(&mut header, 0)?;
         Ok(header != [0; HEADER] && self.cipher.read_header(&header).is_none())
     }
 
@@ -153,7 +139,7 @@ impl EncryptedFile {
     /// Reads whole blocks from the start of a sector. Returns fewer bytes only if the file was cut meanwhile.
     fn read_blocks(&self, nonce: Nonce, into: &mut [u8], offset: u64) -> io::Result<usize> {
         let no_rewrite = self.shared.nonce.read();
-        let read = self.fill_stored(into, HEADER as u64 + offset)? / BLOCK * BLOCK;
+        let read = self.below.fill_at(into, HEADER as u64 + offset)? / BLOCK * BLOCK;
         drop(no_rewrite);
         (self.cipher).decrypt(nonce, offset / SECTOR as u64, &mut into[..read]);
         Ok(read)

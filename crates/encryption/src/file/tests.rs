@@ -137,7 +137,7 @@ fn file_that_is_plain_or_of_another_key_is_not_opened_unless_it_is_emptied() {
     for writer in [&both.stored, &other] {
         writer.write("not ours").unwrap();
         let refused = both.seen().open_with(Mode::WRITE).unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::InvalidData);
+        assert_eq!(refused.kind(), io::ErrorKind::InvalidData);
         assert_eq!(writer.read().unwrap(), b"not ours");
         both.seen().write("ours").unwrap();
         assert_eq!(both.seen().read().unwrap(), b"ours");

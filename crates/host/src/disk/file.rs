@@ -42,20 +42,6 @@ impl DiskFile {
         Ok(self.metadata()?.size)
     }
 
-    /// Reads until `into` is full or the file ends. Returns the number of bytes read.
-    pub fn fill_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut done = 0;
-        while done < into.len() {
-            match self.read_at(&mut into[done..], offset + done as u64) {
-                Ok(0) => break,
-                Ok(read) => done += read,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(done)
-    }
-
     pub fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
         if self.fill_at(into, offset)? == into.len() {
             return Ok(());
@@ -77,7 +63,7 @@ impl StoredFile for DiskFile {
     }
 
     fn fill_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.fill_at(into, offset)
+        self.file.fill_at(into, offset)
     }
 
     fn to_map(&self) -> Option<&File> {

@@ -139,6 +139,20 @@ pub trait OpenFile: Send + Sync + 'static {
         FileExt::read_at(self.system_file(), into, offset)
     }
 
+    /// Reads until `into` is full or the file ends. Returns the number of bytes read.
+    fn fill_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        let mut done = 0;
+        while done < into.len() {
+            match self.read_at(&mut into[done..], offset + done as u64) {
+                Ok(0) => break,
+                Ok(read) => done += read,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(done)
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         FileExt::write_all_at(self.system_file(), bytes, offset)
     }
