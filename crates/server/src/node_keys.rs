@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use tidemark_encryption::NodeKeys;
+use tidemark_host::data_directory::SPOOL;
 
 use crate::config::Config;
 
@@ -19,12 +20,32 @@ const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// Returns the keys that a configuration names, if it names any. Blocks.
 pub(crate) fn of(config: &Config) -> anyhow::Result<Option<NodeKeys>> {
     match (&config.data_key_file, &config.data_key_command) {
-        (Some(path), _) => read_key_file(path).context("data-key-file").map(Some),
+        (Some(path), _) => check_apart(path, &config.data)
+            .and_then(|()| read_key_file(path))
+            .context("data-key-file")
+            .map(Some),
         (None, Some(line)) => run(line, COMMAND_WAIT)
             .context("data-key-command")
             .map(Some),
         (None, None) => Ok(None),
     }
+}
+
+/// Fails if a key lies in the data directory. There it protects nothing, and the node might encrypt or remove it.
+#[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
+fn check_apart(key: &Path, data: &Path) -> anyhow::Result<()> {
+    // Links may lead into the directory or out of it, so each folder on the way counts, and so does the file's real place.
+    let named = std::path::absolute(key).context("find the current directory")?;
+    let folders = named.ancestors().take_while(|it| !it.ends_with(".."));
+    let places = Vec::from_iter(folders.filter_map(|it| it.canonicalize().ok()));
+    let own = [data.to_owned(), data.join(SPOOL)].map(|it| it.canonicalize().ok());
+    let mut own = own.iter().flatten();
+    ensure!(
+        !own.any(|own| places.iter().any(|it| it.starts_with(own))),
+        "'{}' lies in the data directory, where it protects nothing: move it to another disk",
+        key.display()
+    );
+    Ok(())
 }
 
 /// Reads a file of keys.
@@ -67,6 +88,30 @@ fn run(line: &str, wait: Duration) -> anyhow::Result<NodeKeys> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn key_in_the_data_directory_is_refused_however_it_is_named() {
+        let folder = tidemark_host::TempDir::new().expect("a folder");
+        let home = folder.path();
+        home.join("data/spool").create_dir_all().expect("folders");
+        for file in ["data/spool/1.sql", "data/.key", "data.key"] {
+            home.join(file).write("7").expect("a file");
+        }
+        for (link, target) in [("inward", "data/spool/1.sql"), ("data/outward", "data.key")] {
+            std::os::unix::fs::symlink(home.join(target), home.join(link)).expect("a link");
+        }
+        for (key, is_apart) in [
+            ("data/spool/1.sql", false),
+            ("data/.key", false),
+            ("inward", false),
+            ("data/outward", false),
+            ("data.key", true),
+            ("data/../data.key", true),
+        ] {
+            let checked = check_apart(&home.join(key), &home.join("data"));
+            assert_eq!(checked.is_ok(), is_apart, "{key}");
+        }
+    }
 
     #[test]
     fn command_gives_keys_only_if_it_ends_well_and_in_time() {
