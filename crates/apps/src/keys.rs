@@ -163,12 +163,13 @@ impl Keys {
                     })
                 }
                 Err(error) => {
-                    let has_keys = self.with_set(fetched_ms, |_| ()).is_some();
+                    let effect = match self.with_set(fetched_ms, |_| ()) {
+                        Some(()) => "the last ones count for a day",
+                        None => "its users get 503",
+                    };
                     warn!(
                         app = name,
-                        error,
-                        has_keys,
-                        "the issuer's keys cannot be fetched; the last ones count for a day"
+                        error, "the issuer's keys cannot be fetched; {effect}"
                     );
                     None
                 }

@@ -98,36 +98,9 @@ pub(crate) fn parse(
         d1::check_name(name)
             .map_err(|_| in_app("its name must be of letters, digits, '-' and '_'".to_owned()))?;
         settings.check(has_test_users).map_err(in_app)?;
-        let clashes = |(_, other): &(_, &Settings)| {
-            other.users() != settings.users() && other.may_share_database(settings)
-        };
-        if let Some((other, _)) = all.iter().find(clashes) {
-            return Err(in_app(format!(
-                "app '{other}' can reach the same database, but has another `issuer`, `token-type`, `require` or `claims`. Statements cannot tell \
-                 the users of two apps apart: use one app, and let the statements check a claim"
-            )));
-        }
-        let mixes = |(_, other): &(_, &Settings)| {
-            let is_by_claims = other.database.contains('{') && settings.database.contains('{');
-            is_by_claims
-                && other.database != settings.database
-                && other.may_share_database(settings)
-        };
-        if let Some((other, _)) = all.iter().find(mixes) {
-            return Err(in_app(format!(
-                "app '{other}' makes names of the same form from other claims, so equal values would open one database: give \
-                 one `database` another prefix"
-            )));
-        }
-        let fills_template = |(_, other): &(_, &Settings)| {
-            let template = settings.template.as_deref();
-            other.issuer != settings.issuer && template.is_some_and(|it| other.may_reach(it))
-        };
-        if let Some((other, _)) = all.iter().find(fills_template) {
-            return Err(in_app(format!(
-                "the users of app '{other}' can write to its template, and have another `issuer`. Their rows would belong to \
-                 whoever has the same subject here: use a template that no app opens"
-            )));
+        let mut others = all.iter();
+        if let Some(clash) = others.find_map(|(name, other)| settings.clash_with(name, other)) {
+            return Err(in_app(clash));
         }
     }
     Ok(all)
@@ -137,6 +110,34 @@ impl Settings {
     /// Whether both read their keys from the same place, and trust the same authorities for it.
     pub(crate) fn has_keys_of(&self, other: &Self) -> bool {
         (&self.keys, &self.authorities) == (&other.keys, &other.authorities)
+    }
+
+    /// Says how the users of the app `name` could get at the data of this app's users, if they could.
+    fn clash_with(&self, name: &str, other: &Self) -> Option<String> {
+        let is_by_claims = other.database.contains('{') && self.database.contains('{');
+        let fills_template = self
+            .template
+            .as_deref()
+            .is_some_and(|it| other.may_reach(it));
+        if other.may_share_database(self) && other.users() != self.users() {
+            Some(format!(
+                "app '{name}' can reach the same database, but has another `issuer`, `token-type`, `require` or `claims`. Statements cannot tell \
+                 the users of two apps apart: use one app, and let the statements check a claim"
+            ))
+        } else if other.may_share_database(self) && is_by_claims && other.database != self.database
+        {
+            Some(format!(
+                "app '{name}' makes names of the same form from other claims, so equal values would open one database: give \
+                 one `database` another prefix"
+            ))
+        } else if fills_template && other.issuer != self.issuer {
+            Some(format!(
+                "the users of app '{name}' can write to its template, and have another `issuer`. Their rows would belong to \
+                 whoever has the same subject here: use a template that no app opens"
+            ))
+        } else {
+            None
+        }
     }
 
     /// Returns what decides who the app's users are.
@@ -298,14 +299,7 @@ impl Settings {
             })?,
             None => Trust::system(),
         };
-        let pinned = self
-            .authorities
-            .as_ref()
-            .map(|it| std::fs::read(folder.join(it)));
-        let pinned = pinned
-            .transpose()
-            .map_err(|error| format!("authorities: {error}"))?;
-        let file_name = file_name(&url, &pinned.unwrap_or_default());
+        let file_name = file_name(&url, trust.first_content());
         Ok(Some(KeySource::Url {
             url,
             trust,

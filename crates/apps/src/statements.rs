@@ -390,7 +390,10 @@ fn resembled_mark(comment: &str) -> Option<&'static str> {
             && (!is_inflected || has_colon || rest.contains(['_', '(']))
     };
     let signature = rest.split_once('(').filter(|it| it.1.ends_with(')'));
-    if resembles("require") && (has_colon || rest.split_whitespace().count() <= 2) {
+    // Prose that begins with "requirement:" does not go on with one word such as not_a_member.
+    let is_longer_form = first.starts_with("requir") && is_name(rest) && rest.contains('_');
+    if is_longer_form || resembles("require") && (has_colon || rest.split_whitespace().count() <= 2)
+    {
         Some("require: some_word")
     } else if resembles("name") && is_name(signature.map_or(rest, |it| it.0.trim_end())) {
         Some("name: some_name")
@@ -490,6 +493,7 @@ mod tests {
             "named parameters",
             "name, title",
             "requires login",
+            "requirements: none",
             "TODO: index",
         ] {
             let text = format!("-- name: a\n-- {comment}\nSELECT $sub; -- {comment}");
@@ -524,6 +528,11 @@ mod tests {
             ("SELECT $sub;\nDELETE FROM t", 2, "would be dropped"),
             (
                 "-- requires: x\nDELETE FROM t WHERE u = $sub",
+                2,
+                "write this as",
+            ),
+            (
+                "-- requirement: not_yours\nDELETE FROM t WHERE u = $sub",
                 2,
                 "write this as",
             ),

@@ -65,6 +65,11 @@ impl Trust {
         })))
     }
 
+    /// Returns what the file had when it was first read. That is nothing for the system's authorities.
+    pub fn first_content(&self) -> &[u8] {
+        self.0.file.as_ref().map_or(&[], |(_, content)| content)
+    }
+
     /// Reloads the file whenever it changes. If the new content is unusable, it logs a warning and keeps the old authorities.
     pub async fn follow(&self) -> Infallible {
         let Some((path, first)) = &self.0.file else {
