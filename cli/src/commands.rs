@@ -2,7 +2,6 @@
 //! take a pattern of names, and `every_node` those that ask all nodes.
 
 pub(crate) mod audit;
-pub(crate) mod cell;
 pub(crate) mod cells;
 pub(crate) mod changes;
 pub(crate) mod cluster;
@@ -25,4 +24,5 @@ pub(crate) mod top;
 pub(crate) mod transfer;
 pub(crate) mod usage;
 pub(crate) mod verify;
+pub(crate) mod voters;
 pub(crate) mod wan;

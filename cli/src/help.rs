@@ -18,11 +18,11 @@ const COMMANDS: [Group; 4] = [
     ),
     (
         "Cluster commands",
-        "primary replica cluster cell cells token wan",
+        "primary replica cluster voters cells token wan",
     ),
     (
         "Checking and recovery commands",
-        "health top audit verify restore recover",
+        "health top audit verify recover",
     ),
 ];
 
@@ -36,11 +36,11 @@ const VOTERS: Group = (
 );
 const HISTORY: Group = (
     "History and backup",
-    "history archive archive-key archive-jurisdiction archive-test-size",
+    "history history-dir backup backup-key backup-jurisdiction backup-test-size",
 );
 const REPLICATION: Group = (
     "Replicas",
-    "upstream parent copies copies-disk copies-idle pin stream-compression",
+    "upstream parent copies copies-disk copies-idle pin replication-compression",
 );
 const NODE: [Group; 7] = [
     (
@@ -62,7 +62,7 @@ const NODE: [Group; 7] = [
     ),
     (
         "Tuning",
-        "memory page-cache readers idle-wait open-databases audit-every audit-rate stop-delay stop-deadline *",
+        "memory page-cache readers idle-wait open-databases scrub-every scrub-rate stop-delay stop-deadline *",
     ),
     ("Logging", "log log-format otlp-endpoint otlp-ratio"),
     ("Help", "help help-all"),

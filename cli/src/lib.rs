@@ -25,8 +25,8 @@ use tidemark_protocol::node::Role;
 
 pub use crate::access::use_configuration_folder;
 use crate::commands::{
-    audit, cell, cells, changes, cluster, completions, db, dev, health, login, migrations, query,
-    recover, serve, statements, token, top, transfer, usage, verify, wan,
+    audit, cells, changes, cluster, completions, db, dev, health, login, migrations, query,
+    recover, serve, statements, token, top, transfer, usage, verify, voters, wan,
 };
 use crate::progress::during;
 use crate::terminal::note;
@@ -53,8 +53,9 @@ enum Command {
     Replica(serve::Args),
     /// Create the keys, certificates and configuration of a cluster
     Cluster(cluster::Args),
-    /// Show the voters, remove one, or change the leader
-    Cell(cell::Args),
+    /// Show the voters of a cell, remove one, or change the leader
+    #[command(alias = "cell")]
+    Voters(voters::Args),
     /// List the cells; drain, remove or rejoin one
     Cells(cells::Args),
     /// Run SQL, interactively or from a script
@@ -84,9 +85,10 @@ enum Command {
     Convert,
     /// Compare the copies of running nodes, or check the files of a stopped one
     Verify(verify::Args),
-    /// Rebuild a cluster or SQLite files from a backup (see also `db restore`)
+    /// The former name of `recover --at` and `recover --database`
+    #[command(hide = true)]
     Restore(recover::RestoreArgs),
-    /// Rebuild a lost cluster from its remaining disks and backups
+    /// Rebuild a cluster, or SQLite files, from disks and backups
     Recover(recover::Args),
     /// Create and revoke access tokens
     Token(token::Args),
@@ -135,7 +137,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Primary(args)) => serve::run(Role::Primary, args).await,
             Some(Command::Replica(args)) => serve::run(Role::Replica, args).await,
             Some(Command::Cluster(args)) => cluster::run(&args),
-            Some(Command::Cell(args)) => during("waiting for the cell", cell::run(args)).await,
+            Some(Command::Voters(args)) => during("waiting for the cell", voters::run(args)).await,
             Some(Command::Cells(args)) => cells::run(args).await,
             Some(Command::Db(args)) => db::run(args).await,
             Some(Command::Login(args)) => login::login(args).await,

@@ -4,7 +4,7 @@
 # After a change of this file, `kubectl apply` restarts no voter: run `deploy/kubernetes/roll` then.
 #
 # Never scale the StatefulSet to change the cell: voters join and leave by `tidemark primary --join` and
-# `tidemark cell remove` (docs/run/cluster.md). A voter whose volume is lost must come back under a new id.
+# `tidemark voters remove` (docs/run/cluster.md). A voter whose volume is lost must come back under a new id.
 apiVersion: v1
 kind: Service
 metadata:

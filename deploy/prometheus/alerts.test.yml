@@ -59,8 +59,8 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 65m
         exp_samples:
-          - {labels: '{alertname="TidemarkHistoryCopyStopped", instance="a"}', value: 1}
-          - {labels: '{alertname="TidemarkHistoryCopyGrows", instance="c"}', value: 1}
+          - {labels: '{alertname="TidemarkBackupStopped", instance="a"}', value: 1}
+          - {labels: '{alertname="TidemarkBackupGrows", instance="c"}', value: 1}
 
   - name: what a disaster leaves, and damage that was found before the first scrape
     interval: 1m

@@ -122,18 +122,18 @@ groups:
         annotations:
           summary: "{{ $labels.region }} found a copy that was not what it should be, and repaired it"
 
-      - alert: TidemarkAuditFailed
+      - alert: TidemarkScrubFailed
         expr: sum by (instance, region) (increase(tidemark_replica_audit_violations_total[1h])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.region }} read a copy again and found other bytes than it had written"
 
-      - alert: TidemarkAuditLate
+      - alert: TidemarkScrubLate
         expr: max by (instance, region) (tidemark_replica_audit_age_seconds) > 3 * 3600
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.region }} has a copy that was not audited for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.region }} has a copy that the scrub has not checked for {{ $value | humanizeDuration }}"
 
       - alert: TidemarkWritesSlow
         expr: |
@@ -221,40 +221,40 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a history that was not proved for {{ $value | humanizeDuration }}"
 
-      - alert: TidemarkHistoryCopyLate
+      - alert: TidemarkBackupLate
         expr: time() - (tidemark_history_copied_timestamp_seconds > 0) > 300
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has not copied its history elsewhere for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }} has not backed up for {{ $value | humanizeDuration }}"
 
-      - alert: TidemarkHistoryCopyStopped
+      - alert: TidemarkBackupStopped
         expr: tidemark_history_copy_stopped == 1
         for: 15m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} cannot copy its history elsewhere: the store refuses, fails or is away"
+          summary: "{{ $labels.instance }} cannot back up: the store refuses, fails or is away"
 
-      - alert: TidemarkHistoryCopyGrows
+      - alert: TidemarkBackupGrows
         expr: tidemark_history_copy_unremoved_objects > 0
         for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: "the store did not remove {{ $value }} old objects of the copy that {{ $labels.instance }} makes"
+          summary: "the store did not remove {{ $value }} old objects of the backup of {{ $labels.instance }}"
 
-      - alert: TidemarkHistoryCopyUnproved
+      - alert: TidemarkBackupUnproved
         expr: tidemark_history_copy_unproved_databases > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} databases cannot be restored out of the copy that {{ $labels.instance }} makes of its history"
+          summary: "{{ $value }} databases cannot be restored out of the backup of {{ $labels.instance }}"
 
-      - alert: TidemarkHistoryCopyProofLate
+      - alert: TidemarkBackupProofLate
         expr: time() - (tidemark_history_copy_proved_timestamp_seconds > 0) > 24 * 3600
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "nothing was restored out of the copy of {{ $labels.instance }} for {{ $value | humanizeDuration }}, to see whether it can be"
+          summary: "nothing was restored out of the backup of {{ $labels.instance }} for {{ $value | humanizeDuration }}, to see whether it can be"
 
       - alert: TidemarkErrors
         expr: |

@@ -135,11 +135,11 @@ impl Metrics {
         add(registry, "overlay_bytes", help, &this.overlay_bytes);
         let help = "Times that the copy of a database was found damaged, or its files failed";
         add(registry, "damaged_databases", help, &this.damaged);
-        let help = "Copies read again and found intact";
+        let help = "Copies that the scrub found intact";
         add(registry, "audits", help, &this.audits);
-        let help = "Copies read again and found damaged";
+        let help = "Copies that the scrub found damaged";
         add(registry, "audit_violations", help, &this.audit_violations);
-        let help = "Bytes read again to find damage";
+        let help = "Bytes that the scrub has read";
         add(registry, "audited_bytes", help, &this.audited_bytes);
         let help = "Databases whose files are open, as of the last look, once a second";
         add(registry, "open_databases", help, &this.open_databases);

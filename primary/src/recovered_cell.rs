@@ -1,6 +1,6 @@
 //! A cell that begins with the restored databases of a lost one.
 //!
-//! `tidemark restore` fills the directory of a new node, between [`begin_restore`] and [`end_restore`]. The file `restored` is a manifest of the databases. It is empty until all of them are there. The node's first start seeds a log that begins after this state, with this node as the only voter. Other nodes then join.
+//! `tidemark recover` fills the directory of a new node, between [`begin_restore`] and [`end_restore`]. The file `restored` is a manifest of the databases. It is empty until all of them are there. The node's first start seeds a log that begins after this state, with this node as the only voter. Other nodes then join.
 //!
 //! The old cell cannot write into the new one, even if one of its disks comes back:
 //!

@@ -73,7 +73,7 @@ impl Collector for LagCollector {
         let mut out = Scrape::new(encoder, "tidemark_replica");
         let help = "Databases that needed an image and have not caught up yet";
         out.float("behind_databases", help, copies.len() as f64)?;
-        let help = "Longest time that a database has been catching up, or the delay of the stream";
+        let help = "Longest time that a database has been catching up, or the delay of replication";
         let seconds = lag(&state, copies.iter()).as_secs_f64();
         out.float("behind_seconds", help, seconds)
     }

@@ -72,9 +72,9 @@ impl Metrics {
             ("resync_pages_kept", &self.resync_pages_kept, "Pages kept when resynchronising"),
             ("sleeps", &self.sleeps, "Databases closed because nobody used them"),
             ("wakes", &self.wakes, "Databases opened again because somebody did"),
-            ("audits", &self.audits, "Copies read again and found to be what their position says"),
-            ("audited_bytes", &self.audited_bytes, "Bytes read for that"),
-            ("audit_violations", &self.audit_violations, "Copies read again and found to be something else"),
+            ("audits", &self.audits, "Copies that the scrub found intact"),
+            ("audited_bytes", &self.audited_bytes, "Bytes that the scrub has read"),
+            ("audit_violations", &self.audit_violations, "Copies that the scrub found damaged"),
             ("storage_failures", &self.storage_failures, "Failures of a database's files"),
         ];
         for (name, counter, help) in counters {
@@ -159,7 +159,7 @@ impl Collector for ScrapeCollector {
         let help = "Time since the source's last heartbeat";
         let seconds = self.heartbeat.get().as_millis() as f64 / 1e3;
         out.float("heartbeat_age_seconds", help, seconds)?;
-        let help = "Seconds since the copy was audited that was audited longest ago";
+        let help = "The longest time in seconds since the scrub has checked a copy";
         out.float("audit_age_seconds", help, self.audit.get().as_secs() as f64)?;
         let help = "Bytes received and not yet applied";
         out.float("queue_bytes", help, self.queue.used() as f64)

@@ -164,7 +164,7 @@ impl StreamClient {
                 Ended::Returned(parent) => *parent,
                 Ended::Lost(error) => {
                     let reason = tidemark_protocol::with_causes(&error);
-                    tracing::warn!(upstream = url, reason, "no stream");
+                    tracing::warn!(upstream = url, reason, "cannot replicate");
                     let pause = self.record_failure(&url, &error, &mut backoff);
                     self.find_source(pause, &mut backoff).await
                 }

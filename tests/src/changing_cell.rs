@@ -161,7 +161,7 @@ impl ChangingCell {
         builder.build().expect("a client of loopback URLs")
     }
 
-    /// Runs `tidemark cell` with these words, at all nodes of these ids.
+    /// Runs `tidemark voters` with these words, at all nodes of these ids.
     pub async fn command(&self, words: &[&str], ids: &[u64]) -> Output {
         let urls: Vec<_> = ids.iter().map(|id| self.url(*id)).collect();
         cell_command(&self.program, words, &urls).await
@@ -178,10 +178,10 @@ fn voters(cell: &CellStatus) -> impl Iterator<Item = &CellMember> {
     cell.members.iter().filter(|member| member.voter)
 }
 
-/// Runs `tidemark cell` with these words, at the nodes of these URLs.
+/// Runs `tidemark voters` with these words, at the nodes of these URLs.
 pub(crate) async fn cell_command(program: &Path, words: &[&str], urls: &[String]) -> Output {
     let mut command = Command::new(program);
-    command.arg("cell").args(words);
+    command.arg("voters").args(words);
     for url in urls {
         command.args(["--url", url]);
     }
@@ -194,5 +194,5 @@ pub(crate) async fn cell_command(program: &Path, words: &[&str], urls: &[String]
     let run = tokio::task::spawn_blocking(move || command.output());
     run.await
         .expect("it does not panic")
-        .expect("run tidemark cell")
+        .expect("run tidemark voters")
 }

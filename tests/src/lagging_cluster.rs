@@ -72,7 +72,7 @@ impl LaggingCluster {
                 "replica",
                 region,
                 // What is packed cannot be told apart from damage once it comes in another order.
-                ["--upstream", &upstream, "--stream-compression", "none"]
+                ["--upstream", &upstream, "--replication-compression", "none"]
                     .map(str::to_owned)
                     .into(),
             ));

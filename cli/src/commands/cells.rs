@@ -12,7 +12,7 @@ use tidemark_protocol::Region;
 use tidemark_protocol::placement::{CellId, CellState};
 use tokio::time::sleep;
 
-use super::cell::{MembersArgs, SecretArgs};
+use super::voters::{MembersArgs, SecretArgs};
 use crate::access::Nodes;
 use crate::output::{blank_table, fitted};
 use crate::progress::{Progress, during};
@@ -255,7 +255,7 @@ async fn warn_without_backup(voters: &Voters, drain: &Drain) -> anyhow::Result<(
         if cell.backup == Some(false) && drain.to.as_ref().is_none_or(|to| cell.region == *to) {
             terminal::note!(
                 "warning: cell {} has no backup, so the writes to databases that move there are in none. Start one of its voters \
-                 with --archive URL",
+                 with --backup URL",
                 cell.id
             );
         }

@@ -165,7 +165,7 @@ fn init(args: &NodesArgs, backup: Option<&str>, encrypts: bool) -> anyhow::Resul
     let _ = write!(
         output,
         "\nThe first token opens everything; make others for less.\n\n\
-         tidemark cell status --url {url} --tls-ca {shown}/authorities.pem --token-file {shown}/administrator.token\n\
+         tidemark voters status --url {url} --tls-ca {shown}/authorities.pem --token-file {shown}/administrator.token\n\
          tidemark token create --key {shown}/token-key.pem --read '*'\n"
     );
     Ok(output)
@@ -236,7 +236,7 @@ fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
         }
         folder.write_monitoring()?;
         let advice = folder.backup.map(|_| {
-            "The new cell has no backup yet. In its voters' files, set `archive` to a prefix that no other cell uses.\n\n"
+            "The new cell has no backup yet. In its voters' files, set `backup` to a prefix that no other cell uses.\n\n"
         });
         return Ok(advice.unwrap_or_default().to_owned() + &next(dir, primary, replica));
     }

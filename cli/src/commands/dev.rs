@@ -336,7 +336,7 @@ fn lines_to_try(sites: &[Site], data: &Path, took: Duration) -> String {
          \x20 curl -s {far_url} -H 'x-d1-bookmark: first-unconstrained' \\\n\
          \x20   -d '{count}'\n\n\
          Look around:\n\n\
-         \x20 {program} shell --url http://{far_address} --database {SAMPLE}\n\
+         \x20 {program} shell {SAMPLE} --url http://{far_address}\n\
          \x20 {program} verify{verify_urls}\n\n\
          Or open the console of {near} in a browser: http://{near_address}/\n\n\
          Take a region away, and bring it back:\n\n\

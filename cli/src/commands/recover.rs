@@ -1,4 +1,4 @@
-//! `tidemark recover` makes a cell of the newest states that are left. `tidemark restore` goes back to a moment.
+//! `tidemark recover` makes a cell or SQLite files of what is left, in its newest state or as of a moment.
 
 use std::path::PathBuf;
 
@@ -12,40 +12,75 @@ use tidemark_recovery::{
 
 use crate::terminal::OUTPUT;
 
-/// What is left, and where the new cell begins.
+/// What is left, and what is to be made of it.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
-    /// What is left: data directories of voters and replicas, folders of histories, and copies such as s3://BUCKET/PREFIX or
+    /// What is left: data directories of voters and replicas, folders of histories, and backups such as s3://BUCKET/PREFIX or
     /// file:///FOLDER. None of them is changed
     #[arg(required = true, value_name = "SOURCE")]
     sources: Vec<PathBuf>,
-    /// Empty data directory for the first voter of the new cell. Made if it is not there [default: only report]
+    #[command(flatten)]
+    wanted: Wanted,
+}
+
+/// The arguments of `tidemark restore`, which differs only in how it names the sources.
+#[derive(clap::Args, Debug)]
+#[command(mut_arg("data", |data| data.required(true)))]
+pub(crate) struct RestoreArgs {
+    /// A source, as `recover` takes it. Repeat it for more
+    #[arg(long, value_name = "SOURCE", required = true)]
+    from: Vec<PathBuf>,
+    #[command(flatten)]
+    wanted: Wanted,
+}
+
+#[derive(clap::Args, Debug)]
+struct Wanted {
+    /// Empty data directory for the first voter of the new cell, or with --database the folder for the files. Made if it is not
+    /// there [default: only report]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// State to go back to: '5m ago', '2026-12-26 09:46', or, with one database, a bookmark or its short form
+    /// [default: the newest state there is]
+    #[arg(long, value_name = "MOMENT", value_parser = crate::moment::parse)]
+    at: Option<Moment>,
+    /// Database to write as an SQLite file, by name or UUID; repeat it for more [default: a cell of all of them]
+    #[arg(long, value_name = "NAME", requires = "data")]
+    database: Vec<String>,
     #[command(flatten)]
     options: Options,
 }
 
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    tokio::task::spawn_blocking(move || recover(&args))
+pub(crate) async fn run(Args { sources, wanted }: Args) -> anyhow::Result<()> {
+    let wants_everything = wanted.at.is_none() && wanted.database.is_empty();
+    let abandoned = match wants_everything {
+        true => Abandoned::IsLoss,
+        false => Abandoned::IsNoted,
+    };
+    let work = move || {
+        check_apart(&sources, &wanted)?;
+        recover(&sources, &wanted, abandoned)
+    };
+    tokio::task::spawn_blocking(work)
         .await
         .context("recovering")?
 }
 
-fn recover(args: &Args) -> anyhow::Result<()> {
-    let recovery = Recovery {
-        given: &Vec::from_iter(args.sources.iter().map(DiskPath::system)),
-        options: &args.options,
-        goal: Goal::Newest,
-        abandoned: Abandoned::IsLoss,
-        output: OUTPUT,
-    };
-    let Some(data) = &args.data else {
-        return report(recovery);
+pub(crate) async fn run_restore(RestoreArgs { from, wanted }: RestoreArgs) -> anyhow::Result<()> {
+    let work = move || recover(&from, &wanted, Abandoned::IsNoted);
+    tokio::task::spawn_blocking(work)
+        .await
+        .context("recovering")?
+}
+
+/// Fails if the result would be written into a source.
+fn check_apart(sources: &[PathBuf], wanted: &Wanted) -> anyhow::Result<()> {
+    let Some(data) = &wanted.data else {
+        return Ok(());
     };
     let target = std::path::absolute(data).context("find the current directory")?;
     let above = target.ancestors().find_map(|path| path.canonicalize().ok());
-    for source in &args.sources {
+    for source in sources {
         let folder = local_folder(source).and_then(|path| path.canonicalize().ok());
         let is_inside = above.as_ref().zip(folder);
         ensure!(
@@ -55,55 +90,26 @@ fn recover(args: &Args) -> anyhow::Result<()> {
             source.display()
         );
     }
-    make_cell(recovery, &DiskPath::system(data))
+    Ok(())
 }
 
-/// What is wanted.
-#[derive(clap::Args, Debug)]
-pub(crate) struct RestoreArgs {
-    /// Folder of a node's history (by default `archive` in its data directory), its backup as in the node's --archive
-    /// (s3://BUCKET/PREFIX, file:///FOLDER), or a node's data directory. Repeat it for more
-    #[arg(long, value_name = "DIR", required = true)]
-    from: Vec<PathBuf>,
-    /// Without --database: data directory of a new node, which begins a cluster with all databases. With it: folder for the
-    /// SQLite files. Made if it is not there
-    #[arg(long, value_name = "DIR")]
-    data: PathBuf,
-    /// State to go back to: '5m ago', '2026-12-26 09:46', or, with one database, a bookmark or its short form
-    /// [default: the newest state there is]
-    #[arg(long, value_name = "MOMENT", value_parser = crate::moment::parse)]
-    at: Option<Moment>,
-    /// Database to write as an SQLite file, by name or UUID; repeat it for more [default: a cluster of all of them]
-    #[arg(long, value_name = "NAME")]
-    database: Vec<String>,
-    #[command(flatten)]
-    options: Options,
-}
-
-pub(crate) async fn run_restore(args: RestoreArgs) -> anyhow::Result<()> {
-    tokio::task::spawn_blocking(move || restore(&args))
-        .await
-        .context("restoring")?
-}
-
-fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
+fn recover(sources: &[PathBuf], wanted: &Wanted, abandoned: Abandoned) -> anyhow::Result<()> {
     // A bookmark is of a database that the newest catalogue knows by its name.
-    let time_ms = args.at.and_then(|at| at.time_ms(SystemClock.unix_ms()));
-    let goal = time_ms.map_or(Goal::Newest, Goal::Time);
+    let time_ms = wanted.at.and_then(|at| at.time_ms(SystemClock.unix_ms()));
     ensure!(
-        args.at.is_none() || time_ms.is_some() || args.database.len() == 1,
+        wanted.at.is_none() || time_ms.is_some() || wanted.database.len() == 1,
         "a bookmark is of one database: name it with --database"
     );
-    let (options, data) = (&args.options, &DiskPath::system(&args.data));
     let recovery = Recovery {
-        given: &Vec::from_iter(args.from.iter().map(DiskPath::system)),
-        options,
-        goal,
-        abandoned: Abandoned::IsNoted,
+        given: &Vec::from_iter(sources.iter().map(DiskPath::system)),
+        options: &wanted.options,
+        goal: time_ms.map_or(Goal::Newest, Goal::Time),
+        abandoned,
         output: OUTPUT,
     };
-    if args.database.is_empty() {
-        return make_cell(recovery, data);
+    match &wanted.data.as_ref().map(DiskPath::system) {
+        None => report(recovery),
+        Some(data) if wanted.database.is_empty() => make_cell(recovery, data),
+        Some(data) => write_files(recovery, data, &wanted.database, wanted.at),
     }
-    write_files(recovery, data, &args.database, args.at)
 }

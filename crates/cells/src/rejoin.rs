@@ -118,7 +118,7 @@ impl Operations {
             Some(_) => return Err(gather::still_runs(cell)),
             None => {
                 return Err(refused(format!(
-                    "cell {cell} was removed, and cannot return: get its databases as files with `tidemark restore --database`"
+                    "cell {cell} was removed, and cannot return: get its databases as files with `tidemark recover --database`"
                 )));
             }
         }

@@ -171,7 +171,7 @@ impl Leader {
                 if cells.lacks_backup(row.cell) {
                     tracing::warn!(
                         database = entry.name, cell = %row.cell,
-                        "a database moves to a cell without a backup: start a voter of that cell with --archive URL"
+                        "a database moves to a cell without a backup: start a voter of that cell with --backup URL"
                     );
                 }
                 (row, is_new)

@@ -137,7 +137,7 @@ impl Remains<'_> {
                 }
                 let text = format!(
                     "{} and {} have forked: they hold different committed writes at position {}, and no state has both. Name the \
-                     sources of one side only, or get either as a file with `tidemark restore --from SOURCE --database {}`",
+                     sources of one side only, or get either as a file with `tidemark recover SOURCE --database {}`",
                     one.describe(at),
                     other.describe(at),
                     text(at),

@@ -257,7 +257,7 @@ impl Remains<'_> {
             })
     }
 
-    /// A sentence on the writes that a source has and that an earlier restore left behind.
+    /// A sentence on the writes that a source has and that an earlier recovery left behind.
     pub(super) fn abandoned(&self, found: &Found<'_>, catalogue: &Catalogue) -> Option<String> {
         let (evidence, epoch) = (&found.evidence, found.proved.position.epoch);
         let database = evidence.database;
@@ -272,7 +272,7 @@ impl Remains<'_> {
             return self.earlier_fork(found);
         };
         Some(format!(
-            "{} has writes up to position {} that an earlier restore left behind. `tidemark restore --database {database}` \
+            "{} has writes up to position {} that an earlier recovery left behind. `tidemark recover --database {database}` \
              gets them as a file from that source, and --epoch undoes that restore",
             newest.name,
             text(newest.age)

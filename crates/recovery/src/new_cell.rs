@@ -35,7 +35,7 @@ const BLOCK_BYTES: usize = 8 << 20;
 const BEFORE_CELLS: &str = "it is from before other cells joined. It makes a cluster of its own, which they cannot rejoin and \
      which must not run beside them";
 
-/// How to treat writes that a source has and that an earlier restore left behind.
+/// How to treat writes that a source has and that an earlier recovery left behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Abandoned {
     /// The operator has named that source, and may expect its writes.
@@ -95,6 +95,11 @@ pub fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
 pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> {
     let in_data = || format!("write to '{}'", data.display());
     let keys = Keys::read(recovery.options)?;
+    ensure!(
+        keys.all.is_none() || keys.of_target().is_some() || recovery.options.unencrypted,
+        "the sources have keys, and '{}' would be readable without one: give its key with --data-key-file, or add --unencrypted",
+        data.display()
+    );
     data.create_dir_all().with_context(in_data)?;
     let there = data.list().with_context(in_data)?;
     ensure!(
@@ -121,14 +126,10 @@ pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> 
         }
     })?;
     let data = data.display();
-    match (&encrypted, &keys.all) {
-        (Some(_), _) => recovery.output.note(format_args!(
+    if encrypted.is_some() {
+        recovery.output.note(format_args!(
             "note: '{data}' is encrypted: give its node the same --data-key-file"
-        )),
-        (None, Some(_)) => recovery.output.note(format_args!(
-            "note: '{data}' is not encrypted, because --data-key-file is not given"
-        )),
-        (None, None) => {}
+        ));
     }
     if recovery.options.rehearsal {
         return Ok(writeln!(
@@ -139,7 +140,8 @@ pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> 
     }
     writeln!(
         recovery.output,
-        "'{data}' {verdict}: `tidemark primary --data {data}` begins the cluster again, and other nodes join it"
+        "'{data}' {verdict}: `tidemark primary --data {data}` begins the cluster again, and other nodes join it. \
+         Add your flags for its address, credentials and backup, but no --voter and no --node-id"
     )?;
     Ok(())
 }
@@ -282,12 +284,12 @@ fn find_all(
         let why = match goal {
             Goal::Time(_) => "deleted, or written to only after that time",
             _ if remains.has_cells => {
-                "moved away, deleted, empty, or given up by an earlier restore"
+                "moved away, deleted, empty, or given up by an earlier recovery"
             }
-            Goal::Newest | Goal::Exactly(_) => "deleted, empty, or given up by an earlier restore",
+            Goal::Newest | Goal::Exactly(_) => "deleted, empty, or given up by an earlier recovery",
         };
         remains.workspace.note(format!(
-            "the catalogue does not list {}: {why}. `tidemark restore --database UUID` gets such a database as a file",
+            "the catalogue does not list {}: {why}. `tidemark recover --database UUID` gets such a database as a file",
             some_of(&Vec::from_iter(gone))
         ));
     }
@@ -373,7 +375,7 @@ fn no_catalogue(remains: &Remains<'_>, found: &Found<'_>) -> anyhow::Result<anyh
         bail!("there is no catalogue, and no database: {why}");
     }
     Ok(anyhow::anyhow!(
-        "a cell needs the catalogue, and no state of it can be proved: {why}. `tidemark restore --database UUID` gets a \
+        "a cell needs the catalogue, and no state of it can be proved: {why}. `tidemark recover --database UUID` gets a \
          database as a file; the sources have {}",
         some_of(&all)
     ))

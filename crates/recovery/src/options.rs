@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use tidemark_encryption::NodeKeys;
 use tidemark_protocol::ClusterId;
 use tidemark_protocol::placement::CellId;
-use tidemark_server::config::JurisdictionStore;
+use tidemark_server::config::{JurisdictionStore, variable};
 use tidemark_server::read_key_file;
 
-/// The flags that `recover` and `restore` share.
+/// The flags of `recover` that say how to read the sources.
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// Continue with the newest states that can be proved, although later writes are missing or may be
@@ -23,21 +23,22 @@ pub struct Options {
     /// Use only what the sources have of this cell, if they are of several
     #[arg(long, value_name = "NUMBER")]
     pub(crate) cell: Option<CellId>,
-    /// Leave out the sources of cells that began after this epoch, and give up their writes. This undoes an earlier restore
+    /// Leave out the sources of cells that began after this epoch, and give up their writes. This undoes an earlier recovery
     #[arg(long, value_name = "NUMBER")]
     pub(crate) epoch: Option<u32>,
-    /// Where the copy of a jurisdiction's databases is, as in the node's configuration, such as eu=s3://BUCKET/PREFIX (repeat it,
+    /// Where the backup of a jurisdiction's databases is, as in the node's configuration, such as eu=s3://BUCKET/PREFIX (repeat it,
     /// or separate by commas)
     #[arg(
         long,
-        env = "TIDEMARK_ARCHIVE_JURISDICTION",
+        alias = "archive-jurisdiction",
+        env = variable("TIDEMARK_BACKUP_JURISDICTION", "TIDEMARK_ARCHIVE_JURISDICTION"),
         value_name = "NAME=URL",
         value_delimiter = ','
     )]
-    pub(crate) archive_jurisdiction: Vec<JurisdictionStore>,
-    /// File of the keys that encrypt the copy, as in the node's --archive-key
-    #[arg(long, env = "TIDEMARK_ARCHIVE_KEY", value_name = "FILE")]
-    pub(crate) archive_key: Option<PathBuf>,
+    pub(crate) backup_jurisdiction: Vec<JurisdictionStore>,
+    /// File of the keys that encrypt the backup, as in the node's --backup-key
+    #[arg(long, alias = "archive-key", env = variable("TIDEMARK_BACKUP_KEY", "TIDEMARK_ARCHIVE_KEY"), value_name = "FILE")]
+    pub(crate) backup_key: Option<PathBuf>,
     /// File with authorities in PEM that the store's certificate may be from, beside those of the system and of AWS_CA_BUNDLE
     #[arg(long, env = "TIDEMARK_TLS_CA", value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
@@ -47,6 +48,9 @@ pub struct Options {
     /// File of the key that is to encrypt the new data directory. It is also tried for the sources
     #[arg(long, env = "TIDEMARK_DATA_KEY_FILE", value_name = "FILE")]
     data_key_file: Option<PathBuf>,
+    /// Make a data directory that is not encrypted, although --source-key-file is given
+    #[arg(long, conflicts_with = "data_key_file")]
+    pub(crate) unencrypted: bool,
 }
 
 /// The keys of data directories.

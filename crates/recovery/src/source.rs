@@ -91,7 +91,7 @@ impl Source {
             let mut opened = opened.with_context(|| format!("read '{}'", given.display()))?;
             if opened.is_empty() {
                 let given = given.display();
-                workspace.note(format!("'{given}' has no database, history or copy"));
+                workspace.note(format!("'{given}' has no database, history or backup"));
             }
             for Self { name, .. } in opened.extract_if(.., |source| source.is_unfinished) {
                 workspace.note(format!(
@@ -108,7 +108,7 @@ impl Source {
         }
         ensure!(
             !sources.is_empty(),
-            "nothing was found: name the data directory of a node, the folder of a history, or the place of a copy"
+            "nothing was found: name the data directory of a node, the folder of a history, or the URL of a backup"
         );
         Ok(sources)
     }
@@ -191,11 +191,11 @@ impl Source {
     }
 
     fn backups(url: &Path, options: &Options, workspace: &Workspace) -> anyhow::Result<Vec<Self>> {
-        let jurisdictions = options.archive_jurisdiction.iter();
+        let jurisdictions = options.backup_jurisdiction.iter();
         let store = BackupStore::open(
             url,
             jurisdictions.map(JurisdictionStore::parts),
-            options.archive_key.as_deref(),
+            options.backup_key.as_deref(),
             options.tls_ca.as_deref(),
         )?;
         let found = Handle::current().block_on(Download::all(&store, &workspace.new_path()))?;
@@ -235,8 +235,8 @@ impl Source {
         self.ends = ends;
         for jurisdiction in fetch.elsewhere() {
             workspace.note(format!(
-                "{}: databases of jurisdiction {jurisdiction} are copied to a place of its own, where there is none of this \
-                 copy: name it with --archive-jurisdiction",
+                "{}: databases of jurisdiction {jurisdiction} are backed up to a store of their own, which is not among \
+                 the sources: name it with --backup-jurisdiction",
                 self.name
             ));
         }
@@ -253,7 +253,7 @@ impl Source {
             (Some(_), ..) => "a voter",
             (None, Some(_), ..) => "the databases of a node",
             (None, None, Some(_), None) => "a history",
-            (None, None, ..) => "a copy",
+            (None, None, ..) => "a backup",
         }
     }
 

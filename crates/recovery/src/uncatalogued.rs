@@ -89,7 +89,7 @@ impl Remains<'_> {
             ),
             text: format!(
                 "the catalogue does not list it, and nothing shows that it was deleted: {} has writes to it up to position {}. \
-                 `tidemark restore --database {database}` gets them as a file from that source",
+                 `tidemark recover --database {database}` gets them as a file from that source",
                 newest.name,
                 text(newest.age)
             ),

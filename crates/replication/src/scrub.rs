@@ -177,7 +177,7 @@ impl<C: ScrubbedCopies> Task<C> {
                 Some(Err(error)) => {
                     let is_damage = matches!(error, EngineError::Damaged { .. });
                     self.scrub.damaged.inc_by(is_damage.into());
-                    tracing::error!(%database, error = with_causes(&error), "a copy fails its audit");
+                    tracing::error!(%database, error = with_causes(&error), "the scrub has found a damaged copy");
                     self.copies.report_failure(database);
                     return false;
                 }

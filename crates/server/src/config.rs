@@ -31,7 +31,7 @@ pub use self::choices::{
 pub use self::jurisdiction_store::JurisdictionStore;
 pub use self::quantity::{Period, Size};
 pub use self::secret::{Secret, SecretFileError};
-pub use self::settings::{Config, Settings};
+pub use self::settings::{Config, Settings, variable};
 pub use self::validation::{Problems, is_base_url};
 pub use self::voter::{HexNodeId, Voter};
 
@@ -89,6 +89,8 @@ impl Config {
             if let (Some(folder), Some(home)) = (&mut file.credentials, path.parent()) {
                 *folder = home.join(&*folder).components().collect();
             }
+            // A folder replaces a URL, and the reverse, as long as both have this one name.
+            file.archive.take_if(|_| settings.archive.is_some());
             file.apply_to(&mut config);
         }
         settings.apply_to(&mut config);

@@ -70,9 +70,9 @@ pub fn run_in(
             if !tokio::task::spawn_blocking(complete).await?? {
                 return Ok(());
             }
-            if config.archive.is_some() && config.archive_key.is_none() {
+            if config.backup.is_some() && config.backup_key.is_none() {
                 tracing::warn!(
-                    "the backup is not encrypted, although the data directory is: set archive-key"
+                    "the backup is not encrypted, although the data directory is: set backup-key"
                 );
             }
         }

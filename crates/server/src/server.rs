@@ -194,22 +194,24 @@ impl Setup<'_> {
             url: url.clone(),
             replace: config.replace,
         });
-        // `archive` names either the folder of the history, or the store of its backup.
-        let (archive, backup) = match &config.archive {
-            // Opening a store may already create its folder.
-            _ if is_rehearsal => (None, None),
-            Some(store) if BackupStore::is_url(store) => {
-                let jurisdictions = &config.archive_jurisdictions;
-                let jurisdictions = jurisdictions.iter().map(JurisdictionStore::parts);
-                let key = config.archive_key.as_deref();
-                let tls_ca = config.tls_ca.as_deref();
-                (
-                    None,
-                    Some(BackupStore::open(store, jurisdictions, key, tls_ca)?),
+        let archive = config.history_dir.as_ref().filter(|_| !is_rehearsal);
+        let archive = archive.map(|folder| self.data().with_path(folder));
+        // Opening a store may already create its folder.
+        let backup = config
+            .backup
+            .as_ref()
+            .filter(|_| !is_rehearsal)
+            .map(|store| {
+                let jurisdictions = config.backup_jurisdictions.iter();
+                let (key, tls_ca) = (config.backup_key.as_deref(), config.tls_ca.as_deref());
+                BackupStore::open(
+                    store,
+                    jurisdictions.map(JurisdictionStore::parts),
+                    key,
+                    tls_ca,
                 )
-            }
-            folder => (folder.as_ref().map(|it| self.data().with_path(it)), None),
-        };
+            });
+        let backup = backup.transpose()?;
         let mut primary = PrimaryConfig {
             voters: voters.collect(),
             join,
@@ -229,7 +231,7 @@ impl Setup<'_> {
             history: config.history,
             archive,
             backup,
-            backup_test_bytes: config.archive_test_bytes,
+            backup_test_bytes: config.backup_test_bytes,
             ..PrimaryConfig::new(
                 self.data(),
                 identity.node,

@@ -37,7 +37,7 @@ pub enum PrimaryError {
     /// The catalogue could not be written or read.
     #[error("the catalogue: {0}")]
     Catalogue(String),
-    /// The files that `tidemark restore` left cannot be used.
+    /// The files that `tidemark recover` left cannot be used.
     #[error("begin with what was restored")]
     Restored(#[source] std::io::Error),
     /// The file that marks a joining node cannot be read or written.

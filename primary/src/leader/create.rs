@@ -380,7 +380,7 @@ impl<'a> Leader<'a> {
         if cells.is_some_and(|cells| cells.lacks_backup(cells.own)) {
             tracing::warn!(
                 database = name,
-                "a database is created in a cell without a backup: start a voter of this cell with --archive URL"
+                "a database is created in a cell without a backup: start a voter of this cell with --backup URL"
             );
         }
         Ok(created)

@@ -59,7 +59,7 @@ impl Leader<'_> {
             None => {
                 let text = format!(
                     "database {uuid} was deleted, but the leader's history has nothing of it, as when it was off or the disk full. If there are \
-                     other voters, try again when one of them leads. Or get it from a backup with `tidemark restore`"
+                     other voters, try again when one of them leads. Or get it from a backup with `tidemark recover`"
                 );
                 return Err(Failure::bad_request(text));
             }

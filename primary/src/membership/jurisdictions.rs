@@ -13,7 +13,7 @@
 //! The lock `placement` keeps 2 apart from 3 and from changes of the record.
 //!
 //! A member without a record is recorded where it is. So a cell can start although the first release left it with a member outside a
-//! jurisdiction, and so does a cell that was restored elsewhere. The leader warns, and so does `tidemark cell status`.
+//! jurisdiction, and so does a cell that was restored elsewhere. The leader warns, and so does `tidemark voters status`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

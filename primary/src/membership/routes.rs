@@ -35,7 +35,7 @@ impl Membership {
             .with_state(Arc::clone(self))
     }
 
-    /// The routes for `tidemark cell`.
+    /// The routes for `tidemark voters`.
     pub(crate) fn operator_routes(self: &Arc<Self>) -> Router {
         Router::new()
             .route(REMOVE_PATH, post(remove))

@@ -33,7 +33,7 @@ use crate::leader::erase::CELL_PATH;
 const QUESTION_BYTES_MAX: usize = 16 << 20;
 
 impl Primary {
-    /// Returns the routes for replicas, other voters and `tidemark cell`.
+    /// Returns the routes for replicas, other voters and `tidemark voters`.
     pub fn routes(self: &Arc<Self>) -> Router {
         let images = ImageServer::routes(
             Arc::clone(&self.databases),

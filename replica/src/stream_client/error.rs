@@ -24,11 +24,11 @@ pub(crate) enum ConnectionError {
     Connect(#[source] io::Error),
     #[error("{doing} took longer than {wait:?}")]
     Slow { doing: &'static str, wait: Duration },
-    #[error("the stream broke")]
+    #[error("the connection broke")]
     Socket(#[from] Box<tungstenite::Error>),
     #[error("the source refuses with {status}: {text}")]
     Refused { status: StatusCode, text: String },
-    #[error("the source closed the stream")]
+    #[error("the source closed the connection")]
     Closed,
     #[error(
         "the cell must record a new replica before it sends any data, and cannot: check that its voters have a majority and free disk space"
@@ -61,13 +61,19 @@ pub(crate) enum ConnectionError {
     TooOld,
     #[error("looking at the source's catalogue failed")]
     Catalogue(#[source] io::Error),
-    #[error("the cluster was restored, and setting the newer copies of this replica aside failed")]
+    #[error("the cell was recovered, and setting the newer copies of this replica aside failed")]
     SetAside(#[source] io::Error),
     #[error("writing the term failed")]
     Term(#[source] io::Error),
 }
 
 impl ConnectionError {
+    pub(crate) fn is_from_node_that_does_not_lead(&self) -> bool {
+        let unavailable = StatusCode::SERVICE_UNAVAILABLE;
+        matches!(self, Self::NotLeading { .. })
+            || matches!(self, Self::Refused { status, .. } if *status == unavailable)
+    }
+
     /// The reason in one word, for metrics.
     pub(crate) fn reason(&self) -> &'static str {
         match self {

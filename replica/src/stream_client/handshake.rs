@@ -143,7 +143,7 @@ pub(super) async fn open_stream(
 
     let heartbeat = Duration::from_millis(u64::from(heartbeat_ms));
     let heartbeat = heartbeat.clamp(HEARTBEAT_BOUNDS.0, HEARTBEAT_BOUNDS.1);
-    tracing::info!(source = %node, %term, %region, ?heartbeat, parent = source.is_parent, "the stream is up");
+    tracing::info!(source = %node, %term, %region, ?heartbeat, parent = source.is_parent, "replication is connected");
     Ok(OpenStream {
         source,
         node,

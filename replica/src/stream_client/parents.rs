@@ -113,7 +113,11 @@ impl StreamClient {
             failed.add_permits(usize::from(last_reason.is_none()));
             let reason = with_causes(&error);
             if last_reason.as_ref() != Some(&reason) {
-                tracing::warn!(parent = parent.url, reason, "no stream from a parent");
+                tracing::warn!(
+                    parent = parent.url,
+                    reason,
+                    "cannot replicate from a parent"
+                );
             }
             last_reason = Some(reason);
             pause = jitter(backoff.pause(), &*self.environment.random);

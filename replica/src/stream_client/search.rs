@@ -30,6 +30,8 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_millis(300);
 const SUCCESSOR_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How often a search logs the same failure of the same node.
 const WARN_EVERY: Duration = Duration::from_secs(60);
+/// A search that is younger than this logs no node that merely does not lead, because an election takes so long.
+const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
 impl StreamClient {
     /// Searches until a node accepts this replica. Begins after `pause`, and skips `except`.
@@ -46,7 +48,7 @@ impl StreamClient {
             .iter()
             .map(|except| except.upstream.clone())
             .collect();
-        let mut named = None;
+        let (mut named, began) = (None, Instant::now());
         let mut warned = BTreeMap::<_, Instant>::new();
         let mut due = pin!(sleep(pause));
         loop {
@@ -73,10 +75,12 @@ impl StreamClient {
                     pause = self.record_failure(&source.url, &error, backoff);
                     warned.retain(|_, at| at.elapsed() < WARN_EVERY);
                     let failure = (source.url.clone(), with_causes(&error));
-                    warned.entry(failure).or_insert_with_key(|(upstream, reason)| {
-                        tracing::warn!(upstream, reason, "no stream");
-                        Instant::now()
-                    });
+                    if !error.is_from_node_that_does_not_lead() || began.elapsed() > ELECTION_WAIT {
+                        warned.entry(failure).or_insert_with_key(|(upstream, reason)| {
+                            tracing::warn!(upstream, reason, "cannot replicate");
+                            Instant::now()
+                        });
+                    }
                     named = error.leader().and_then(|leader| stream.sources.route_to(leader, &source));
                     named.take_if(|named| except.is_some_and(|except| except.is(named)));
                 }

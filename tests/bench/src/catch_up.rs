@@ -28,7 +28,7 @@ const LOOK: Duration = Duration::from_millis(2);
 pub(crate) struct Way<'a> {
     /// Megabits per second; 0 for as many as loopback takes.
     pub(crate) megabits: u64,
-    /// As `--stream-compression` has it.
+    /// As `--replication-compression` has it.
     pub(crate) compression: &'a str,
 }
 
@@ -52,7 +52,7 @@ pub(crate) async fn run(
 async fn on(way: Way<'_>, transactions: &[u64], rounds: usize) -> anyhow::Result<()> {
     let mut place = Place::near("WEUR");
     place.link.bytes_per_second = NonZeroU64::new(way.megabits * 1_000_000 / 8);
-    let words = ["--stream-compression", way.compression];
+    let words = ["--replication-compression", way.compression];
     let mut cluster = Cluster::with_flags(&node_program()?, &[place], &words).await;
     let client = Cluster::client(&cluster.primary);
     client.create_database("behind").await?;

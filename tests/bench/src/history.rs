@@ -122,7 +122,7 @@ pub(crate) async fn run(
     restore(&program, &folder, there.path()).await?;
     let seconds = begun.elapsed().as_secs_f64();
     println!(
-        "| `tidemark restore --database` | {seconds:.2} | {:.0} |",
+        "| `tidemark recover --database` | {seconds:.2} | {:.0} |",
         mib as f64 / seconds
     );
     Ok(())
@@ -168,7 +168,7 @@ async fn kept_bytes(folder: &Path) -> anyhow::Result<u64> {
 /// Writes the newest state that is kept.
 async fn restore(program: &str, folder: &Path, to: &Path) -> anyhow::Result<()> {
     let restore = Command::new(program)
-        .args(["restore", "--database", NAME, "--from"])
+        .args(["recover", "--database", NAME])
         .arg(folder)
         .arg("--data")
         .arg(to)

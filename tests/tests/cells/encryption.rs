@@ -274,16 +274,16 @@ async fn voter_is_encrypted_in_place_changes_its_key_under_load_and_is_recovered
     recovered.give_key();
     let mut recover = command(&["recover"], &data, "--source-key-file", Some(&key));
     recover.arg("--data").arg(recovered.data());
+    let refused = recover.output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--unencrypted"));
+    assert!(!refused.status.success() && !recovered.data().exists());
     succeed(recover.arg("--data-key-file").arg(recovered.key_file())).await;
     assert_eq!(markers_in(open_all(&home)), BTreeSet::new());
     recovered.start();
     recovered.ready().await;
     assert_eq!(count(&recovered.api(), DATABASE, "first-primary").await, 1);
 
-    let (words, out) = (
-        ["restore", "--database", DATABASE, "--from"],
-        home.join("files"),
-    );
+    let (words, out) = (["recover", "--database", DATABASE], home.join("files"));
     let mut restore = command(
         &words,
         &data.join("archive"),

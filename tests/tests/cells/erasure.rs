@@ -77,7 +77,7 @@ async fn add_cell(cells: &mut Cells, region: &str, voters: usize) -> PathBuf {
         cells.plan_cell(region, voters, &["--checkpoint-every=4MiB"]),
         cells.directory().join(region),
     );
-    cells.voters[cell][0].add_arguments([format!("--archive=file://{}", store.display())]);
+    cells.voters[cell][0].add_arguments([format!("--backup=file://{}", store.display())]);
     cells.start_cell(cell).await;
     store
 }
@@ -447,7 +447,7 @@ async fn replicas_that_died_before_an_erasure_are_named_until_they_are_forgotten
     project.ok(forget[1], &[&ids[1], &uuid]).await;
     // Each is on record again before its stream begins, also the child.
     for (replica, id) in cells.replicas.iter_mut().zip(&ids) {
-        let welcomes = |log: String| log.matches("the stream is up").count();
+        let welcomes = |log: String| log.matches("replication is connected").count();
         let before = welcomes(replica.log());
         replica.start();
         let is_welcomed = async || (welcomes(replica.log()) > before).then_some(());

@@ -357,9 +357,9 @@ async fn no_page_of_an_eu_database_reaches_a_disk_or_store_outside() {
     let mut cluster = Cells::start(PROGRAM, &[("ENAM", 1)]).await;
     let [outside, inside] = ["us-store", "eu-store"].map(|name| cluster.directory().join(name));
     for region in ["WEUR", "EEUR"] {
-        let general = format!("--archive=file://{}/{region}", outside.display());
+        let general = format!("--backup=file://{}/{region}", outside.display());
         let own = format!(
-            "--archive-jurisdiction=eu=file://{}/{region}",
+            "--backup-jurisdiction=eu=file://{}/{region}",
             inside.display()
         );
         cluster.add_cell(region, 1, &[&general, &own]).await;
@@ -449,7 +449,7 @@ async fn second_cell_on_one_backup_prefix_is_refused() {
     let mut cluster = Cells::start(PROGRAM, &[]).await;
     for (cell, region) in ["ENAM", "WEUR"].into_iter().enumerate() {
         let store = cluster.directory().join(region);
-        let flag = format!("--archive=file://{}", store.display());
+        let flag = format!("--backup=file://{}", store.display());
         cluster.add_cell(region, 1, &[&flag]).await;
         let is_complete = async || {
             files(&store)

@@ -250,7 +250,7 @@ async fn console_shows_who_leads_after_the_leader_died() {
 async fn console_of_a_voter_shows_the_state_of_its_history() {
     let home = tempfile::tempdir().expect("a directory");
     let place = format!("file://{}", home.path().join("copies").display());
-    let words = ["primary", "--archive", &place].map(str::to_owned).into();
+    let words = ["primary", "--backup", &place].map(str::to_owned).into();
     let mut node = Node::new("voter", PROGRAM.as_ref(), home.path(), words);
     node.start();
     node.ready().await;

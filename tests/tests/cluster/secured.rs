@@ -267,7 +267,7 @@ async fn secrets_change_under_load_without_a_failed_request() {
         assert_eq!(refused.status, 401, "{}", refused.text);
     }
     let replica = cluster.nodes.last_mut().expect("a replica");
-    assert!(replica.log().contains("the stream is up"));
+    assert!(replica.log().contains("replication is connected"));
     // Nodes that start anew are let in by the new secret alone.
     replica.kill_and_restart().await;
     let counted = sql(replica, &successor, "SELECT count(*) AS n FROM visit");
@@ -349,7 +349,7 @@ async fn node_with_a_certificate_of_strangers_is_refused_and_both_sides_say_why(
     }
 
     // It has the secret, and is let in once it has a certificate again.
-    let streams = |node: &Node| node.log().matches("the stream is up").count();
+    let streams = |node: &Node| node.log().matches("replication is connected").count();
     let before = streams(replica);
     std::fs::write(&own, good).expect("bring it back");
     wait::soon("it follows", async || {

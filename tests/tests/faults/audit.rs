@@ -57,7 +57,7 @@ fn fill(rows: u32) -> String {
 
 async fn check(test: &str, rows: u32, idle: &str, sleeps: bool) {
     let mut random = Seed::of(test).stream(0);
-    let words = ["--audit-every", "1s", "--idle-wait", idle];
+    let words = ["--scrub-every", "1s", "--idle-wait", idle];
     let cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
     let api = cluster.primary.api();
     let uuid = api.create("shop").await;
@@ -130,7 +130,7 @@ async fn byte_that_changes_in_a_copy_that_sleeps_is_found_without_a_read_and_rep
 
 #[tokio::test(flavor = "multi_thread")]
 async fn byte_that_rots_in_large_copies_of_stopped_nodes_is_found_without_a_read_and_repaired() {
-    let words = ["--audit-every", "1s", "--idle-wait", "1s"];
+    let words = ["--scrub-every", "1s", "--idle-wait", "1s"];
     let mut cluster = Cluster::with_flags(PROGRAM, &[Place::near("WEUR")], &words).await;
     let api = cluster.primary.api();
     let uuid = api.create("shop").await;

@@ -255,7 +255,7 @@ impl Folder {
         // Two cells cannot share a prefix.
         let is_of_new_cell = matches!(node.peers, Peers::Voters { home: Some(_), .. });
         if let Some(url) = backup.filter(|_| !is_of_new_cell) {
-            configuration += &toml::to_string(&BTreeMap::from([("archive", url)]))?;
+            configuration += &toml::to_string(&BTreeMap::from([("backup", url)]))?;
         }
         private_file::create(&staging.path().join(CONFIGURATION), &configuration)?;
         put(staging, &nodes.join(site.name()))

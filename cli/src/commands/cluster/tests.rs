@@ -137,14 +137,14 @@ fn later_voters_get_the_backup_and_later_nodes_are_monitored() {
     let advice = run("add --new-cell --primary WEUR=d.example:9").unwrap();
     assert!(advice.contains("has no backup yet"), "{advice}");
     let settings = &files(&dir)[&dir.join("nodes/d.example-9/tidemark.toml")];
-    assert!(!settings.contains("archive"), "{settings}");
+    assert!(!settings.contains("backup"), "{settings}");
     for node in ["a.example", "b.example"] {
         let voter = config(&dir, node, Role::Primary);
-        assert_eq!(voter.archive.unwrap(), Path::new("file:///mnt/backup"));
+        assert_eq!(voter.backup.unwrap(), Path::new("file:///mnt/backup"));
         let read = |path: PathBuf| std::fs::read_to_string(path).unwrap();
-        assert_eq!(read(voter.archive_key.unwrap()), read(dir.join(BACKUP_KEY)));
+        assert_eq!(read(voter.backup_key.unwrap()), read(dir.join(BACKUP_KEY)));
     }
-    assert_eq!(config(&dir, "c.example", Role::Replica).archive, None);
+    assert_eq!(config(&dir, "c.example", Role::Replica).backup, None);
     assert!(!dir.join("nodes/c.example").join(BACKUP_KEY).exists());
 
     let targets = &files(&dir)[&dir.join(MONITORING).join("targets.json")];

@@ -21,7 +21,7 @@ impl Databases {
         let is_without = |it: &ClusterCell| it.id == cell && it.backup == Some(false);
         if cells.iter().any(is_without) && cells.iter().any(|it| it.backup == Some(true)) {
             terminal::note!(
-                "warning: cell {cell} has no backup, so the writes to {name} there are in none. Start one of its voters with --archive URL"
+                "warning: cell {cell} has no backup, so the writes to {name} there are in none. Start one of its voters with --backup URL"
             );
         }
     }

@@ -145,7 +145,7 @@ pub(super) fn decide(
         && let Some(arrived) = from.at.filter(|arrived| !at.reached(arrived))
     {
         say(format!(
-            "LOST writes: it was recovered at {at}, and had arrived at {arrived}. `tidemark restore --database {uuid}` gets \
+            "LOST writes: it was recovered at {at}, and had arrived at {arrived}. `tidemark recover --database {uuid}` gets \
              that state from the history of cell {}",
             from.cell
         ));

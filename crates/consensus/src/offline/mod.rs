@@ -1,4 +1,4 @@
-//! Reads and writes a voter's files while no node runs on them: for `tidemark verify`, `recover` and `restore`.
+//! Reads and writes a voter's files while no node runs on them: for `tidemark verify` and `recover`.
 
 pub(crate) mod log_check;
 mod place;

@@ -66,29 +66,30 @@ pub(crate) struct BackupTestMetrics {
 
 impl BackupStatus {
     pub(super) fn register(&self, registry: &mut Registry) {
-        let help = "Up to when the history was copied elsewhere, in seconds since 1970; 0: it is not to be";
+        let help =
+            "Up to when the backup has all writes, in seconds since 1970; 0 without a backup";
         registry.register("copied_timestamp_seconds", help, self.until.clone());
-        let help = "1 while the history is not copied elsewhere, because the store refuses, fails or is away";
+        let help = "1 while the backup is stopped, because the store refuses, fails or is away";
         registry.register("copy_stopped", help, self.status.stopped.clone());
-        let help = "Old objects of the copy elsewhere that the store did not remove when it was last asked to";
+        let help =
+            "Old objects of the backup that the store did not remove when it was last asked to";
         registry.register(
             "copy_unremoved_objects",
             help,
             self.status.unremoved.clone(),
         );
         let tests = &self.tests;
-        let help =
-            "Databases that were restored out of the copy elsewhere and found to be as they were";
+        let help = "Databases that were restored out of the backup and found to be as they were";
         registry.register("copy_proofs", help, tests.done.clone());
-        let help = "Databases that could not be restored out of the copy elsewhere";
+        let help = "Databases that could not be restored out of the backup";
         registry.register("copy_proof_failures", help, tests.failures.clone());
-        let help = "Databases whose copy elsewhere failed its last proof";
+        let help = "Databases whose backup failed its last proof";
         registry.register(
             "copy_unproved_databases",
             help,
             tests.failed_databases.clone(),
         );
-        let help = "When a database was last restored out of the copy elsewhere, in seconds since 1970; 0: there is none";
+        let help = "When a database was last restored out of the backup, in seconds since 1970; 0: there is none";
         registry.register("copy_proved_timestamp_seconds", help, tests.newest.clone());
     }
 }

@@ -1,4 +1,4 @@
-//! Downloads a backup into a folder of histories, which `tidemark restore` and `tidemark recover` then read.
+//! Downloads a backup into a folder of histories, which `tidemark recover` then reads.
 //!
 //! The times of objects decide nothing, because they change when a backup is moved. The caller compares backups by the
 //! positions in them.

@@ -10,7 +10,7 @@ use super::refusal::{Reason, Refusal};
 #[non_exhaustive]
 pub enum BackupError {
     /// The URL names no usable store.
-    #[error("'{url}' is no place for a copy of the history: {reason}")]
+    #[error("'{url}' is no place for a backup: {reason}")]
     Url {
         /// The URL as it was given.
         url: String,
@@ -64,7 +64,7 @@ pub enum BackupError {
     },
     /// Another cell uses this prefix.
     #[error(
-        "{store} has the backups of cell {cell}: give each cell a prefix of its own, in --archive and --archive-jurisdiction"
+        "{store} has the backups of cell {cell}: give each cell a prefix of its own, in --backup and --backup-jurisdiction"
     )]
     OtherCell {
         /// The address of the store.
@@ -81,7 +81,7 @@ pub enum BackupError {
         reason: String,
     },
     /// A file of keys cannot be used.
-    #[error("'{path}' is no file of keys for a copy: {reason}", path = path.display())]
+    #[error("'{path}' is no file of keys for a backup: {reason}", path = path.display())]
     KeyFile {
         /// The path of the file.
         path: PathBuf,
@@ -99,7 +99,7 @@ pub enum BackupError {
         given: String,
     },
     /// The store has no backup.
-    #[error("there is no copy of a history in '{store}'")]
+    #[error("there is no backup in '{store}'")]
     Empty {
         /// The address of the store.
         store: String,

@@ -15,7 +15,7 @@
 //!   agrees.
 //! - `bucket` and `http_client` make the client of an S3 store. `refusal` distinguishes its refusals from passing failures.
 //! - `claim` keeps two cells from sharing a prefix.
-//! - `download` rebuilds the files, for `tidemark restore`. `gaps` finds the batches that are damaged or missing.
+//! - `download` rebuilds the files, for `tidemark recover`. `gaps` finds the batches that are damaged or missing.
 //!   `ends` reads how far the histories should go.
 //! - `restore_test` regularly restores databases from the backup, and compares their checksums.
 //! - `encryption` encrypts the objects, if there is a key. An encrypted object is named `<object>.<key>`, and `keys/<key>`

@@ -142,7 +142,7 @@ pub(super) async fn run(
                 }
                 Ok(Ok(false)) => {
                     tracing::info!(
-                        "the test of the copy is put off: it would download more than --archive-test-size allows so far"
+                        "the test of the backup is put off: it would download more than --backup-test-size allows so far"
                     );
                     sleep(AGAIN).await;
                     continue;
@@ -151,7 +151,7 @@ pub(super) async fn run(
                 Ok(Err(error)) => with_causes(&error),
                 Err(_) => format!("it took longer than {ROUND_MAX:?}"),
             };
-            tracing::warn!(error = why, "the copy of the history cannot be proved now");
+            tracing::warn!(error = why, "the backup cannot be proved now");
             sleep(AGAIN).await;
         }
     };
@@ -252,7 +252,7 @@ impl RestoreTester {
                 Err(HistoryError::Stopped) => return Err(HistoryError::Stopped.into()),
                 Err(error) => {
                     // The restore test of the local history reports the details.
-                    tracing::warn!(%database, %error, "a history cannot be compared with its copy");
+                    tracing::warn!(%database, %error, "a history cannot be compared with its backup");
                     continue;
                 }
             };
@@ -262,7 +262,7 @@ impl RestoreTester {
                 .map(|(_, bytes)| bytes)
                 .sum();
             if bytes > self.allowance.bytes_max() {
-                tracing::info!(%database, bytes, "the copy of a database is too large to be proved");
+                tracing::info!(%database, bytes, "the backup of a database is too large to be proved");
                 self.tested.insert(database, self.archive.now_ms());
                 self.failures.remove(&database.to_string());
             } else if cost + bytes <= available {
@@ -305,7 +305,7 @@ impl RestoreTester {
     ) -> Result<(), TestError> {
         for (database, _) in &needed {
             if let Some(lacking) = download.database(*database).await?.first() {
-                return Err(TestError::Failed(format!("the copy lacks {lacking}")));
+                return Err(TestError::Failed(format!("the backup lacks {lacking}")));
             }
         }
         let files = needed.pop().map(|(_, own)| own).unwrap_or_default();
@@ -337,14 +337,14 @@ impl RestoreTester {
                 self.failures.remove(&database.to_string());
             }
             Err(TestError::Inconclusive(error)) => {
-                tracing::warn!(%database, error, "the copy of a database cannot be proved now");
+                tracing::warn!(%database, error, "the backup of a database cannot be proved now");
                 return Ok(());
             }
             Err(TestError::Failed(error)) => {
                 metrics.failed();
                 tracing::error!(
                     %database, error,
-                    "the copy of a database cannot be restored: nothing is removed from the copy until it can"
+                    "the backup of a database cannot be restored: nothing is removed from the backup until it can"
                 );
                 self.tested.insert(database, now_ms);
                 self.failures.insert(database.to_string(), error);

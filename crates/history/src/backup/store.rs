@@ -302,9 +302,9 @@ impl BackupStore {
         let given = match &self.keys {
             Some(keys) => {
                 let names: Vec<_> = keys.names().collect();
-                format!("--archive-key has {}", names.join(", "))
+                format!("--backup-key has {}", names.join(", "))
             }
-            None => "--archive-key is not given".to_owned(),
+            None => "--backup-key is not given".to_owned(),
         };
         BackupError::Key {
             store: format!("what is in '{self}'"),

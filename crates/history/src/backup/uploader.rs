@@ -82,11 +82,11 @@ pub(crate) async fn run(
             archive.upload_status().stopped.set(1);
             match error {
                 TaskError::Store(error) if error.is_permanent() => {
-                    tracing::error!(error = why, "the history is not copied any more");
+                    tracing::error!(error = why, "the backup has stopped");
                     return;
                 }
                 TaskError::Store(_) | TaskError::History(_) => {
-                    tracing::warn!(error = why, "the copy of the history begins anew");
+                    tracing::warn!(error = why, "the backup begins anew");
                     sleep(WAIT_MAX).await;
                 }
             }
@@ -356,9 +356,7 @@ impl Uploader {
         here: &HashSet<String>,
     ) -> Result<(), TaskError> {
         if !self.archive.failed_backups().await?.is_empty() {
-            tracing::warn!(
-                "nothing is removed from the copy of the history: its last proof failed"
-            );
+            tracing::warn!("nothing is removed from the backup: its last proof failed");
             return Ok(());
         }
         let moment = (self.archive.now_ms(), self.archive.retention_ms());
@@ -370,7 +368,7 @@ impl Uploader {
             tracing::warn!(
                 objects = count,
                 error = with_causes(&error),
-                "the store did not remove old objects of the copy; copying continues, and the copy grows"
+                "the store did not remove old objects, so the backup goes on and grows"
             );
         }
         Ok(())
@@ -491,7 +489,7 @@ impl Uploader {
                 jurisdiction,
                 store = %self.store,
                 "databases of a jurisdiction are backed up to the general store: if that lies outside, name another with \
-                 --archive-jurisdiction"
+                 --backup-jurisdiction"
             );
         }
         if database == LocalId::CATALOGUE || self.store.jurisdictions.is_empty() {
@@ -712,7 +710,7 @@ impl Retry {
             if is_refused {
                 tracing::error!(error, "the history is not copied: the store refuses");
             } else {
-                tracing::warn!(error, "the copy of the history waits for its store");
+                tracing::warn!(error, "the backup waits for its store");
             }
         }
         self.was_refused = is_refused;
@@ -725,7 +723,7 @@ impl Retry {
     fn end(&self) {
         if self.tries > 0 {
             self.stopped.set(0);
-            tracing::info!(tries = self.tries, "the store of the copy answers again");
+            tracing::info!(tries = self.tries, "the backup's store answers again");
         }
     }
 }

@@ -228,7 +228,7 @@ fn not_kept(stay: &Stay, reason: &str) -> Failure {
     let Stay { uuid, cell, .. } = stay;
     let text = format!(
         "that state of database {uuid} is from before its move out of cell {cell}, {reason}. Choose a later state, or get it \
-         from a backup with `tidemark restore --database {uuid}`"
+         from a backup with `tidemark recover --database {uuid}`"
     );
     Failure::bad_request(text)
 }

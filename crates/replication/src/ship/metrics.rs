@@ -33,7 +33,11 @@ impl Metrics {
     pub fn of_parent(registry: &mut Registry) -> Self {
         let metrics = Self::default();
         let registry = registry.sub_registry_with_prefix("tidemark_replica");
-        registry.register("children", "Streams to children", metrics.replicas.clone());
+        registry.register(
+            "children",
+            "Replication connections to children",
+            metrics.replicas.clone(),
+        );
         let help = "Bytes of messages sent to children, packed as they go out";
         registry.register("sent_bytes", help, metrics.sent_bytes.clone());
         metrics

@@ -89,7 +89,7 @@ pub(crate) async fn serve(shipper: Arc<Shipper>, request: Request, socket: WebSo
     };
     reading.abort();
     if !shipper.stop.is_cancelled() {
-        tracing::info!(replica = ?node, %error, "replica stream ended");
+        tracing::info!(replica = ?node, %error, "replica disconnected");
     }
 }
 

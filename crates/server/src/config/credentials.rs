@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use tidemark_history::backup::BackupStore;
-
 use super::Config;
 
 /// The node's certificate and its key. They share a file so that both change at once.
@@ -47,8 +45,8 @@ pub(super) fn fill_in(config: &mut Config, folder: &Path) {
     if config.token_key_file.is_none() {
         config.token_key_file = file(TOKEN_KEYS);
     }
-    if config.archive_key.is_none() && config.archive.as_deref().is_some_and(BackupStore::is_url) {
-        config.archive_key = file(BACKUP_KEY).filter(|file| file.exists());
+    if config.backup_key.is_none() && config.backup.is_some() {
+        config.backup_key = file(BACKUP_KEY).filter(|file| file.exists());
     }
     fill_in_data_key(config, folder);
     if !config.has_replica_secret() {

@@ -12,7 +12,7 @@ use tidemark_history::backup::BackupStore;
 pub struct JurisdictionStore {
     /// The jurisdiction.
     pub name: String,
-    /// The URL of the store, in the form that `--archive` takes.
+    /// The URL of the store, in the form that `--backup` takes.
     pub url: PathBuf,
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer};
 use tidemark_engine::Options;
 use tidemark_gateway::{Limits, Origin, SpoolConfig};
+use tidemark_history::backup::BackupStore;
 use tidemark_host::DiskPath;
 use tidemark_host::budget::Sizes;
 use tidemark_protocol::contract::DEADLINE_MAX;
@@ -40,6 +41,9 @@ macro_rules! settings {
         #[allow(rustdoc::bare_urls, reason = "the comments are the help")]
         pub struct Settings {
             $($(#[$attribute])* pub $setting: Option<$written>,)*
+            /// The former name of both --backup and --history-dir
+            #[arg(long, env = "TIDEMARK_ARCHIVE", value_name = "PLACE", hide = true)]
+            pub archive: Option<PathBuf>,
         }
 
         /// The complete configuration of a node. `tidemark primary --help-all` explains each setting.
@@ -66,7 +70,8 @@ macro_rules! settings {
 
         impl Settings {
             /// Overwrites the values of `config` that this layer sets.
-            pub(crate) fn apply_to(self, config: &mut Config) {
+            pub(crate) fn apply_to(mut self, config: &mut Config) {
+                self.split_archive();
                 $(overwrite(&mut config.$field, self.$setting);)*
             }
         }
@@ -130,7 +135,7 @@ settings! {
 
     /// Authorities to trust, in PEM [default: the system's]
     ///
-    /// The node trusts no others, except that the store of --archive may also use one of the system's. It reads the file
+    /// The node trusts no others, except that the store of --backup may also use one of the system's. It reads the file
     /// again when it changes.
     #[arg(long, env = "TIDEMARK_TLS_CA", value_name = "FILE")]
     tls_ca: PathBuf => tls_ca: Option<PathBuf> = None;
@@ -375,40 +380,55 @@ settings! {
     #[arg(long, env = "TIDEMARK_HISTORY", value_name = "TIME")]
     history: Period => history: Duration = tidemark_primary::HISTORY;
 
-    /// Folder of the history, or URL of a backup
+    /// Folder of the history [default: `archive` in --data]
     ///
-    /// A folder must belong to this voter alone; the default is `archive` in the data directory. With s3://BUCKET/PREFIX or
-    /// file:///FOLDER, the voter also copies the history there. The variables AWS_… give the endpoint and the keys.
-    #[arg(long, env = "TIDEMARK_ARCHIVE", value_name = "DIR")]
-    archive: PathBuf => archive: Option<PathBuf> = None;
+    /// It must belong to this voter alone.
+    #[arg(long, env = "TIDEMARK_HISTORY_DIR", value_name = "DIR", hide_short_help = true)]
+    history_dir: PathBuf => history_dir: Option<PathBuf> = None;
+
+    /// Where to back up: s3://BUCKET/PREFIX or file:///FOLDER
+    ///
+    /// The voter copies its history there. The variables AWS_… give the endpoint and the keys.
+    #[arg(long, env = "TIDEMARK_BACKUP", value_name = "URL")]
+    backup: PathBuf => backup: Option<PathBuf> = None;
 
     /// Separate backup for a jurisdiction
     ///
     /// An example is eu=s3://BUCKET/PREFIX. The variables AWS_…_EU give its endpoint and keys, if these differ. Repeat the
     /// flag, or separate by commas.
-    #[arg(long, env = "TIDEMARK_ARCHIVE_JURISDICTION", value_name = "NAME=URL", value_delimiter = ',')]
-    archive_jurisdiction: Vec<JurisdictionStore> => archive_jurisdictions: Vec<JurisdictionStore> = Vec::new();
+    #[serde(alias = "archive-jurisdiction")]
+    #[arg(long, alias = "archive-jurisdiction", env = variable("TIDEMARK_BACKUP_JURISDICTION", "TIDEMARK_ARCHIVE_JURISDICTION"))]
+    #[arg(value_name = "NAME=URL", value_delimiter = ',')]
+    backup_jurisdiction: Vec<JurisdictionStore> => backup_jurisdictions: Vec<JurisdictionStore> = Vec::new();
 
     /// File of keys that encrypt the backup
     ///
     /// Each line has 64 hexadecimal digits. The first key encrypts, and the others read older objects. By default the
     /// backup is not encrypted.
-    #[arg(long, env = "TIDEMARK_ARCHIVE_KEY", value_name = "FILE")]
-    archive_key: PathBuf => archive_key: Option<PathBuf> = None;
+    #[serde(alias = "archive-key")]
+    #[arg(long, alias = "archive-key", env = variable("TIDEMARK_BACKUP_KEY", "TIDEMARK_ARCHIVE_KEY"))]
+    #[arg(value_name = "FILE")]
+    backup_key: PathBuf => backup_key: Option<PathBuf> = None;
 
     /// Daily download to test the backup [default: 512MiB]
     ///
     /// This is an average. With 0, the backup is not tested.
-    #[arg(long, env = "TIDEMARK_ARCHIVE_TEST_SIZE", value_name = "SIZE")]
-    archive_test_size: Size => archive_test_bytes: u64 = tidemark_primary::BACKUP_TEST_BYTES;
+    #[serde(alias = "archive-test-size")]
+    #[arg(long, alias = "archive-test-size", env = variable("TIDEMARK_BACKUP_TEST_SIZE", "TIDEMARK_ARCHIVE_TEST_SIZE"))]
+    #[arg(value_name = "SIZE")]
+    backup_test_size: Size => backup_test_bytes: u64 = tidemark_primary::BACKUP_TEST_BYTES;
 
     /// How often to check all copies for damage [default: 1h]
-    #[arg(long, env = "TIDEMARK_AUDIT_EVERY", value_name = "TIME")]
-    audit_every: Period => audit_every: Duration = DatabaseConfig::default().audit_every, seconds in 1..=31 * 86_400;
+    #[serde(alias = "audit-every")]
+    #[arg(long, alias = "audit-every", env = variable("TIDEMARK_SCRUB_EVERY", "TIDEMARK_AUDIT_EVERY"))]
+    #[arg(value_name = "TIME")]
+    scrub_every: Period => audit_every: Duration = DatabaseConfig::default().audit_every, seconds in 1..=31 * 86_400;
 
     /// Bytes per second that this check reads [default: 16MiB]
-    #[arg(long, env = "TIDEMARK_AUDIT_RATE", value_name = "SIZE")]
-    audit_rate: Size => audit_bytes_per_second: u64 = DatabaseConfig::default().audit_rate,
+    #[serde(alias = "audit-rate")]
+    #[arg(long, alias = "audit-rate", env = variable("TIDEMARK_SCRUB_RATE", "TIDEMARK_AUDIT_RATE"))]
+    #[arg(value_name = "SIZE")]
+    scrub_rate: Size => audit_bytes_per_second: u64 = DatabaseConfig::default().audit_rate,
         number in 1 << 16..=1 << 34;
 
     /// Which databases to hold [default: all]
@@ -433,8 +453,10 @@ settings! {
     pin: Vec<String> => pins: Vec<String> = Vec::new();
 
     /// Compression of replication [default: zstd]
-    #[arg(long, env = "TIDEMARK_STREAM_COMPRESSION", value_name = "METHOD")]
-    stream_compression: StreamCompression => stream_compression: StreamCompression = StreamCompression::default();
+    #[serde(alias = "stream-compression")]
+    #[arg(long, alias = "stream-compression", env = variable("TIDEMARK_REPLICATION_COMPRESSION", "TIDEMARK_STREAM_COMPRESSION"))]
+    #[arg(value_name = "METHOD")]
+    replication_compression: StreamCompression => stream_compression: StreamCompression = StreamCompression::default();
 
     /// Limits of SQL [default: sqlite]
     ///
@@ -464,7 +486,26 @@ settings! {
     spool_age: Period => spool_age: Duration = any_spool().age_max;
 }
 
+/// Returns the variable of a setting that was renamed. That is the former one, if only that is set.
+pub fn variable(name: &'static str, former: &'static str) -> &'static str {
+    let is_set = |name| std::env::var_os(name).is_some();
+    if is_set(former) && !is_set(name) {
+        former
+    } else {
+        name
+    }
+}
+
 impl Settings {
+    /// Turns `archive` into the setting that it stands for, unless that is given too.
+    fn split_archive(&mut self) {
+        match self.archive.take() {
+            Some(url) if BackupStore::is_url(&url) => _ = self.backup.get_or_insert(url),
+            Some(folder) => _ = self.history_dir.get_or_insert(folder),
+            None => {}
+        }
+    }
+
     /// Ignores `TIDEMARK_HOME` if it is a path. Deployments from before `--home` may use that name for a folder of theirs.
     pub(super) fn ignore_home_folder(&mut self, variable: Option<&str>) {
         let folder = variable.filter(|it| it.starts_with('/') || !it.contains(':'));

@@ -47,6 +47,7 @@ fn sample_file_names_every_setting_and_no_other() {
     let command = <Line as clap::CommandFactory>::command();
     let flags: Vec<String> = command
         .get_arguments()
+        .filter(|flag| !flag.is_hide_set())
         .filter_map(|flag| flag.get_long())
         .map(str::to_owned)
         .collect();
@@ -72,6 +73,35 @@ fn settings_of_earlier_releases_are_understood() {
         each_setting_parses(file);
         load(file, &[], Role::Primary).unwrap();
     }
+}
+
+#[test]
+fn archive_is_the_backup_or_the_folder_of_the_history() {
+    let (url, folder) = (Some(PathBuf::from("s3://a")), Some(PathBuf::from("/b")));
+    for (file, line, history_dir, backup) in [
+        ("archive = 's3://a'", &[][..], &None, &url),
+        ("", &["--archive", "/b"], &folder, &None),
+        ("archive = 's3://a'", &["--archive", "/b"], &folder, &None),
+        ("backup = 's3://a'", &["--archive", "/b"], &folder, &url),
+        ("archive = 's3://old'", &["--backup", "s3://a"], &None, &url),
+        ("backup = 's3://old'", &["--archive", "s3://a"], &None, &url),
+    ] {
+        let config = load(file, line, Role::Primary).unwrap();
+        let got = (&config.history_dir, &config.backup);
+        assert_eq!(got, (history_dir, backup), "{file} {line:?}");
+    }
+    let swapped = problems(
+        &["--backup", "/b", "--history-dir", "s3://a"],
+        Role::Primary,
+    );
+    assert!(
+        swapped[0].starts_with("backup: '/b' is no URL"),
+        "{swapped:?}"
+    );
+    assert!(
+        swapped[1].starts_with("history-dir: 's3://a' is a URL"),
+        "{swapped:?}"
+    );
 }
 
 /// Those that are commented out, too.
@@ -241,8 +271,8 @@ fn all_problems_are_reported_at_once() {
         ["--otlp-endpoint", "collector:4318"],
         ["--otlp-ratio", "1.5"],
         ["--node-certificates", "required"],
-        ["--archive-key", "archive.key"],
-        ["--archive-jurisdiction", "eu=s3://a,ue=s3://b,eu=s3://c"],
+        ["--backup-key", "archive.key"],
+        ["--backup-jurisdiction", "eu=s3://a,ue=s3://b,eu=s3://c"],
     ];
     let found = problems(&line.concat(), Role::Replica);
     for (problem, start) in found.iter().zip([
@@ -251,10 +281,10 @@ fn all_problems_are_reported_at_once() {
         "node-certificates: is set to 'required', and tls-ca is not set",
         "upstream: 'localhost:8787' is not of the form",
         "cluster: 'two words' is not a cluster name",
-        "archive-jurisdiction: is set, and archive names no place",
-        "archive-key: is set, and archive names no place",
-        "archive-jurisdiction: 'ue' is none of eu, fedramp, us",
-        "archive-jurisdiction: 'eu' is listed twice",
+        "backup-jurisdiction: is set, and backup is not",
+        "backup-key: is set, and backup is not",
+        "backup-jurisdiction: 'ue' is none of eu, fedramp, us",
+        "backup-jurisdiction: 'eu' is listed twice",
         "otlp-endpoint: 'collector:4318' is not of the form",
         "otlp-ratio: is 1.5, expected 0 to 1",
         "page-cache: is 1024, expected 65536 to",

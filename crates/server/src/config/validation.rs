@@ -92,15 +92,19 @@ pub(crate) enum Problem {
     #[error("data-key-file and data-key-command are both set: keep one")]
     TwoDataKeys,
     #[error(
-        "archive: names a folder, but a node with a data key keeps its history in its data directory, beside the wrapped key: \
+        "history-dir: is set, but a node with a data key keeps its history in its data directory, beside the wrapped key: \
          move the folder to `archive` there, or link or mount it there"
     )]
     HistoryApartFromKey,
-    #[error("{setting}: is set, and archive names no place for a copy, such as s3://BUCKET/PREFIX")]
+    #[error("{setting}: is set, and backup is not")]
     NoStore { setting: &'static str },
-    #[error("archive-jurisdiction: '{name}' is none of {known}")]
+    #[error("backup: '{got}' is no URL: write s3://BUCKET/PREFIX, or file:///FOLDER for a folder")]
+    BackupUrl { got: String },
+    #[error("history-dir: '{got}' is a URL, and no folder: give it as backup")]
+    HistoryUrl { got: String },
+    #[error("backup-jurisdiction: '{name}' is none of {known}")]
     Jurisdiction { name: String, known: String },
-    #[error("archive-jurisdiction: '{name}' is listed twice")]
+    #[error("backup-jurisdiction: '{name}' is listed twice")]
     JurisdictionTwice { name: String },
     #[error(transparent)]
     OutOfRange(OutOfRange),
@@ -230,14 +234,10 @@ impl Config {
         if self.data_key_file.is_some() && self.data_key_command.is_some() {
             problems.push(Problem::TwoDataKeys);
         }
-        let is_folder = self
-            .archive
-            .as_deref()
-            .is_some_and(|it| !BackupStore::is_url(it));
-        if role == Role::Primary && is_folder && self.has_data_key() {
+        if role == Role::Primary && self.history_dir.is_some() && self.has_data_key() {
             problems.push(Problem::HistoryApartFromKey);
         }
-        self.validate_archive(&mut problems);
+        self.validate_backup(&mut problems);
         if let Some(url) = &self.otlp_endpoint {
             problems.extend(check_url("otlp-endpoint", url));
         }
@@ -253,12 +253,24 @@ impl Config {
         }
     }
 
-    fn validate_archive(&self, problems: &mut Vec<Problem>) {
-        let stores = &self.archive_jurisdictions;
-        if !self.archive.as_deref().is_some_and(BackupStore::is_url) {
+    fn validate_backup(&self, problems: &mut Vec<Problem>) {
+        let stores = &self.backup_jurisdictions;
+        if let Some(folder) = self.backup.as_ref().filter(|it| !BackupStore::is_url(it)) {
+            let got = folder.display().to_string();
+            problems.push(Problem::BackupUrl { got });
+        }
+        if let Some(url) = self
+            .history_dir
+            .as_ref()
+            .filter(|it| BackupStore::is_url(it))
+        {
+            let got = url.display().to_string();
+            problems.push(Problem::HistoryUrl { got });
+        }
+        if self.backup.is_none() {
             let given = [
-                ("archive-jurisdiction", !stores.is_empty()),
-                ("archive-key", self.archive_key.is_some()),
+                ("backup-jurisdiction", !stores.is_empty()),
+                ("backup-key", self.backup_key.is_some()),
             ];
             let given = given.into_iter().filter(|(_, given)| *given);
             problems.extend(given.map(|(setting, _)| Problem::NoStore { setting }));

@@ -177,7 +177,7 @@ impl PastStates {
         };
         let text = format!(
             "the leader's history {reason} database {uuid}: it ends at {position}. If there are other \
-             voters, try again when one of them leads. Or get what is kept as a file with `tidemark restore --from ARCHIVE --database {uuid} --data FOLDER`"
+             voters, try again when one of them leads. Or get what is kept as a file with `tidemark recover SOURCE --database {uuid} --data FOLDER`"
         );
         Err(Failure::bad_request(text))
     }
@@ -224,7 +224,7 @@ impl PastStates {
         };
         let text = format!(
             "the leader has no history of database '{}', because its region {} is outside the jurisdiction. Give the \
-             leadership to a voter inside with `tidemark cell transfer`",
+             leadership to a voter inside with `tidemark voters transfer`",
             entry.final_name(),
             self.config.region
         );

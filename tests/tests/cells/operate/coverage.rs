@@ -13,7 +13,7 @@ async fn db(node: &Node, words: &str) -> String {
 async fn database_that_gets_into_a_cell_without_a_backup_is_warned_of() {
     const WARNING: &str = "cell 1 has no backup";
     let mut cluster = Cells::start(PROGRAM, &[]).await;
-    let store = |name| format!("--archive=file://{}/{name}", cluster.directory().display());
+    let store = |name| format!("--backup=file://{}/{name}", cluster.directory().display());
     let (of_home, of_other) = (store("home"), store("other"));
     cluster.add_cell("ENAM", 1, &[&of_home]).await;
     cluster.add_cell("WEUR", 3, &[]).await;

@@ -20,7 +20,7 @@ async fn rehearsal_serves_its_cell_alone_whatever_its_flags() {
         let backup = back_up(&mut cluster, cell).await;
 
         let store = cluster.directory().join("store");
-        let archive = format!("--archive=file://{}", store.display());
+        let archive = format!("--backup=file://{}", store.display());
         let home = format!("--home={}", cluster.voters[0][0].url());
         let advertise = format!("--advertise={}", cluster.voters[0][0].url());
         let mut voter = cluster.node("rehearsal", &["primary", &archive, &home, &advertise]);

@@ -8,20 +8,46 @@ use crate::PROGRAM;
 
 #[test]
 fn commands_flags_and_variables_of_earlier_releases_are_there() {
-    let now = surface(&mut Vec::new());
+    let mut now = surface(&mut Vec::new());
     if let Some(file) = std::env::var_os("TIDEMARK_BLESS") {
         let lines: Vec<_> = now.iter().map(String::as_str).collect();
         std::fs::write(file, lines.join("\n") + "\n").expect("write the list");
     }
+    for former in ["cell", "restore"] {
+        now.extend(surface(&mut vec![former.to_owned()]));
+    }
+    assert!(
+        !is_accepted("tidemark primary --archives")
+            && !is_accepted("tidemark recover TIDEMARK_ARCHIVES")
+    );
     for release in RELEASES {
         let kept = text(release, "commands.txt");
-        let lost: Vec<_> = kept.lines().filter(|line| !now.contains(*line)).collect();
+        let is_lost = |line: &&str| !now.contains(*line) && !is_accepted(line);
+        let lost: Vec<_> = kept.lines().filter(is_lost).collect();
         assert!(
             lost.is_empty(),
             "gone since {release}:\n{}",
             lost.join("\n")
         );
     }
+}
+
+/// Whether the program reads a flag or a variable that its help does not name. It then complains about an empty value.
+fn is_accepted(line: &str) -> bool {
+    let mut words = Vec::from_iter(line.split(' ').skip(1));
+    let (mut command, last) = (Command::new(PROGRAM), words.pop().expect("a name"));
+    match last.starts_with('-') {
+        true => command.args(words).args([last, ""]),
+        false => command.args(words).env(last, ""),
+    };
+    // A node that ignores the name must not start.
+    let said = command
+        .env("TIDEMARK_CONFIG", "/nowhere")
+        .output()
+        .expect("run the program")
+        .stderr;
+    let said = String::from_utf8_lossy(&said);
+    said.contains("invalid value") || said.contains("a value is required")
 }
 
 /// A line for each command, and for each flag and variable that its help names, commands below it included.

@@ -45,8 +45,8 @@ async fn cluster_begins_again_out_of_a_copy_elsewhere() {
     std::fs::write(&key, "5a".repeat(32)).expect("write the key");
     let key = key.to_str().expect("a plain path");
     let bound = format!("us=file://{}", home.path().join("bound").display());
-    let told = ["--archive-key", key, "--archive-jurisdiction", &bound];
-    let words = [&["primary", "--archive", &place][..], &told].concat();
+    let told = ["--backup-key", key, "--backup-jurisdiction", &bound];
+    let words = [&["primary", "--backup", &place][..], &told].concat();
     let words = words.into_iter().map(str::to_owned).collect();
     let directory = home.path().join("voter");
     let mut node = Node::new("voter", PROGRAM.as_ref(), &directory, words);
@@ -64,7 +64,7 @@ async fn cluster_begins_again_out_of_a_copy_elsewhere() {
         node.kill();
         node.lose_disk();
         for (told, said) in [
-            (&told[..0], "--archive-key is not given"),
+            (&told[..0], "--backup-key is not given"),
             (&told[..2], "databases of jurisdiction us"),
         ] {
             let refused = restore_out_of(place, &node.data(), told).expect_err("it lacks a flag");
@@ -95,7 +95,7 @@ async fn jurisdiction_without_a_store_goes_to_the_general_one_with_a_warning() {
     let written = node.api().query("shop", "CREATE TABLE t(v)").ok().await;
     // The first upload does not wait.
     node.stop().await;
-    node.add_arguments(["--archive".to_owned(), place.clone()]);
+    node.add_arguments(["--backup".to_owned(), place.clone()]);
     node.start();
     node.ready().await;
     has(Path::new(&place), &[], &written.bookmark()).await;

@@ -109,7 +109,7 @@ async fn past_outlives_two_restores() {
     let at = ["--at", states[1].time.as_str()];
     restore_out_of(&first.data().join("archive"), &second.data(), &at).expect("a restore");
     let elsewhere = home.join("elsewhere");
-    second.add_arguments(["--archive".to_owned(), elsewhere.display().to_string()]);
+    second.add_arguments(["--history-dir".to_owned(), elsewhere.display().to_string()]);
     let api = start(&mut second).await;
     assert!(!second.data().join("archive").exists());
     check_present(&api, "shop", 2).await;

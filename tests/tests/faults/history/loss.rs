@@ -13,7 +13,7 @@ const COPY_WAIT: Duration = Duration::from_secs(90);
 pub(crate) async fn all_is_back_but_the_last_seconds(place: &str, variables: &[(String, String)]) {
     let mut cell = Cell::start(PROGRAM).await;
     for voter in &mut cell.voters {
-        voter.add_arguments(["--archive", place].map(str::to_owned));
+        voter.add_arguments(["--backup", place].map(str::to_owned));
         voter.variables = variables.to_vec();
         voter.kill_and_restart().await;
     }

@@ -23,7 +23,7 @@ async fn bucket(rule: Rule) -> (TempDir, Authority, Bucket) {
 
 /// A voter that is not started yet.
 fn voter(home: &TempDir, name: &str, variables: Vec<(String, String)>) -> Node {
-    let words = ["primary", "--archive", PLACE].map(str::to_owned).into();
+    let words = ["primary", "--backup", PLACE].map(str::to_owned).into();
     let mut node = Node::new(name, PROGRAM.as_ref(), &home.path().join(name), words);
     node.variables = variables;
     node
@@ -185,6 +185,6 @@ async fn jurisdiction_has_its_own_endpoint_whatever_the_general_one_is_called() 
     let mut node = voter(&home, "voter", general.variables("http"));
     let endpoint = ("AWS_ENDPOINT_URL_US".to_owned(), own.url("http"));
     node.variables.push(endpoint);
-    node.add_arguments(["--archive-jurisdiction", "us=s3://bound/us"].map(str::to_owned));
+    node.add_arguments(["--backup-jurisdiction", "us=s3://bound/us"].map(str::to_owned));
     is_refused(&mut node, &["s3://bound/us", &own.url("http")]).await;
 }

@@ -201,7 +201,7 @@ async fn history_without_its_last_block_and_backup_without_its_last_batch_are_na
     let home = home.path();
     let store = home.join("store");
     let url = format!("file://{}", store.display());
-    let mut voter = node(home, "voter", &["primary", "--archive", &url]);
+    let mut voter = node(home, "voter", &["primary", "--backup", &url]);
     let uuid = shop(&mut voter).await;
     add(&voter, "first").await;
     voter.stop().await;
@@ -281,7 +281,7 @@ async fn branch_keeps_its_past_if_another_backup_has_more_of_its_parent() {
     let home = home.path();
     let (store, older) = (home.join("store"), home.join("older"));
     let url = format!("file://{}", store.display());
-    let mut voter = node(home, "voter", &["primary", "--archive", &url]);
+    let mut voter = node(home, "voter", &["primary", "--backup", &url]);
     start(&mut voter).await;
     let (api, archive) = (voter.api(), voter.data().join("archive"));
     first_upload(&archive, &store).await;

@@ -86,7 +86,7 @@ async fn copies_are_chosen_by_position_and_clusters_by_the_operator() {
     let home = tempfile::tempdir().expect("a directory");
     let folder = home.path().join("place");
     let place = format!("file://{}", folder.display());
-    let words = ["primary", "--archive", &place];
+    let words = ["primary", "--backup", &place];
     // A start copies everything at once. Without the file `copy` it begins a new copy.
     let copy_anew = async |voter: &mut Node| {
         voter.stop().await;

@@ -102,10 +102,7 @@ impl World {
         // A stop persists the chains and the histories. The next start copies them.
         cell.stop().await;
         for (voter, place) in cell.voters.iter_mut().zip(&places) {
-            voter.add_arguments([
-                "--archive".to_owned(),
-                format!("file://{}", place.display()),
-            ]);
+            voter.add_arguments(["--backup".to_owned(), format!("file://{}", place.display())]);
         }
         start(&mut cell).await;
         for voter in &cell.voters {

@@ -202,7 +202,7 @@ fn check_stateful_set(file: &str, spec: &Value) {
 #[test]
 fn units_let_a_node_follow_its_secrets_and_write_the_folder_of_the_manual() {
     let manual = text("../docs/run/backup.md");
-    let folder = manual.split_once("--archive file://").expect("a folder").1;
+    let folder = manual.split_once("--backup file://").expect("a folder").1;
     let folder = folder.split_whitespace().next().expect("its name");
     assert!(text("systemd/tidemark.sysusers").contains("\nu tidemark "));
     for (name, is_voter) in [("-primary", true), ("-replica", false), ("@", true)] {

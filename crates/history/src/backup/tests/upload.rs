@@ -38,7 +38,7 @@ async fn backup_is_the_history_however_the_store_behaves() {
             assert_backup_matches(&sound, &voter, &here).await;
         }
     }
-    for (key, said) in [(None, "is not given"), (Some("b"), "--archive-key has")] {
+    for (key, said) in [(None, "is not given"), (Some("b"), "--backup-key has")] {
         let store = sound(&memory, key);
         let there = TempDir::new().unwrap();
         let restored = Download::begin(&store, there.path()).await.map(drop);

@@ -1,4 +1,4 @@
-//! What `tidemark cell status` says about regions: which losses the cell survives, and what is wrong.
+//! What `tidemark voters status` says about regions: which losses the cell survives, and what is wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `tidemark cell` shows a cell, removes a member, or makes the leader hand over.
+//! `tidemark voters` shows a cell, removes a member, or makes the leader hand over.
 //!
 //! The status needs a client's token, and a change needs the cluster secret. Any member may be named, since a follower names the
 //! leader. A change is retried until the deadline, and repeating it does no harm.
