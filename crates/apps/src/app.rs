@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures_util::future::join_all;
-use tidemark_host::{DiskPath, Environment};
+use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
+use tidemark_host::{DiskPath, Environment, on_thread};
 use tokio::sync::watch;
+use tracing::{info, warn};
 
 use crate::account::Accounts;
-use crate::keys::Keys;
+use crate::keys::{Keys, discard_others};
 use crate::settings::{self, Settings, UserLimits};
 use crate::test_users::TestUsers;
 
@@ -20,6 +22,8 @@ use crate::test_users::TestUsers;
 #[derive(Clone, Default, Debug)]
 pub struct Apps {
     all: watch::Sender<BTreeMap<String, Arc<App>>>,
+    /// The path and the text of the file that is in effect. It is locked during any change.
+    file: Arc<Mutex<(PathBuf, String)>>,
     test_users: Option<Arc<TestUsers>>,
 }
 
@@ -56,27 +60,54 @@ impl Apps {
 
     /// Puts the `text` of the file at `path` into effect. If it is invalid, nothing changes. Unchanged apps keep their users.
     pub fn load(&self, path: &Path, text: &str) -> Result<(), String> {
+        let mut file = self.file.lock();
+        self.apply(path, text)?;
+        *file = (path.to_owned(), text.to_owned());
+        Ok(())
+    }
+
+    /// Reads the files again that the apps name.
+    fn reload(&self) {
+        let file = self.file.lock();
+        match self.apply(&file.0, &file.1) {
+            Ok(()) => info!("the authorities of an app were changed, so its keys are fetched anew"),
+            Err(error) => warn!(
+                error,
+                "the authorities of an app were changed and cannot be used; the former ones go on"
+            ),
+        }
+    }
+
+    fn apply(&self, path: &Path, text: &str) -> Result<(), String> {
         let folder = path.parent().unwrap_or(Path::new(""));
-        let mut wanted = settings::parse(text, self.has_test_users())?;
-        let mut all = self.all.borrow().clone();
-        all.retain(|name, app| wanted.get(name) == Some(&app.settings));
-        wanted.retain(|name, _| !all.contains_key(name));
-        for (name, settings) in wanted {
+        let (old, mut all) = (self.all.borrow().clone(), BTreeMap::<_, Arc<App>>::new());
+        for (name, settings) in settings::parse(text, self.has_test_users())? {
             let source = settings.key_source(folder);
             let source = source.map_err(|it| format!("app '{name}': {it}"))?;
-            let keys = match all.values().find(|it| it.settings.has_keys_of(&settings)) {
-                Some(other) => other.keys.clone(),
-                None => source.map(|it| Arc::new(Keys::new(it))),
+            let keys = source.map(Keys::new).map(|new| {
+                let mut known = old.values().chain(all.values()).flat_map(|it| &it.keys);
+                let same = known.find(|it| it.name == new.name).cloned();
+                same.unwrap_or_else(|| Arc::new(new))
+            });
+            let is_unchanged = |app: &&Arc<App>| {
+                app.settings == settings
+                    && app.keys.as_ref().map(Arc::as_ptr) == keys.as_ref().map(Arc::as_ptr)
             };
-            let app = App {
-                keys,
-                name: name.clone(),
-                settings,
-                test_users: self.test_users.clone(),
-                accounts: Accounts::default(),
-                is_replaced: AtomicBool::new(false),
-            };
-            all.insert(name, Arc::new(app));
+            let app = old
+                .get(&name)
+                .filter(is_unchanged)
+                .cloned()
+                .unwrap_or_else(|| {
+                    Arc::new(App {
+                        keys,
+                        name: name.clone(),
+                        settings,
+                        test_users: self.test_users.clone(),
+                        accounts: Accounts::default(),
+                        is_replaced: AtomicBool::new(false),
+                    })
+                });
+            all.insert(name, app);
         }
         for (name, old) in self.all.send_replace(all) {
             let is_kept = self.get(&name).is_some_and(|new| Arc::ptr_eq(&new, &old));
@@ -90,18 +121,20 @@ impl Apps {
         let mut changes = self.all.subscribe();
         loop {
             let apps = Vec::from_iter(changes.borrow_and_update().values().cloned());
-            // The first app of those that share their keys fetches them.
-            let is_first = |(at, app): &(usize, &Arc<App>)| {
-                let mut earlier = apps[..*at].iter();
-                !earlier.any(|it| it.settings.has_keys_of(&app.settings))
-            };
-            let each = apps
+            // One of the apps that share their keys fetches them.
+            let with_keys = apps
                 .iter()
-                .enumerate()
-                .filter(is_first)
-                .filter_map(|(_, app)| {
-                    Some(app.keys.as_ref()?.keep(&app.name, &folder, &environment))
-                });
+                .filter_map(|app| Some((app, app.keys.as_ref()?)));
+            let sources = BTreeMap::from_iter(with_keys.map(|it| (it.1.name.clone(), it)));
+            let (stored, names) = (folder.clone(), Vec::from_iter(sources.keys().cloned()));
+            let discard = move || discard_others(&stored, &names);
+            if let Some(Err(error)) = on_thread(&*environment.threads, discard).await {
+                warn!(%error, "cannot remove the stored keys of former apps: remove '{folder}'");
+            }
+            let each = sources.values().map(|(app, keys)| {
+                let follow = keys.follow_authorities(|| self.reload());
+                join(keys.keep(&app.name, &folder, &environment), follow)
+            });
             let all = join_all(Vec::from_iter(each));
             tokio::select! {
                 _ = changes.changed() => {}
@@ -127,6 +160,36 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn app_gets_new_keys_when_the_content_of_its_authorities_changes() {
+        let (home, apps) = (tidemark_host::TempDir::new().unwrap(), Apps::default());
+        let renew = || {
+            let made = rcgen::generate_simple_self_signed(["id.example".to_owned()]);
+            home.path()
+                .join("ca.pem")
+                .write(made.unwrap().cert.pem())
+                .unwrap();
+        };
+        renew();
+        let text = "[a]\nissuer = 'i'\nkeys = 'https://localhost:1'\nauthorities = 'ca.pem'\nrequire.aud = 'a'\ndatabase = 'a'";
+        apps.load(&home.path().join("apps.toml"), text).unwrap();
+        let first = apps.get("a").unwrap();
+        apps.reload();
+        assert!(Arc::ptr_eq(&first, &apps.get("a").unwrap()));
+
+        renew();
+        let keys = first.keys.as_ref().unwrap();
+        let following = keys.follow_authorities(|| apps.reload());
+        tokio::time::timeout(std::time::Duration::from_secs(10), following)
+            .await
+            .unwrap_err();
+        assert!(first.is_replaced.load(Ordering::Relaxed));
+        assert_ne!(
+            apps.get("a").unwrap().keys.as_ref().unwrap().name,
+            keys.name
+        );
+    }
 
     /// At stake: a key that the issuer has withdrawn, and that still opens an app which is seldom used.
     #[test]

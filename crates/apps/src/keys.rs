@@ -2,8 +2,12 @@
 //!
 //! One task fetches, so a client that goes away cannot cancel a fetch. It fetches at an interval, and when a token names an
 //! unknown key, but never twice within [`PAUSE`]. The last good set is kept on disk, and counts for a day.
+//!
+//! Trap: a stored set that no task renews may have a key that the issuer has withdrawn since. So it is discarded as soon as no app
+//! has its source, or a newer set cannot replace it.
 
 use std::convert::Infallible;
+use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +17,7 @@ use hyper::header::{ACCEPT, USER_AGENT};
 use hyper::{Request, Uri};
 use serde::{Deserialize, Serialize};
 use tidemark_host::{DiskPath, Environment, if_there, on_thread};
-use tidemark_net::{HttpClient, HttpOptions, TlsConnector, Trust};
+use tidemark_net::{HttpClient, HttpOptions, TlsConnector, Trust, follow_files};
 use tidemark_protocol::{Failure, with_causes};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -29,25 +33,33 @@ const FAILED_INTERVAL: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(5);
 const FETCH_WAIT: Duration = Duration::from_secs(5);
 const KEPT_MS: u64 = 24 * 3600 * 1000;
-/// The digits that a stored set's name has for the URL, and as many for the authorities.
-const NAME_DIGITS: usize = 16;
 const SET_BYTES_MAX: usize = 1 << 20;
 
 /// The place from which a node reads an issuer's key set.
 #[derive(Debug)]
 pub(crate) enum KeySource {
-    Url {
-        url: Uri,
-        trust: Trust,
-        /// The name under which the node stores the set.
-        file_name: String,
-    },
+    Url { url: Uri, trust: Trust },
     File(PathBuf),
+}
+
+impl KeySource {
+    /// Returns the name under which a set is stored. It differs between sources, also if only the content of the authorities does.
+    fn name(&self) -> String {
+        crate::short_hash(&match self {
+            Self::Url { url, trust } => {
+                let authorities = trust.first_read().map_or(&[][..], |(_, content)| content);
+                format!("{url}\n{}", String::from_utf8_lossy(authorities))
+            }
+            Self::File(path) => path.display().to_string(),
+        })
+    }
 }
 
 #[derive(Debug)]
 pub(crate) struct Keys {
     source: KeySource,
+    /// Keys with the same name have the same source.
+    pub(crate) name: String,
     /// The last good set, and when it was fetched, in milliseconds since 1970.
     current: ArcSwapOption<(KeySet, u64)>,
     /// When the last fetch ended, and whether it succeeded.
@@ -66,6 +78,7 @@ struct Stored {
 impl Keys {
     pub(crate) fn new(source: KeySource) -> Self {
         Self {
+            name: source.name(),
             source,
             current: ArcSwapOption::empty(),
             last_fetch: watch::Sender::new(None),
@@ -93,7 +106,9 @@ impl Keys {
             return Err(unavailable());
         }
         self.wanted.notify_waiters();
-        let has_ended = timeout(2 * FETCH_WAIT, fetches.changed()).await.is_ok();
+        // The stored set may arrive first.
+        let ended = fetches.wait_for(|now| *now != last || known().is_some());
+        let has_ended = timeout(2 * FETCH_WAIT, ended).await.is_ok();
         let is_fresh = has_ended
             && fetches
                 .borrow()
@@ -121,6 +136,16 @@ impl Keys {
         (now_ms.abs_diff(*fetched_ms) < KEPT_MS).then(|| read(set))
     }
 
+    /// Calls `changed` whenever the file of the authorities has changed.
+    pub(crate) async fn follow_authorities(&self, changed: impl Fn()) -> Infallible {
+        if let KeySource::Url { trust, .. } = &self.source
+            && let Some((path, content)) = trust.first_read()
+        {
+            return follow_files(&[path], vec![content.clone()], |_| changed()).await;
+        }
+        pending().await
+    }
+
     /// Fetches the keys of the app `name` for ever. A set from a URL is stored in `folder`.
     pub(crate) async fn keep(
         &self,
@@ -129,7 +154,7 @@ impl Keys {
         environment: &Environment,
     ) -> Infallible {
         let (file, interval) = match &self.source {
-            KeySource::Url { file_name, .. } => (Some(folder.join(file_name)), INTERVAL),
+            KeySource::Url { .. } => (Some(folder.join(&self.name)), INTERVAL),
             KeySource::File(_) => (None, Duration::ZERO),
         };
         if let Some(file) = file.clone().filter(|_| self.current.load().is_none()) {
@@ -203,7 +228,7 @@ impl Keys {
             KeySource::File(path) => tokio::fs::read(path)
                 .await
                 .map_err(|error| format!("read '{}': {error}", path.display()))?,
-            KeySource::Url { url, trust, .. } => get(url, trust)
+            KeySource::Url { url, trust } => get(url, trust)
                 .await
                 .map_err(|reason| format!("get {url}: {reason}"))?,
         };
@@ -249,24 +274,24 @@ fn load(file: &DiskPath) -> Option<(KeySet, u64)> {
     ))
 }
 
-/// Names the stored set. One that some authorities have vouched for must not be loaded once the operator trusts others.
-pub(crate) fn file_name(url: &Uri, authorities: &[u8]) -> String {
-    let parts = [
-        url.to_string(),
-        String::from_utf8_lossy(authorities).into_owned(),
-    ];
-    String::from_iter(parts.map(|it| crate::short_hash(&it)[..NAME_DIGITS].to_owned()))
+/// Discards the stored sets that have none of these names.
+pub(crate) fn discard_others(folder: &DiskPath, names: &[String]) -> std::io::Result<()> {
+    let files = if_there(folder.list())?.unwrap_or_default();
+    let others = files
+        .iter()
+        .filter(|file| !names.iter().any(|it| it == file.name()));
+    others.map(discard).fold(Ok(()), Result::and)
 }
 
-/// Also removes the older sets of this URL that differ, even if it fails: they may have a key that the issuer has withdrawn.
+/// A file in a folder that is read-only can still be emptied.
+fn discard(file: &DiskPath) -> std::io::Result<()> {
+    file.remove_file().or_else(|_| file.write(""))
+}
+
 fn store(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
     let written = write(file, stored);
-    let folder = file.parent().expect("it is in a folder");
-    for other in if_there(folder.list())?.unwrap_or_default() {
-        let has_url = other.name().starts_with(&file.name()[..NAME_DIGITS]);
-        if has_url && read(&other).is_some_and(|old| old.set != stored.set) {
-            if_there(other.remove_file())?;
-        }
+    if written.is_err() && read(file).is_some_and(|old| old.set != stored.set) {
+        discard(file)?;
     }
     written
 }
@@ -296,26 +321,36 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn new_set_leaves_no_other_one_of_its_url_behind_even_if_it_cannot_be_stored() {
-        let home = TempDir::new().unwrap();
-        let [file, pinned, of_another] =
-            [("/one", ""), ("/one", "ours"), ("/two", "")].map(|(url, authorities)| {
-                home.path()
-                    .join(file_name(&Uri::from_static(url), authorities.as_bytes()))
-            });
-        assert_ne!(file, pinned);
-        let set = |text: &str| Stored {
+    fn set(text: &str) -> Stored {
+        Stored {
             fetched_ms: 1,
             set: text.to_owned(),
-        };
-        for path in [&file, &pinned, &of_another] {
+        }
+    }
+
+    #[test]
+    fn set_is_discarded_if_a_newer_one_cannot_replace_it_or_no_app_has_its_source() {
+        let home = TempDir::new().unwrap();
+        let [file, used, unused] = ["file", "used", "unused"].map(|it| home.path().join(it));
+        for path in [&file, &used, &unused] {
             store(path, &set("old")).unwrap();
         }
+        discard_others(home.path(), &["file", "used"].map(str::to_owned)).unwrap();
         file.with_extension("new").create_dir().unwrap();
         store(&file, &set("old")).unwrap_err();
-        assert!(file.exists() && pinned.exists());
+        assert!(file.exists());
         store(&file, &set("new")).unwrap_err();
-        assert!(!file.exists() && !pinned.exists() && of_another.exists());
+        assert!(!file.exists() && used.exists() && !unused.exists());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unknown_key_waits_for_the_first_fetch_and_not_only_for_the_stored_set() {
+        let keys = Keys::new(KeySource::File(PathBuf::new()));
+        let mut found = std::pin::pin!(keys.find(Some("new"), "EdDSA", 0));
+        timeout(PAUSE / 2, &mut found).await.unwrap_err();
+        keys.last_fetch.send_modify(|_| ());
+        timeout(PAUSE / 2, &mut found).await.unwrap_err();
+        keys.last_fetch.send_replace(Some((Instant::now(), true)));
+        assert!(found.await.unwrap_err().message.contains("does not list"));
     }
 }

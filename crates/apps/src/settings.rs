@@ -13,7 +13,7 @@ use tidemark_protocol::d1;
 use tidemark_protocol::{Failure, FailureKind};
 
 use crate::key_set::KeySet;
-use crate::keys::{KeySource, file_name};
+use crate::keys::KeySource;
 use crate::statements::check_name;
 
 /// Stands for any hexadecimal digit in the shape of a database's name.
@@ -107,11 +107,6 @@ pub(crate) fn parse(
 }
 
 impl Settings {
-    /// Whether both read their keys from the same place, and trust the same authorities for it.
-    pub(crate) fn has_keys_of(&self, other: &Self) -> bool {
-        (&self.keys, &self.authorities) == (&other.keys, &other.authorities)
-    }
-
     /// Says how the users of the app `name` could get at the data of this app's users, if they could.
     fn clash_with(&self, name: &str, other: &Self) -> Option<String> {
         let is_by_claims = other.database.contains('{') && self.database.contains('{');
@@ -299,12 +294,7 @@ impl Settings {
             })?,
             None => Trust::system(),
         };
-        let file_name = file_name(&url, trust.first_content());
-        Ok(Some(KeySource::Url {
-            url,
-            trust,
-            file_name,
-        }))
+        Ok(Some(KeySource::Url { url, trust }))
     }
 }
 

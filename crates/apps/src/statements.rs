@@ -391,7 +391,10 @@ fn resembled_mark(comment: &str) -> Option<&'static str> {
     };
     let signature = rest.split_once('(').filter(|it| it.1.ends_with(')'));
     // Prose that begins with "requirement:" does not go on with one word such as not_a_member.
-    let is_longer_form = first.starts_with("requir") && is_name(rest) && rest.contains('_');
+    let is_longer_form = (first.starts_with("requir")
+        || strsim::osa_distance(&first, "requirement") <= 1)
+        && !rest.contains(' ')
+        && rest.contains(['_', '-']);
     if is_longer_form || resembles("require") && (has_colon || rest.split_whitespace().count() <= 2)
     {
         Some("require: some_word")
@@ -532,7 +535,7 @@ mod tests {
                 "write this as",
             ),
             (
-                "-- requirement: not_yours\nDELETE FROM t WHERE u = $sub",
+                "-- reqirement: not-yours;\nDELETE FROM t WHERE u = $sub",
                 2,
                 "write this as",
             ),

@@ -65,9 +65,9 @@ impl Trust {
         })))
     }
 
-    /// Returns what the file had when it was first read. That is nothing for the system's authorities.
-    pub fn first_content(&self) -> &[u8] {
-        self.0.file.as_ref().map_or(&[], |(_, content)| content)
+    /// Returns the file, and what it had when it was first read. The system's authorities have none.
+    pub fn first_read(&self) -> Option<&(PathBuf, Vec<u8>)> {
+        self.0.file.as_ref()
     }
 
     /// Reloads the file whenever it changes. If the new content is unusable, it logs a warning and keeps the old authorities.
