@@ -3,6 +3,7 @@
 //! Flags win over the environment, and both win over the saved connection. A saved token goes only to the saved URLs.
 
 mod saved;
+mod voters;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tidemark_server::config::{Secret, SecretFileError};
 
 pub(crate) use self::saved::SavedConnection;
 pub use self::saved::use_configuration_folder;
+use crate::terminal::note;
 
 /// This is where `tidemark dev` listens.
 const URL_DEFAULT: &str = "http://127.0.0.1:8787";
@@ -113,6 +115,7 @@ impl NodeArgs {
             token: access.token_for(&urls[0]).cloned(),
             tls_ca: tls_ca.map(std::path::absolute).transpose()?,
             urls,
+            voters: Vec::new(),
         })
     }
 
@@ -197,6 +200,25 @@ impl TokenArgs {
     pub(crate) fn nodes(&self, urls: &[String]) -> anyhow::Result<Nodes> {
         self.trust
             .nodes_with_saved(urls, self.given()?, SavedConnection::get()?)
+    }
+
+    /// Like [`Self::nodes`], for a command that asks each node. It first brings the saved voters up to date.
+    pub(crate) async fn each_node(&self, urls: &[String]) -> anyhow::Result<Nodes> {
+        let nodes = self.nodes(urls)?;
+        let Some(saved) = nodes.access.saved.as_ref().filter(|_| urls.is_empty()) else {
+            return Ok(nodes);
+        };
+        let Some(new) = saved.with_present_voters(&nodes.access).await else {
+            return Ok(nodes);
+        };
+        match SavedConnection::path().and_then(|path| new.write(&path)) {
+            Ok(()) => note!(
+                "note: the saved connection now has the voters {}",
+                new.voters.join(", ")
+            ),
+            Err(error) => note!("warning: cannot save the present voters: {error:#}"),
+        }
+        self.trust.nodes_with_saved(urls, self.given()?, Some(&new))
     }
 
     fn given(&self) -> Result<Option<Secret>, SecretFileError> {
@@ -347,6 +369,7 @@ mod tests {
             urls: vec![own.to_owned()],
             token: Some("saved-token".parse().unwrap()),
             tls_ca: None,
+            voters: Vec::new(),
         };
         let check = |urls: &[&str], given: Option<&str>, asked, expected| {
             let urls: Vec<_> = urls.iter().map(ToString::to_string).collect();

@@ -34,6 +34,9 @@ pub(crate) struct SavedConnection {
     #[serde(serialize_with = "reveal", skip_serializing_if = "Option::is_none")]
     pub(super) token: Option<Secret>,
     pub(super) tls_ca: Option<PathBuf>,
+    /// Those of the URLs that are of one cell's voters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) voters: Vec<String>,
 }
 
 impl SavedConnection {
@@ -123,6 +126,7 @@ mod tests {
             urls: vec!["https://db.example".to_owned()],
             token: Some("secret\"token".parse().unwrap()),
             tls_ca: None,
+            voters: Vec::new(),
         };
         saved.write(&path).unwrap();
         let read = SavedConnection::read(&path).unwrap().unwrap();

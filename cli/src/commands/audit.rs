@@ -65,7 +65,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         database: args.name.or(args.database),
         since_ms: args.since,
     };
-    let Nodes { urls, access } = args.access.nodes(&args.urls)?;
+    let Nodes { urls, access } = args.access.each_node(&args.urls).await?;
     let mut lines = Vec::new();
     for node in &urls {
         let client = access.node(node)?;

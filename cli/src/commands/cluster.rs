@@ -249,7 +249,13 @@ fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
         folder.add(site, &Node::new(site, Peers::Upstream { upstream }), *valid)?;
     }
     folder.write_monitoring()?;
-    Ok(next(dir, primary, replica))
+    let advice = match primary.is_empty() {
+        true => "",
+        false => {
+            "If a new voter is to take the place of an old one, add --replace with the old one's id to its command.\n\n"
+        }
+    };
+    Ok(advice.to_owned() + &next(dir, primary, replica))
 }
 
 fn renew(args: &FolderArgs) -> anyhow::Result<String> {

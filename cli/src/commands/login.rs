@@ -26,12 +26,15 @@ pub(crate) async fn login(Args { named, mut nodes }: Args) -> anyhow::Result<()>
     if !named.is_empty() {
         nodes.urls = named;
     }
-    let (path, saved) = (SavedConnection::path()?, nodes.to_saved()?);
+    let (path, mut saved) = (SavedConnection::path()?, nodes.to_saved()?);
     let (urls, shown) = (saved.urls.join(", "), path.display());
     // The token's file may be a pipe, which can be read only once.
     let client = NodeArgs::from(saved.clone()).client(CHECK_WAIT)?;
     let checked = progress::during(format!("asking {urls}"), client.node_status()).await;
-    checked.with_context(|| format!("nothing was saved: ask {urls}"))?;
+    let status = checked.with_context(|| format!("nothing was saved: ask {urls}"))?;
+    if let Some(cell) = &status.cell {
+        saved.mark_voters(cell);
+    }
     saved
         .write(&path)
         .with_context(|| format!("write '{shown}'"))?;

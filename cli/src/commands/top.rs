@@ -71,7 +71,7 @@ fn order_parser() -> impl clap::builder::TypedValueParser<Value = LoadOrder> {
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let Nodes { urls, access } = args.access.nodes(&args.urls)?;
+    let Nodes { urls, access } = args.access.each_node(&args.urls).await?;
     let repeats = !args.once && !args.json && io::stdout().is_terminal();
     let measure = async |url: &String| -> anyhow::Result<LoadReport> {
         let client = access.node(url)?;

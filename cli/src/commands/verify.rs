@@ -98,7 +98,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         let access = args.token.access()?;
         return offline::run(options, &|url| access.client(url), report::print).await;
     }
-    let Nodes { urls, access } = args.token.nodes(&args.urls)?;
+    let Nodes { urls, access } = args.token.each_node(&args.urls).await?;
     let mut nodes = Vec::new();
     for url in &urls {
         nodes.push(Node::reach(url, &access).await?);
@@ -230,7 +230,7 @@ impl Node {
 
     fn title(&self) -> String {
         let part = match (self.status.role, self.status.leading) {
-            (Role::Primary, true) => "primary",
+            (Role::Primary, true) => "leader",
             (Role::Primary, false) => "follower",
             (Role::Replica, _) => "replica",
         };

@@ -156,7 +156,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 async fn status(args: StatusArgs) -> anyhow::Result<()> {
-    let Nodes { urls, access } = args.token.nodes(&args.members.urls)?;
+    let Nodes { urls, access } = args.token.each_node(&args.members.urls).await?;
     let (status, cell) = find_status(&urls, &access).await?;
     let mut out = terminal::stdout();
     if args.json {

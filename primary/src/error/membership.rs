@@ -36,7 +36,8 @@ pub enum MembershipError {
     NoMember { node: NodeId, url: String },
     /// This node was a member and has been removed.
     #[error(
-        "node {node} was removed from its cell. If that cell was recovered or restored, this node's directory may hold \
+        "node {node} was removed from its cell, and stops. If you have replaced or removed it, you may erase its directory. If the \
+         cell was recovered instead, the directory may hold \
          writes that the cell lacks: keep it until `tidemark recover` has checked that (docs/run/recovery.md)"
     )]
     Removed { node: NodeId },

@@ -222,6 +222,31 @@ async fn empty_voter_joins_under_writes_though_the_log_no_longer_reaches_back() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn saved_connection_outlasts_all_of_its_voters() {
+    let mut cell = ChangingCell::new(PROGRAM);
+    cell.begin_with_three().await;
+    let home = tempfile::tempdir().unwrap();
+    let run = async |words: &[&str]| {
+        let mut command = tokio::process::Command::new(PROGRAM);
+        command.env("TIDEMARK_CONNECTION_FILE", home.path().join("connection"));
+        assert_done(&command.args(words).output().await.unwrap());
+    };
+    run(&["login", &cell.url(1), &cell.url(2), &cell.url(3)]).await;
+    run(&["db", "create", "shop"]).await;
+    for (old, command) in [
+        (1, &["audit"][..]),
+        (2, &["verify"]),
+        (3, &["voters", "status"]),
+    ] {
+        cell.join(old + 3, old + 1, Some(old));
+        cell.has_voters(&[old + 1, old + 2, old + 3]).await;
+        cell.end(old).await;
+        run(command).await;
+    }
+    run(&["shell", "shop", "SELECT 1"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn removed_member_ends_and_its_id_is_spent() {
     let (mut cell, client, writers) = three_at_work().await;
     // The leader: it hands over first.

@@ -64,7 +64,7 @@ fn role(cell: &CellStatus, member: &CellMember) -> &'static str {
     if cell.leader == Some(member.node) {
         "leader"
     } else if member.voter {
-        "voter"
+        "follower"
     } else {
         "joining"
     }

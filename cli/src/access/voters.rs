@@ -1,0 +1,76 @@
+//! Keeps the voters in a saved connection current, so that it survives their replacement.
+//!
+//! Only a saved voter is asked for the others. It has the token already, so the token goes to nobody whom it could not reach before.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tidemark_protocol::cell::CellStatus;
+use tokio::time::timeout;
+
+use super::{Access, SavedConnection};
+
+/// How long a voter may take to report its status.
+const STATUS_WAIT: Duration = Duration::from_secs(3);
+
+/// Returns the URLs of a cell's voters.
+fn urls_of(cell: &CellStatus) -> impl Iterator<Item = &str> {
+    let voters = cell.members.iter().filter(|it| it.voter);
+    voters.map(|it| it.url.trim_end_matches('/'))
+}
+
+impl SavedConnection {
+    /// Notes which of its URLs are those of this cell's voters. The URL of a proxy or a replica is never replaced.
+    pub(crate) fn mark_voters(&mut self, cell: &CellStatus) {
+        let saved = urls_of(cell).filter(|url| self.is_for(url));
+        self.voters = saved.map(str::to_owned).collect();
+    }
+
+    /// Returns the connection with the present voters, if a saved one has left the cell or the leader is not saved.
+    pub(super) async fn with_present_voters(&self, access: &Access) -> Option<Self> {
+        let ask = async |url: &String| {
+            let client = access.client(url).deadline(STATUS_WAIT).build().ok()?;
+            let status = timeout(STATUS_WAIT, client.node_status())
+                .await
+                .ok()?
+                .ok()?;
+            Some((status.leading, status.cell?))
+        };
+        let mut answers = FuturesUnordered::from_iter(self.voters.iter().map(ask));
+        let mut cells = Vec::new();
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Some((true, cell)) => return self.with_voters_of(&cell),
+                Some((false, cell)) => cells.push(cell),
+                None => {}
+            }
+        }
+        self.with_voters_of(cells.iter().max_by_key(|it| (it.term, it.applied))?)
+    }
+
+    fn with_voters_of(&self, cell: &CellStatus) -> Option<Self> {
+        let voters = Vec::from_iter(urls_of(cell).map(str::to_owned));
+        let is_tls = |url: &String| url.starts_with("https://");
+        let leader = cell
+            .members
+            .iter()
+            .find(|it| Some(it.node) == cell.leader)?;
+        let is_current =
+            self.is_for(&leader.url) && self.voters.iter().all(|url| voters.contains(url));
+        let drops_tls = self.voters.iter().any(is_tls) && !voters.iter().all(is_tls);
+        if is_current || drops_tls || cell.changing || voters.is_empty() {
+            return None;
+        }
+        let mut new = self.clone();
+        let has_left = |url: &String| {
+            let url = url.trim_end_matches('/').to_owned();
+            self.voters.contains(&url) && !voters.contains(&url)
+        };
+        new.urls.retain(|url| !has_left(url));
+        let added = voters.iter().filter(|url| !self.is_for(url));
+        new.urls.extend(added.cloned());
+        new.voters = voters;
+        Some(new)
+    }
+}
