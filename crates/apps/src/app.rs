@@ -69,45 +69,53 @@ impl Apps {
     /// Reads the files again that the apps name.
     fn reload(&self) {
         let file = self.file.lock();
-        match self.apply(&file.0, &file.1) {
-            Ok(()) => info!("the authorities of an app were changed, so its keys are fetched anew"),
-            Err(error) => warn!(
-                error,
-                "the authorities of an app were changed and cannot be used; the former ones go on"
-            ),
-        }
+        info!("the authorities of an app were changed");
+        self.apply(&file.0, &file.1)
+            .expect("all of its apps are in effect");
     }
 
+    /// An app whose settings are in effect never fails this, so that its broken file holds up no other app's change.
     fn apply(&self, path: &Path, text: &str) -> Result<(), String> {
         let folder = path.parent().unwrap_or(Path::new(""));
         let (old, mut all) = (self.all.borrow().clone(), BTreeMap::<_, Arc<App>>::new());
         for (name, settings) in settings::parse(text, self.has_test_users())? {
-            let source = settings.key_source(folder);
-            let source = source.map_err(|it| format!("app '{name}': {it}"))?;
-            let keys = source.map(Keys::new).map(|new| {
-                let mut known = old.values().chain(all.values()).flat_map(|it| &it.keys);
-                let same = known.find(|it| it.name == new.name).cloned();
-                same.unwrap_or_else(|| Arc::new(new))
-            });
-            let is_unchanged = |app: &&Arc<App>| {
-                app.settings == settings
-                    && app.keys.as_ref().map(Arc::as_ptr) == keys.as_ref().map(Arc::as_ptr)
+            let present = old.get(&name).filter(|it| it.settings == settings);
+            let keys = match (settings.key_source(folder), present) {
+                (Ok(source), _) => source.map(Keys::new).map(|new| {
+                    let mut known = old.values().chain(all.values()).flat_map(|it| &it.keys);
+                    let same = known.find(|it| it.name == new.name).cloned();
+                    same.unwrap_or_else(|| Arc::new(new))
+                }),
+                (Err(error), Some(present)) => {
+                    warn!(
+                        app = name,
+                        error, "a file of the app cannot be used; what it had counts on"
+                    );
+                    present.keys.clone()
+                }
+                (Err(error), None) => return Err(format!("app '{name}': {error}")),
             };
-            let app = old
-                .get(&name)
-                .filter(is_unchanged)
-                .cloned()
-                .unwrap_or_else(|| {
-                    Arc::new(App {
-                        keys,
-                        name: name.clone(),
-                        settings,
-                        test_users: self.test_users.clone(),
-                        accounts: Accounts::default(),
-                        is_replaced: AtomicBool::new(false),
-                    })
-                });
+            let address = |keys: &Option<Arc<Keys>>| keys.as_ref().map(Arc::as_ptr);
+            let app = match present.filter(|it| address(&it.keys) == address(&keys)) {
+                Some(unchanged) => Arc::clone(unchanged),
+                None => Arc::new(App {
+                    keys,
+                    name: name.clone(),
+                    settings,
+                    test_users: self.test_users.clone(),
+                    accounts: Accounts::default(),
+                    is_replaced: AtomicBool::new(false),
+                }),
+            };
             all.insert(name, app);
+        }
+        // Any change makes all apps fetch their keys again.
+        if all
+            .values()
+            .map(Arc::as_ptr)
+            .eq(old.values().map(Arc::as_ptr))
+        {
+            return Ok(());
         }
         for (name, old) in self.all.send_replace(all) {
             let is_kept = self.get(&name).is_some_and(|new| Arc::ptr_eq(&new, &old));
@@ -162,18 +170,26 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn app_gets_new_keys_when_the_content_of_its_authorities_changes() {
+    async fn app_gets_new_keys_when_its_authorities_change_also_if_those_of_another_are_gone() {
         let (home, apps) = (tidemark_host::TempDir::new().unwrap(), Apps::default());
         let renew = || {
             let made = rcgen::generate_simple_self_signed(["id.example".to_owned()]);
             home.path()
-                .join("ca.pem")
+                .join("a.pem")
                 .write(made.unwrap().cert.pem())
                 .unwrap();
         };
         renew();
-        let text = "[a]\nissuer = 'i'\nkeys = 'https://localhost:1'\nauthorities = 'ca.pem'\nrequire.aud = 'a'\ndatabase = 'a'";
-        apps.load(&home.path().join("apps.toml"), text).unwrap();
+        let (own, other) = (home.path().join("a.pem"), home.path().join("b.pem"));
+        own.copy(&other).unwrap();
+        let table = |name| {
+            format!(
+                "[{name}]\nissuer = 'i'\nkeys = 'https://localhost:1/{name}'\nauthorities = '{name}.pem'\nrequire.aud = 'a'\ndatabase = '{name}'\n"
+            )
+        };
+        apps.load(&home.path().join("apps.toml"), &(table("a") + &table("b")))
+            .unwrap();
+        other.remove_file().unwrap();
         let first = apps.get("a").unwrap();
         apps.reload();
         assert!(Arc::ptr_eq(&first, &apps.get("a").unwrap()));
