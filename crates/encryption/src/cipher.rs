@@ -84,7 +84,8 @@ impl Cipher {
     }
 
     pub(crate) fn header(&self, nonce: Nonce) -> [u8; HEADER] {
-        let fields = [&MAGIC[..], &nonce.0.to_le_bytes(), &self.proof(nonce)].concat();
+        let mut fields = [&MAGIC[..], &nonce.0.to_le_bytes(), &self.proof(nonce)].concat();
+        fields.extend(crc32fast::hash(&fields).to_le_bytes());
         let mut header = [0; HEADER];
         for copy in header.chunks_mut(COPY) {
             copy[..fields.len()].copy_from_slice(&fields);
@@ -100,6 +101,14 @@ impl Cipher {
             rest.starts_with(&self.proof(nonce)).then_some(nonce)
         })
     }
+}
+
+/// Whether some key has written this header. Its checksum tells another key's from a damaged one.
+pub(crate) fn is_intact(header: &[u8; HEADER]) -> bool {
+    header.chunks(COPY).any(|copy| {
+        let (fields, rest) = copy.split_at(MAGIC.len() + 2 * BLOCK);
+        fields.starts_with(&MAGIC) && rest.starts_with(&crc32fast::hash(fields).to_le_bytes())
+    })
 }
 
 fn mask(blocks: &mut [[u8; BLOCK]], masks: &[u128]) {

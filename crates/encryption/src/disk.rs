@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tidemark_host::data_directory::{IDENTITY, LISTEN, LOCK, RESERVE, SPOOL};
+use tidemark_host::data_directory::{DATABASES, IDENTITY, LISTEN, LOCK, RESERVE, SPOOL};
 use tidemark_host::{Disk, DiskPath, Metadata, Mode, OpenFile, SlowDisk, Space};
 
 use crate::DataKey;
@@ -127,7 +127,11 @@ impl Disk for EncryptedDisk {
         let Some(file) = self.encrypting(&below)? else {
             return Ok(below);
         };
-        match (file.is_foreign()?, mode.truncates) {
+        let is_of_copy = path
+            .ancestors()
+            .nth(2)
+            .is_some_and(|it| it.ends_with(DATABASES));
+        match (file.is_foreign(is_of_copy)?, mode.truncates) {
             (true, true) => below.set_len(0)?,
             (true, false) => {
                 let text = format!(

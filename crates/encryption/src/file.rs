@@ -7,8 +7,9 @@
 //! - The padding makes the file cover its last block at any length. So the length needs no field, and changes as atomically
 //!   as the file's.
 //! - A block that never reached the disk has zeros, and reads as zeros.
-//! - The header is written once, before the first content, and the first sync covers it. So a file whose header is all
-//!   zeros was never synced, or is damaged. It reads as zeros. A file with any other header that the key cannot read is not opened.
+//! - The header is written once, before the first content, and the first sync covers it. So a file without a header was never
+//!   synced, or is damaged. It reads as zeros, and its reader repairs it as it would a plain file. Only a file that is recognisably
+//!   plain, or of another key, is not opened.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -18,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tidemark_host::{Metadata, OpenFile};
 
-use crate::cipher::{BLOCK, Cipher, HEADER, Nonce, SECTOR};
+use crate::cipher::{BLOCK, Cipher, HEADER, MAGIC, Nonce, SECTOR, is_intact};
 
 /// What a file with content takes besides.
 pub(crate) const OVERHEAD: u64 = (HEADER + BLOCK) as u64;
@@ -107,15 +108,19 @@ impl EncryptedFile {
         Ok(*nonce)
     }
 
-    /// Whether it is plain, or of another key, or has a header that is damaged beyond recognition.
-    pub(crate) fn is_foreign(&self) -> io::Result<bool> {
+    /// Whether it is plain or of another key, and not merely damaged. A file of a database's copy never counts as plain, because the
+    /// node can repair it.
+    pub(crate) fn is_foreign(&self, is_of_copy: bool) -> io::Result<bool> {
         if self.nonce()?.is_some() {
             return Ok(false);
         }
         // Another handle must not be writing the header meanwhile.
         let (_changing, mut header) = (self.shared.changing.lock(), [0; HEADER]);
-        self.below.fill_at(&mut header, 0)?;
-        Ok(header != [0; HEADER] && self.cipher.read_header(&header).is_none())
+        let is_short = self.below.fill_at(&mut header, 0)? < HEADER && header != [0; HEADER];
+        // A node's binary formats begin with these two letters, and its texts are short.
+        let is_plain = (is_short || header.starts_with(b"TM")) && !header.starts_with(&MAGIC[..3]);
+        let is_of_others = is_plain && !is_of_copy || is_intact(&header);
+        Ok(is_of_others && self.cipher.read_header(&header).is_none())
     }
 
     /// Gives the file a header, unless it has one.

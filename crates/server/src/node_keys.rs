@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use tidemark_encryption::NodeKeys;
-use tidemark_host::data_directory::SPOOL;
 
 use crate::config::Config;
 
@@ -38,10 +37,16 @@ fn check_apart(key: &Path, data: &Path) -> anyhow::Result<()> {
     let named = std::path::absolute(key).context("find the current directory")?;
     let folders = named.ancestors().take_while(|it| !it.ends_with(".."));
     let places = Vec::from_iter(folders.filter_map(|it| it.canonicalize().ok()));
-    let own = [data.to_owned(), data.join(SPOOL)].map(|it| it.canonicalize().ok());
-    let mut own = own.iter().flatten();
+    let inside = data
+        .read_dir()
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path());
+    let own = inside.filter(|it| it.is_dir()).chain([data.to_owned()]);
+    let mut own = own.filter_map(|it| it.canonicalize().ok());
     ensure!(
-        !own.any(|own| places.iter().any(|it| it.starts_with(own))),
+        !own.any(|own| places.iter().any(|it| it.starts_with(&own))),
         "'{}' lies in the data directory, where it protects nothing: move it to another disk",
         key.display()
     );
@@ -94,16 +99,22 @@ mod tests {
         let folder = tidemark_host::TempDir::new().expect("a folder");
         let home = folder.path();
         home.join("data/spool").create_dir_all().expect("folders");
-        for file in ["data/spool/1.sql", "data/.key", "data.key"] {
+        home.join("disk").create_dir().expect("a folder");
+        for file in ["data/spool/1.sql", "data/.key", "data.key", "disk/key"] {
             home.join(file).write("7").expect("a file");
         }
-        for (link, target) in [("inward", "data/spool/1.sql"), ("data/outward", "data.key")] {
+        for (link, target) in [
+            ("inward", "data/spool/1.sql"),
+            ("data/outward", "data.key"),
+            ("data/archive", "disk"),
+        ] {
             std::os::unix::fs::symlink(home.join(target), home.join(link)).expect("a link");
         }
         for (key, is_apart) in [
             ("data/spool/1.sql", false),
             ("data/.key", false),
             ("inward", false),
+            ("disk/key", false),
             ("data/outward", false),
             ("data.key", true),
             ("data/../data.key", true),

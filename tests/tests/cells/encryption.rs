@@ -188,6 +188,47 @@ fn content(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn copy_whose_file_has_lost_its_header_is_repaired() {
+    let layout = Layout {
+        voters: 3,
+        replicas: 0,
+        relays: false,
+    };
+    let mut cell = Cell::of(PROGRAM, layout).await;
+    let leader = cell.leader().await;
+    let api = cell.voters[leader].api();
+    let uuid = api.create(DATABASE).await;
+    let sql = format!("CREATE TABLE {TABLE} AS SELECT '{ROW}' AS text");
+    api.query(DATABASE, &sql).ok().await;
+    let voter = &mut cell.voters[(leader + 1) % 3];
+    voter.restart_with_key().await;
+    voter.ready().await;
+    let write_and_follow = async |voter: &Node| {
+        let insert = format!("INSERT INTO {TABLE} VALUES ('{ROW}')");
+        api.query(DATABASE, &insert).ok().await;
+        let sound = async |api: &Api| {
+            let mut all = api.status().await.ok()?.databases.into_iter();
+            let own = all.find(|it| it.uuid.to_string() == uuid && it.damaged.is_none());
+            own.map(|it| it.position)
+        };
+        let follows = async || (sound(&voter.api()).await? == sound(&api).await?).then_some(());
+        wait::soon("the voter has the write", follows).await;
+    };
+    for (name, length) in [("main.db", None), ("main.db", Some(9)), ("positions", None)] {
+        write_and_follow(voter).await;
+        voter.stop().await;
+        let file = voter.database_file(&uuid).with_file_name(name);
+        let mut stored = std::fs::read(&file).unwrap();
+        stored[..4096].fill(7);
+        std::fs::write(&file, &stored[..length.unwrap_or(stored.len())]).unwrap();
+        voter.start();
+        voter.ready().await;
+        write_and_follow(voter).await;
+    }
+    cell.verified(wait::SOON).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn voter_is_encrypted_in_place_changes_its_key_under_load_and_is_recovered() {
     let layout = Layout {
         voters: 1,

@@ -120,25 +120,38 @@ fn torn_write_changes_no_byte_outside_of_it() {
 
 #[test]
 fn file_whose_header_was_lost_has_zeros_before_and_after_a_write() {
-    let both = Both::new();
-    both.seen().write([7; 100]).unwrap();
-    let stored = both.stored.open_with(Mode::WRITE).unwrap();
-    stored.write_all_at(&[0; HEADER], 0).unwrap();
-    assert_eq!(both.seen().read().unwrap(), [0; 100]);
-    let file = both.seen().open_with(Mode::APPEND).unwrap();
-    file.append(&[1]).unwrap();
-    assert_eq!(both.seen().read().unwrap(), [&[0; 100][..], &[1]].concat());
+    let damages: [fn(&mut [u8]); 3] = [
+        |header| header.fill(0),
+        |header| fastrand::Rng::with_seed(1).fill(header),
+        |header| header.chunks_mut(HEADER / 2).for_each(|copy| copy[20] ^= 1),
+    ];
+    for damage in damages {
+        let both = Both::new();
+        both.seen().write([7; 100]).unwrap();
+        let mut stored = both.stored.read().unwrap();
+        damage(&mut stored[..HEADER]);
+        both.stored.write(stored).unwrap();
+        assert_eq!(both.seen().read().unwrap(), [0; 100]);
+        let file = both.seen().open_with(Mode::APPEND).unwrap();
+        file.append(&[1]).unwrap();
+        assert_eq!(both.seen().read().unwrap(), [&[0; 100][..], &[1]].concat());
+    }
 }
 
 #[test]
 fn file_that_is_plain_or_of_another_key_is_not_opened_unless_it_is_emptied() {
     let both = Both::new();
     let other = EncryptedDisk::over(&both.stored, &DataKey::generate());
-    for writer in [&both.stored, &other] {
-        writer.write("not ours").unwrap();
+    let history = "TMHS".repeat(9999);
+    for (writer, content) in [
+        (&both.stored, "short"),
+        (&both.stored, &history),
+        (&other, "not ours"),
+    ] {
+        writer.write(content).unwrap();
         let refused = both.seen().open_with(Mode::WRITE).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::InvalidData);
-        assert_eq!(writer.read().unwrap(), b"not ours");
+        assert_eq!(writer.read().unwrap(), content.as_bytes());
         both.seen().write("ours").unwrap();
         assert_eq!(both.seen().read().unwrap(), b"ours");
     }
