@@ -496,7 +496,10 @@ fn report(
                 .unwrap_or_else(|| format!("node {}", it.node))
         };
         let names = Vec::from_iter(others.iter().map(name)).join(", ");
-        writeln!(out, "not compared, unless you add them with --url: {names}")?;
+        writeln!(
+            out,
+            "not compared: {names}. To compare them too, name all nodes in `tidemark login`, or with --url"
+        )?;
     }
 
     let named = |verdict: Verdict| -> Vec<&str> {

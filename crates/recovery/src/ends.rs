@@ -40,7 +40,7 @@ impl Remains<'_> {
         let Some(known_ms) = current.filter_map(|it| it.ends_ms()).max() else {
             return Some(
                 "no source records how far its databases went, so missing last writes or a missing folder would not show. \
-                 A voter begins to record that some minutes after it has joined, and after a gap in its history. Releases before 0.3.0 do not"
+                 A voter begins to record that some minutes after it has joined, and after a gap in its history. Releases before 0.3.0 never record it"
                     .to_owned(),
             );
         };
