@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use tidemark_host::{DiskPath, Environment, on_thread};
+use tidemark_net::follow_files;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::account::Accounts;
-use crate::keys::{Keys, discard_others};
+use crate::keys::{KeySource, Keys, discard_others};
 use crate::settings::{self, Settings, UserLimits};
 use crate::test_users::TestUsers;
 
@@ -35,6 +36,8 @@ pub struct App {
     pub(crate) settings: Settings,
     /// An app that has only test users has none. Apps with the same source of keys share them.
     pub(crate) keys: Option<Arc<Keys>>,
+    /// The file of its authorities, and what that had. Apps that share their keys may name different files.
+    authorities: Option<(PathBuf, Vec<u8>)>,
     pub(crate) test_users: Option<Arc<TestUsers>>,
     pub(crate) accounts: Accounts,
     /// The file no longer has these settings, so what they have admitted must be checked anew.
@@ -66,10 +69,19 @@ impl Apps {
         Ok(())
     }
 
-    /// Reads the files again that the apps name.
+    /// Reads the files that the apps name again, whenever the authorities of this app change.
+    async fn follow_authorities(&self, app: &App) {
+        if let Some((path, content)) = &app.authorities {
+            follow_files(&[path], vec![content.clone()], |_| {
+                info!(app = app.name, "the authorities of the app were changed");
+                self.reload();
+            })
+            .await;
+        }
+    }
+
     fn reload(&self) {
         let file = self.file.lock();
-        info!("the authorities of an app were changed");
         self.apply(&file.0, &file.1)
             .expect("all of its apps are in effect");
     }
@@ -80,7 +92,9 @@ impl Apps {
         let (old, mut all) = (self.all.borrow().clone(), BTreeMap::<_, Arc<App>>::new());
         for (name, settings) in settings::parse(text, self.has_test_users())? {
             let present = old.get(&name).filter(|it| it.settings == settings);
-            let keys = match (settings.key_source(folder), present) {
+            let source = settings.key_source(folder);
+            let authorities = source.iter().flatten().find_map(KeySource::authorities);
+            let keys = match (source, present) {
                 (Ok(source), _) => source.map(Keys::new).map(|new| {
                     let mut known = old.values().chain(all.values()).flat_map(|it| &it.keys);
                     let same = known.find(|it| it.name == new.name).cloned();
@@ -100,6 +114,7 @@ impl Apps {
                 Some(unchanged) => Arc::clone(unchanged),
                 None => Arc::new(App {
                     keys,
+                    authorities,
                     name: name.clone(),
                     settings,
                     test_users: self.test_users.clone(),
@@ -139,11 +154,14 @@ impl Apps {
             if let Some(Err(error)) = on_thread(&*environment.threads, discard).await {
                 warn!(%error, "cannot remove the stored keys of former apps: remove '{folder}'");
             }
-            let each = sources.values().map(|(app, keys)| {
-                let follow = keys.follow_authorities(|| self.reload());
-                join(keys.keep(&app.name, &folder, &environment), follow)
-            });
-            let all = join_all(Vec::from_iter(each));
+            let keep = sources
+                .values()
+                .map(|(app, keys)| keys.keep(&app.name, &folder, &environment));
+            let follow = apps.iter().map(|app| self.follow_authorities(app));
+            let all = join(
+                join_all(Vec::from_iter(keep)),
+                join_all(Vec::from_iter(follow)),
+            );
             tokio::select! {
                 _ = changes.changed() => {}
                 () = async { all.await; pending().await } => {}
@@ -196,7 +214,7 @@ mod tests {
 
         renew();
         let keys = first.keys.as_ref().unwrap();
-        let following = keys.follow_authorities(|| apps.reload());
+        let following = apps.follow_authorities(&first);
         tokio::time::timeout(std::time::Duration::from_secs(10), following)
             .await
             .unwrap_err();

@@ -7,7 +7,6 @@
 //! has its source, or a newer set cannot replace it.
 
 use std::convert::Infallible;
-use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use hyper::header::{ACCEPT, USER_AGENT};
 use hyper::{Request, Uri};
 use serde::{Deserialize, Serialize};
 use tidemark_host::{DiskPath, Environment, if_there, on_thread};
-use tidemark_net::{HttpClient, HttpOptions, TlsConnector, Trust, follow_files};
+use tidemark_net::{HttpClient, HttpOptions, TlsConnector, Trust};
 use tidemark_protocol::{Failure, with_causes};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -43,6 +42,14 @@ pub(crate) enum KeySource {
 }
 
 impl KeySource {
+    /// Returns the file of the authorities, with the content that this source trusts.
+    pub(crate) fn authorities(&self) -> Option<(PathBuf, Vec<u8>)> {
+        match self {
+            Self::Url { trust, .. } => trust.first_read().cloned(),
+            Self::File(_) => None,
+        }
+    }
+
     /// Returns the name under which a set is stored. It differs between sources, also if only the content of the authorities does.
     fn name(&self) -> String {
         crate::short_hash(&match self {
@@ -134,16 +141,6 @@ impl Keys {
         let current = self.current.load();
         let (set, fetched_ms) = current.as_deref()?;
         (now_ms.abs_diff(*fetched_ms) < KEPT_MS).then(|| read(set))
-    }
-
-    /// Calls `changed` whenever the file of the authorities has changed.
-    pub(crate) async fn follow_authorities(&self, changed: impl Fn()) -> Infallible {
-        if let KeySource::Url { trust, .. } = &self.source
-            && let Some((path, content)) = trust.first_read()
-        {
-            return follow_files(&[path], vec![content.clone()], |_| changed()).await;
-        }
-        pending().await
     }
 
     /// Fetches the keys of the app `name` for ever. A set from a URL is stored in `folder`.
@@ -283,9 +280,12 @@ pub(crate) fn discard_others(folder: &DiskPath, names: &[String]) -> std::io::Re
     others.map(discard).fold(Ok(()), Result::and)
 }
 
-/// A file in a folder that is read-only can still be emptied.
+/// Does so durably. A file in a folder that is read-only can still be emptied.
 fn discard(file: &DiskPath) -> std::io::Result<()> {
-    file.remove_file().or_else(|_| file.write(""))
+    match file.remove_file() {
+        Ok(()) => file.parent().expect("it is in a folder").sync(),
+        Err(_) => file.write("").and_then(|()| file.sync()),
+    }
 }
 
 fn store(file: &DiskPath, stored: &Stored) -> std::io::Result<()> {
