@@ -293,7 +293,8 @@ async fn holder(
 ) -> anyhow::Result<String> {
     if voter.others.is_empty() {
         bail!(
-            "database {id} is not repaired: this is the only voter, and no other node has a copy"
+            "database {id} is not repaired: this is the only voter, and no other node has a copy. If it does not start, \
+             `tidemark recover` rebuilds the database from this directory's history (docs/run/recovery.md)"
         );
     }
     let mut refusals = Vec::new();

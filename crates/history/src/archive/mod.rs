@@ -493,9 +493,9 @@ fn claim(root: &DiskPath, own: Incarnation) -> io::Result<()> {
         Ok(owner) if owner.trim() != own.to_string() => {
             let text = format!(
                 "'{}' has the history of another data directory, incarnation {}; this one is {own}: give it a folder \
-                 of its own",
+                 of its own. If no other node uses this folder, its file '{OWNER}' is damaged: remove that",
                 root.display(),
-                owner.trim()
+                owner.trim().escape_debug()
             );
             Err(io::Error::new(io::ErrorKind::AlreadyExists, text))
         }
