@@ -498,7 +498,7 @@ fn report(
         let names = Vec::from_iter(others.iter().map(name)).join(", ");
         writeln!(
             out,
-            "not compared: {names}. To compare them too, name all nodes in `tidemark login`, or with --url"
+            "not compared: {names}. To compare them too, name all nodes in `tidemark login`, or with --url and a token"
         )?;
     }
 
