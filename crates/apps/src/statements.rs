@@ -394,7 +394,7 @@ fn resembled_mark(comment: &str) -> Option<&'static str> {
     let is_longer_form = (first.starts_with("requir")
         || strsim::osa_distance(&first, "requirement") <= 1)
         && !rest.contains(' ')
-        && rest.contains(['_', '-']);
+        && (rest.contains('_') || has_colon && rest.contains('-'));
     if is_longer_form || resembles("require") && (has_colon || rest.split_whitespace().count() <= 2)
     {
         Some("require: some_word")
@@ -497,6 +497,7 @@ mod tests {
             "name, title",
             "requires login",
             "requirements: none",
+            "requires sign-in",
             "TODO: index",
         ] {
             let text = format!("-- name: a\n-- {comment}\nSELECT $sub; -- {comment}");
