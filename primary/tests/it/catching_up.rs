@@ -35,7 +35,10 @@ async fn image_resumes_after_broken_connections_a_restart_and_a_change_of_leader
     let cell = Cell::start_tuned(short_log).await;
     let (absent, last) = kill_a_follower(&cell).await;
     let db = filled(&cell, "shop", 100).await;
-    write_past(&cell, db, last, 1000).await;
+    // A released sender cannot resume the table of requests, so that must fit between two breaks. A fast machine makes thousands
+    // of writes before the purge, which therefore go to another database.
+    let (busy, (leader, _)) = (filled(&cell, "busy", 300).await, cell.leader().await);
+    write_past(&cell, busy, last.max(cell.counted(leader, APPENDED)), 1000).await;
     cell.images.set(db, |images| {
         images.break_after = Some(MESSAGE_BYTES);
         images.stall = Some((3, 0));
