@@ -218,7 +218,9 @@ impl TokenArgs {
             ),
             Err(error) => note!("warning: cannot save the present voters: {error:#}"),
         }
-        self.trust.nodes_with_saved(urls, self.given()?, Some(&new))
+        let (urls, mut access) = (new.urls.clone(), nodes.access);
+        access.saved = Some(new);
+        Ok(Nodes { urls, access })
     }
 
     fn given(&self) -> Result<Option<Secret>, SecretFileError> {

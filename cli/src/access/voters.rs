@@ -4,8 +4,10 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use tidemark_client::NodeStatus;
 use tidemark_protocol::cell::CellStatus;
 use tokio::time::timeout;
 
@@ -20,6 +22,19 @@ fn urls_of(cell: &CellStatus) -> impl Iterator<Item = &str> {
     voters.map(|it| it.url.trim_end_matches('/'))
 }
 
+impl Access {
+    /// Asks the member of a cell at `url` for its status, and for its view of the cell.
+    pub(crate) async fn cell_status(&self, url: &str) -> anyhow::Result<(NodeStatus, CellStatus)> {
+        let client = self.client(url).deadline(STATUS_WAIT).build()?;
+        let status = timeout(STATUS_WAIT, client.node_status()).await;
+        let status = status.with_context(|| format!("{url} does not answer"))??;
+        let cell = status.cell.clone();
+        let cell =
+            cell.with_context(|| format!("{url} is a replica: name a member of the cell"))?;
+        Ok((status, cell))
+    }
+}
+
 impl SavedConnection {
     /// Notes which of its URLs are those of this cell's voters. The URL of a proxy or a replica is never replaced.
     pub(crate) fn mark_voters(&mut self, cell: &CellStatus) {
@@ -29,20 +44,13 @@ impl SavedConnection {
 
     /// Returns the connection with the present voters, if a saved one has left the cell or the leader is not saved.
     pub(super) async fn with_present_voters(&self, access: &Access) -> Option<Self> {
-        let ask = async |url: &String| {
-            let client = access.client(url).deadline(STATUS_WAIT).build().ok()?;
-            let status = timeout(STATUS_WAIT, client.node_status())
-                .await
-                .ok()?
-                .ok()?;
-            Some((status.leading, status.cell?))
-        };
+        let ask = async |url: &String| access.cell_status(url).await.ok();
         let mut answers = FuturesUnordered::from_iter(self.voters.iter().map(ask));
         let mut cells = Vec::new();
         while let Some(answer) = answers.next().await {
             match answer {
-                Some((true, cell)) => return self.with_voters_of(&cell),
-                Some((false, cell)) => cells.push(cell),
+                Some((status, cell)) if status.leading => return self.with_voters_of(&cell),
+                Some((_, cell)) => cells.push(cell),
                 None => {}
             }
         }

@@ -11,21 +11,17 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use tidemark_client::NodeStatus;
 use tidemark_host::Deadline;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{CellStatus, RemoveRequest, TransferRequest};
 use tidemark_server::config::{HexNodeId, Secret};
-use tokio::time::timeout;
 
 use self::leader::Leader;
 use self::table::show;
 use crate::access::{Access, Nodes, TokenArgs, TrustArgs, first_secret};
 use crate::terminal;
-
-/// How long one node may take to report its status.
-const STATUS_WAIT: Duration = Duration::from_secs(3);
 
 /// What to do with a cell.
 #[derive(clap::Args, Debug)]
@@ -172,7 +168,7 @@ async fn find_status(urls: &[String], access: &Access) -> anyhow::Result<(NodeSt
     let mut found = None;
     let mut problems = Vec::new();
     for url in urls {
-        match ask(url, access).await {
+        match access.cell_status(url).await {
             Ok(status) => {
                 found = Some(status);
                 break;
@@ -184,20 +180,11 @@ async fn find_status(urls: &[String], access: &Access) -> anyhow::Result<(NodeSt
         bail!("no member of a cell answers: {}", problems.join("; "));
     };
     if let (false, Some(url)) = (status.leading, &status.primary_url)
-        && let Ok(leader) = ask(url, access).await
+        && let Ok(leader) = access.cell_status(url).await
         && leader.0.leading
     {
         (status, cell) = leader;
     }
-    Ok((status, cell))
-}
-
-async fn ask(url: &str, access: &Access) -> anyhow::Result<(NodeStatus, CellStatus)> {
-    let client = access.client(url).deadline(STATUS_WAIT).build()?;
-    let status = timeout(STATUS_WAIT, client.node_status()).await;
-    let status = status.with_context(|| format!("{url} does not answer"))??;
-    let cell = status.cell.clone();
-    let cell = cell.with_context(|| format!("{url} is a replica: name a member of the cell"))?;
     Ok((status, cell))
 }
 

@@ -273,7 +273,7 @@ impl Remains<'_> {
         };
         Some(format!(
             "{} has writes up to position {} that an earlier recovery left behind. `tidemark recover --database {database}` \
-             gets them as a file from that source, and --epoch undoes that restore",
+             gets them as a file from that source, and --epoch undoes that recovery",
             newest.name,
             text(newest.age)
         ))

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tidemark_gateway::{Claims, QueryClaim};
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
+use tidemark_protocol::headers::SERVED_BY;
 use tidemark_tests::{Issuer, Node, Point, QueryTokens, wait};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -14,8 +15,6 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
 use super::{STATEMENTS, Site, call, outcome};
 use crate::PROGRAM;
-
-const SERVED_BY: &str = "tidemark-served-by";
 
 pub(super) struct Socket(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
