@@ -10,6 +10,8 @@ use crate::disk::write_script;
 
 /// Where cgroups are.
 const ROOT: &str = "/sys/fs/cgroup";
+/// The real program makes its allocator return freed memory. That of the tests has glibc's, which must be told to.
+const RETURN_FREED_MEMORY: &str = "export MALLOC_MMAP_THRESHOLD_=131072 MALLOC_ARENA_MAX=4";
 
 /// What the kernel limits.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +53,7 @@ impl Confined {
                     fs::write(children, "+memory")?;
                 }
                 format!(
-                    "group=$group/$$; mkdir \"$group\" && echo {line} >\"$group/{file}\" || exit"
+                    "{RETURN_FREED_MEMORY}\ngroup=$group/$$; mkdir \"$group\" && echo {line} >\"$group/{file}\" || exit"
                 )
             }
             Bound::Writes(_) => String::new(),

@@ -15,6 +15,7 @@
 //! Trap: HTTP/1.1 cannot close an idle connection without the risk that a request is just on its way, and meets a
 //! reset. Step 1 makes that rare, because clients that send often have left by then.
 
+mod bounded_input;
 mod header_timer;
 mod http2;
 mod returning_stream;
@@ -57,6 +58,7 @@ use crate::http::header::FORWARDED_PROTO;
 use crate::http::header::{NODE_ACCEPT_ENCODING, ZSTD};
 use crate::http::paths::{OWN, READY};
 use crate::http::sockets::SocketPermit;
+use crate::serve::bounded_input::{BoundedInput, Protocol};
 use crate::serve::header_timer::HeaderTimer;
 use crate::serve::returning_stream::ReturningStream;
 use crate::serve::write_timeout::WriteTimeout;
@@ -161,7 +163,7 @@ pub async fn serve<L: Listen>(
         };
         let place = Arc::new(Mutex::new(Place {
             connection: Some(permit),
-            socket: None,
+            ..Place::default()
         }));
         let service = Service {
             way: L::way(&stream),
@@ -228,6 +230,7 @@ struct Place {
     connection: Option<Permit>,
     /// The permit of the last WebSocket or stream that it has carried.
     socket: Option<SocketPermit>,
+    protocol: Protocol,
 }
 
 impl Service {
@@ -332,13 +335,21 @@ fn connection(
     signals: StopSignals,
     config: ServeConfig,
 ) -> BoxFuture<'static, ()> {
+    let budget = Arc::clone(service.dispatch.budget());
+    let stream = Box::new(BoundedInput::new(
+        stream,
+        budget,
+        Arc::clone(&service.place),
+    ));
     if service.way.as_ref().is_some_and(Way::is_http2) {
+        service.place.lock().protocol = Protocol::Http2;
         return Box::pin(eager(http2::serve(stream, service, signals, config)));
     }
     Box::pin(async move {
         let (stream, returned) = ReturningStream::new(stream);
         let (place, closing) = (Arc::clone(&service.place), signals.closing.clone());
         eager(serve_http(stream, service, signals, config)).await;
+        place.lock().protocol = Protocol::WebSocket;
         // The stream is back already, unless the connection has become a WebSocket.
         let upgraded = async {
             let is_socket = place.lock().socket.is_some();

@@ -40,6 +40,8 @@ use crate::{Meter, Space};
 
 const MIB: usize = 1 << 20;
 const GIB: usize = 1 << 30;
+/// What so many clients or requests hold outside the pools cannot fill the memory.
+const FEW: usize = 256;
 
 /// Declares [`Sizes`] and [`Budget`] from one row for each pool.
 macro_rules! pools {
@@ -110,6 +112,8 @@ pools! {
     parsed_bytes: Pool, fair = (memory / 4).min(2 * GIB),
     /// The large messages that WebSockets are reading. They count among the bodies once they are parsed.
     message_bytes: WaitingPool = (memory / 16).min(512 * MIB),
+    /// What libSQL's WebSockets keep between their requests: stored texts, streams, and small requests that wait.
+    socket_bytes: Pool, fair = memory / 4,
     /// The figures of queries for analytics. The oldest hours make room.
     statistics_bytes: Pool = (memory / 32).min(64 * MIB),
     /// The file handles of databases and connections.
@@ -213,6 +217,8 @@ pools! {
     http2_streams: WaitingPool = 10_000,
     /// WebSockets and streams of clients, and the connections that relay them.
     sockets: Pool = 100_000,
+    /// The memory of those sockets while they are idle.
+    idle_socket_bytes: Pool = memory / 2,
     /// The large messages that subscribers have not taken yet. Beyond this the slowest are cut off.
     backlog_bytes: Pool = (memory / 8).min(256 * MIB),
     /// The threads on which compressed bodies take turns. The others are left to SQL.
@@ -250,6 +256,20 @@ impl Budget {
         Arc::new(sizes.into())
     }
 
+    /// Notes bytes that came from a client, and returns whether the node may keep reading from it.
+    pub fn admits_input(&self, bytes: usize) -> bool {
+        self.scans.memory.get().is_none_or(|memory| {
+            memory.note_input(bytes);
+            self.connections.used() + self.sockets.used() <= FEW || memory.has_part_left(16)
+        })
+    }
+
+    /// Returns whether the node may take one more body, however small its reservation would be.
+    pub fn admits_body(&self) -> bool {
+        let memory = self.scans.memory.get();
+        memory.is_none_or(|memory| self.requests.used() <= FEW || memory.has_part_left(8))
+    }
+
     /// Bounds the sum of all pools by the memory of the process, which `resident` measures. Call it once.
     pub fn keep_within(&self, memory_bytes: usize, resident: fn() -> Option<u64>) {
         let of_requests = [
@@ -264,10 +284,11 @@ impl Budget {
         let memory = Arc::new(Memory::new(memory_bytes, resident, weak, shortage));
         self.scans.memory.get_or_init(|| Arc::clone(&memory));
         self.statement_bytes.share(Arc::clone(&memory), true);
-        for pool in of_requests[1..]
-            .iter()
-            .chain([&&self.page_cache_bytes, &&self.change_table_bytes])
-        {
+        for pool in of_requests[1..].iter().chain([
+            &&self.page_cache_bytes,
+            &&self.change_table_bytes,
+            &&self.socket_bytes,
+        ]) {
             pool.share(Arc::clone(&memory), false);
         }
     }

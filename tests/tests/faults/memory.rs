@@ -260,6 +260,44 @@ async fn large_messages_of_many_web_sockets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn stored_texts_of_one_database_leave_room_for_those_of_another() {
+    let Some(small) = Small::start().await else {
+        return;
+    };
+    small.api().create("quiet").await;
+    let address = small.cell.voters[0].address();
+    let store = async |database: &str, bytes: usize| {
+        let connected = connect_async(format!("ws://{address}/db/{database}/")).await;
+        let (mut socket, _) = connected.expect("the node lives");
+        let request = json!({ "type": "store_sql", "sql_id": 1, "sql": "x".repeat(bytes) });
+        let request = json!({ "type": "request", "request_id": 1, "request": request });
+        for message in [json!({ "type": "hello" }), request] {
+            let sent = socket.send(Message::text(message.to_string())).await;
+            sent.expect("the node lives");
+        }
+        loop {
+            let answer = socket.next().await.expect("an answer").expect("a frame");
+            let answer = answer.to_text().expect("text").to_owned();
+            if answer.contains("request_id") {
+                return (answer, socket);
+            }
+        }
+    };
+    let mut sockets = Vec::new();
+    let refusal = loop {
+        match store("app", 3 << 20).await {
+            (answer, socket) if answer.contains("response_ok") => sockets.push(socket),
+            (refusal, _) => break refusal,
+        }
+    };
+    assert!(refusal.contains("socket_bytes"), "{refusal}");
+    assert_eq!(sockets.len(), 42, "a quarter of the memory");
+    let (answer, _) = store("quiet", 3 << 20).await;
+    assert!(answer.contains("response_ok"), "{answer}");
+    small.lives().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn live_queries_of_one_database_leave_room_for_those_of_another() {
     let Some(small) = Small::start().await else {
         return;

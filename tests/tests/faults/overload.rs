@@ -23,8 +23,6 @@ use crate::PROGRAM;
 
 /// The clients that each put one load after the other on the cluster.
 const CLIENTS: u64 = 6;
-/// The real program makes its allocator return freed memory. That of the tests has glibc's, which must be told to.
-const RETURN_FREED_MEMORY: &str = "export MALLOC_MMAP_THRESHOLD_=131072 MALLOC_ARENA_MAX=4";
 const DISK_MIB: u32 = 640;
 /// The nodes have this much of their disks. They get the rest at the end, so that a follower that was short can catch up.
 const FREE_MIB: u64 = 350;
@@ -43,7 +41,7 @@ async fn no_legal_load_ends_a_node_or_fails_a_quiet_tenant() {
     let long = LongTimeouts::all(PROGRAM, 30);
     let program = std::env::var_os(ROUNDS).map_or_else(|| long.program(), |_| by_hand());
     let confined = match Confined::new(&program, Bound::Memory(512 << 20)) {
-        Ok(confined) => confined.after("ulimit -n 1024").after(RETURN_FREED_MEMORY),
+        Ok(confined) => confined.after("ulimit -n 1024"),
         Err(error) => {
             return tidemark_skip::skipped(&format!(
                 "the memory of a process cannot be bounded here: {error}"

@@ -9,7 +9,6 @@
 
 mod connection;
 mod exchange;
-mod metered;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,17 +25,16 @@ use futures_util::{SinkExt, StreamExt};
 use tidemark_host::eager::eager;
 use tidemark_protocol::headers;
 use tokio::time::{Instant, interval, sleep_until, timeout};
-use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::error::{CapacityError, Error as SocketError};
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data};
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use self::connection::{Connection, Violation};
 use self::exchange::Client;
-use self::metered::{Metered, Refused};
 use crate::gateway::Gateway;
-use crate::http::web_socket::{Io, Upgrade, close, fragment};
+use crate::http::admission::cut_off;
+use crate::http::web_socket::{Refused, SEND_WAIT, Socket, Upgrade, close, fragment};
 use crate::http::{envelope, header};
 
 /// The subprotocols, in order of preference.
@@ -49,10 +47,6 @@ pub(crate) const HELLO_WAIT: Duration = Duration::from_secs(75);
 const READ_BYTES: usize = 4096;
 /// A larger answer goes in fragments.
 const FRAGMENT_BYTES: usize = 64 << 10;
-/// How long a client may leave a fragment unread while it sends a large message. Others wait for that message's memory.
-const SEND_WAIT: Duration = Duration::from_secs(10);
-
-type Socket = WebSocketStream<Metered<Io>>;
 
 /// Takes the connection over. `name` is that of the database, `head` the head of its request.
 pub(super) fn upgrade(
@@ -71,7 +65,7 @@ pub(super) fn upgrade(
         );
         return (StatusCode::BAD_REQUEST, text).into_response();
     }
-    let permit = match gateway.sockets.take() {
+    let permit = match gateway.sockets.take_for_libsql() {
         Ok(permit) => permit,
         Err(failure) => {
             return ([(CONNECTION, "close")], envelope::failure(&failure)).into_response();
@@ -84,14 +78,20 @@ pub(super) fn upgrade(
         let Some(io) = io.await else { return };
         let (admission, head) = (&gateway.admission, template(head));
         let bytes_max = admission.limits().body_bytes_max;
-        let io = Metered::new(io, admission.message_bytes(), bytes_max);
+        let config = WebSocketConfig::default()
+            .max_message_size(Some(bytes_max))
+            .max_frame_size(Some(bytes_max))
+            .read_buffer_size(READ_BYTES);
+        let socket = Box::pin(Socket::new(io, config, Some(admission.message_bytes())));
+        let mut socket = Box::new(socket.await);
         eager(async move {
             let mut connection = Connection::new(Client {
                 gateway,
                 name,
                 head,
             });
-            serve(io, bytes_max, &mut connection).await;
+            serve(&mut socket, &mut connection).await;
+            drop(socket);
             connection.end().await;
         })
         .await;
@@ -120,16 +120,10 @@ fn template(mut head: Parts) -> Parts {
 }
 
 /// Reads and answers messages until the client goes or breaks the protocol.
-async fn serve(io: Metered<Io>, bytes_max: usize, connection: &mut Connection) {
-    let config = WebSocketConfig::default()
-        .max_message_size(Some(bytes_max))
-        .max_frame_size(Some(bytes_max))
-        .read_buffer_size(READ_BYTES);
-    let open = |io| Socket::from_raw_socket(io, Role::Server, Some(config));
-    let mut socket = open(io).await;
+async fn serve(socket: &mut Socket, connection: &mut Connection) {
     let mut pings = interval(PING_EVERY);
     let mut hello_due = std::pin::pin!(sleep_until(Instant::now() + HELLO_WAIT));
-    loop {
+    while socket.shrink().await.is_some() {
         let (has_room, was_admitted) = (connection.has_room(), connection.was_admitted);
         socket.get_mut().takes_large_messages = was_admitted;
         let outgoing = tokio::select! {
@@ -137,21 +131,13 @@ async fn serve(io: Metered<Io>, bytes_max: usize, connection: &mut Connection) {
             () = &mut hello_due, if !was_admitted => {
                 close(CloseCode::Policy, &format!("no hello was accepted within {HELLO_WAIT:?}"))
             }
-            Some((answer, _counted)) = connection.next_answer() => match send_text(&mut socket, answer).await {
+            Some((answer, _counted)) = connection.next_answer() => match send_text(socket, answer).await {
                 Some(()) => continue,
                 None => return,
             },
             message = socket.next(), if has_room => match message {
                 Some(Ok(Message::Text(text))) => match connection.receive(&text).await {
-                    Ok(()) => {
-                        if socket.get_mut().take_permit().is_some() {
-                            drop(text);
-                            // A pong may wait in the old socket. A broken connection shows at the next read.
-                            let _ = socket.flush().await;
-                            socket = open(socket.into_inner()).await;
-                        }
-                        continue;
-                    }
+                    Ok(()) => continue,
                     Err(Violation(code, reason)) => close(code.into(), &reason),
                 },
                 Some(Ok(Message::Binary(_))) => {
@@ -172,7 +158,7 @@ async fn serve(io: Metered<Io>, bytes_max: usize, connection: &mut Connection) {
             _ = pings.tick() => Message::Ping(Vec::new().into()),
         };
         let is_last = matches!(outgoing, Message::Close(_));
-        if send(&mut socket, outgoing).await.is_none() || is_last {
+        if send(socket, outgoing).await.is_none() || is_last {
             return;
         }
     }
@@ -209,6 +195,8 @@ fn explain(error: &SocketError) -> Option<Message> {
         Some(close(CloseCode::Invalid, "the message is not UTF-8"))
     } else if matches!(error, SocketError::Protocol(_)) {
         Some(close(CloseCode::Protocol, &error.to_string()))
+    } else if let Some(failure) = cut_off(error) {
+        Some(close(CloseCode::Again, &failure.message))
     } else if let SocketError::Io(error) = error {
         let ours = error.get_ref()?.downcast_ref::<Refused>()?;
         Some(close(CloseCode::Policy, &ours.to_string()))

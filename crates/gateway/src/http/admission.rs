@@ -5,13 +5,16 @@
 
 mod decoding;
 
+use std::error::Error;
+use std::io;
+use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
 use axum::http::header::CONTENT_LENGTH;
 use axum::http::request::Parts;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::StreamExt;
 use tidemark_host::budget::{Budget, Holder, Pool, Reservation, WaitingPool};
 use tidemark_host::{Deadline, Environment, Threads};
@@ -25,6 +28,8 @@ use crate::limits::Limits;
 const UNIT_BYTES: usize = 1024;
 /// A body up to this size is not counted, since the limit on requests bounds their number.
 const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
+/// A request up to this size is read and admitted even while a crowd has nearly filled the memory.
+pub(crate) const SMALL_INPUT_BYTES_MAX: usize = 4096;
 /// The memory of a parsed parameter, besides its text.
 const VALUE_BYTES: usize = 48;
 /// How much of an oversized body is read and discarded. A client that does not read while it sends would otherwise miss
@@ -100,6 +105,20 @@ impl Admission {
         Ok(counted)
     }
 
+    /// Counts what a WebSocket keeps between its requests, until the result is dropped.
+    pub(crate) fn keep(&self, head: &Parts, bytes: usize) -> Result<Reservation, Failure> {
+        let kept = self.budget.socket_bytes.try_reserve(holder(head), bytes);
+        kept.ok_or_else(|| {
+            let text = "This node has no memory for more stored SQL texts and streams (the pool socket_bytes): close some, or use fewer WebSockets";
+            Failure::overloaded(text).retry_after(OVERLOADED_WAIT)
+        })
+    }
+
+    /// Like [`Self::keep`], but even beyond the bound.
+    pub(crate) fn keep_anyway(&self, head: &Parts, bytes: usize) -> Reservation {
+        self.budget.socket_bytes.reserve_anyway(holder(head), bytes)
+    }
+
     /// Returns the memory for large messages of WebSockets that are being read.
     pub(crate) fn message_bytes(&self) -> WaitingPool {
         self.budget.message_bytes.clone()
@@ -147,11 +166,11 @@ impl Admission {
         }
         let mut counted = None;
         let mut first = Bytes::new();
-        let mut all = BytesMut::new();
+        let mut all = Vec::new();
         let mut got = 0;
         while let Some(chunk) = body.next().await {
             let chunk = chunk.map_err(|error| {
-                if let Some(failure) = crc::as_failure(&error) {
+                if let Some(failure) = crc::as_failure(&error).or_else(|| cut_off(&error)) {
                     return failure;
                 }
                 let text = format!("The request is malformed: its body broke off: {error}");
@@ -165,14 +184,16 @@ impl Admission {
             if got == chunk.len() {
                 first = chunk; // a body in one piece is not copied
             } else {
-                if all.is_empty() {
-                    all.reserve(announced.unwrap_or(0).clamp(got, max));
-                    all.extend_from_slice(&std::mem::take(&mut first));
+                if all.capacity() < got {
+                    // Only what has come is counted, so the buffer must not be far larger.
+                    let capacity = (2 * got).min(announced.unwrap_or(max)).max(got);
+                    all.reserve_exact(capacity - all.len());
                 }
+                all.extend_from_slice(&std::mem::take(&mut first));
                 all.extend_from_slice(&chunk);
             }
         }
-        let bytes = if all.is_empty() { first } else { all.freeze() };
+        let bytes = if all.is_empty() { first } else { all.into() };
         let mut body = HeldBody::new(bytes, counted);
         if body.bytes.first() != Some(&b'{') {
             body = Box::pin(self.decode(head, body)).await?;
@@ -197,6 +218,9 @@ impl Admission {
 
     /// Grows the share of the bound on all bodies that one body holds, so that it covers `bytes`.
     fn grow(&self, head: &Parts, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
+        if bytes > SMALL_INPUT_BYTES_MAX && !self.budget.admits_body() {
+            return Err(no_memory("body_bytes"));
+        }
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(());
         }
@@ -242,6 +266,18 @@ pub(crate) async fn discard(mut body: BodyDataStream) {
     {
         discarded += chunk.len();
     }
+}
+
+/// Returns the failure for input that broke off because the node had no memory for it.
+pub(crate) fn cut_off(error: &(dyn Error + 'static)) -> Option<Failure> {
+    let causes = successors(Some(error), |error| (*error).source());
+    let mut of_input = causes.filter_map(|error| error.downcast_ref::<io::Error>());
+    let is_cut_off = of_input.any(|error| error.kind() == io::ErrorKind::OutOfMemory);
+    is_cut_off.then(|| {
+        let text =
+            "This node has too many clients for its memory: try again later, or use another node";
+        Failure::overloaded(text).retry_after(OVERLOADED_WAIT)
+    })
 }
 
 /// Adds the pool to D1's message, which programs look for.

@@ -14,6 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a client should wait that got no permit.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
+/// About the memory of an idle socket of each kind, with its buffers and its task.
+const SUBSCRIBER_BYTES: usize = 16 << 10;
+const LIBSQL_BYTES: usize = 32 << 10;
 
 /// Counts the sockets and streams of one node.
 pub(crate) struct Sockets {
@@ -25,7 +28,7 @@ pub(crate) struct Sockets {
 /// The permit for one socket or stream. It is released with its last clone.
 #[derive(Clone)]
 pub(crate) struct SocketPermit {
-    _counted: Arc<Reservation>,
+    _counted: Arc<[Reservation; 2]>,
 }
 
 /// Adds one to a gauge until it is dropped.
@@ -39,7 +42,17 @@ impl Sockets {
         Self { budget, closing }
     }
 
+    /// Takes the permit for a subscriber, or for a connection that relays one.
     pub(crate) fn take(&self) -> Result<SocketPermit, Failure> {
+        self.take_with(SUBSCRIBER_BYTES)
+    }
+
+    /// Takes the permit for a WebSocket of a libSQL client.
+    pub(crate) fn take_for_libsql(&self) -> Result<SocketPermit, Failure> {
+        self.take_with(LIBSQL_BYTES)
+    }
+
+    fn take_with(&self, bytes: usize) -> Result<SocketPermit, Failure> {
         let (pool, handles) = (&self.budget.sockets, &self.budget.file_handles);
         let permit = pool.try_reserve(Holder::REQUEST, 1);
         let before = pool.used() - usize::from(permit.is_some());
@@ -49,11 +62,17 @@ impl Sockets {
             Some(_) if before + handles.databases.used() >= handles.limit / 4 * 3 => {
                 "and no file handles for more"
             }
-            Some(permit) => {
-                return Ok(SocketPermit {
-                    _counted: Arc::new(permit),
-                });
-            }
+            Some(permit) => match self
+                .budget
+                .idle_socket_bytes
+                .try_reserve(Holder::REQUEST, bytes)
+            {
+                None => "and no memory for more",
+                Some(memory) => {
+                    let _counted = Arc::new([permit, memory]);
+                    return Ok(SocketPermit { _counted });
+                }
+            },
         };
         let text = format!(
             "This node has {before} WebSockets and streams open, {reason}: try again later, or use another node"

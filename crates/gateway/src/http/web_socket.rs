@@ -3,6 +3,9 @@
 //! axum's own socket is not used, because it cannot send fragments and hides its connection. The library's buffers keep the size
 //! of the largest frame, at both ends.
 
+mod metered;
+mod socket;
+
 use axum::extract::FromRequestParts;
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
@@ -18,6 +21,9 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+
+pub(crate) use self::metered::{Metered, Refused};
+pub(crate) use self::socket::{SEND_WAIT, Socket};
 
 /// Longest reason that a frame can close a socket with.
 const REASON_BYTES_MAX: usize = 123;

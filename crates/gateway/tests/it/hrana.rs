@@ -14,7 +14,7 @@ const RESULT: &str = concat!(
 );
 
 /// Results of so many statements.
-fn results(count: usize) -> Bytes {
+pub(crate) fn results(count: usize) -> Bytes {
     format!("[{}]", vec![RESULT; count].join(",")).into()
 }
 

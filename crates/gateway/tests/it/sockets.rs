@@ -1,19 +1,24 @@
 //! WebSockets stay within the bounds on connections and messages, and learn why they are closed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
+use serde_json::{Value, json};
 use tidemark_gateway::GatewayConfig;
 use tidemark_host::budget::Holder;
 use tidemark_protocol::node::Role;
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::task::yield_now;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
-use crate::double::Double;
+use crate::double::{Double, Reply};
+use crate::hrana::results;
 use crate::server::{Server, WAIT_MAX, in_time, within};
 
 type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
@@ -53,6 +58,12 @@ async fn greet(socket: &mut Socket) {
     assert_eq!(receive(socket).await, r#"{"type":"hello_ok"}"#.into());
 }
 
+fn message(id: u32, request: Value) -> Message {
+    let mut message = json!({ "type": "request", "request_id": id });
+    message["request"] = request;
+    Message::text(message.to_string())
+}
+
 async fn closed(socket: &mut Socket) -> (u16, String) {
     let message = receive(socket).await;
     let Message::Close(Some(frame)) = message else {
@@ -81,6 +92,86 @@ async fn sockets_take_only_the_file_handles_that_databases_leave() {
     let _socket = connect(&server).await.unwrap();
     let refused = connect(&server).await;
     assert!(matches!(refused, Err(Error::Http(refusal)) if refusal.status() == 429));
+}
+
+#[tokio::test]
+async fn sockets_take_only_the_memory_that_is_meant_for_them() {
+    let server = Server::leading_within(|sizes| sizes.idle_socket_bytes = 64 << 10).await;
+    let _open = (
+        connect(&server).await.unwrap(),
+        connect(&server).await.unwrap(),
+    );
+    let refused = connect(&server).await;
+    assert!(matches!(refused, Err(Error::Http(refusal)) if refusal.status() == 429));
+}
+
+#[tokio::test]
+async fn stored_texts_and_streams_are_refused_without_memory_and_give_theirs_back() {
+    let server = Server::leading_within(|sizes| sizes.socket_bytes = 11_000).await;
+    let mut socket = connect(&server).await.unwrap();
+    greet(&mut socket).await;
+    let mut is_done = async |request| {
+        socket.send(message(1, request)).await.unwrap();
+        let answer = receive(&mut socket).await.to_string();
+        assert!(
+            answer.contains("response_ok") || answer.contains("socket_bytes"),
+            "{answer}"
+        );
+        answer.contains("response_ok")
+    };
+    let store = |id| json!({ "type": "store_sql", "sql_id": id, "sql": "x".repeat(10_000) });
+    let open = |id| json!({ "type": "open_stream", "stream_id": id });
+    assert!(is_done(store(1)).await && !is_done(store(2)).await);
+    for id in 1..=11 {
+        assert_eq!(
+            is_done(open(id)).await,
+            id <= 10,
+            "ten fit into its own memory"
+        );
+    }
+    assert!(is_done(json!({ "type": "close_stream", "stream_id": 1 })).await);
+    assert!(is_done(open(12)).await);
+    assert!(is_done(json!({ "type": "close_sql", "sql_id": 1 })).await);
+    assert_eq!(server.budget.socket_bytes.used(), 0);
+    assert!(is_done(store(2)).await);
+}
+
+#[tokio::test]
+async fn waiting_requests_are_read_more_slowly_without_memory_and_none_is_refused() {
+    let server = Server::leading_within(|sizes| sizes.socket_bytes = 0).await;
+    let (gate, waiting) = (Arc::new(Semaphore::new(0)), &server.budget.socket_bytes);
+    server
+        .node
+        .script(vec![Reply::Held(Arc::clone(&gate), results(1)); 10]);
+    let mut socket = connect(&server).await.unwrap();
+    greet(&mut socket).await;
+    let open = json!({ "type": "open_stream", "stream_id": 1 });
+    socket.send(message(0, open)).await.unwrap();
+    receive(&mut socket).await;
+    let stmt = json!({ "sql": format!("SELECT '{}'", "x".repeat(5000)) });
+    for id in 1..=10 {
+        let request = json!({ "type": "execute", "stream_id": 1, "stmt": stmt });
+        socket.send(message(id, request)).await.unwrap();
+    }
+    in_time(async {
+        while waiting.used() == 0 {
+            yield_now().await;
+        }
+    })
+    .await;
+    assert_eq!(server.get("/health").await.status, 200);
+    assert!(
+        waiting.used() < 6000,
+        "only one request is beyond the bound"
+    );
+
+    gate.add_permits(10);
+    for id in 1..=10 {
+        let answer = receive(&mut socket).await.to_string();
+        let served = format!(r#"{{"request_id":{id},"type":"response_ok""#);
+        assert!(answer.starts_with(&served), "{answer}");
+    }
+    assert_eq!(waiting.used(), 0);
 }
 
 #[tokio::test]

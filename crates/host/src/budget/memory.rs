@@ -2,7 +2,11 @@
 //!
 //! Each pool is large enough for the largest request, so together they are larger than the memory. And much is in no pool: what
 //! the allocator keeps, stacks, the buffers of libraries. So a reservation that reaches a further mebibyte is also compared with
-//! what the process really has. Smaller ones never are. Large ones may fill four fifths of the memory, and medium ones nine tenths.
+//! what the process really has. Large ones may fill four fifths of the memory, and medium ones nine tenths.
+//!
+//! Thousands of clients can also fill the memory with small requests, with halves of requests, or with what the allocator keeps of
+//! theirs. So the process is measured again whenever they have sent a 128th of the memory. A crowd's bodies may fill seven eighths.
+//! At fifteen sixteenths, the node closes the connections that are still sending.
 //!
 //! The kernel counts memory only once it is touched. A burst may reserve much before that. So the process counts as having at
 //! least what it had before the burst, plus what the burst has reserved.
@@ -36,6 +40,10 @@ pub(super) struct Memory {
     /// The pools of what requests are about to allocate.
     of_requests: Vec<WeakPool>,
     before_burst: AtomicUsize,
+    /// What `resident` said last. A scan of the open databases asks it each second.
+    measured: AtomicUsize,
+    /// The bytes that clients have sent. It wraps around.
+    input: AtomicUsize,
     shortage: Arc<Shortage>,
 }
 
@@ -51,6 +59,8 @@ impl Memory {
             resident,
             of_requests,
             before_burst: AtomicUsize::new(0),
+            measured: AtomicUsize::new(0),
+            input: AtomicUsize::new(0),
             shortage,
         }
     }
@@ -70,6 +80,20 @@ impl Memory {
         fits
     }
 
+    pub(super) fn note_input(&self, bytes: usize) {
+        let step = (self.limit / 128).max(1);
+        if self.input.fetch_add(bytes, Relaxed) % step + bytes >= step {
+            self.is_short();
+        }
+    }
+
+    /// Whether the memory divided by `parts` is free. It measures the process only if the last measurement says no.
+    pub(super) fn has_part_left(&self, parts: usize) -> bool {
+        let part = self.limit / parts;
+        let is_left = || self.measured.load(Relaxed) <= self.limit - part;
+        is_left() || self.leaves(part) || is_left()
+    }
+
     /// Whether no large reservation would fit.
     pub(super) fn is_short(&self) -> bool {
         !self.leaves(self.limit / 5)
@@ -87,6 +111,7 @@ impl Memory {
     fn taken(&self) -> usize {
         let resident = (self.resident)().and_then(|it| usize::try_from(it).ok());
         let resident = resident.unwrap_or(0);
+        self.measured.store(resident, Relaxed);
         let reserved: usize = self.of_requests.iter().map(WeakPool::used).sum();
         let before = match reserved <= QUIET_BYTES_MAX {
             true => resident,
@@ -99,6 +124,8 @@ impl Memory {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
     use crate::budget::{Budget, Holder, Sizes};
 
     const MIB: usize = 1 << 20;
@@ -131,6 +158,25 @@ mod tests {
         budget.keep_within(500 * MIB, || Some(401 << 20));
         let _open = (budget.open_database_bytes).reserve_anyway(Holder::REQUEST, 60 * MIB);
         assert_eq!(budget.begin_scan().databases.of(1000), 500);
+    }
+
+    #[test]
+    fn only_a_crowd_is_refused_for_small_requests_and_only_while_memory_is_nearly_full() {
+        static RESIDENT_MIB: AtomicU64 = AtomicU64::new(0);
+        let budget = Budget::new(Sizes::within(512 * MIB, 10_000, 1));
+        budget.keep_within(512 * MIB, || Some(RESIDENT_MIB.load(Relaxed) << 20));
+        let admits = |resident_mib, clients, bytes| {
+            RESIDENT_MIB.store(resident_mib, Relaxed);
+            let _held = [&budget.sockets, &budget.requests]
+                .map(|pool| pool.reserve_anyway(Holder::REQUEST, clients));
+            (budget.admits_input(bytes), budget.admits_body())
+        };
+        assert_eq!(admits(448, 1000, 4 * MIB), (true, true));
+        assert_eq!(admits(500, 1000, 3 * MIB), (true, true), "not measured yet");
+        assert_eq!(admits(500, 1000, MIB), (false, false));
+        assert_eq!(admits(500, 256, 1), (true, true));
+        assert_eq!(admits(480, 1000, 1), (true, false));
+        assert_eq!(admits(100, 1000, 1), (true, true));
     }
 
     /// A statement copies a value when that grows, and into its answer.

@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::access::Caller;
 use crate::gateway::{Gateway, Shared};
-use crate::http::admission::discard;
+use crate::http::admission::{cut_off, discard};
 use crate::http::options::RequestOptions;
 use crate::http::paths::NamePath;
 use crate::http::{envelope, header};
@@ -212,7 +212,10 @@ async fn next(body: &mut axum::body::BodyDataStream) -> Result<Option<Bytes>, Fa
     match timeout(SILENCE_MAX, body.next()).await {
         Ok(None) => Ok(None),
         Ok(Some(Ok(piece))) => Ok(Some(piece)),
-        Ok(Some(Err(error))) => Err(malformed(&format!("its body broke off: {error}"))),
+        Ok(Some(Err(error))) => {
+            Err(cut_off(&error)
+                .unwrap_or_else(|| malformed(&format!("its body broke off: {error}"))))
+        }
         Err(_) => {
             let text = format!("nothing of the file came for {SILENCE_MAX:?}");
             Err(Failure::new(FailureKind::Deadline, text))

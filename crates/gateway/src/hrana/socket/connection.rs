@@ -1,7 +1,8 @@
 //! The streams, cursors and stored texts of one WebSocket.
 //!
 //! Clients do not wait for answers: a cursor is fetched from before it is open. So all that concerns a stream, its cursors
-//! included, waits in the stream's queue. Waiting requests and unfetched entries count among the node's bodies.
+//! included, waits in the stream's queue. Large requests and unfetched entries count among the node's bodies.
+//! The small ones, the streams and the stored texts count among the memory of sockets.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use serde_json::json;
+use tidemark_host::budget::{Holder, Pool, Reservation};
 
 use super::exchange::{AROUND_BYTES, Client};
 use crate::hrana::baton::{self, Baton};
@@ -31,6 +33,11 @@ const STREAMS_MAX: usize = 1024;
 const TEXT_BYTES_MAX: usize = 4 << 20;
 /// Texts that a connection may store. Clients count on 100.
 const TEXTS_MAX: usize = 1024;
+/// About the memory of a stream, and of a stored text or a waiting request besides its bytes.
+const STREAM_BYTES: usize = 1536;
+const ENTRY_BYTES: usize = 256;
+/// A connection has this much for streams, cursors and waiting requests, however much the others keep.
+const OWN_BYTES: usize = 16 << 10;
 
 /// The client broke the protocol: the code to close the socket with, and why.
 pub(super) struct Violation(pub(super) u16, pub(super) String);
@@ -61,6 +68,11 @@ pub(super) struct Connection {
     /// The stream of each cursor that the client has not closed.
     cursors: BTreeMap<i32, Option<Key>>,
     texts: BTreeMap<i32, String>,
+    memory_of_texts: BTreeMap<i32, Reservation>,
+    /// A pool of [`OWN_BYTES`].
+    own_memory: Pool,
+    /// A request waits although the node had no room for it. No other is read before one is answered.
+    lacks_memory: bool,
     working: FuturesUnordered<BoxFuture<'static, Done>>,
     /// Requests that are not answered.
     waiting: usize,
@@ -73,14 +85,14 @@ pub(super) type Outgoing = (Bytes, BodyPermit);
 /// Identifies a stream, and is never reused. A client may reuse a stream's number while its last requests still wait.
 type Key = u64;
 
-#[derive(Default)]
 struct Stream {
     baton: Baton,
     is_busy: bool,
-    /// Each operation has the id of its request.
-    queue: VecDeque<(i32, Operation)>,
+    /// Each operation has the id of its request, and its memory if it waits for another.
+    queue: VecDeque<(i32, Operation, Option<Reservation>)>,
     /// The entries of each cursor that were not fetched, one a line.
-    cursors: BTreeMap<i32, Result<(Bytes, BodyPermit), Refusal>>,
+    cursors: BTreeMap<i32, Result<(Bytes, Reservation), Refusal>>,
+    _memory: Reservation,
 }
 
 enum Operation {
@@ -117,6 +129,9 @@ impl Connection {
             last_key: 0,
             cursors: BTreeMap::new(),
             texts: BTreeMap::new(),
+            memory_of_texts: BTreeMap::new(),
+            own_memory: Pool::new(OWN_BYTES),
+            lacks_memory: false,
             working: FuturesUnordered::new(),
             waiting: 0,
             answers: VecDeque::new(),
@@ -125,7 +140,7 @@ impl Connection {
 
     /// Whether another message may be read.
     pub(super) fn has_room(&self) -> bool {
-        self.waiting < WAITING_MAX
+        self.waiting < WAITING_MAX && !self.lacks_memory
     }
 
     /// Does what a message asks for, or queues it.
@@ -204,7 +219,7 @@ impl Connection {
         &mut self,
         id: i32,
         request: SocketRequest,
-        bytes: usize,
+        mut bytes: usize,
     ) -> Result<Option<Result<Bytes, Refusal>>, Violation> {
         let key_of = |open: &BTreeMap<i32, Option<Key>>, what: &str, number: i32| {
             let key = open.get(&number).copied();
@@ -215,6 +230,7 @@ impl Connection {
             SocketRequest::StoreSql(number, sql) => return Ok(Some(self.store(number, sql))),
             SocketRequest::CloseSql(number) => {
                 self.texts.remove(&number);
+                self.memory_of_texts.remove(&number);
                 return Ok(Some(Ok(plain("close_sql"))));
             }
             SocketRequest::InStream(number, request) => {
@@ -225,7 +241,7 @@ impl Connection {
                 } else {
                     Then::Answer
                 };
-                let work = self.prepare(Work::Message(request), bytes);
+                let work = self.prepare(Work::Message(request), &mut bytes);
                 (key, Operation::Run(work, then))
             }
             SocketRequest::OpenCursor {
@@ -239,7 +255,7 @@ impl Connection {
                         "cursor {cursor} is open, or {STREAMS_MAX} are"
                     )));
                 }
-                let work = self.prepare(Work::Cursor(batch), bytes);
+                let work = self.prepare(Work::Cursor(batch), &mut bytes);
                 (key, Operation::Run(work, Then::OpenCursor(cursor)))
             }
             SocketRequest::FetchCursor(cursor, count) => {
@@ -251,11 +267,23 @@ impl Connection {
                 Operation::CloseCursor(cursor),
             ),
         };
-        let Some((key, stream)) = key.and_then(|key| Some((key, self.streams.get_mut(&key)?)))
-        else {
+        let Some((key, stream)) = key.and_then(|key| Some((key, self.streams.get(&key)?))) else {
             return Ok(Some(operation.without_stream()));
         };
-        stream.queue.push_back((id, operation));
+        let bytes = match &operation {
+            Operation::Run(Ok((_, None)), _) => ENTRY_BYTES + bytes,
+            _ => ENTRY_BYTES,
+        };
+        // It is not refused, because it may be the end of a transaction.
+        let memory = stream.is_busy.then(|| {
+            self.keep(bytes).unwrap_or_else(|_| {
+                self.lacks_memory = true;
+                let Client { gateway, head, .. } = &*self.client;
+                gateway.admission.keep_anyway(head, bytes)
+            })
+        });
+        let stream = self.streams.get_mut(&key).expect("it is open");
+        stream.queue.push_back((id, operation, memory));
         self.run_queue(key);
         Ok(None)
     }
@@ -271,26 +299,34 @@ impl Connection {
             let text = format!("a connection may have {STREAMS_MAX} streams");
             return Ok(Err(refusal("TOO_MANY_STREAMS", text)));
         }
+        let stream = match self.keep(STREAM_BYTES) {
+            Ok(memory) => Stream::new(memory),
+            Err(refused) => return Ok(Err(refused)),
+        };
         self.last_key += 1;
         self.numbers.insert(number, Some(self.last_key));
-        self.streams.insert(self.last_key, Stream::default());
+        self.streams.insert(self.last_key, stream);
         Ok(Ok(plain("open_stream")))
     }
 
     fn store(&mut self, number: i32, sql: String) -> Result<Bytes, Refusal> {
+        // A text above the limit is refused for that, whatever memory is left.
+        let memory =
+            self.keep_shared(ENTRY_BYTES + sql.len() * usize::from(sql.len() <= TEXT_BYTES_MAX))?;
         baton::store(&mut self.texts, number, sql, (TEXTS_MAX, TEXT_BYTES_MAX))?;
+        self.memory_of_texts.insert(number, memory);
         Ok(plain("store_sql"))
     }
 
-    /// Replaces the numbers of stored texts by the texts, which may be gone when the request runs. Counts the request's
-    /// memory.
-    fn prepare(&self, mut work: Work, mut bytes: usize) -> Result<(Work, BodyPermit), Refusal> {
+    /// Replaces the numbers of stored texts by the texts, which may be gone when the request runs. Adds them to `bytes`,
+    /// and counts the request's memory.
+    fn prepare(&self, mut work: Work, bytes: &mut usize) -> Result<(Work, BodyPermit), Refusal> {
         let admission = &self.client.gateway.admission;
         let mut fill = |text: &mut Text| {
             if let Some(number) = text.sql_id.take() {
                 let sql = baton::stored(&self.texts, number)?;
-                bytes += sql.len();
-                baton::check_expanded(bytes, admission.limits())?;
+                *bytes += sql.len();
+                baton::check_expanded(*bytes, admission.limits())?;
                 text.sql = Some(sql.to_owned());
             }
             Ok(())
@@ -305,7 +341,7 @@ impl Connection {
             }
             Work::Message(_) | Work::Requests(_) | Work::V1(_) => {}
         }
-        Ok((work, self.hold(bytes)?))
+        Ok((work, self.hold(*bytes)?))
     }
 
     fn hold(&self, bytes: usize) -> Result<BodyPermit, Refusal> {
@@ -313,11 +349,22 @@ impl Connection {
         held.map_err(|failure| of_statement(&failure))
     }
 
+    /// Reserves memory that this connection keeps between its requests: its own, or else that of all sockets.
+    fn keep(&self, bytes: usize) -> Result<Reservation, Refusal> {
+        let own = self.own_memory.try_reserve(Holder::REQUEST, bytes);
+        own.map_or_else(|| self.keep_shared(bytes), Ok)
+    }
+
+    fn keep_shared(&self, bytes: usize) -> Result<Reservation, Refusal> {
+        let kept = self.client.gateway.admission.keep(&self.client.head, bytes);
+        kept.map_err(|failure| of_statement(&failure))
+    }
+
     /// Runs the queued operations of a stream, up to one that needs the node.
     fn run_queue(&mut self, key: Key) {
         while let Some(stream) = self.streams.get_mut(&key)
             && !stream.is_busy
-            && let Some((id, operation)) = stream.queue.pop_front()
+            && let Some((id, operation, _)) = stream.queue.pop_front()
         {
             let result = match operation {
                 Operation::Fetch(cursor, count) => stream.fetch(cursor, count),
@@ -356,9 +403,9 @@ impl Connection {
                 let entries = done.result.and_then(|lines| {
                     // The batch has run: this must not read as if it could be repeated.
                     let text = "the batch ran, but this node has no room to keep its results";
-                    let held = self
-                        .hold(lines.len())
-                        .map_err(|_| refusal("RESPONSE_TOO_LARGE", text))?;
+                    let held = self.hold(lines.len()).transpose();
+                    let held = held.unwrap_or_else(|| self.keep(lines.len()));
+                    let held = held.map_err(|_| refusal("RESPONSE_TOO_LARGE", text))?;
                     Ok((lines, held))
                 });
                 let opened = entries.as_ref().map(|_| plain("open_cursor"));
@@ -368,11 +415,14 @@ impl Connection {
             // The client has given up the stream, whatever the node answered.
             Then::CloseStream => {
                 self.answer(done.id, Ok(plain("close_stream")));
-                for (id, operation) in stream.queue {
+                for (id, operation, _) in stream.queue {
                     self.answer(id, operation.without_stream());
                 }
                 return;
             }
+        }
+        if stream.queue.is_empty() {
+            stream.queue.shrink_to(1);
         }
         self.streams.insert(done.key, stream);
         self.run_queue(done.key);
@@ -380,6 +430,7 @@ impl Connection {
 
     fn answer(&mut self, id: i32, result: Result<Bytes, Refusal>) {
         self.waiting -= 1;
+        self.lacks_memory = false;
         let mut out = Vec::with_capacity(result.as_ref().map_or(0, Bytes::len) + AROUND_BYTES);
         out.extend_from_slice(br#"{"request_id":"#);
         write(&mut out, &id);
@@ -400,6 +451,16 @@ impl Connection {
 }
 
 impl Stream {
+    fn new(memory: Reservation) -> Self {
+        Self {
+            baton: Baton::default(),
+            is_busy: false,
+            queue: VecDeque::new(),
+            cursors: BTreeMap::new(),
+            _memory: memory,
+        }
+    }
+
     fn fetch(&mut self, cursor: i32, count: usize) -> Result<Bytes, Refusal> {
         let entries = self
             .cursors

@@ -65,7 +65,7 @@ pub(super) async fn run(
     let stream = Arc::new(Stream {
         place: Mutex::new(Place {
             connection: permit,
-            socket: None,
+            ..Place::default()
         }),
         waits_for_client_since: Mutex::default(),
         _alive: alive,

@@ -29,11 +29,12 @@ use tokio_tungstenite::tungstenite::{Error as SocketError, Message as Frame};
 
 use super::value_form;
 use super::watches::{WATCHES_MAX, Watches};
-use super::wire::{Socket, accept, send};
+use super::wire::{accept, send};
 use crate::access::Credential;
 use crate::hrana::socket::HELLO_WAIT;
+use crate::http::admission::cut_off;
 use crate::http::paths::parse_fields;
-use crate::http::web_socket::{Upgrade, close};
+use crate::http::web_socket::{Socket, Upgrade, close};
 use crate::watch::changes::Consumer;
 use crate::watch::message::{Message, Messages};
 use crate::watch::relay::{KEEPALIVE_INTERVAL, REQUEST_BYTES_MAX, seal, unseal};
@@ -95,7 +96,7 @@ impl Connection {
         let is_for_node = self.watches.search.is_for_node;
         let closing = self.watches.search.gateway.sockets.closing.clone();
         let mut due = None;
-        loop {
+        while socket.shrink().await.is_some() {
             due = self
                 .timer()
                 .map(|wait| due.unwrap_or_else(|| Instant::now() + wait));
@@ -169,6 +170,7 @@ impl Connection {
                 }
             }
         }
+        Ok(())
     }
 
     /// Releases all sources, and tells the client why the socket ends.
@@ -385,5 +387,5 @@ fn unreadable(error: &SocketError) -> Failure {
         let text = format!("the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes");
         return Failure::too_large(text);
     }
-    malformed(error)
+    cut_off(error).unwrap_or_else(|| malformed(error))
 }

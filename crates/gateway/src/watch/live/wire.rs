@@ -4,17 +4,14 @@ use axum::BoxError;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::SinkExt;
-use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::Data;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
-use crate::http::web_socket::{Io, Upgrade, fragment};
+use crate::http::web_socket::{Socket, Upgrade, fragment};
 use crate::watch::backlog::{Backlog, PIECE_BYTES};
 
 /// Bytes read at a time. Each socket keeps a buffer of this size.
 const READ_BYTES: usize = 1024;
-
-pub(super) type Socket = WebSocketStream<Io>;
 
 /// Returns the response, and the socket that follows it. That takes messages up to `bytes_max`.
 pub(super) fn accept(
@@ -30,7 +27,7 @@ pub(super) fn accept(
         .max_write_buffer_size(4 * PIECE_BYTES);
     let (response, io) = upgrade.accept();
     let socket = Box::pin(async move {
-        let socket = Socket::from_raw_socket(io.await?, Role::Server, Some(config));
+        let socket = Socket::new(io.await?, config, None);
         Some(Box::new(socket.await))
     });
     (response, socket)
