@@ -224,16 +224,22 @@ struct Service {
     place: Arc<Mutex<Place>>,
 }
 
-/// What a connection counts as. It has one of the two permits.
+/// What a connection is, and what it counts as. It has one of the two permits.
 #[derive(Default)]
 struct Place {
     connection: Option<Permit>,
     /// The permit of the last WebSocket or stream that it has carried.
     socket: Option<SocketPermit>,
     protocol: Protocol,
+    has_served_node: bool,
 }
 
 impl Service {
+    fn bounded<S>(&self, stream: S) -> BoundedInput<S> {
+        let budget = Arc::clone(self.dispatch.budget());
+        BoundedInput::new(stream, budget, Arc::clone(&self.place))
+    }
+
     async fn answer<B>(self: Arc<Self>, mut request: Request<B>) -> Result<Response, Infallible>
     where
         B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
@@ -269,6 +275,7 @@ impl Service {
                 response
             }
             Arrival::Node(request) => {
+                self.place.lock().has_served_node = true;
                 let accepts = request
                     .headers()
                     .get(NODE_ACCEPT_ENCODING)
@@ -335,14 +342,9 @@ fn connection(
     signals: StopSignals,
     config: ServeConfig,
 ) -> BoxFuture<'static, ()> {
-    let budget = Arc::clone(service.dispatch.budget());
-    let stream = Box::new(BoundedInput::new(
-        stream,
-        budget,
-        Arc::clone(&service.place),
-    ));
     if service.way.as_ref().is_some_and(Way::is_http2) {
         service.place.lock().protocol = Protocol::Http2;
+        let stream = Box::new(service.bounded(stream));
         return Box::pin(eager(http2::serve(stream, service, signals, config)));
     }
     Box::pin(async move {
@@ -378,6 +380,7 @@ async fn serve_http(
     config: ServeConfig,
 ) {
     let place = Arc::clone(&service.place);
+    let stream = service.bounded(stream);
     // Requests clone this one `Arc`, and not those inside it, which all threads share.
     let service = Arc::new(service);
     let service = service_fn(move |request| Arc::clone(&service).answer(request));

@@ -28,7 +28,7 @@ use crate::limits::Limits;
 const UNIT_BYTES: usize = 1024;
 /// A body up to this size is not counted, since the limit on requests bounds their number.
 const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
-/// A request up to this size is read and admitted even while a crowd has nearly filled the memory.
+/// A client may send this much before an answer, even while a crowd has nearly filled the memory.
 pub(crate) const SMALL_INPUT_BYTES_MAX: usize = 4096;
 /// The memory of a parsed parameter, besides its text.
 const VALUE_BYTES: usize = 48;
@@ -101,7 +101,10 @@ impl Admission {
     /// Counts bytes that a WebSocket holds among the bodies, until the result is dropped.
     pub(crate) fn hold(&self, head: &Parts, bytes: usize) -> Result<BodyPermit, Failure> {
         let mut counted = None;
-        self.grow(head, &mut counted, bytes)?;
+        // A small request is not refused, because the rest of its transaction may be on its way.
+        if bytes > UNCOUNTED_BYTES_MAX {
+            self.grow(head, &mut counted, bytes)?;
+        }
         Ok(counted)
     }
 
@@ -219,7 +222,7 @@ impl Admission {
     /// Grows the share of the bound on all bodies that one body holds, so that it covers `bytes`.
     fn grow(&self, head: &Parts, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
         if bytes > SMALL_INPUT_BYTES_MAX && !self.budget.admits_body() {
-            return Err(no_memory("body_bytes"));
+            return Err(crowded());
         }
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(());
@@ -273,11 +276,14 @@ pub(crate) fn cut_off(error: &(dyn Error + 'static)) -> Option<Failure> {
     let causes = successors(Some(error), |error| (*error).source());
     let mut of_input = causes.filter_map(|error| error.downcast_ref::<io::Error>());
     let is_cut_off = of_input.any(|error| error.kind() == io::ErrorKind::OutOfMemory);
-    is_cut_off.then(|| {
-        let text =
-            "This node has too many clients for its memory: try again later, or use another node";
-        Failure::overloaded(text).retry_after(OVERLOADED_WAIT)
-    })
+    is_cut_off.then(crowded)
+}
+
+/// Adds the cause to D1's message. It fits into the frame that closes a WebSocket.
+fn crowded() -> Failure {
+    let mut failure = overloaded();
+    failure.message += " This node has too many clients for its memory.";
+    failure
 }
 
 /// Adds the pool to D1's message, which programs look for.

@@ -4,7 +4,7 @@
 //! Its own bound on the buffer would also bound the head of a request. So no read gets enough to make the buffer grow beyond 16 KiB.
 //!
 //! Heads, small bodies and halves of messages are in no pool. If a crowd has nearly filled the memory with them, the reads of those
-//! who keep sending fail, which closes their connections. The WebSockets between nodes are spared.
+//! who keep sending fail, which closes their connections. The connections of other nodes are spared.
 
 use std::io;
 use std::pin::Pin;
@@ -44,7 +44,7 @@ impl<S> BoundedInput<S> {
 
     fn is_of_node(&self) -> bool {
         let place = self.place.lock();
-        place.protocol == Protocol::WebSocket && place.socket.is_none()
+        place.has_served_node || (place.protocol == Protocol::WebSocket && place.socket.is_none())
     }
 }
 

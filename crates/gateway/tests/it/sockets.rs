@@ -134,6 +134,16 @@ async fn stored_texts_and_streams_are_refused_without_memory_and_give_theirs_bac
     assert!(is_done(json!({ "type": "close_sql", "sql_id": 1 })).await);
     assert_eq!(server.budget.socket_bytes.used(), 0);
     assert!(is_done(store(2)).await);
+
+    let longer = json!({ "type": "store_sql", "sql_id": 2, "sql": "y".repeat(20_000) });
+    assert!(!is_done(longer).await);
+    let execute = json!({ "type": "execute", "stream_id": 2, "stmt": { "sql_id": 2 } });
+    socket.send(message(2, execute)).await.unwrap();
+    let answer = receive(&mut socket).await.to_string();
+    assert!(
+        answer.contains("SQL_NOT_FOUND"),
+        "the former text is gone: {answer}"
+    );
 }
 
 #[tokio::test]

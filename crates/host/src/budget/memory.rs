@@ -5,7 +5,7 @@
 //! what the process really has. Large ones may fill four fifths of the memory, and medium ones nine tenths.
 //!
 //! Thousands of clients can also fill the memory with small requests, with halves of requests, or with what the allocator keeps of
-//! theirs. So the process is measured again whenever they have sent a 128th of the memory. A crowd's bodies may fill seven eighths.
+//! theirs. So the process is measured again whenever their longer input adds up to a 128th of the memory. A crowd's bodies may fill seven eighths.
 //! At fifteen sixteenths, the node closes the connections that are still sending.
 //!
 //! The kernel counts memory only once it is touched. A burst may reserve much before that. So the process counts as having at
@@ -40,7 +40,7 @@ pub(super) struct Memory {
     /// The pools of what requests are about to allocate.
     of_requests: Vec<WeakPool>,
     before_burst: AtomicUsize,
-    /// What `resident` said last. A scan of the open databases asks it each second.
+    /// What the process had at the end of the last [`Self::is_short`]. A scan of the open databases calls that each second.
     measured: AtomicUsize,
     /// The bytes that clients have sent. It wraps around.
     input: AtomicUsize,
@@ -87,16 +87,16 @@ impl Memory {
         }
     }
 
-    /// Whether the memory divided by `parts` is free. It measures the process only if the last measurement says no.
+    /// Whether the memory divided by `parts` was free at the last measurement.
     pub(super) fn has_part_left(&self, parts: usize) -> bool {
-        let part = self.limit / parts;
-        let is_left = || self.measured.load(Relaxed) <= self.limit - part;
-        is_left() || self.leaves(part) || is_left()
+        self.measured.load(Relaxed) <= self.limit - self.limit / parts
     }
 
     /// Whether no large reservation would fit.
     pub(super) fn is_short(&self) -> bool {
-        !self.leaves(self.limit / 5)
+        let is_short = !self.leaves(self.limit / 5);
+        self.measured.store(self.resident_bytes(), Relaxed);
+        is_short
     }
 
     /// Whether so many bytes are free, if need be after the allocator has returned what it keeps.
@@ -108,10 +108,13 @@ impl Memory {
         }
     }
 
-    fn taken(&self) -> usize {
+    fn resident_bytes(&self) -> usize {
         let resident = (self.resident)().and_then(|it| usize::try_from(it).ok());
-        let resident = resident.unwrap_or(0);
-        self.measured.store(resident, Relaxed);
+        resident.unwrap_or(0)
+    }
+
+    fn taken(&self) -> usize {
+        let resident = self.resident_bytes();
         let reserved: usize = self.of_requests.iter().map(WeakPool::used).sum();
         let before = match reserved <= QUIET_BYTES_MAX {
             true => resident,
@@ -175,8 +178,8 @@ mod tests {
         assert_eq!(admits(500, 1000, 3 * MIB), (true, true), "not measured yet");
         assert_eq!(admits(500, 1000, MIB), (false, false));
         assert_eq!(admits(500, 256, 1), (true, true));
-        assert_eq!(admits(480, 1000, 1), (true, false));
-        assert_eq!(admits(100, 1000, 1), (true, true));
+        assert_eq!(admits(480, 1000, 4 * MIB), (true, false));
+        assert_eq!(admits(100, 1000, 4 * MIB), (true, true));
     }
 
     /// A statement copies a value when that grows, and into its answer.

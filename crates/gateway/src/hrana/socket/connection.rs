@@ -38,6 +38,10 @@ const STREAM_BYTES: usize = 1536;
 const ENTRY_BYTES: usize = 256;
 /// A connection has this much for streams, cursors and waiting requests, however much the others keep.
 const OWN_BYTES: usize = 16 << 10;
+/// A waiting request up to this size never stops the reading, since the others may wait for a `COMMIT` behind it.
+const TINY_BYTES_MAX: usize = 1024;
+/// The small results of so many cursors are kept even without room, because their batches have run.
+const SPARED_CURSORS: usize = 32;
 
 /// The client broke the protocol: the code to close the socket with, and why.
 pub(super) struct Violation(pub(super) u16, pub(super) String);
@@ -229,8 +233,7 @@ impl Connection {
             SocketRequest::OpenStream(number) => return self.open_stream(number).map(Some),
             SocketRequest::StoreSql(number, sql) => return Ok(Some(self.store(number, sql))),
             SocketRequest::CloseSql(number) => {
-                self.texts.remove(&number);
-                self.memory_of_texts.remove(&number);
+                self.forget(number);
                 return Ok(Some(Ok(plain("close_sql"))));
             }
             SocketRequest::InStream(number, request) => {
@@ -274,12 +277,11 @@ impl Connection {
             Operation::Run(Ok((_, None)), _) => ENTRY_BYTES + bytes,
             _ => ENTRY_BYTES,
         };
-        // It is not refused, because it may be the end of a transaction.
+        // Waiting refuses no request, because it may be the end of a transaction.
         let memory = stream.is_busy.then(|| {
             self.keep(bytes).unwrap_or_else(|_| {
-                self.lacks_memory = true;
-                let Client { gateway, head, .. } = &*self.client;
-                gateway.admission.keep_anyway(head, bytes)
+                self.lacks_memory = bytes > TINY_BYTES_MAX;
+                self.keep_anyway(bytes)
             })
         });
         let stream = self.streams.get_mut(&key).expect("it is open");
@@ -310,12 +312,19 @@ impl Connection {
     }
 
     fn store(&mut self, number: i32, sql: String) -> Result<Bytes, Refusal> {
+        // If the new text is refused, the requests behind it must not run the former one.
+        self.forget(number);
         // A text above the limit is refused for that, whatever memory is left.
         let memory =
             self.keep_shared(ENTRY_BYTES + sql.len() * usize::from(sql.len() <= TEXT_BYTES_MAX))?;
         baton::store(&mut self.texts, number, sql, (TEXTS_MAX, TEXT_BYTES_MAX))?;
         self.memory_of_texts.insert(number, memory);
         Ok(plain("store_sql"))
+    }
+
+    fn forget(&mut self, number: i32) {
+        self.texts.remove(&number);
+        self.memory_of_texts.remove(&number);
     }
 
     /// Replaces the numbers of stored texts by the texts, which may be gone when the request runs. Adds them to `bytes`,
@@ -358,6 +367,19 @@ impl Connection {
     fn keep_shared(&self, bytes: usize) -> Result<Reservation, Refusal> {
         let kept = self.client.gateway.admission.keep(&self.client.head, bytes);
         kept.map_err(|failure| of_statement(&failure))
+    }
+
+    fn keep_anyway(&self, bytes: usize) -> Reservation {
+        let Client { gateway, head, .. } = &*self.client;
+        gateway.admission.keep_anyway(head, bytes)
+    }
+
+    /// Reserves the memory of a cursor's entries.
+    fn keep_entries(&self, bytes: usize) -> Result<Reservation, Refusal> {
+        match self.hold(bytes)?.map_or_else(|| self.keep(bytes), Ok) {
+            Err(_) if self.cursors.len() <= SPARED_CURSORS => Ok(self.keep_anyway(bytes)),
+            kept => kept,
+        }
     }
 
     /// Runs the queued operations of a stream, up to one that needs the node.
@@ -403,8 +425,7 @@ impl Connection {
                 let entries = done.result.and_then(|lines| {
                     // The batch has run: this must not read as if it could be repeated.
                     let text = "the batch ran, but this node has no room to keep its results";
-                    let held = self.hold(lines.len()).transpose();
-                    let held = held.unwrap_or_else(|| self.keep(lines.len()));
+                    let held = self.keep_entries(lines.len());
                     let held = held.map_err(|_| refusal("RESPONSE_TOO_LARGE", text))?;
                     Ok((lines, held))
                 });

@@ -73,8 +73,12 @@ struct Frames {
 
 impl Frames {
     /// Returns how many of `bytes` the library may have: those up to the end of one frame. `lacks_permit` is asked about each
-    /// frame of data, with the size of its message so far and whether that is all. If it agrees, the header stays incomplete.
-    fn pass(&mut self, bytes: &[u8], mut lacks_permit: impl FnMut(u64, bool) -> bool) -> usize {
+    /// frame, with its length, that of its message so far, and whether that is all. If it agrees, the header stays incomplete.
+    fn pass(
+        &mut self,
+        bytes: &[u8],
+        mut lacks_permit: impl FnMut(u64, u64, bool) -> bool,
+    ) -> usize {
         let mut passed = 0;
         while self.left == 0 {
             let Some(byte) = bytes.get(passed) else {
@@ -88,12 +92,14 @@ impl Frames {
                 // The library reports it, and then reads no more.
                 Err(_) => return passed,
             };
-            if matches!(header.opcode, OpCode::Data(_)) {
-                let message = self.unfinished.unwrap_or(0).saturating_add(length);
-                if lacks_permit(message, header.is_final) {
-                    self.header.pop();
-                    return passed - 1;
-                }
+            let is_data = matches!(header.opcode, OpCode::Data(_));
+            let before = self.unfinished.filter(|_| is_data).unwrap_or(0);
+            let message = before.saturating_add(length);
+            if lacks_permit(length, message, header.is_final) {
+                self.header.pop();
+                return passed - 1;
+            }
+            if is_data {
                 self.unfinished = (!header.is_final).then_some(message);
             }
             self.header.clear();
@@ -144,9 +150,9 @@ impl<T> Metered<T> {
     /// Returns how many of `bytes` the library may have. It begins to wait if a message turns out to be large.
     fn pass(&mut self, bytes: &[u8]) -> usize {
         let (state, max) = (&mut self.state, self.message_bytes_max);
-        self.frames.pass(bytes, |message, is_all| {
-            // The library refuses a message above the limit without allocating for it.
-            let is_large = message > SMALL_BYTES_MAX && message <= max as u64;
+        self.frames.pass(bytes, |frame, message, is_all| {
+            // The library refuses a frame above the limit without allocating for it.
+            let is_large = message > SMALL_BYTES_MAX && frame <= max as u64;
             let (State::Small, Some(pool), true) = (&state, &self.pool, is_large) else {
                 return false;
             };

@@ -176,6 +176,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_fragment_that_makes_its_message_too_long_needs_the_permit_too() {
+        let pool = WaitingPool::new(MAX);
+        let _taken = pool.try_reserve(Holder::REQUEST, MAX);
+        let (mut client, mut socket) = pair(Some(&pool), 2 * MAX).await;
+        for (bytes, kind, is_last) in [(1, Data::Text, false), (MAX, Data::Continue, true)] {
+            let frame = Frame::message(vec![b' '; bytes], OpCode::Data(kind), is_last);
+            client.send(Message::Frame(frame)).await.unwrap();
+        }
+        assert!(timeout(SECOND, socket.next()).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_large_message_waits_for_a_sender_that_stalls_only_until_that_is_cut_off() {
         let pool = WaitingPool::new(MAX);
         let (mut stalling, mut first) = pair(Some(&pool), MAX).await;
