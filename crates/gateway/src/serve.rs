@@ -51,6 +51,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use crate::dispatch::Dispatch;
+use crate::http::admission::SMALL_INPUT_BYTES_MAX;
 use crate::http::compression;
 use crate::http::crc::{self, Arrival};
 use crate::http::envelope;
@@ -256,6 +257,12 @@ impl Service {
         {
             request.extensions_mut().insert(way.clone());
         }
+        let is_long = request
+            .body()
+            .size_hint()
+            .exact()
+            .is_none_or(|bytes| bytes > SMALL_INPUT_BYTES_MAX as u64);
+        let grows_buffer = is_long && request.version() < Version::HTTP_2;
         let mut response = match crc::check_request(request) {
             Arrival::Client(mut request) => {
                 if transport == Some(Transport::Encrypted) {
@@ -291,6 +298,11 @@ impl Service {
         if let Some(permit) = response.extensions().get::<SocketPermit>() {
             let mut place = self.place.lock();
             (place.connection, place.socket) = (None, Some(permit.clone()));
+        }
+        if grows_buffer && self.dispatch.budget().is_crowded() && !self.place.lock().has_served_node
+        {
+            // Only closing the connection frees that buffer.
+            response.headers_mut().entry(CONNECTION).or_insert(CLOSE);
         }
         if self.leaving.load(Ordering::Acquire) {
             if asks_for_readiness {

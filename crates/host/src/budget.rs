@@ -14,6 +14,7 @@
 //! A large reservation of memory is also refused if the process as a whole has no room for it ([`Budget::keep_within`]).
 
 mod cached_file;
+mod crowds;
 mod file_handles;
 mod holder;
 mod memory;
@@ -40,8 +41,6 @@ use crate::{Meter, Space};
 
 const MIB: usize = 1 << 20;
 const GIB: usize = 1 << 30;
-/// What so many clients or requests hold outside the pools cannot fill the memory.
-const FEW: usize = 256;
 
 /// Declares [`Sizes`] and [`Budget`] from one row for each pool.
 macro_rules! pools {
@@ -254,20 +253,6 @@ impl Default for Sizes {
 impl Budget {
     pub fn new(sizes: Sizes) -> Arc<Self> {
         Arc::new(sizes.into())
-    }
-
-    /// Notes bytes that came from a client, and returns whether the node may keep reading from it.
-    pub fn admits_input(&self, bytes: usize) -> bool {
-        self.scans.memory.get().is_none_or(|memory| {
-            memory.note_input(bytes);
-            self.connections.used() + self.sockets.used() <= FEW || memory.has_part_left(16)
-        })
-    }
-
-    /// Returns whether the node may take one more body, however small its reservation would be.
-    pub fn admits_body(&self) -> bool {
-        let memory = self.scans.memory.get();
-        memory.is_none_or(|memory| self.requests.used() <= FEW || memory.has_part_left(8))
     }
 
     /// Bounds the sum of all pools by the memory of the process, which `resident` measures. Call it once.

@@ -293,7 +293,7 @@ impl DatabaseHandle {
             );
             Failure::new(FailureKind::Deadline, text)
         };
-        if self.context.environment.budget.requests.is_nearly_full() && self.has_long_queue() {
+        if self.context.environment.budget.is_short_of_requests() && self.has_long_queue() {
             return Err(overloaded());
         }
         let permit = deadline.timeout(Arc::clone(&self.permits).acquire_owned());

@@ -167,7 +167,7 @@ impl Database {
         };
         let (budget, holder) = (self.budget(), Holder::REQUEST.of(self.id()));
         let readers_max = self.shared().options.readers_max;
-        if budget.requests.is_nearly_full() && lasting.available_permits() == 0 {
+        if budget.is_short_of_requests() && lasting.available_permits() == 0 {
             return Some(Err(ReadError::Busy { readers_max }));
         }
         // The read keeps its place in this queue while it is tried with a brief permit.

@@ -84,7 +84,11 @@ impl Admission {
 
     /// Takes the permit for one request. Dropping it releases it.
     pub(crate) fn enter(&self) -> Result<RequestPermit<'_>, Failure> {
-        take_one(&self.budget.requests, Holder::REQUEST).ok_or_else(overloaded)
+        let permit = take_one(&self.budget.requests, Holder::REQUEST).ok_or_else(overloaded)?;
+        self.budget
+            .admits_request()
+            .then_some(permit)
+            .ok_or_else(crowded)
     }
 
     /// Takes the further permit that a long poll needs. Long polls leave half of the places to other requests.
@@ -115,6 +119,11 @@ impl Admission {
             let text = "This node has no memory for more stored SQL texts and streams (the pool socket_bytes): close some, or use fewer WebSockets";
             Failure::overloaded(text).retry_after(OVERLOADED_WAIT)
         })
+    }
+
+    /// Whether WebSockets should keep as little as they can.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.budget.is_crowded()
     }
 
     /// Like [`Self::keep`], but even beyond the bound.
@@ -221,7 +230,7 @@ impl Admission {
 
     /// Grows the share of the bound on all bodies that one body holds, so that it covers `bytes`.
     fn grow(&self, head: &Parts, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
-        if bytes > SMALL_INPUT_BYTES_MAX && !self.budget.admits_body() {
+        if bytes > SMALL_INPUT_BYTES_MAX && !self.budget.admits_request() {
             return Err(crowded());
         }
         if bytes <= UNCOUNTED_BYTES_MAX {

@@ -2,11 +2,7 @@
 //!
 //! Each pool is large enough for the largest request, so together they are larger than the memory. And much is in no pool: what
 //! the allocator keeps, stacks, the buffers of libraries. So a reservation that reaches a further mebibyte is also compared with
-//! what the process really has. Large ones may fill four fifths of the memory, and medium ones nine tenths.
-//!
-//! Thousands of clients can also fill the memory with small requests, with halves of requests, or with what the allocator keeps of
-//! theirs. So the process is measured again whenever their longer input adds up to a 128th of the memory. A crowd's bodies may fill seven eighths.
-//! At fifteen sixteenths, the node closes the connections that are still sending.
+//! what the process really has. Smaller ones never are. Large ones may fill four fifths of the memory, and medium ones nine tenths.
 //!
 //! The kernel counts memory only once it is touched. A burst may reserve much before that. So the process counts as having at
 //! least what it had before the burst, plus what the burst has reserved.
@@ -40,10 +36,10 @@ pub(super) struct Memory {
     /// The pools of what requests are about to allocate.
     of_requests: Vec<WeakPool>,
     before_burst: AtomicUsize,
-    /// What the process had at the end of the last [`Self::is_short`]. A scan of the open databases calls that each second.
+    /// What the process had at the last measurement. A scan of the open databases makes one each second.
     measured: AtomicUsize,
-    /// The bytes that clients have sent. It wraps around.
-    input: AtomicUsize,
+    /// The sum of the noted bytes. It wraps around.
+    noted: AtomicUsize,
     shortage: Arc<Shortage>,
 }
 
@@ -60,7 +56,7 @@ impl Memory {
             of_requests,
             before_burst: AtomicUsize::new(0),
             measured: AtomicUsize::new(0),
-            input: AtomicUsize::new(0),
+            noted: AtomicUsize::new(0),
             shortage,
         }
     }
@@ -80,23 +76,34 @@ impl Memory {
         fits
     }
 
-    pub(super) fn note_input(&self, bytes: usize) {
+    pub(super) fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Notes memory that is taken without a reservation. After each 128th of the limit, it measures the process, and has the
+    /// allocator return what it keeps unless `wanted` bytes are free.
+    pub(super) fn note(&self, bytes: usize, wanted: usize) {
         let step = (self.limit / 128).max(1);
-        if self.input.fetch_add(bytes, Relaxed) % step + bytes >= step {
-            self.is_short();
+        if self.noted.fetch_add(bytes, Relaxed) % step + bytes >= step {
+            self.measure(wanted);
         }
     }
 
-    /// Whether the memory divided by `parts` was free at the last measurement.
-    pub(super) fn has_part_left(&self, parts: usize) -> bool {
-        self.measured.load(Relaxed) <= self.limit - self.limit / parts
+    /// Returns the bytes that were free at the last measurement.
+    pub(super) fn free(&self) -> usize {
+        self.limit.saturating_sub(self.measured.load(Relaxed))
     }
 
     /// Whether no large reservation would fit.
     pub(super) fn is_short(&self) -> bool {
-        let is_short = !self.leaves(self.limit / 5);
+        !self.measure(self.limit / 5)
+    }
+
+    /// Like [`Self::leaves`], but remembers what the process has afterwards.
+    fn measure(&self, wanted: usize) -> bool {
+        let fits = self.leaves(wanted);
         self.measured.store(self.resident_bytes(), Relaxed);
-        is_short
+        fits
     }
 
     /// Whether so many bytes are free, if need be after the allocator has returned what it keeps.
@@ -127,8 +134,6 @@ impl Memory {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
     use crate::budget::{Budget, Holder, Sizes};
 
     const MIB: usize = 1 << 20;
@@ -161,25 +166,6 @@ mod tests {
         budget.keep_within(500 * MIB, || Some(401 << 20));
         let _open = (budget.open_database_bytes).reserve_anyway(Holder::REQUEST, 60 * MIB);
         assert_eq!(budget.begin_scan().databases.of(1000), 500);
-    }
-
-    #[test]
-    fn only_a_crowd_is_refused_for_small_requests_and_only_while_memory_is_nearly_full() {
-        static RESIDENT_MIB: AtomicU64 = AtomicU64::new(0);
-        let budget = Budget::new(Sizes::within(512 * MIB, 10_000, 1));
-        budget.keep_within(512 * MIB, || Some(RESIDENT_MIB.load(Relaxed) << 20));
-        let admits = |resident_mib, clients, bytes| {
-            RESIDENT_MIB.store(resident_mib, Relaxed);
-            let _held = [&budget.sockets, &budget.requests]
-                .map(|pool| pool.reserve_anyway(Holder::REQUEST, clients));
-            (budget.admits_input(bytes), budget.admits_body())
-        };
-        assert_eq!(admits(448, 1000, 4 * MIB), (true, true));
-        assert_eq!(admits(500, 1000, 3 * MIB), (true, true), "not measured yet");
-        assert_eq!(admits(500, 1000, MIB), (false, false));
-        assert_eq!(admits(500, 256, 1), (true, true));
-        assert_eq!(admits(480, 1000, 4 * MIB), (true, false));
-        assert_eq!(admits(100, 1000, 4 * MIB), (true, true));
     }
 
     /// A statement copies a value when that grows, and into its answer.

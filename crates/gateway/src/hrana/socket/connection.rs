@@ -75,7 +75,7 @@ pub(super) struct Connection {
     memory_of_texts: BTreeMap<i32, Reservation>,
     /// A pool of [`OWN_BYTES`].
     own_memory: Pool,
-    /// A request waits although the node had no room for it. No other is read before one is answered.
+    /// A request waits although the node is short of memory. No other is read before one is answered.
     lacks_memory: bool,
     working: FuturesUnordered<BoxFuture<'static, Done>>,
     /// Requests that are not answered.
@@ -277,13 +277,7 @@ impl Connection {
             Operation::Run(Ok((_, None)), _) => ENTRY_BYTES + bytes,
             _ => ENTRY_BYTES,
         };
-        // Waiting refuses no request, because it may be the end of a transaction.
-        let memory = stream.is_busy.then(|| {
-            self.keep(bytes).unwrap_or_else(|_| {
-                self.lacks_memory = bytes > TINY_BYTES_MAX;
-                self.keep_anyway(bytes)
-            })
-        });
+        let memory = stream.is_busy.then(|| self.keep_waiting(bytes));
         let stream = self.streams.get_mut(&key).expect("it is open");
         stream.queue.push_back((id, operation, memory));
         self.run_queue(key);
@@ -372,6 +366,17 @@ impl Connection {
     fn keep_anyway(&self, bytes: usize) -> Reservation {
         let Client { gateway, head, .. } = &*self.client;
         gateway.admission.keep_anyway(head, bytes)
+    }
+
+    /// Reserves the memory of a request that waits. It is never refused, because it may be the end of a transaction.
+    fn keep_waiting(&mut self, bytes: usize) -> Reservation {
+        if let Some(own) = self.own_memory.try_reserve(Holder::REQUEST, bytes) {
+            return own;
+        }
+        let shared = self.keep_shared(bytes);
+        let is_short = shared.is_err() || self.client.gateway.admission.is_crowded();
+        self.lacks_memory = is_short && bytes > TINY_BYTES_MAX;
+        shared.unwrap_or_else(|_| self.keep_anyway(bytes))
     }
 
     /// Reserves the memory of a cursor's entries.
