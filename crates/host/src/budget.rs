@@ -217,7 +217,7 @@ pools! {
     /// WebSockets and streams of clients, and the connections that relay them.
     sockets: Pool = 100_000,
     /// The memory of those sockets while they are idle.
-    idle_socket_bytes: Pool = memory / 2,
+    idle_socket_bytes: Pool = memory / 3,
     /// The large messages that subscribers have not taken yet. Beyond this the slowest are cut off.
     backlog_bytes: Pool = (memory / 8).min(256 * MIB),
     /// The threads on which compressed bodies take turns. The others are left to SQL.

@@ -86,7 +86,7 @@ impl Admission {
     pub(crate) fn enter(&self) -> Result<RequestPermit<'_>, Failure> {
         let permit = take_one(&self.budget.requests, Holder::REQUEST).ok_or_else(overloaded)?;
         self.budget
-            .admits_request()
+            .admits_request(0)
             .then_some(permit)
             .ok_or_else(crowded)
     }
@@ -230,7 +230,7 @@ impl Admission {
 
     /// Grows the share of the bound on all bodies that one body holds, so that it covers `bytes`.
     fn grow(&self, head: &Parts, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
-        if bytes > SMALL_INPUT_BYTES_MAX && !self.budget.admits_request() {
+        if bytes > SMALL_INPUT_BYTES_MAX && !self.budget.admits_request(bytes) {
             return Err(crowded());
         }
         if bytes <= UNCOUNTED_BYTES_MAX {

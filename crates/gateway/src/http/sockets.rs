@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a client should wait that got no permit.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
-/// About the memory of an idle socket of each kind, with its buffers and its task.
+/// About the memory of a socket of each kind that is in no other pool: its buffers, its task and its first waiting requests.
 const SUBSCRIBER_BYTES: usize = 16 << 10;
-const LIBSQL_BYTES: usize = 32 << 10;
+const LIBSQL_BYTES: usize = 40 << 10;
 
 /// Counts the sockets and streams of one node.
 pub(crate) struct Sockets {

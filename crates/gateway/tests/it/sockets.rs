@@ -96,7 +96,7 @@ async fn sockets_take_only_the_file_handles_that_databases_leave() {
 
 #[tokio::test]
 async fn sockets_take_only_the_memory_that_is_meant_for_them() {
-    let server = Server::leading_within(|sizes| sizes.idle_socket_bytes = 64 << 10).await;
+    let server = Server::leading_within(|sizes| sizes.idle_socket_bytes = 80 << 10).await;
     let _open = (
         connect(&server).await.unwrap(),
         connect(&server).await.unwrap(),

@@ -29,6 +29,10 @@ pub fn release_memory_with(release: fn()) {
     RELEASE.get_or_init(|| Mutex::new(release));
 }
 
+fn release() {
+    RELEASE.get().inspect(|release| (*release.lock())());
+}
+
 #[derive(Debug)]
 pub(super) struct Memory {
     limit: usize,
@@ -80,12 +84,18 @@ impl Memory {
         self.limit
     }
 
-    /// Notes memory that is taken without a reservation. After each 128th of the limit, it measures the process, and has the
-    /// allocator return what it keeps unless `wanted` bytes are free.
-    pub(super) fn note(&self, bytes: usize, wanted: usize) {
+    /// Notes memory that is taken without a reservation. After each 128th of the limit, it measures the process. If memory is short
+    /// then, idle databases begin to close. After a refusal, what the allocator keeps must not count, so it first returns that.
+    pub(super) fn note(&self, bytes: usize, was_refused: bool) {
         let step = (self.limit / 128).max(1);
-        if self.noted.fetch_add(bytes, Relaxed) % step + bytes >= step {
-            self.measure(wanted);
+        if self.noted.fetch_add(bytes, Relaxed) % step + bytes < step {
+            return;
+        }
+        if was_refused {
+            release();
+        }
+        if self.is_short() {
+            self.shortage.of_memory();
         }
     }
 
@@ -96,21 +106,16 @@ impl Memory {
 
     /// Whether no large reservation would fit.
     pub(super) fn is_short(&self) -> bool {
-        !self.measure(self.limit / 5)
-    }
-
-    /// Like [`Self::leaves`], but remembers what the process has afterwards.
-    fn measure(&self, wanted: usize) -> bool {
-        let fits = self.leaves(wanted);
+        let is_short = !self.leaves(self.limit / 5);
         self.measured.store(self.resident_bytes(), Relaxed);
-        fits
+        is_short
     }
 
     /// Whether so many bytes are free, if need be after the allocator has returned what it keeps.
     fn leaves(&self, bytes: usize) -> bool {
         let fits = || self.taken().saturating_add(bytes) <= self.limit;
         fits() || {
-            RELEASE.get().inspect(|release| (*release.lock())());
+            release();
             fits()
         }
     }
