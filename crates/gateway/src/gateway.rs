@@ -298,7 +298,7 @@ impl Gateway {
             caller.check_token()?;
             let _token_permit =
                 TokenPermit::take(&caller.who, self.admission.limits().token_requests_max)?;
-            let _permit = self.admission.enter()?;
+            let _permit = self.admission.enter(head)?;
             if caller.template().is_some() {
                 on_first_use(self, caller, head).await?;
             }

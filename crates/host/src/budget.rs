@@ -109,6 +109,8 @@ pools! {
     body_bytes: Pool, fair = (memory / 8).min(512 * MIB),
     /// What those bodies are parsed into.
     parsed_bytes: Pool, fair = (memory / 4).min(2 * GIB),
+    /// Requests and bodies for which the process has no room. So a flood cannot keep out the databases that ask little.
+    spare_bytes: Pool, fair = memory / 128,
     /// The large messages that WebSockets are reading. They count among the bodies once they are parsed.
     message_bytes: WaitingPool = (memory / 16).min(512 * MIB),
     /// What libSQL's WebSockets keep between their requests: stored texts, streams, and small requests that wait.

@@ -30,6 +30,8 @@ const UNIT_BYTES: usize = 1024;
 const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 /// A client may send this much before an answer, even while a crowd has nearly filled the memory.
 pub(crate) const SMALL_INPUT_BYTES_MAX: usize = 4096;
+/// What a request takes of the spare memory, besides its body.
+const SPARE_REQUEST_BYTES: usize = 32 << 10;
 /// The memory of a parsed parameter, besides its text.
 const VALUE_BYTES: usize = 48;
 /// How much of an oversized body is read and discarded. A client that does not read while it sends would otherwise miss
@@ -82,13 +84,18 @@ impl Admission {
         &self.limits
     }
 
-    /// Takes the permit for one request. Dropping it releases it.
-    pub(crate) fn enter(&self) -> Result<RequestPermit<'_>, Failure> {
+    /// Takes the permit for one request, and spare memory if the process has no other for it. Dropping them releases them.
+    pub(crate) fn enter(&self, head: &Parts) -> Result<(RequestPermit<'_>, BodyPermit), Failure> {
         let permit = take_one(&self.budget.requests, Holder::REQUEST).ok_or_else(overloaded)?;
-        self.budget
-            .admits_request(0)
-            .then_some(permit)
-            .ok_or_else(crowded)
+        let spare = (!self.budget.admits_request(0)).then(|| self.spare(head, SPARE_REQUEST_BYTES));
+        Ok((permit, spare.transpose()?))
+    }
+
+    /// Reserves memory for a request that the process has no room for. The databases that flood the node are refused first.
+    #[cold]
+    fn spare(&self, head: &Parts, bytes: usize) -> Result<Reservation, Failure> {
+        let spare = self.budget.spare_bytes.try_reserve(holder(head), bytes);
+        spare.ok_or_else(crowded)
     }
 
     /// Takes the further permit that a long poll needs. Long polls leave half of the places to other requests.
@@ -231,11 +238,15 @@ impl Admission {
     /// Grows the share of the bound on all bodies that one body holds, so that it covers `bytes`.
     fn grow(&self, head: &Parts, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
         if bytes > SMALL_INPUT_BYTES_MAX && !self.budget.admits_request(bytes) {
-            return Err(crowded());
+            *counted = None;
+            *counted = Some(self.spare(head, bytes)?);
+            return Ok(());
         }
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(());
         }
+        // A body that has had spare memory goes back among the others.
+        counted.take_if(|held| !held.is_of(&self.budget.body_bytes));
         let empty = || Reservation::empty(self.budget.body_bytes.clone(), holder(head));
         let held = counted.get_or_insert_with(empty);
         let more = bytes

@@ -143,6 +143,10 @@ impl<P: Borrow<Pool>> Reservation<P> {
         self.pool.borrow()
     }
 
+    pub fn is_of(&self, pool: &Pool) -> bool {
+        Arc::ptr_eq(&self.pool().0, &pool.0)
+    }
+
     pub fn holder(&self) -> Holder {
         self.holder
     }
