@@ -275,7 +275,7 @@ impl Connection {
         };
         let bytes = match &operation {
             Operation::Run(Ok((_, None)), _) => ENTRY_BYTES + bytes,
-            _ => ENTRY_BYTES,
+            Operation::Run(..) | Operation::Fetch(..) | Operation::CloseCursor(_) => ENTRY_BYTES,
         };
         let memory = stream.is_busy.then(|| self.keep_waiting(bytes));
         let stream = self.streams.get_mut(&key).expect("it is open");
