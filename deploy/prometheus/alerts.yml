@@ -42,6 +42,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not heard the cluster settings for {{ $value | humanizeDuration }}, and may accept revoked tokens"
 
+      - alert: TidemarkClockWrong
+        expr: |
+          abs(tidemark_clock_offset_seconds) > 1
+          or tidemark_clock_in_doubt == 1
+          or abs(tidemark_clock_time_seconds - timestamp(tidemark_clock_time_seconds)) > 30
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "the clock of {{ $labels.instance }} disagrees with others: reads and restores by time may be refused"
+
       - alert: TidemarkLeaderChanges
         expr: changes(tidemark_log_term[15m]) > 3
         labels: {severity: ticket}

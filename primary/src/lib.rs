@@ -13,6 +13,7 @@
 //! - `state_machine` passes the committed log to the databases.
 //! - `replica_record` is what the catalogue keeps of a replica.
 //! - `databases` opens, closes, removes, installs and repairs the copies.
+//! - `clock_file` keeps the voter's time across a restart.
 //! - `leader_tracker` knows which node leads.
 //! - `pipeline` is the path of a write, and of an interactive transaction.
 
@@ -21,6 +22,7 @@
 mod calls;
 mod catalogue;
 mod cells;
+mod clock_file;
 mod compat;
 mod config;
 mod databases;

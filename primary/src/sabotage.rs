@@ -25,6 +25,12 @@ pub(crate) fn ignores_lease() -> bool {
     false
 }
 
+/// A voter believes its own wall clock.
+pub(crate) fn believes_wall_clock() -> bool {
+    fail_point!("sabotage::clock", |_| true);
+    false
+}
+
 /// A branch gets its name first, as in the second 0.1.0, and its content does not come.
 pub(crate) fn holds_back_content() -> bool {
     fail_point!("primary::before_fill", |_| true);

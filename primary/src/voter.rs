@@ -28,7 +28,7 @@ use tidemark_consensus::{
 };
 use tidemark_directory::Directory;
 use tidemark_host::data_directory::DATABASES;
-use tidemark_host::{Environment, Tasks};
+use tidemark_host::{Environment, SteadyClock, Tasks};
 use tidemark_moves::Moves;
 use tidemark_protocol::LocalId;
 use tidemark_replication::{Shipper, ShipperConfig};
@@ -100,9 +100,13 @@ impl Primary {
 
     async fn assemble(
         config: Arc<PrimaryConfig>,
-        environment: Environment,
+        mut environment: Environment,
         registry: &mut Registry,
     ) -> Result<Self, PrimaryError> {
+        let clock = crate::clock_file::load(&config.directory, Arc::clone(&environment.clock));
+        if !crate::sabotage::believes_wall_clock() {
+            environment.clock = clock.clone();
+        }
         let context = PipelineContext::new(&config, environment.clone(), Metrics::new(registry));
         let root = config.directory.join(DATABASES);
         let databases =
@@ -185,6 +189,7 @@ impl Primary {
         let membership = Membership::new(
             Arc::clone(&config),
             &environment,
+            Arc::clone(&clock),
             Arc::clone(&catalogue),
             votes,
         );
@@ -196,6 +201,7 @@ impl Primary {
         let history = Arc::new(PastStates {
             config: Arc::clone(&config),
             consensus: consensus.clone(),
+            clock,
             rpc,
             databases: Arc::clone(&databases),
             catalogue: Arc::clone(&catalogue),
@@ -238,6 +244,22 @@ impl Primary {
     /// Returns what this node knows of the cells, which it shares with its gateway.
     pub fn directory(&self) -> Arc<Directory> {
         Arc::clone(&self.catalogue.directory)
+    }
+
+    /// Returns the clock that keeps the cell's time, which this voter shares with its gateway.
+    pub fn clock(&self) -> Arc<SteadyClock> {
+        Arc::clone(&self.history.clock)
+    }
+
+    /// Removes expired history now. A simulation is too short to wait for the hourly sweep.
+    pub fn sweep_history(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(archive) = &self.history.archive {
+                archive
+                    .sweep_older(&*self.history, self.config.history)
+                    .await;
+            }
+        })
     }
 
     /// Returns the history from which this voter replays changes.

@@ -25,6 +25,7 @@ pub use self::origin::Origin;
 pub use self::reader::{CatalogueReader, CatalogueReading};
 use crate::attributes::Attributes;
 use crate::bookmark::BookmarkKey;
+use crate::clock::ClockStep;
 use crate::embedded::Generations;
 use crate::error::Failure;
 use crate::id::{ClusterId, DatabaseId, Incarnation, LocalId, NodeId, Region};
@@ -106,6 +107,8 @@ pub const ATTRIBUTES: &str = "attributes/";
 pub const ERASURES: &str = "erasures";
 /// What the key of a setting begins with that has the region of a member; the rest is the member's incarnation.
 pub const REGION: &str = "region/";
+/// The prefix of the keys of the settings that each have a [`ClockStep`] as JSON.
+pub const CLOCK_STEP: &str = "clock_step/";
 /// Setting: the number of this cell, as an integer. A cluster of one cell has none.
 pub const OWN_CELL: &str = "cell";
 /// What the key of a setting begins with that has a [`CellEntry`](crate::placement::CellEntry) as JSON; the rest is its number.
@@ -214,6 +217,7 @@ struct Rest {
     regions: BTreeMap<Incarnation, Region>,
     changes: Option<u64>,
     erasures: u64,
+    clock_steps: Vec<ClockStep>,
     cells: Option<Arc<Cells>>,
     /// By identifier: when they expire.
     revoked: BTreeMap<String, Option<u64>>,
@@ -470,6 +474,11 @@ impl Catalogue {
     /// The region of the cell's first leader.
     pub fn primary_region(&self) -> &Region {
         &self.rest.primary_region
+    }
+
+    /// Returns the steps that the time of the cell's leaders has made.
+    pub fn clock_steps(&self) -> &[ClockStep] {
+        &self.rest.clock_steps
     }
 
     /// Whether the signed token of this identifier was called back.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::clock::ClockReading;
 use crate::id::{Incarnation, NodeId, Region, Term};
 
 /// Where a node of the cell tells of itself.
@@ -122,6 +123,9 @@ pub struct CellIntroduction {
     /// The room on its disk. Versions before 0.3.0 do not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room: Option<VoterRoom>,
+    /// Its clocks. Versions before 0.4.0 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock: Option<ClockReading>,
 }
 
 /// How many bytes of its disk a voter can give to writes.

@@ -9,6 +9,16 @@ use std::io;
 pub trait Clock: Send + Sync + 'static {
     /// Milliseconds since 1970-01-01T00:00:00Z.
     fn unix_ms(&self) -> u64;
+
+    /// Returns milliseconds since some fixed instant, by a clock that nobody can set. The default suits a wall time that never jumps.
+    fn monotonic_ms(&self) -> u64 {
+        self.unix_ms()
+    }
+
+    /// Returns the time by which data expires. It lags behind [`Clock::unix_ms`] while that may be ahead.
+    fn expiry_ms(&self) -> u64 {
+        self.unix_ms()
+    }
 }
 
 /// Randomness for identifiers and keys.

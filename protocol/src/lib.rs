@@ -11,6 +11,7 @@ pub mod bookmark;
 pub mod catalogue;
 pub mod cell;
 pub mod changes;
+pub mod clock;
 pub mod cluster;
 pub mod connection_state;
 pub mod contract;

@@ -38,6 +38,7 @@ mod salvage;
 mod schema;
 pub mod segment;
 mod timeline;
+mod wrong_times;
 
 pub use block::Point;
 pub use block_reader::BlockReader;
@@ -55,6 +56,7 @@ pub use restore_test::{RestoreTest, Target};
 pub use salvage::{Salvage, Salvaged, TornEnd};
 pub use segment::{Appender, Start};
 pub use timeline::Commit;
+pub use wrong_times::RecordedTimes;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 

@@ -30,7 +30,7 @@ impl Cluster {
     /// Answers as the home. Its own catalogue has the deletions from before the cluster had cells.
     pub(crate) async fn was_deleted_anywhere(&self, name: &str) -> Result<bool, Failure> {
         let registry = self.registry();
-        Ok(registry.was_deleted(name, self.clock.unix_ms()).await?
+        Ok(registry.was_deleted(name, self.clock.expiry_ms()).await?
             || self.was_deleted_here(name).await?)
     }
 
@@ -40,7 +40,7 @@ impl Cluster {
             rows.map(|rows| !rows.is_empty())
         };
         let history_ms = u64::try_from(self.config.history.as_millis()).unwrap_or(u64::MAX);
-        let horizon_ms = integer(self.clock.unix_ms().saturating_sub(history_ms));
+        let horizon_ms = integer(self.clock.expiry_ms().saturating_sub(history_ms));
         // The first deletion creates the table.
         let has_table = statement("SELECT 1 FROM sqlite_schema WHERE name = 'deletions'", []);
         let has_name = "SELECT 1 FROM deletions WHERE deleted_ms > ? AND name = ? LIMIT 1";

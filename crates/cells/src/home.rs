@@ -70,7 +70,7 @@ impl Cluster {
             } => {
                 fail_point!("cells::before_notices");
                 registry
-                    .take(term, sender, &notices, &answers, (now_ms, history_ms))
+                    .take(term, sender, &notices, &answers, (&*self.clock, history_ms))
                     .await?;
                 fail_point!("cells::after_notices");
                 json!(null)

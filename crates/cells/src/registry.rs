@@ -11,6 +11,7 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::env::Clock;
 use tidemark_protocol::node::ListDatabases;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
@@ -168,14 +169,15 @@ impl Registry<'_> {
         (cell, epoch): (CellId, Epoch),
         notices: &[Notice],
         answers: &[AnswerRow],
-        (now_ms, history_ms): (u64, u64),
+        (clock, history_ms): (&dyn Clock, u64),
     ) -> Result<(), Failure> {
+        let now_ms = clock.unix_ms();
         let forget_ms = integer(history_ms.saturating_add(now_ms + MARGIN_MS));
         let params = [json(&notices), cell.0.into(), epoch.0.into(), forget_ms];
         let mut statements = vec![statement(TAKE_NOTICES, params)];
         if notices.iter().any(|it| it.state != NameState::Named) {
             statements.push(statement(TAKE_GENERATIONS, [json(&notices)]));
-            statements.push(statement(FORGET, [integer(now_ms)]));
+            statements.push(statement(FORGET, [integer(clock.expiry_ms())]));
         }
         statements.extend(answers::adopt(answers, now_ms));
         self.write(term, statements).await

@@ -131,7 +131,7 @@ impl Operations {
         if !forget_history {
             let kept_ms = u64::try_from(cluster.config.history.as_millis()).unwrap_or(u64::MAX);
             let mut gone = cluster.cell.deletions().await?;
-            gone.retain(|it| it.deleted_ms.saturating_add(kept_ms) > cluster.clock.unix_ms());
+            gone.retain(|it| it.deleted_ms.saturating_add(kept_ms) > cluster.clock.expiry_ms());
             let names = some_of(gone.iter().map(|it| it.entry.final_name()));
             obstacles.extend(names.map(|it| {
                 format!("it has history of {it}: wait until that is older than --history, or give it up with --forget-history")

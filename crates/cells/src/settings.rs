@@ -129,7 +129,7 @@ impl Cluster {
     fn counts(&self, token: &RevokedToken) -> bool {
         token
             .expires
-            .is_none_or(|at| at > self.clock.unix_ms() / 1000)
+            .is_none_or(|at| at > self.clock.expiry_ms() / 1000)
     }
 
     /// Reports this cell's voters if the list has others, and then pauses.

@@ -24,6 +24,8 @@ pub const APPLIED: &str = "applied";
 pub const MANIFEST: &str = "chain";
 /// A voter's history.
 pub const ARCHIVE: &str = "archive";
+/// A voter's time when it last ran.
+pub const CLOCK: &str = "clock";
 /// Holds disk space for a voter.
 pub const RESERVE: &str = "reserve";
 /// The files of imports, exports and large changes.
@@ -50,8 +52,8 @@ pub fn is_own(folder: &str, name: &str) -> bool {
     match folder {
         "" => {
             let shared = [
-                IDENTITY, LOCK, LISTEN, DATABASES, LOG, APPLIED, MANIFEST, ARCHIVE, RESERVE, SPOOL,
-                SET_ASIDE,
+                IDENTITY, LOCK, LISTEN, DATABASES, LOG, APPLIED, MANIFEST, ARCHIVE, CLOCK, RESERVE,
+                SPOOL, SET_ASIDE,
             ];
             shared.contains(&name) || is_among(OTHERS)
         }

@@ -8,6 +8,7 @@
 //! | long work that no client waits for | [`Background`] |
 //! | a task that runs as long as the node | [`Tasks`] |
 //! | the time that a request has left | [`Deadline`] |
+//! | a time of day that does not jump with the machine's | [`SteadyClock`] |
 //! | pauses between tries | [`Backoff`] |
 //! | a file | [`DiskPath`], whose [`replace`](DiskPath::replace) survives a crash |
 //! | a bound of the whole node | [`budget`] |
@@ -32,6 +33,7 @@ mod meter;
 mod metrics;
 pub mod os;
 mod processor;
+mod steady_clock;
 mod strand;
 mod system;
 mod tasks;
@@ -52,6 +54,7 @@ pub use files::{if_there, is_disk_broken};
 pub use meter::{Measurement, Meter};
 pub use metrics::Scrape;
 pub use processor::ProcessorUse;
+pub use steady_clock::{ClockSample, ClockState, LastRun, SteadyClock};
 pub use strand::{PostError, Strand};
 pub use system::{SystemClock, SystemRandom};
 pub use tasks::{TaskFailure, Tasks, panic_text};

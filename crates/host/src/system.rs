@@ -15,6 +15,10 @@ impl Clock for SystemClock {
         let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
+
+    fn monotonic_ms(&self) -> u64 {
+        u64::try_from(crate::os::time_since_boot().as_millis()).unwrap_or(u64::MAX)
+    }
 }
 
 #[derive(Debug)]

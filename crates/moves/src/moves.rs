@@ -243,8 +243,11 @@ impl Leader {
     async fn expire(&self) -> Result<(), Failure> {
         let exists = statement("SELECT 1 FROM sqlite_schema WHERE name = 'deletions'", []);
         let tables = self.voter.read(LocalId::CATALOGUE, exists).await?;
-        self.write(statements::expire(!tables.is_empty(), self.now_ms()))
-            .await
+        self.write(statements::expire(
+            !tables.is_empty(),
+            self.environment.clock.expiry_ms(),
+        ))
+        .await
     }
 
     /// Takes the step that the row of an attempt calls for, until it calls for none.

@@ -24,7 +24,8 @@ use tidemark_cells::Voter;
 use tidemark_directory::Directory;
 use tidemark_history::{Archive, HistoryError, PastState, Peer, RemoteState};
 use tidemark_host::{Deadline, timestamp};
-use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery};
+use tidemark_protocol::clock::TOLERANCE_MS;
+use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery, Moment};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Position,
@@ -37,6 +38,18 @@ use self::remote::{PAST_PATH, Question, StateElsewhere};
 pub use self::stays::{Arrival, End, Stay};
 use self::stays::{Before, Records};
 
+/// This time names the newest state, whatever the clocks have said.
+pub const NEWEST_MS: u64 = u64::MAX;
+
+/// Reports that a wrong clock hides which state of a database was the newest at a time.
+pub fn doubtful_time(database: DatabaseId, time_ms: u64) -> Failure {
+    Failure::bad_request(format!(
+        "the state of database {database} at {} cannot be told, because the leader's clock was wrong when transactions near that \
+         time were recorded: name the state by its bookmark, which `tidemark db history` lists",
+        timestamp(time_ms)
+    ))
+}
+
 /// What one voter's history answers, for itself and for other cells.
 #[async_trait]
 pub trait CellHistory: Send + Sync + 'static {
@@ -48,6 +61,9 @@ pub trait CellHistory: Send + Sync + 'static {
 
     /// Returns its archive. Fails if it keeps no history.
     fn archive(&self) -> Result<&std::sync::Arc<Archive>, Failure>;
+
+    /// Returns the time of a moment that is a time or an age. The present and the future are [`NEWEST_MS`].
+    fn time_of(&self, moment: Moment) -> Result<u64, Failure>;
 
     /// Returns the other members of its cell.
     fn members(&self) -> Vec<Peer>;
@@ -151,7 +167,7 @@ impl<'h> Search<'h> {
     ) -> Result<FoundState, Failure> {
         let mut stay = self.present(entry).await?;
         let mut last = stay.clone();
-        while time_ms < stay.began_ms() {
+        while self.is_before(time_ms, &stay)? {
             stay = match self.before(&stay).await? {
                 Before::Stay(earlier) => earlier,
                 Before::Lost(failure) => return Err(failure),
@@ -176,6 +192,15 @@ impl<'h> Search<'h> {
             }
         };
         self.locate(last, stay.within(position)).await
+    }
+
+    /// Whether a time is before the beginning of a stay. That cannot be told if the stay seems to begin in the future.
+    fn is_before(&self, time_ms: u64, stay: &Stay) -> Result<bool, Failure> {
+        let began_ms = stay.began_ms();
+        if time_ms < began_ms && began_ms > self.history.archive()?.now_ms() + TOLERANCE_MS {
+            return Err(doubtful_time(stay.uuid, time_ms));
+        }
+        Ok(time_ms < began_ms)
     }
 
     /// Finds the state of a bookmark, which may be of a former UUID.

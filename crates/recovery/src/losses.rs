@@ -13,9 +13,14 @@
 //!
 //! No source can show that a later write never existed. A source that is merely old gives an old state without a loss.
 
+use std::convert::Infallible;
+
+use tidemark_archive::RecordedTimes;
 use tidemark_engine::genesis_position;
 use tidemark_history::backup::BatchGap;
+use tidemark_host::SystemClock;
 use tidemark_protocol::catalogue::Fate;
+use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::{Catalogue, Epoch, LocalId, Position, Seq, StateChecksum};
 
 use super::evidence::{Age, DatabaseLogs, Evidence, Goal, age, begins_with, text, timestamp};
@@ -87,6 +92,7 @@ impl Remains<'_> {
         let certain = self.certain_loss(found);
         let mut losses = Vec::from_iter(certain.or_else(|| self.cut_off_writes(found)));
         losses.extend(self.forks(found));
+        losses.extend(self.doubtful_time(found));
         if !found.is_certain {
             let damage = self.unexcused_damage(&found.evidence).into_iter();
             losses.extend(damage.map(|damage| format!("later writes may be lost: {damage}")));
@@ -105,6 +111,33 @@ impl Remains<'_> {
             }
         }
         losses
+    }
+
+    /// Returns a sentence if a wrong clock may have put a transaction on the wrong side of the wanted time.
+    pub(crate) fn doubtful_time(&self, found: &Found<'_>) -> Option<String> {
+        let Goal::Time(time_ms) = found.goal else {
+            return None;
+        };
+        let catalogues = self.sources.iter().filter_map(|it| it.catalogue.as_ref());
+        let steps = Vec::from_iter(catalogues.flat_map(Catalogue::clock_steps).copied());
+        let is_doubtful = found.evidence.histories.iter().any(|(_, history)| {
+            let times = RecordedTimes {
+                first_ms: history.starts.first().map_or(0, |it| it.clock_ms),
+                block_ends_ms: history.blocks.iter().map(|it| it.header.clock_ms).collect(),
+                read_block: |index: usize| {
+                    let block = &history.blocks[index];
+                    let times = block
+                        .open()
+                        .map(|it| Vec::from_iter(it.points().iter().map(|it| it.clock_ms)));
+                    // A damaged block is reported by itself.
+                    Ok::<_, Infallible>(times.unwrap_or_else(|_| vec![block.header.clock_ms]))
+                },
+            };
+            times.are_doubtful_at(time_ms, &steps, SystemClock.unix_ms()) == Ok(true)
+        });
+        let text = "its state at that time cannot be told, because the leader's clock was wrong then, or this machine's is now: \
+                    give --at a bookmark, or leave it out for the newest state";
+        is_doubtful.then(|| text.to_owned())
     }
 
     /// A sentence on the writes that are known to be missing, or on why no source can tell.

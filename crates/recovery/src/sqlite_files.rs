@@ -122,7 +122,9 @@ fn resolve(
     if let Ok(database) = name.parse() {
         return Ok((database, Vec::new()));
     }
-    let loss = remains.certain_loss(names);
+    let loss = remains
+        .certain_loss(names)
+        .or_else(|| remains.doubtful_time(names));
     let loss = loss.map(|loss| format!("the catalogue, which has the names: {loss}"));
     let database = catalogue.and_then(|catalogue| Some(catalogue.find(name)?.uuid));
     let database = database.with_context(|| match (&loss, names.earliest()) {

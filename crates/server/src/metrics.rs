@@ -1,4 +1,4 @@
-//! The metrics that no part of a node owns: its budget and resources, the engine's cache hits and misses, and dropped log lines.
+//! The metrics that no part of a node owns: its clock, budget and resources, the engine's cache hits and misses, and dropped log lines.
 
 use std::fmt::Error;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidemark_engine::cache_figures;
 use tidemark_host::budget::Budget;
-use tidemark_host::{DiskPath, Scrape, os};
+use tidemark_host::{DiskPath, Scrape, SteadyClock, os};
+use tidemark_protocol::env::Clock as _;
 
 use crate::logging;
 
@@ -34,6 +35,27 @@ impl Collector for ProcessCollector {
         out.counter("engine_page_cache_misses", help, caches.page_misses)?;
         let help = "Log lines that were not written, as too many waited for whoever reads them";
         out.counter("dropped_log_lines", help, logging::dropped_lines())
+    }
+}
+
+/// Reports a node's time, and how well the wall clocks agree with it.
+#[derive(Debug)]
+pub(crate) struct ClockCollector(pub(crate) Arc<SteadyClock>);
+
+impl Collector for ClockCollector {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
+        let (mut out, clock) = (Scrape::new(encoder, "tidemark_clock"), &self.0);
+        let help = "The node's time, in seconds since 1970";
+        out.gauge("time_seconds", help, clock.unix_ms() / 1000)?;
+        let help = "How far the machine's wall clock is ahead of the node's time";
+        out.float(
+            "offset_seconds",
+            help,
+            clock.wall_ahead_ms() as f64 / 1000.0,
+        )?;
+        let help =
+            "1 while the node's time is in doubt, because wall clocks have jumped or disagree";
+        out.gauge("in_doubt", help, clock.is_in_doubt().into())
     }
 }
 

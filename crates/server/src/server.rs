@@ -12,7 +12,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use tidemark_gateway::{AuditTrail, Dispatch, GatewayConfig, ServeConfig, Spool};
 use tidemark_history::backup::BackupStore;
-use tidemark_host::{DiskPath, Environment};
+use tidemark_host::{DiskPath, Environment, LastRun, SteadyClock};
 use tidemark_net::Listen;
 use tidemark_primary::{Join, Primary, PrimaryConfig, Voter};
 use tidemark_protocol::Node;
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, Copies, JurisdictionStore, NodeCertificates, StreamCompression};
 use crate::data_directory::Identity;
-use crate::metrics::{ProcessCollector, ResourceCollector};
+use crate::metrics::{ClockCollector, ProcessCollector, ResourceCollector};
 use crate::secrets::Secrets;
 
 /// The folder of the audit trail, in the data directory.
@@ -56,6 +56,7 @@ pub struct Setup<'a> {
 #[debug("Server {{ .. }}")]
 pub struct Server {
     node: RunningNode,
+    clock: Arc<SteadyClock>,
     router: Dispatch,
     bounds: ServeConfig,
 }
@@ -73,28 +74,37 @@ impl Server {
         Box::pin(async move {
             let mut registry = Registry::default();
             let environment = setup.environment.clone();
-            let (node, router) = match setup.identity.role {
+            let (node, clock, router) = match setup.identity.role {
                 Role::Primary => {
                     let primary =
                         Primary::start(setup.primary_config()?, environment, &mut registry);
                     let primary = primary.await.context("start the primary")?;
+                    let clock = primary.clock();
                     let router = setup.router(
                         primary.clone(),
                         Some(primary.past()),
                         primary.directory(),
+                        &clock,
                         registry,
                     )?;
                     let router = router.merge(primary.routes());
-                    (RunningNode::Primary(primary), router)
+                    (RunningNode::Primary(primary), clock, router)
                 }
                 Role::Replica => {
                     let replica =
                         Replica::start(setup.replica_config()?, environment, &mut registry);
                     let replica = replica.await.context("start the replica")?;
-                    let router =
-                        setup.router(replica.clone(), None, replica.directory(), registry)?;
+                    let machine = Arc::clone(&setup.environment.clock);
+                    let clock = Arc::new(SteadyClock::new(machine, LastRun::None));
+                    let router = setup.router(
+                        replica.clone(),
+                        None,
+                        replica.directory(),
+                        &clock,
+                        registry,
+                    )?;
                     let router = setup.with_children(router, &replica);
-                    (RunningNode::Replica(replica), router)
+                    (RunningNode::Replica(replica), clock, router)
                 }
             };
             let bounds = ServeConfig {
@@ -104,6 +114,7 @@ impl Server {
             };
             Ok(Self {
                 node,
+                clock,
                 router,
                 bounds,
             })
@@ -141,7 +152,10 @@ impl Server {
             close.cancel();
             std::future::pending::<()>().await;
         };
+        // A voter compares its clock with those of the other voters.
+        let is_replica = matches!(self.node, RunningNode::Replica(_));
         tokio::select! {
+            () = self.clock.follow_machine(), if is_replica => unreachable!("it runs for ever"),
             () = tidemark_gateway::serve(listener, self.router, close.clone(), self.bounds) => {}
             () = retire => unreachable!("pending for ever"),
             error = self.node.failed() => return Err(error),
@@ -280,9 +294,14 @@ impl Setup<'_> {
         node: Arc<impl Node + tidemark_watch::Copies>,
         past: Option<Arc<dyn Past>>,
         directory: Arc<tidemark_directory::Directory>,
+        clock: &Arc<SteadyClock>,
         mut registry: Registry,
     ) -> anyhow::Result<Dispatch> {
-        let (config, environment) = (self.config, &self.environment);
+        let config = self.config;
+        let environment = &Environment {
+            clock: clock.clone(),
+            ..self.environment.clone()
+        };
         let identity = tidemark_gateway::Identity {
             node: self.identity.node,
             region: config.region.clone(),
@@ -299,6 +318,7 @@ impl Setup<'_> {
             ]),
         );
         registry.register_collector(Box::new(ProcessCollector));
+        registry.register_collector(Box::new(ClockCollector(Arc::clone(clock))));
         let resources = ResourceCollector::new(
             Arc::clone(&environment.budget),
             self.data(),

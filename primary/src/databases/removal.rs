@@ -65,7 +65,11 @@ impl Databases {
         };
         let (begun, table) = handle.last_requests();
         let context = &self.context;
-        let since_ms = context.environment.clock.unix_ms().saturating_sub(KEPT_MS);
+        let since_ms = context
+            .environment
+            .clock
+            .expiry_ms()
+            .saturating_sub(KEPT_MS);
         let read = self.on_thread(move || {
             let begun = BTreeSet::from_iter(begun);
             let mut writes = Vec::from_iter(begun.iter().copied());

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tidemark_archive::{ArchiveError, History, State};
 use tidemark_consensus::{Consensus, RpcServer};
 use tidemark_history::{Archive, Gap, HistoryError, PastPages, PastState};
-use tidemark_host::Deadline;
+use tidemark_host::{Deadline, SteadyClock};
 use tidemark_moves::past::{CellHistory as _, FoundState, Search};
 use tidemark_protocol::catalogue::Deletion;
 use tidemark_protocol::contract::LONG_WORK_MAX;
@@ -139,6 +139,7 @@ pub(crate) fn present_not_kept(archive: &Archive) -> Failure {
 pub(crate) struct PastStates {
     pub(crate) config: Arc<PrimaryConfig>,
     pub(crate) consensus: Consensus,
+    pub(crate) clock: Arc<SteadyClock>,
     pub(crate) rpc: Arc<RpcServer>,
     pub(crate) databases: Arc<Databases>,
     pub(crate) catalogue: Arc<CatalogueView>,
@@ -179,10 +180,7 @@ impl PastStates {
     ) -> Result<FoundState, Failure> {
         let entry = entry_of(catalogue, handle)?;
         match past {
-            Moment::Time(_) | Moment::Ago(_) => {
-                let time_ms = past.time_ms(self.archive()?.now_ms()).expect("a time");
-                search.at_time(entry, time_ms).await
-            }
+            Moment::Time(_) | Moment::Ago(_) => search.at_time(entry, self.time_of(past)?).await,
             Moment::Short(short) => {
                 let present = self.present(catalogue, handle, search).await?;
                 match ShortBookmark::from(present.position) {

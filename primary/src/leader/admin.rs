@@ -173,7 +173,8 @@ impl Leader<'_> {
             return Err(Failure::bad_request(text));
         }
         let length = Value::Integer(i64::try_from(REVOKED.len()).expect("a few bytes"));
-        let forget = statement(FORGET_EXPIRED, [length, text(REVOKED), integer(now)]);
+        let expired = integer(self.context.environment.clock.expiry_ms() / 1000);
+        let forget = statement(FORGET_EXPIRED, [length, text(REVOKED), expired]);
         let key = text(format!("{REVOKED}{}", token.id));
         let revoke = statement(REVOKE, [key, integer(token.expires.unwrap_or(0))]);
         self.write_catalogue(vec![forget, revoke], None).await?;

@@ -33,6 +33,7 @@ impl LeaderResources {
 
     /// Begins to serve in `term`, unless this node is stopping or its cell was replaced.
     pub(crate) async fn begin_term(&self, term: Term) -> Result<(), PrimaryError> {
+        self.membership.prepare_clock_to_lead().await;
         let resources = self;
         Leader { resources, term }.prepare().await?;
         self.tracker.serving.send_if_modified(|serving| {

@@ -220,6 +220,7 @@ mod tests {
             backup: None,
             knows_cells: true,
             room: None,
+            clock: None,
         }
     }
 

@@ -26,6 +26,7 @@ impl Membership {
         if self.votes() {
             return Ok(());
         }
+        self.learn_time_from(&join.url).await;
         let request = JoinRequest {
             node: self.config.node,
             incarnation: self.config.incarnation,

@@ -18,6 +18,7 @@
 mod bootstrap;
 mod cells;
 mod changes;
+mod clocks;
 mod disks;
 mod join;
 mod jurisdictions;
@@ -35,7 +36,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use tidemark_consensus::Consensus;
-use tidemark_host::{Environment, Tasks};
+use tidemark_host::{ClockState, Environment, SteadyClock, Tasks};
 use tidemark_net::PeerClient;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::CellVoter;
@@ -61,6 +62,9 @@ pub(crate) struct Membership {
     tracker: Arc<LeaderTracker>,
     databases: Arc<Databases>,
     catalogue: Arc<CatalogueView>,
+    clock: Arc<SteadyClock>,
+    /// The state of that clock in its file. The lock is held while the file is written.
+    stored_clock: Mutex<ClockState>,
     peers: Peers,
     /// Held while the membership changes.
     change: Mutex<()>,
@@ -79,6 +83,7 @@ impl Membership {
     pub(crate) fn new(
         config: Arc<PrimaryConfig>,
         environment: &Environment,
+        clock: Arc<SteadyClock>,
         catalogue: Arc<CatalogueView>,
         votes: PeerClient,
     ) -> Arc<Self> {
@@ -89,6 +94,8 @@ impl Membership {
             tracker: Arc::clone(&catalogue.tracker),
             databases: Arc::clone(&catalogue.databases),
             catalogue,
+            clock,
+            stored_clock: Mutex::default(),
             change: Mutex::default(),
             probed: parking_lot::Mutex::default(),
             placement: RwLock::default(),
@@ -126,6 +133,7 @@ impl Membership {
         tasks.spawn("watch the members' regions", this().watch_regions());
         tasks.spawn("lead in the wanted region", this().follow_lead_in());
         tasks.spawn("watch the voters' disks", this().watch_disks());
+        tasks.spawn("keep the time on record", this().keep_clock_on_record());
         let this = this();
         tasks.spawn("enter the cell and watch for removal", async move {
             let entered = match &this.config.join {

@@ -1,4 +1,4 @@
-//! What the members know of each other: their regions, where each wants the leader, and the round trips between them.
+//! What the members know of each other: their regions and clocks, where each wants the leader, and the round trips between them.
 //!
 //! Every member regularly probes every other one. The probes share their connections with the votes, so an election finds
 //! these open. The answers stay in memory; [`super::jurisdictions`] records the regions in the catalogue.
@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidemark_consensus::MemberStatus;
 use tidemark_protocol::cell::{CellIntroduction, CellLocation, RoundTrip};
+use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::{NodeId, Region};
 use tokio::time::{Instant, timeout};
 
@@ -40,11 +41,14 @@ impl Membership {
         others.retain(|member| member.node != self.config.node);
         let is_member = |node: &NodeId| others.iter().any(|member| member.node == *node);
         self.probed.lock().retain(|node, _| is_member(node));
-        let asked = others
-            .iter()
-            .map(|member| timeout(ANSWER_WAIT, self.probe(member)));
-        let answers = join_all(asked).await.into_iter();
-        answers.filter_map(|answer| answer.ok().flatten()).collect()
+        let asked_ms = self.clock.monotonic_ms();
+        let asked = others.iter().map(|member| async move {
+            let answer = timeout(ANSWER_WAIT, self.probe(member)).await.ok()??;
+            Some((answer, self.clock.monotonic_ms()))
+        });
+        let answers = Vec::from_iter(join_all(asked).await.into_iter().flatten());
+        self.compare_clocks(asked_ms, &answers);
+        answers.into_iter().map(|(answer, _)| answer).collect()
     }
 
     async fn probe(&self, member: &MemberStatus) -> Option<CellIntroduction> {

@@ -42,6 +42,7 @@ impl Membership {
             members: self.cell_members(),
             location: Some(self.location()),
             backup: self.has_backup(self.config.node),
+            clock: Some(self.clock.reading()),
             knows_cells: true,
             room: Some(room_of(self.consensus.disk_space_for_leader())),
         }

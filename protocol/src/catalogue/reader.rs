@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{
-    BOOKMARK_KEY, CELL, CHANGES, Catalogue, CatalogueChanges, CatalogueEntry, CatalogueError,
-    EMBEDDED, ERASURES, Ends, EpochEnd, FORMER, Former, MemberEntry, ORIGIN, OWN_CELL, Origin,
-    PRIMARY_REGION, REGION, REVOKED, Rest,
+    BOOKMARK_KEY, CELL, CHANGES, CLOCK_STEP, Catalogue, CatalogueChanges, CatalogueEntry,
+    CatalogueError, EMBEDDED, ERASURES, Ends, EpochEnd, FORMER, Former, MemberEntry, ORIGIN,
+    OWN_CELL, Origin, PRIMARY_REGION, REGION, REVOKED, Rest,
 };
 use crate::bookmark::BookmarkKey;
+use crate::clock::ClockStep;
 use crate::embedded::Generations;
 use crate::id::{Incarnation, LocalId, NodeId, Region};
 use crate::placement::{CellEntry, CellId, Cells};
@@ -121,6 +122,7 @@ impl Catalogue {
             regions: BTreeMap::new(),
             changes: None,
             erasures: 0,
+            clock_steps: Vec::new(),
             cells: None,
             revoked: BTreeMap::new(),
             embedded: BTreeMap::new(),
@@ -177,6 +179,7 @@ fn rest(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<Rest, Catalog
         regions: settings.iter().filter_map(|row| region(row)).collect(),
         changes,
         erasures: find(ERASURES).and_then(number).map_or(0, u64::from),
+        clock_steps: settings.iter().filter_map(|row| clock_step(row)).collect(),
         cells: find(OWN_CELL).map(|own| cells(own, settings)).transpose()?,
         revoked,
         embedded,
@@ -211,6 +214,15 @@ fn text(value: &Value) -> Option<String> {
     match value {
         Value::Text(text) => Some(text.clone()),
         Value::Null | Value::Integer(_) | Value::Real(_) | Value::Blob(_) => None,
+    }
+}
+
+fn clock_step(setting: &[Value]) -> Option<ClockStep> {
+    match setting {
+        [Value::Text(key), Value::Text(json)] if key.starts_with(CLOCK_STEP) => {
+            serde_json::from_str(json).ok()
+        }
+        _ => None,
     }
 }
 

@@ -218,6 +218,15 @@ impl Archive {
         self.shared.coverage.lock().since_ms
     }
 
+    /// Call this when the voter finds that the time `start_ms`, with which it started, was wrong. A coverage that has begun since
+    /// then begins now.
+    pub fn correct_coverage(&self, start_ms: u64) {
+        let mut coverage = self.shared.coverage.lock();
+        if coverage.since_ms >= start_ms {
+            coverage.since_ms = self.now_ms();
+        }
+    }
+
     /// Whether no transaction is recorded, because the disk is full or has failed.
     pub fn is_paused(&self) -> bool {
         self.shared.paused.load(Ordering::Acquire)
@@ -380,6 +389,11 @@ impl Archive {
         self.environment.clock.unix_ms()
     }
 
+    /// Returns the time by which states expire.
+    pub(crate) fn expiry_ms(&self) -> u64 {
+        self.environment.clock.expiry_ms()
+    }
+
     pub(crate) fn random_bytes(&self) -> [u8; 16] {
         self.environment.random.bytes16()
     }
@@ -391,6 +405,11 @@ impl Archive {
 
     /// Returns the oldest time of which states are kept, in milliseconds since 1970.
     pub fn horizon_ms(&self) -> u64 {
+        self.expiry_ms().saturating_sub(self.retention_ms())
+    }
+
+    /// Returns the oldest time whose state a restore test demands. [`Self::horizon_ms`] may be before what is removed already.
+    pub(crate) fn tested_since_ms(&self) -> u64 {
         self.now_ms().saturating_sub(self.retention_ms())
     }
 

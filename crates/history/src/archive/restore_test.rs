@@ -291,7 +291,7 @@ impl Archive {
         let present = present.filter(|present| is_whole && present.seq != Seq::ZERO);
         let history = self.read(database, |history| Ok(Arc::new(history.clone())));
         let history = history.await?;
-        let horizon_ms = self.horizon_ms();
+        let horizon_ms = self.tested_since_ms();
         if let Some(present) = present
             && let Err(error) = history.check_newest(present)
             && self.shared.gaps.load(Ordering::Acquire) == gaps

@@ -1,4 +1,5 @@
-//! Removes history that is older than the retention period, at most an hour late.
+//! Removes history that is older than the retention period, at most an hour late. Ages count from the clock's time for expiry,
+//! which a jump of the wall clock does not advance.
 //!
 //! A sweep removes nothing of a history that failed its last test ([`super::restore_test`]), and no state that a branch
 //! needs ([`super::pins`]). Deleted databases keep their history as long as others. When the disk gets full, the sweep
@@ -57,17 +58,34 @@ impl Archive {
     }
 
     async fn sweep(&self, databases: &dyn Databases) {
-        let mut kept_for = self.retention;
-        self.sweep_older(databases, kept_for).await;
-        while kept_for > KEPT_MIN && self.is_scarce().await {
-            kept_for = (kept_for / 2).max(KEPT_MIN);
-            tracing::warn!(?kept_for, "the disk gets full: older history is removed");
-            self.sweep_older(databases, kept_for).await;
+        self.sweep_older(databases, self.retention).await;
+        // A full disk cannot wait until the time for expiry has caught up, but it takes the oldest states first.
+        let (expiry_ms, now_ms) = (self.expiry_ms(), self.now_ms());
+        let lags = Duration::from_millis(now_ms.saturating_sub(expiry_ms)) > KEPT_MIN;
+        for from_ms in [expiry_ms].into_iter().chain(lags.then_some(now_ms)) {
+            let mut kept_for = self.retention;
+            while kept_for > KEPT_MIN && self.is_scarce().await {
+                kept_for = (kept_for / 2).max(KEPT_MIN);
+                tracing::warn!(?kept_for, "the disk gets full: older history is removed");
+                self.sweep_from(databases, || from_ms, kept_for).await;
+            }
         }
     }
 
     /// Removes what is older than `kept_for` from all histories, one after the other.
     pub async fn sweep_older(&self, databases: &dyn Databases, kept_for: Duration) {
+        self.sweep_from(databases, || self.expiry_ms(), kept_for)
+            .await;
+    }
+
+    /// Removes what is more than `kept_for` before the time that `from_ms` returns.
+    async fn sweep_from(
+        &self,
+        databases: &dyn Databases,
+        from_ms: impl Fn() -> u64,
+        kept_for: Duration,
+    ) {
+        let kept_ms = u64::try_from(kept_for.as_millis()).unwrap_or(u64::MAX);
         if !self.pins.are_known().await {
             return;
         }
@@ -84,13 +102,18 @@ impl Archive {
                 let _ = self.ask(move |writer| writer.close(database)).await;
             }
             let is_cancelled = !is_listed && databases.is_cancelled_copy(database).await;
-            let kept_for = if is_cancelled {
-                Duration::ZERO
-            } else {
-                kept_for
+            let now_ms = self.now_ms();
+            let horizon_ms = match is_cancelled {
+                true => now_ms,
+                false => from_ms().saturating_sub(kept_ms),
             };
             let swept = self
-                .sweep_one(databases, database, is_listed, kept_for)
+                .sweep_one(
+                    databases,
+                    database,
+                    is_listed,
+                    Moment { now_ms, horizon_ms },
+                )
                 .await;
             if let Err(error) = swept {
                 tracing::warn!(%database, %error, "old history of a database remains");
@@ -103,17 +126,14 @@ impl Archive {
         databases: &dyn Databases,
         database: LocalId,
         is_listed: bool,
-        kept_for: Duration,
+        moment: Moment,
     ) -> Result<(), HistoryError> {
         let directory = self.directory(database);
         let scratch = self.scratch(database);
-        let retention_ms = u64::try_from(kept_for.as_millis()).unwrap_or(u64::MAX);
-        let now_ms = self.now_ms();
-        let horizon_ms = now_ms.saturating_sub(retention_ms);
         for link in self.pins.links_to(database) {
             let branch = link.database;
             if databases.has(branch)
-                && let Err(error) = self.detach_if_expired(link, horizon_ms).await
+                && let Err(error) = self.detach_if_expired(link, moment.horizon_ms).await
             {
                 tracing::warn!(%database, %branch, %error, "old history remains, because a branch needs it");
             }
@@ -127,7 +147,6 @@ impl Archive {
             // It is declared first, so it is removed after the lock is released, or else at the next start.
             let scratch = TempDir::at(scratch);
             let _alone = alone;
-            let moment = Moment { now_ms, horizon_ms };
             let swept = sweep_folder(&directory, scratch.path(), is_listed, pinned, moment);
             if !matches!(swept, Ok(None)) || !directory.exists() {
                 shared.removals.fetch_add(1, Ordering::AcqRel);

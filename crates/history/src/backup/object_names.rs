@@ -129,6 +129,19 @@ pub(super) fn missing<'r>(
     missing
 }
 
+/// Returns the name `run`, with a later time if that is needed to sort it after the runs of these batches and ends. Readers order
+/// runs by their names, and the clock may have been set back.
+pub(super) fn run_after<'a>(run: &str, stored: impl Iterator<Item = &'a str>) -> String {
+    let time_of = |name: &str| {
+        let (time, _) = name.rsplit('/').next()?.split_once('-')?;
+        u64::from_str_radix(time, 16).ok()
+    };
+    let later = stored.filter_map(|name| time_of(name)?.checked_add(1));
+    let time_ms = later.chain(time_of(run)).max().unwrap_or(0);
+    let unique = run.rsplit('-').next().unwrap_or(run);
+    format!("{time_ms:016x}-{unique}")
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::single_range_in_vec_init)] // a range is what is meant
@@ -169,5 +182,13 @@ mod tests {
         for name in ["../../x.log", "x.log/..", "/x.log", "x.sh", "x"] {
             assert_eq!(database_of(&format!("{uuid}/{name}")), None, "{name}");
         }
+    }
+
+    #[test]
+    fn a_run_sorts_after_one_whose_clock_was_ahead() {
+        let (run, earlier) = ("0000000000000020-aa", "log/0000000000000010-ff-00000003");
+        assert_eq!(run_after(run, [earlier].into_iter()), run);
+        let stored = [earlier, "ends/0000000000000090-ff-00000001-all"];
+        assert_eq!(run_after(run, stored.into_iter()), "0000000000000091-aa");
     }
 }

@@ -315,7 +315,7 @@ impl RestoreTester {
             Ok::<_, ArchiveError>(Arc::new(history))
         });
         let history = opened.await??;
-        let horizon_ms = self.archive.horizon_ms();
+        let horizon_ms = self.archive.tested_since_ms();
         for target in history.targets(horizon_ms) {
             let made = self.archive.test_restore(Arc::clone(&history), target);
             made.await??;

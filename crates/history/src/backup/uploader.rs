@@ -28,7 +28,8 @@ use tokio_util::sync::CancellationToken;
 use super::batch::{Batch, Piece};
 use super::object_names::{
     BATCHES, COMPLETE, COVERAGE_FILE, ELSEWHERE, OBJECT_BYTES_MAX, database_of, in_order, is_batch,
-    is_ends, is_image, missing, name_prefix, part_name, part_of, says_complete, split_jurisdiction,
+    is_ends, is_image, missing, name_prefix, part_name, part_of, run_after, says_complete,
+    split_jurisdiction,
 };
 use super::store::Remaining;
 use super::{BackupError, BackupStore, ends, io};
@@ -219,11 +220,14 @@ impl Uploader {
 
     /// Compares all files with the store, uploads what it lacks, and removes obsolete objects.
     pub(super) async fn pass(&mut self) -> Result<(), TaskError> {
-        let (first_batch, bytes_before) = (self.next_batch(), self.batch_bytes);
         // No later batch has anything of these, because their local files are gone.
         let erased = self.archive.erased();
         self.erased = erased.clone();
         let mut stored = self.stored().await?;
+        if (self.batches, self.rounds) == (0, 0) {
+            self.run = run_after(&self.run, stored.batches.iter().map(|(name, _)| &**name));
+        }
+        let (first_batch, bytes_before) = (self.next_batch(), self.batch_bytes);
         let databases = self.archive.histories().await?;
         if self.ahead.is_none() {
             self.ahead = Some(databases.iter().copied().collect());
@@ -359,7 +363,7 @@ impl Uploader {
             tracing::warn!("nothing is removed from the backup: its last proof failed");
             return Ok(());
         }
-        let moment = (self.archive.now_ms(), self.archive.retention_ms());
+        let moment = (self.archive.expiry_ms(), self.archive.retention_ms());
         let old = obsolete_objects(stored, here, &mut self.gone, moment);
         let Remaining { count, error } = self.remove_while_uploading(old).await?;
         let unremoved = &self.archive.upload_status().unremoved;

@@ -34,3 +34,12 @@ pub fn process_time() -> Option<Duration> {
 pub fn thread_time() -> Option<Duration> {
     clock_gettime(ClockId::ThreadCPUTime).try_into().ok()
 }
+
+/// Reads a monotonic clock that, unlike [`std::time::Instant`], goes on while the machine sleeps.
+pub fn time_since_boot() -> Duration {
+    #[cfg(target_os = "linux")]
+    let clock = ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    let clock = ClockId::Monotonic;
+    clock_gettime(clock).try_into().unwrap_or_default()
+}

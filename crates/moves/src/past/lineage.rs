@@ -84,10 +84,9 @@ impl<'h> Lineage<'h> {
                     .await?
             }
             Moment::Time(_) | Moment::Ago(_) => {
-                let now_ms = search.history.archive()?.now_ms();
-                let time_ms = moment.time_ms(now_ms).expect("a time");
+                let time_ms = search.history.time_of(moment)?;
                 let mut stay = search.present(entry).await?;
-                while time_ms < stay.began_ms() {
+                while search.is_before(time_ms, &stay)? {
                     stay = match search.before(&stay).await? {
                         Before::Stay(earlier) if earlier.uuid == entry.uuid => earlier,
                         Before::Stay(_) => return Err(self.before_undeletion()),

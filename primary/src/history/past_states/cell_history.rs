@@ -2,6 +2,7 @@
 
 use std::convert::identity;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::http::HeaderMap;
@@ -10,16 +11,48 @@ use tidemark_cells::Voter;
 use tidemark_directory::Directory;
 use tidemark_history::{Archive, Gap, HistoryError, PastState, Peer};
 use tidemark_host::{Deadline, timestamp};
-use tidemark_moves::past::{CellHistory, End, FoundState, Search, Stay};
+use tidemark_moves::past::{CellHistory, End, FoundState, NEWEST_MS, Search, Stay, doubtful_time};
 use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery};
+use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery, Moment};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, Position, Seq, ShortBookmark};
 
-use super::{FailureContext, PastStates, present_position};
+use super::{BUSY_WAIT, FailureContext, PastStates, present_position};
 
 impl PastStates {
     pub(super) fn failures_of(&self, stay: &Stay) -> Result<FailureContext, Failure> {
         Ok(self.failures(&*self.catalogue.require()?, stay.uuid))
+    }
+
+    fn check_clock(&self) -> Result<(), Failure> {
+        if !self.clock.is_in_doubt() {
+            return Ok(());
+        }
+        let text = "no time can name a state now, because the wall clocks of the cell's voters have jumped or disagree: \
+                    synchronize them and try again in two minutes, or name the state by its bookmark, which `tidemark db history` lists";
+        Err(Failure::unavailable(text).retry_after(BUSY_WAIT))
+    }
+
+    /// Fails if a wrong clock may have put a transaction of the stay on the wrong side of `time_ms`.
+    async fn check_recorded_times(
+        &self,
+        stay: &Stay,
+        time_ms: u64,
+        what: &str,
+    ) -> Result<(), Failure> {
+        self.check_clock()?;
+        // In this order, a step that is recorded meanwhile is in one of the two lists.
+        let mut steps = self.clock.unrecorded_steps(&[]);
+        steps.extend(self.catalogue.require()?.clock_steps());
+        let archive = self.archive()?;
+        let clock = Arc::clone(&self.databases.context.environment.clock);
+        let is_doubtful = archive.read(stay.id, move |it| {
+            it.is_doubtful_at(time_ms, &steps, clock.unix_ms())
+        });
+        match is_doubtful.await {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(doubtful_time(stay.uuid, time_ms)),
+            Err(error) => Err(self.failures_of(stay)?.failure(what, error)),
+        }
     }
 }
 
@@ -35,6 +68,15 @@ impl CellHistory for PastStates {
 
     fn archive(&self) -> Result<&Arc<Archive>, Failure> {
         PastStates::archive(self)
+    }
+
+    fn time_of(&self, moment: Moment) -> Result<u64, Failure> {
+        let now_ms = self.archive()?.now_ms();
+        if moment != Moment::Ago(Duration::ZERO) {
+            self.check_clock()?;
+        }
+        let time_ms = moment.time_ms(now_ms).expect("a time or an age");
+        Ok(if time_ms < now_ms { time_ms } else { NEWEST_MS })
     }
 
     fn members(&self) -> Vec<Peer> {
@@ -74,7 +116,10 @@ impl CellHistory for PastStates {
             // A history that has expired must not pass for that of an idle database.
             (u64::MAX, stay.last())
         };
-        let what = format!("the state at {}", timestamp(time_ms));
+        let what = format!("the state at {}", timestamp(time_ms.min(archive.now_ms())));
+        if time_ms != NEWEST_MS {
+            self.check_recorded_times(stay, time_ms, &what).await?;
+        }
         let found = archive.position_at(stay.id, time_ms, since_ms, last).await;
         let found = found.map_err(|error| failures.failure(&what, error))?;
         let position = found.map_err(|kept| failures.not_kept(&what, &kept))?;

@@ -130,8 +130,8 @@ impl PastStates {
         let kept = Some(self.config.history).filter(|it| !it.is_zero());
         let kept = kept.unwrap_or(crate::config::HISTORY);
         let kept = kept.saturating_add(kept.clamp(RECORDS_MARGIN_MIN, RECORDS_MARGIN_MAX));
-        let now_ms = self.databases.context.environment.clock.unix_ms();
-        now_ms.saturating_sub(kept.as_millis().try_into().unwrap_or(u64::MAX))
+        let expiry_ms = self.databases.context.environment.clock.expiry_ms();
+        expiry_ms.saturating_sub(kept.as_millis().try_into().unwrap_or(u64::MAX))
     }
 
     /// Fails while this voter fetches history, unless it saw the last write to the database itself. Otherwise its history

@@ -89,6 +89,8 @@ const TENANTS: &[&str] = &[
     "sabotage::precondition",
     "sabotage::template",
 ];
+/// The simulation has the test of this point.
+const CLOCK: &[&str] = &["sabotage::clock"];
 /// Of a node that starts. `large` and `overload` have their tests.
 const TIMEOUTS: &[&str] = &[
     "primary::long_timeouts",
@@ -423,7 +425,7 @@ fn every_point_has_its_test() {
     let lists = [
         LEADER, VOTER, WAL, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
         REMOVAL, BEGIN, BRANCH, JOINING, GRANTING, CLAIMING, SOURCE, TARGET, CANCEL, TENANTS,
-        TIMEOUTS,
+        CLOCK, TIMEOUTS,
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
     known.extend(

@@ -1,0 +1,175 @@
+//! Finds out whether a wrong clock keeps a history from telling which state was the newest at some time.
+//!
+//! A cell records the [`ClockStep`]s that it knows of. Leaders before 0.4.0 recorded none, but a history's times never go back. So
+//! after a clock was set back they *stand still* until it has caught up, and until then they lie in the future.
+//!
+//! The clock may have jumped ahead before that, which looks like a pause between two transactions. A pause counts as that jump if
+//! it is longer than the time from its end to the standstill.
+
+use tidemark_protocol::clock::{ClockStep, TOLERANCE_MS};
+
+use crate::error::ArchiveError;
+use crate::history::History;
+
+/// Times stand still if this many blocks end at the same one. Two may do so by chance.
+const STILL_BLOCKS: usize = 3;
+/// A jump ahead is looked for at most this long before a standstill.
+const WRONG_FOR_MAX_MS: u64 = 24 * 3_600_000;
+
+/// The recorded times of a database's transactions.
+#[derive(derive_more::Debug)]
+#[debug("RecordedTimes")]
+pub struct RecordedTimes<F> {
+    /// The time at which the history begins.
+    pub first_ms: u64,
+    /// The time of each block's last transaction, oldest first.
+    pub block_ends_ms: Vec<u64>,
+    /// Reads the times of all transactions in the block with this index.
+    pub read_block: F,
+}
+
+impl<F> RecordedTimes<F> {
+    /// Whether a transaction may have been recorded on the wrong side of `time_ms`.
+    pub fn are_doubtful_at<E>(
+        &self,
+        time_ms: u64,
+        steps: &[ClockStep],
+        now_ms: u64,
+    ) -> Result<bool, E>
+    where
+        F: Fn(usize) -> Result<Vec<u64>, E>,
+    {
+        for doubtful in steps.iter().filter_map(|step| step.doubtful_times(time_ms)) {
+            let first_ms = self.first_after(doubtful.start().saturating_sub(1))?;
+            if first_ms.is_some_and(|ms| doubtful.contains(&ms)) {
+                return Ok(true);
+            }
+        }
+        let (ends, future_ms) = (&self.block_ends_ms, now_ms.saturating_add(TOLERANCE_MS));
+        let still = ends
+            .chunk_by(u64::eq)
+            .filter(|same| same.len() >= STILL_BLOCKS);
+        for still_ms in still
+            .map(|same| same[0])
+            .chain(self.first_after(future_ms)?)
+        {
+            let is_doubtful = match time_ms < still_ms {
+                true => self.jump_before(still_ms)? <= time_ms,
+                // If the clock was wrong after it was set back, these transactions may be as late as the next one.
+                false => self.first_after(still_ms)?.is_none_or(|ms| time_ms < ms),
+            };
+            if is_doubtful {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the time of the first transaction after `time_ms`.
+    fn first_after<E>(&self, time_ms: u64) -> Result<Option<u64>, E>
+    where
+        F: Fn(usize) -> Result<Vec<u64>, E>,
+    {
+        let index = self.block_ends_ms.iter().position(|ms| *ms > time_ms);
+        let times = index.map(&self.read_block).transpose()?;
+        Ok(times.into_iter().flatten().find(|ms| *ms > time_ms))
+    }
+
+    /// Returns the last time before the earliest pause that may have been the jump ahead.
+    fn jump_before<E>(&self, still_ms: u64) -> Result<u64, E>
+    where
+        F: Fn(usize) -> Result<Vec<u64>, E>,
+    {
+        let may_be_jump = |from_ms: u64, to_ms: u64| {
+            still_ms.saturating_sub(to_ms) <= to_ms.saturating_sub(from_ms).min(WRONG_FOR_MAX_MS)
+        };
+        let mut before_ms = self.first_ms;
+        for (index, end_ms) in self.block_ends_ms.iter().enumerate() {
+            if may_be_jump(before_ms, *end_ms) {
+                for next_ms in (self.read_block)(index)? {
+                    if may_be_jump(before_ms, next_ms) {
+                        return Ok(before_ms);
+                    }
+                    before_ms = next_ms;
+                }
+            }
+            before_ms = *end_ms;
+        }
+        Ok(still_ms)
+    }
+}
+
+impl History {
+    /// Whether [`History::at_time`] may name a wrong state, because a clock was wrong.
+    pub fn is_doubtful_at(
+        &self,
+        time_ms: u64,
+        steps: &[ClockStep],
+        now_ms: u64,
+    ) -> Result<bool, ArchiveError> {
+        let segments = self.segments.iter();
+        let blocks =
+            Vec::from_iter(segments.flat_map(|it| it.blocks.iter().map(move |block| (it, block))));
+        let times = RecordedTimes {
+            first_ms: self.segments.first().map_or(0, |it| it.start.clock_ms),
+            block_ends_ms: blocks.iter().map(|(_, it)| it.header.clock_ms).collect(),
+            read_block: |index: usize| {
+                let (segment, block) = blocks[index];
+                let block = segment.read(block)?;
+                Ok::<_, ArchiveError>(Vec::from_iter(block.points().iter().map(|it| it.clock_ms)))
+            },
+        };
+        times.are_doubtful_at(time_ms, steps, now_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the first and the last doubtful time up to `now`. All figures are in minutes.
+    fn doubtful(blocks: &[&[u64]], steps: &[[u64; 3]], now: u64) -> Option<(u64, u64)> {
+        let ms = |minutes: u64| minutes * 60_000;
+        let times = RecordedTimes {
+            first_ms: 0,
+            block_ends_ms: blocks.iter().map(|it| ms(it[it.len() - 1])).collect(),
+            read_block: |index: usize| {
+                Ok::<_, ()>(Vec::from_iter(blocks[index].iter().copied().map(ms)))
+            },
+        };
+        let steps = Vec::from_iter(steps.iter().map(|step| {
+            let [since_ms, from_ms, to_ms] = step.map(ms);
+            ClockStep {
+                since_ms,
+                from_ms,
+                to_ms,
+            }
+        }));
+        let mut all =
+            (0..now).filter(|it| times.are_doubtful_at(ms(*it), &steps, ms(now)) == Ok(true));
+        all.next().zip(all.next_back())
+    }
+
+    #[test]
+    fn pauses_and_bursts_are_no_wrong_clock() {
+        assert_eq!(
+            doubtful(&[&[1, 2], &[300, 300, 300], &[300], &[400]], &[], 500),
+            None
+        );
+    }
+
+    #[test]
+    fn a_jump_ahead_is_found_while_its_times_lie_in_the_future_and_afterwards() {
+        assert_eq!(doubtful(&[&[1, 2, 303, 304]], &[], 10), Some((2, 9)));
+        let blocks: [&[u64]; 5] = [&[1, 2, 303], &[304, 305], &[305], &[305], &[310, 320]];
+        assert_eq!(doubtful(&blocks, &[], 500), Some((2, 309)));
+    }
+
+    #[test]
+    fn a_step_concerns_only_databases_that_were_written_before_it() {
+        let (forward, back) = ([10, 12, 300], [300, 305, 105]);
+        assert_eq!(doubtful(&[&[1, 11]], &[forward], 500), Some((11, 299)));
+        assert_eq!(doubtful(&[&[1, 302]], &[back], 500), Some((102, 301)));
+        assert_eq!(doubtful(&[&[1, 9, 200, 310]], &[forward, back], 500), None);
+    }
+}

@@ -1,0 +1,64 @@
+//! The file `clock`, in which a voter keeps the state of its [`SteadyClock`] for its next start.
+//!
+//! The file has a magic, the state as JSON, and the CRC-32 of both. A voter that has lost it only keeps old data for longer.
+
+use std::io;
+use std::sync::Arc;
+
+use tidemark_host::data_directory::{CLOCK, DATABASES};
+use tidemark_host::{ClockState, DiskPath, LastRun, SteadyClock};
+use tidemark_protocol::env::Clock;
+
+const MAGIC: &[u8; 8] = b"TMCLK\0\0\x01";
+
+/// Returns the clock of a voter that starts in `directory`.
+pub(crate) fn load(directory: &DiskPath, machine: Arc<dyn Clock>) -> Arc<SteadyClock> {
+    let bytes = directory.join(CLOCK).read().unwrap_or_default();
+    let last_run = match decode(&bytes) {
+        Some(state) => LastRun::Stored(state),
+        None if directory.join(DATABASES).exists() => LastRun::Unknown,
+        None => LastRun::None,
+    };
+    Arc::new(SteadyClock::new(machine, last_run))
+}
+
+/// Replaces the file durably. Blocks.
+pub(crate) fn store(directory: &DiskPath, state: &ClockState) -> io::Result<()> {
+    let bytes = encode(state);
+    directory
+        .join(CLOCK)
+        .try_replace_with(|file| file.write_all(&bytes))
+}
+
+fn encode(state: &ClockState) -> Vec<u8> {
+    let mut bytes = MAGIC.to_vec();
+    serde_json::to_writer(&mut bytes, state).expect("plain fields");
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    bytes
+}
+
+fn decode(bytes: &[u8]) -> Option<ClockState> {
+    let (body, crc) = bytes.split_last_chunk()?;
+    let is_intact = crc32fast::hash(body).to_le_bytes() == *crc;
+    serde_json::from_slice(body.strip_prefix(MAGIC).filter(|_| is_intact)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOLDEN: &[u8] = include_bytes!("../testdata/clock-1");
+
+    #[test]
+    fn version_1_is_read_whole_or_not_at_all() {
+        assert_eq!(
+            decode(GOLDEN).map(|it| encode(&it)).as_deref(),
+            Some(GOLDEN)
+        );
+        for at in 0..GOLDEN.len() {
+            let mut damaged = GOLDEN.to_vec();
+            damaged[at] ^= 1;
+            assert_eq!((decode(&damaged), decode(&GOLDEN[..at])), (None, None));
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Keeps this voter's [`SteadyClock`](tidemark_host::SteadyClock) at the cell's time.
+//!
+//! Each answer to a probe has the member's clocks, and the steps that are not in the catalogue yet. So the leader can record the
+//! steps of its predecessors too.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidemark_host::ClockSample;
+use tidemark_protocol::catalogue::CLOCK_STEP;
+use tidemark_protocol::cell::CellIntroduction;
+use tidemark_protocol::env::Clock as _;
+use tokio::time::sleep;
+
+use super::Membership;
+use crate::catalogue::{integer, statement, text};
+use crate::clock_file;
+
+/// The time between two checks for something to store or record.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// `0` is the character after `/`.
+const FORGET_STEPS: &str = "DELETE FROM settings WHERE key >= 'clock_step/' AND key < 'clock_step0' \
+                            AND max(value ->> 'from_ms', value ->> 'to_ms') < ?";
+const RECORD_STEP: &str = "INSERT OR REPLACE INTO settings(key, value) VALUES (?, ?)";
+
+impl Membership {
+    /// Compares clocks with the members that were asked at `asked_ms`. Each answer comes with the time at which it arrived. Both
+    /// times are of the monotonic clock.
+    pub(super) fn compare_clocks(&self, asked_ms: u64, answers: &[(CellIntroduction, u64)]) {
+        let members = self.consensus.members().members;
+        let votes = |node| members.iter().any(|it| it.voter && it.node == node);
+        let is_voter = votes(self.config.node);
+        let voters = members.iter().filter(|it| it.voter).count();
+        let mut samples = Vec::new();
+        for (answer, answered_ms) in answers.iter().filter(|(it, _)| !is_voter || votes(it.node)) {
+            let Some(reading) = answer.clock.clone() else {
+                // A voter before 0.4.0 counts as one that has not answered.
+                continue;
+            };
+            self.clock.add_steps(&reading.steps);
+            samples.push(ClockSample {
+                reading,
+                asked_ms,
+                answered_ms: *answered_ms,
+            });
+        }
+        let leads = self.tracker.term().is_some();
+        let wrong_start_ms = self
+            .clock
+            .compare(&samples, is_voter.then_some(voters), leads);
+        if let Some((archive, start_ms)) = self.databases.archive.get().zip(wrong_start_ms) {
+            archive.correct_coverage(start_ms);
+        }
+    }
+
+    /// Asks a member for the cell's time, before this node joins and notes when its history begins.
+    pub(super) async fn learn_time_from(&self, url: &str) {
+        let asked_ms = self.clock.monotonic_ms();
+        if let Ok(answer) = self.peers.introduction(url).await {
+            self.compare_clocks(asked_ms, &[(answer, self.clock.monotonic_ms())]);
+        }
+    }
+
+    /// Tries to confirm the time before this node leads. It leads even if that fails, because writes do not depend on the time.
+    pub(crate) async fn prepare_clock_to_lead(&self) {
+        if !self.clock.is_confirmed() {
+            self.probe_members().await;
+        }
+        self.clock.note_leading();
+        // No other voter has checked this time, so a crash must not hide that it was used. An ordinary failover does not wait here.
+        if !self.clock.is_confirmed() || !self.consensus.has_other_voters() {
+            self.store_clock().await;
+        }
+    }
+
+    /// Stores the clock's state, and records its steps in the catalogue, for ever.
+    pub(super) async fn keep_clock_on_record(self: Arc<Self>) {
+        loop {
+            self.store_clock().await;
+            self.record_clock_steps().await;
+            sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// Stores the clock's state, if the stored one is out of date.
+    async fn store_clock(&self) {
+        let mut stored = self.stored_clock.lock().await;
+        let Some(state) = self.clock.state_to_store(&stored) else {
+            return;
+        };
+        *stored = state.clone();
+        let directory = self.config.directory.clone();
+        let store = move || clock_file::store(&directory, &state);
+        if let Ok(Err(error)) = self.databases.context.on_sql_thread(store).await {
+            tracing::warn!(%error, "cannot store the time for the next start");
+        }
+    }
+
+    async fn record_clock_steps(&self) {
+        let steps = self
+            .catalogue
+            .get()
+            .map(|it| self.clock.unrecorded_steps(it.clock_steps()));
+        let Some((steps, term)) = steps.filter(|it| !it.is_empty()).zip(self.tracker.term()) else {
+            return;
+        };
+        // Histories and backups keep states for somewhat longer than they must.
+        let kept = self.config.history.saturating_add(crate::config::HISTORY);
+        let kept_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);
+        let horizon_ms = self.clock.expiry_ms().saturating_sub(kept_ms);
+        let mut statements = vec![statement(FORGET_STEPS, [integer(horizon_ms)])];
+        statements.extend(steps.iter().map(|step| {
+            let key = format!(
+                "{CLOCK_STEP}{}-{}-{}",
+                step.since_ms, step.from_ms, step.to_ms
+            );
+            statement(RECORD_STEP, [text(key), text(serde_json::json!(step))])
+        }));
+        if let Err(error) = self.write_record(statements, term).await {
+            tracing::debug!(%error, "a step of the time is not on record yet");
+        }
+    }
+}
