@@ -4,7 +4,7 @@ import { refused } from "./error.js";
 import { type Element, objects, type Result } from "./result.js";
 import { forgotten, type Target } from "./target.js";
 import { encode, type Form } from "./values.js";
-import type { LiveResult, Watch, WatchOptions } from "./watch.js";
+import type { LiveResult, Watch, WatchArgument } from "./watch.js";
 
 /** What `run` reports when all that is left to know is that it took effect. */
 const NOTHING_KNOWN = {
@@ -73,7 +73,7 @@ export class Statement {
   }
 
   /** Calls back with the whole answer, and again whenever it changes, until the watch is closed. */
-  watch<T = Record<string, unknown>>(callback: (result: LiveResult<T>) => void, options: WatchOptions = {}): Watch {
+  watch<T = Record<string, unknown>>(callback: (result: LiveResult<T>) => void, options: WatchArgument = {}): Watch {
     if (typeof callback !== "function") throw refused("D1_ERROR", "watch: the first argument must be a function");
     const onResult = callback as (result: LiveResult) => void;
     return this.#target.watch({ ...options, sql: this.#sql, params: this.#params, onResult });

@@ -21,8 +21,12 @@ export interface LiveResult<T = Record<string, unknown>> {
 }
 
 export interface WatchOptions {
-  /** A token for this one query, or a function that is asked for one before the last expires. By default the database's token counts. */
-  token?: string | TokenSource | undefined;
+  /**
+   * A token for this one query, or a {@link TokenSource} that is asked for one before the last expires. By default the
+   * database's token counts.
+   */
+  // biome-ignore lint/suspicious/noExplicitAny: programs for 0.2.0 read a string here, and later ones also write a function.
+  token?: any;
   /** Runs a slow or volatile query at this interval, such as `"5s"`, and not after each write. */
   every?: string | undefined;
   /** Learns whether the answer is current. By default an outage is logged. */
@@ -30,6 +34,16 @@ export interface WatchOptions {
   /** Learns that the query fails. Unless the watch is `closed`, it may succeed later. By default errors are logged. */
   onError?: ((error: TidemarkError) => void) | undefined;
 }
+
+interface CheckedWatchOptions extends WatchOptions {
+  token?: string | TokenSource | undefined;
+}
+
+/**
+ * What `watch` takes. No value fits the second member, so the first one checks a token that is written. The second lets a
+ * wrapper of `watch` read the token as it reads that of `WatchOptions`.
+ */
+export type WatchArgument = CheckedWatchOptions | (WatchOptions & { onlyForReading: never });
 
 /** A running live query. */
 export interface Watch {
@@ -56,7 +70,7 @@ export interface Answer {
   error?: { code: number; message: string };
 }
 
-export type Query = WatchOptions & { onResult: (result: LiveResult) => void } & (
+export type Query = CheckedWatchOptions & { onResult: (result: LiveResult) => void } & (
     | {
         sql: string;
         /** The JSON of each value. */
