@@ -1,18 +1,19 @@
 //! How a client is set up.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use reqwest::Url;
 use reqwest::header::HeaderValue;
 use reqwest::redirect::Policy;
 use tidemark_protocol::OnMiss;
 use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX};
-use tidemark_protocol::env::Random;
+use tidemark_protocol::env::{Clock, Random};
 use uuid::Uuid;
 
 use crate::client::{Client, Settings};
 use crate::error::Error;
+use crate::in_doubt::InDoubt;
 use crate::node_client::NodeClient;
 use crate::nodes::Nodes;
 #[cfg(feature = "tls")]
@@ -57,6 +58,7 @@ pub struct ClientBuilder {
     backoff_max: Duration,
     answer_bytes_max: usize,
     random: Arc<dyn Random>,
+    clock: Arc<dyn Clock>,
     nearest: bool,
     look_every: Duration,
     /// PEM. `None`: those of the system.
@@ -84,6 +86,7 @@ impl ClientBuilder {
             backoff_max: BACKOFF_MAX_DEFAULT,
             answer_bytes_max: ANSWER_BYTES_MAX_DEFAULT,
             random: Arc::new(SystemRandom),
+            clock: Arc::new(SystemClock),
             nearest: false,
             look_every: LOOK_EVERY_DEFAULT,
             #[cfg(feature = "tls")]
@@ -174,6 +177,12 @@ impl ClientBuilder {
     /// Where request ids come from. Default: the operating system's randomness.
     pub fn random(mut self, random: Arc<dyn Random>) -> Self {
         self.random = random;
+        self
+    }
+
+    /// Sets the wall clock, by which the client notices that its machine slept between two tries. Default: the operating system's.
+    pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
+        self.clock = clock;
         self
     }
 
@@ -296,6 +305,7 @@ impl ClientBuilder {
             backoff_max: self.backoff_max,
             answer_bytes_max: self.answer_bytes_max,
             random: self.random,
+            in_doubt: InDoubt::new(self.clock),
         }))
     }
 }
@@ -320,6 +330,17 @@ pub(crate) fn base_url(url: &str) -> Result<String, String> {
         ));
     }
     Ok(parsed.as_str().trim_end_matches('/').to_owned())
+}
+
+/// The operating system's wall clock.
+struct SystemClock;
+
+impl Clock for SystemClock {
+    #[expect(clippy::disallowed_methods, reason = "this is the handle")]
+    fn unix_ms(&self) -> u64 {
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
+        u64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+    }
 }
 
 /// The operating system's randomness.

@@ -9,6 +9,7 @@ use tidemark_protocol::{OnMiss, RequestId};
 use uuid::Builder;
 
 use crate::error::Error;
+use crate::in_doubt::{InDoubt, Tries};
 use crate::nodes::Nodes;
 
 /// A client of one cluster. Cheap to clone; clones share connections.
@@ -46,6 +47,7 @@ pub(crate) struct Settings {
     pub(crate) backoff_max: Duration,
     pub(crate) answer_bytes_max: usize,
     pub(crate) random: Arc<dyn Random>,
+    pub(crate) in_doubt: InDoubt,
 }
 
 impl Client {
@@ -78,6 +80,10 @@ impl Client {
     pub fn new_request_id(&self) -> RequestId {
         let bytes = self.settings.random.bytes16();
         RequestId::new(Builder::from_random_bytes(bytes).into_uuid())
+    }
+
+    pub(crate) fn tries(&self, request: RequestId) -> Tries<'_> {
+        self.settings.in_doubt.tries(request)
     }
 
     pub(crate) fn http(&self) -> &reqwest::Client {

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::{Value as Json, json};
 use tidemark_protocol::{FailureKind, RequestId, Statement};
 use tokio::time::{Instant, sleep};
@@ -15,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::answer::{Answers, RawResult};
 use crate::error::Error;
 use crate::hrana::{self, Steps, Stream};
+use crate::in_doubt::Tries;
 use crate::session::Session;
 use crate::target::{Target, answers};
 use crate::transport::Reply;
@@ -153,19 +155,18 @@ impl Connection {
             json!({ "type": "get_autocommit" }),
         ];
         let body = hrana::body(self.baton.as_deref(), &requests);
-        let until = Instant::now() + self.target.client().deadline();
-        let ask = || async {
-            let reply = self.target.pipeline(request, body.clone()).await?;
-            read(request, &reply, count)
-        };
+        let client = self.target.client();
+        let until = Instant::now() + client.deadline();
+        let mut tries = client.tries(request);
         let is_in_doubt = |answer: &Answer| {
             let error = answer.progress.error.as_ref();
             error.is_some_and(Error::may_have_happened)
         };
-        let mut best = ask().await?;
+        let mut best = self.ask(request, &body, count, &mut tries).await?;
         while is_in_doubt(&best) && Instant::now() + RETRY_PAUSE < until {
             sleep(RETRY_PAUSE).await;
-            let Ok(Ok(again)) = tokio::time::timeout_at(until, ask()).await else {
+            let asking = self.ask(request, &body, count, &mut tries);
+            let Ok(Ok(again)) = tokio::time::timeout_at(until, asking).await else {
                 break;
             };
             // Only a success settles the doubt.
@@ -176,7 +177,25 @@ impl Connection {
                 break;
             }
         }
+        // A failed statement says nothing about the try of an earlier call.
+        match &best.progress.error {
+            None => tries.settle(),
+            Some(error) if error.may_have_happened() => {}
+            Some(_) => tries.note_no_effect(),
+        }
         Ok(best)
+    }
+
+    async fn ask(
+        &self,
+        request: RequestId,
+        body: &Bytes,
+        count: usize,
+        tries: &mut Tries<'_>,
+    ) -> Result<Answer, Error> {
+        let call = self.target.pipeline_call(request, body.clone())?;
+        let reply = self.target.client().call_after(&call, tries).await?;
+        read(request, &reply, count)
     }
 }
 

@@ -26,8 +26,8 @@ pub enum Error {
     },
     /// It may have happened: contact was lost after the request had been sent.
     ///
-    /// Sending it again under the same id (see [`crate::Query::request_id`]) is safe: if it did
-    /// happen, the recorded answer is repeated.
+    /// Sending it again under the same id (see [`crate::Query::request_id`]) is safe for ten minutes: if it did
+    /// happen, the recorded answer is repeated. Later, the same client returns this error without sending it.
     #[error("outcome of request {request} is unknown: {reason}")]
     Unknown {
         /// The id to send it again with.

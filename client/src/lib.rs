@@ -116,6 +116,7 @@ mod discovery;
 mod erasure;
 mod error;
 mod hrana;
+mod in_doubt;
 mod liveness;
 mod moves;
 mod node_client;

@@ -50,7 +50,7 @@ pub struct NodeClient {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The request cannot work, and was not sent.
+    /// The request was not sent, because it cannot work or is a retry that comes too late.
     #[error(transparent)]
     Invalid(#[from] Error),
     /// No answer began. The request may have taken effect, unless no connection was made.
@@ -74,7 +74,8 @@ impl NodeError {
     /// Whether the request may have taken effect.
     pub fn may_have_happened(&self) -> bool {
         match self {
-            Self::Invalid(_) | Self::File(_) => false,
+            Self::Invalid(error) => error.may_have_happened(),
+            Self::File(_) => false,
             Self::Unanswered(cause) => !cause
                 .downcast_ref::<reqwest::Error>()
                 .is_some_and(|error| error.is_connect() || error.is_builder()),
@@ -88,7 +89,7 @@ impl NodeError {
 #[derive(Debug, thiserror::Error)]
 pub struct Rejection {
     status: StatusCode,
-    headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
     text: String,
 }
 

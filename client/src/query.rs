@@ -50,6 +50,8 @@ macro_rules! request_options {
         }
 
         /// Sends it under this id: to try again after [`Error::Unknown`], perhaps in another process.
+        ///
+        /// Only the client that made the first try knows its age. Elsewhere, see to it that no more than ten minutes have passed.
         pub fn request_id(mut self, request: RequestId) -> Self {
             self.options.request = Some(request);
             self

@@ -142,11 +142,15 @@ impl Target {
 
     /// Sends requests of a stream, as libSQL's clients have them.
     pub(crate) async fn pipeline(&self, request: RequestId, body: Bytes) -> Result<Reply, Error> {
+        self.client.call(&self.pipeline_call(request, body)?).await
+    }
+
+    pub(crate) fn pipeline_call(&self, request: RequestId, body: Bytes) -> Result<Call, Error> {
         let mut headers = self.headers(&Options::default())?;
         // Outside a session the primary answers, as on the other routes.
         let primary = HeaderValue::from_static("first-primary");
         headers.entry(BOOKMARK).or_insert(primary);
-        let call = Call {
+        Ok(Call {
             method: Method::POST,
             path: format!("/db/{}/v3/pipeline", path_segment(&self.database)?),
             headers,
@@ -156,8 +160,7 @@ impl Target {
             effect: Effect::Possible,
             session: self.session.clone(),
             enough: usize::MAX,
-        };
-        self.client.call(&call).await
+        })
     }
 
     fn headers(&self, options: &Options) -> Result<HeaderMap, Error> {

@@ -11,7 +11,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use reqwest::Body;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::dump::DumpOptions;
-use tidemark_protocol::headers::{BOOKMARK, ON_MISS, READ, REQUEST_ID};
+use tidemark_protocol::headers::{BOOKMARK, ON_MISS, READ, REQUEST_ID, RETRY};
 use tidemark_protocol::{Bookmark, RequestId};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
@@ -102,6 +102,8 @@ pub enum JobStatus {
 
 impl NodeClient {
     /// Sends one request of an import. If all of its requests have the same `id`, an import counts once.
+    ///
+    /// Ten minutes after a try that may have started the import, only polls are still sent under its `id`.
     pub async fn import(
         &self,
         database: &str,
@@ -109,11 +111,39 @@ impl NodeClient {
         id: RequestId,
     ) -> Result<JobReport, NodeError> {
         let path = self.client.database_path(database, Some("import"))?;
-        result(
+        let post = || {
             self.post(&path, &request)
-                .header(REQUEST_ID, id.to_string()),
-        )
-        .await
+                .header(REQUEST_ID, id.to_string())
+        };
+        if let ImportRequest::Poll { .. } = request {
+            return result(post()).await;
+        }
+        let mut tries = self.client.tries(id);
+        let mut knows_clock = false;
+        loop {
+            let retry = tries.begin()?;
+            let answer = result::<JobReport>(match retry {
+                Some(retry) => post().header(RETRY, retry.to_string()),
+                None => post(),
+            })
+            .await;
+            // The node may have refused the retry only because this machine's clock is behind.
+            if let Err(NodeError::Rejected(refusal)) = &answer
+                && retry.is_some()
+                && !knows_clock
+                && tries.note_clock(&refusal.headers)
+            {
+                knows_clock = true;
+                continue;
+            }
+            let may_have_run = answer
+                .as_ref()
+                .map_or_else(NodeError::may_have_happened, |it| it.upload_url.is_none());
+            if !may_have_run {
+                tries.note_no_effect();
+            }
+            return answer;
+        }
     }
 
     /// Sends one request of an export.

@@ -9,7 +9,7 @@
 //! 4. What is left at the end is an [`Error`].
 //!
 //! Invariant: once a try ended in doubt, only a success settles it. A later refusal says nothing about
-//! the earlier try, so the call stays [`Error::Unknown`].
+//! the earlier try, so the call stays [`Error::Unknown`]. It also ends so when the cluster may have forgotten that try.
 //!
 //! A session learns of the state that a try led to as soon as the head of the answer is there: a body that
 //! breaks off or is too long loses the rows, never the session's place.
@@ -29,13 +29,14 @@ use serde::Deserialize;
 use serde::de::value::{Error as ValueError, StrDeserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
 use tidemark_protocol::contract::DEADLINE_MAX;
-use tidemark_protocol::headers::{BOOKMARK, DEADLINE, FAILURE, REQUEST_ID};
-use tidemark_protocol::{FailureKind, RequestId, with_causes};
+use tidemark_protocol::headers::{BOOKMARK, DEADLINE, FAILURE, REQUEST_ID, RETRY};
+use tidemark_protocol::{FailureKind, RequestId, Retry, with_causes};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::answer_body::{AnswerBody, ENCODING};
 use crate::client::Client;
 use crate::error::Error;
+use crate::in_doubt::Tries;
 use crate::node_selection::NodeUrl;
 use crate::nodes::Fault;
 use crate::request_body::RequestBody;
@@ -178,6 +179,18 @@ enum Delivery {
 impl Client {
     /// Makes the call, within its deadline.
     pub(crate) async fn call(&self, call: &Call) -> Result<Reply, Error> {
+        let mut tries = self.tries(call.request);
+        let reply = self.call_after(call, &mut tries).await?;
+        tries.settle();
+        Ok(reply)
+    }
+
+    /// Like [`Self::call`], for a caller that must read the answer to learn whether it settles the request.
+    pub(crate) async fn call_after(
+        &self,
+        call: &Call,
+        tries: &mut Tries<'_>,
+    ) -> Result<Reply, Error> {
         let until = Instant::now() + call.deadline.min(DEADLINE_MAX);
         let leaves_a_try = |wait| Instant::now() + wait + TRY_MIN < until;
         let (wait_min, wait_max) = self.backoff();
@@ -196,10 +209,17 @@ impl Client {
             // Before each try, or a long call would never learn which nodes are dead.
             self.discover_if_due();
             attempts += 1;
-            let failed = match self.attempt(call, until, attempts).await {
+            let retry = match call.effect {
+                Effect::None => None,
+                Effect::Possible => tries.begin()?,
+            };
+            let failed = match self.attempt(call, until, attempts, retry, tries).await {
                 Ok(reply) => return Ok(reply),
                 Err(failed) => failed,
             };
+            if !failed.error.may_have_happened() {
+                tries.note_no_effect();
+            }
             if !failed.error.kind().is_some_and(|kind| kind.retryable()) {
                 break failed.error;
             }
@@ -255,6 +275,8 @@ impl Client {
         call: &Call,
         until: Instant,
         attempts: u32,
+        retry: Option<Retry>,
+        tries: &mut Tries<'_>,
     ) -> Result<Reply, FailedAttempt> {
         let node = self.nodes().preferred_for(call.database());
         let left = match call.is_open_ended() {
@@ -286,7 +308,8 @@ impl Client {
         };
 
         let exchange = async {
-            let response = match self.request(call, body.clone(), &node, left).send().await {
+            let request = self.request(call, body.clone(), &node, left, retry);
+            let response = match request.send().await {
                 Ok(response) => response,
                 Err(error) if error.is_builder() => {
                     let reason = format!("write request: {}", with_causes(&error));
@@ -307,6 +330,7 @@ impl Client {
             };
             let status = response.status();
             let headers = response.headers().clone();
+            tries.note_clock(&headers);
             if status.is_success()
                 && let (Some(session), Some(bookmark)) = (&call.session, bookmark(&headers))
             {
@@ -369,6 +393,7 @@ impl Client {
         body: Option<RequestBody>,
         node: &NodeUrl,
         left: Duration,
+        retry: Option<Retry>,
     ) -> reqwest::RequestBuilder {
         let for_node = left
             .saturating_sub((left / 10).min(ANSWER_TRIP_MAX))
@@ -380,6 +405,9 @@ impl Client {
             .headers(call.headers.clone())
             .header(ACCEPT_ENCODING, HeaderValue::from_static(ENCODING))
             .header(REQUEST_ID, call.request.to_string());
+        if let Some(retry) = retry {
+            request = request.header(RETRY, retry.to_string());
+        }
         if !call.is_open_ended() {
             request = request.header(DEADLINE, format!("{deadline_ms}ms"));
         }

@@ -16,6 +16,12 @@ pub const DEADLINE: &str = "tidemark-deadline";
 pub const ON_MISS: &str = "tidemark-on-miss";
 /// The client's name for the request, a UUID: a retry under the same name counts once.
 pub const REQUEST_ID: &str = "tidemark-request-id";
+/// On a request of which an earlier try may have run: how long ago that was, as [`crate::Retry`] has it.
+pub const RETRY: &str = "tidemark-retry";
+/// On an unknown outcome: the node's time in milliseconds since 1970. A client dates its next [`RETRY`] by it.
+pub const CLOCK: &str = "tidemark-clock";
+/// On the answer to an end user's call: the claims that the app reads from tokens, as a JSON array.
+pub const CLAIMS: &str = "tidemark-claims";
 /// `exact` asks for lossless values both ways.
 pub const VALUES: &str = "tidemark-values";
 /// On a request that another node passed on: which. Such a request is never passed on again.

@@ -38,6 +38,7 @@ pub mod placement;
 pub mod position;
 pub mod regions;
 pub mod render;
+mod retry;
 mod rights;
 pub mod sql;
 mod string_conversions;
@@ -63,6 +64,7 @@ pub use node::{
 pub use placement::CellId;
 pub use position::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
 pub use regions::Regions;
+pub use retry::Retry;
 pub use rights::{Right, RightError, Rights};
 pub use transaction::{Transaction, TransactionBuilder, TransactionHeader};
 pub use value::{Statement, Value, ValueRef};

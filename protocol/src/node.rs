@@ -33,6 +33,7 @@ use crate::id::{DatabaseId, Region, RequestId};
 pub use crate::moment::Moment;
 use crate::placement::CellId;
 use crate::render::{AnswerBounds, AnswerShape, Renderer, RowShape, ServedBy, Tally, ValueForm};
+use crate::retry::Retry;
 use crate::rights::Rights;
 use crate::value::Statement;
 
@@ -73,6 +74,8 @@ pub struct Execute {
     pub rules: Rules,
     /// Limits how long SQLite may work on the statements; waiting does not count.
     pub run_max: Option<Duration>,
+    /// The age of the request, if the client says that an earlier try may have run.
+    pub retry: Option<Retry>,
     /// The state of the client's connection. `None`: it has none, and the request runs as on a new one.
     pub connection: Option<ConnectionState>,
 }
@@ -91,6 +94,7 @@ impl Execute {
             form: ValueForm::D1,
             rules: Rules::Request,
             run_max: None,
+            retry: None,
             connection: None,
         }
     }

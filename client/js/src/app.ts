@@ -13,13 +13,16 @@
  */
 
 import type { AnyApi, Args, ReadName, Row, Untyped } from "./app/api.js";
-import { send } from "./app/request.js";
-import { type Local, queryKey, recordEdits, refusalOf, toJson } from "./app/rows.js";
+import { Identities, Token } from "./app/identity.js";
+import { type Request, send } from "./app/request.js";
+import { type Local, queryKey, type Rows, recordEdits, refusalOf, toJson } from "./app/rows.js";
 import { type Snapshot, Store } from "./app/store.js";
+import { Written } from "./app/written.js";
+import { Bookmark } from "./bookmark.js";
 import { type Connection, type ConnectionOptions, connection } from "./connection.js";
 import { type Outcome, refused, TidemarkError } from "./error.js";
 import { LiveSocket } from "./live.js";
-import { claimsOf, Renewal, type TokenSource, tokenFrom } from "./token.js";
+import { Renewal, type TokenSource, tokenFrom } from "./token.js";
 import { dialer, type SocketClass } from "./websocket.js";
 
 export type { AnyApi, Args, ReadName, Row } from "./app/api.js";
@@ -58,11 +61,15 @@ export class App<Api extends AnyApi = Untyped> {
   readonly #source: TokenSource;
   readonly #store: Store;
   readonly #renewal = new Renewal(() => this.refresh());
-  /** The issuer and the subject of the newest token. It is empty if nobody is signed in. */
-  #user: string | undefined;
+  readonly #identities = new Identities();
+  readonly #written = new Written();
+  /** The newest token. There is none if nobody is signed in. */
+  #current: Token | undefined;
   /** The source was asked so often, and the answer to this question was the newest. Answers may overtake each other. */
   #asked = 0;
   #answered = 0;
+  /** The answer to this question was the last to bring another user or organisation. */
+  #switched = 0;
   #isRefreshDue = false;
   /** It resolves when all ordered writes so far have ended. */
   #writes: Promise<unknown> = Promise.resolve();
@@ -76,7 +83,8 @@ export class App<Api extends AnyApi = Untyped> {
     this.#base = `/tidemark/v1/apps/${encodeURIComponent(app)}`;
     this.#source = token;
     const { nodes, fetch, deadline } = this.#connection;
-    const settings = { nodes, deadline, database: "", path: `${this.#base}/live`, form: "exact" } as const;
+    const [path, onClaims] = [`${this.#base}/live?claims=true`, (json: string) => this.#identities.learn(json)];
+    const settings = { nodes, deadline, database: "", path, onClaims, form: "exact" } as const;
     this.#store = new Store({
       open: (token, onState) => new LiveSocket({ ...settings, dial: dialer(fetch, WebSocket), token, onState }),
       needsToken: (isRefused) => this.#refreshSoon(isRefused),
@@ -87,7 +95,7 @@ export class App<Api extends AnyApi = Untyped> {
   /** Runs a read once, at the nearest node. It sees all calls of this object that have ended. */
   async query<N extends ReadName<Api>>(name: N, args: Args<Api, N>): Promise<readonly Row<Api, N>[]> {
     const json = argumentsOf(name, args ?? {});
-    const read = async () => (await this.#send(name, json, true, await this.#token())) as Row<Api, N>[];
+    const read = async () => (await this.#read(name, json)) as Row<Api, N>[];
     return read().catch((error: TidemarkError) => {
       if (!error.kind?.endsWith("_bookmark")) throw error;
       this.#store.clear();
@@ -106,14 +114,33 @@ export class App<Api extends AnyApi = Untyped> {
   ): Promise<readonly Row<Api, N>[]> {
     if (this.#waiting >= WAITING_MAX) throw refused(name, `${WAITING_MAX} writes are waiting already`);
     const json = argumentsOf(name, args ?? {});
-    const pending = this.#store.addPending(recordEdits<Api>((local) => optimistic?.(local, args)));
+    const edits = recordEdits<Api>((local) => optimistic?.(local, args));
+    const [asked, calledAt] = [this.#asked, Date.now()];
+    let owner: Token | undefined;
     let reached: string | undefined;
-    const onBookmark = (bookmark: string) => {
-      reached = bookmark;
-    };
+    const pending = this.#store.addPending(edits, () => (owner ? this.#isCurrent(owner) : asked + 1 >= this.#switched));
     const earlier = ordered ? this.#writes : undefined;
-    // The write is that of the user who is signed in now, however long it waits.
-    const sent = this.#token().then((token) => this.#send(name, json, false, token, earlier, onBookmark));
+    // The write is that of the user and the organisation of this moment, however long it waits.
+    const sent = this.#token().then(async (token) => {
+      owner = token;
+      const onBookmark = (bookmark: string) => {
+        reached = bookmark;
+        const session = this.#isCurrent(token) ? this.#store.session : undefined;
+        session?.observe(bookmark);
+        this.#written.add(token.user, session);
+      };
+      await earlier;
+      return this.#send({
+        name,
+        args: json,
+        isRead: false,
+        after: null,
+        needsLeader: false,
+        token,
+        calledAt,
+        onBookmark,
+      });
+    });
     if (ordered) this.#writes = Promise.allSettled([earlier, sent]).then(() => {});
     this.#waiting += 1;
     try {
@@ -153,7 +180,10 @@ export class App<Api extends AnyApi = Untyped> {
     return this.#store.snapshot(queryKey(name, args ?? {})) as Snapshot<Row<Api, N>>;
   }
 
-  /** Asks for the token now. Call this when a user signs in or out. If the user has changed, all rows are cleared. */
+  /**
+   * Asks for the token now. Call this when a user signs in or out, or switches organisation. If the user or a claim that the app
+   * reads has changed, all rows are cleared.
+   */
   async refresh(): Promise<void> {
     this.#store.reopen();
     try {
@@ -176,50 +206,55 @@ export class App<Api extends AnyApi = Untyped> {
   }
 
   /** Asks for the token, and passes it on to the live queries. */
-  async #token(): Promise<string> {
+  async #token(): Promise<Token> {
     const number = ++this.#asked;
-    const token = await tokenFrom(this.#source, this.#connection.deadline);
-    const { iss, sub } = claimsOf(token ?? "");
-    const user = token ? JSON.stringify([iss, sub]) : "";
+    const text = await tokenFrom(this.#source, this.#connection.deadline);
+    const token = text === undefined ? undefined : new Token(text);
     if (number > this.#answered) {
+      const isSwitch = this.#answered > 0 && !this.#isCurrent(token);
       this.#answered = number;
-      if (user !== (this.#user ?? user)) this.#store.clear();
-      this.#user = user;
+      this.#current = token;
+      if (isSwitch) {
+        this.#switched = number;
+        this.#store.clear();
+      }
       if (token && !this.#store.isIdle) {
-        this.#renewal.follow(token);
-        this.#store.takeToken(token);
+        this.#renewal.follow(token.text);
+        this.#store.takeToken(token.text);
       }
     }
-    if (token && user === this.#user) return token;
+    if (token && token.user === this.#current?.user) return token;
     const error = signedOut(token ? "another user has signed in" : "nobody is signed in");
-    if (!token && user === this.#user && !this.#store.isIdle) {
+    if (!token && !this.#current && !this.#store.isIdle) {
       this.#store.reportNoToken(error);
       this.#renewal.retry();
     }
     throw error;
   }
 
-  async #send(
-    name: string,
-    args: string,
-    isRead: boolean,
-    token: string,
-    earlier?: Promise<unknown>,
-    onBookmark?: (bookmark: string) => void,
-  ) {
-    const [user, { session }] = [this.#user, this.#store];
-    const isWanted = () => user === this.#user;
-    await earlier;
-    const rows = await send(this.#connection, {
-      ...{ base: this.#base, name, args, isRead, token, isWanted, after: session.newest },
-      renew: () => this.#token(),
-      onBookmark(bookmark) {
-        onBookmark?.(bookmark);
-        session.observe(bookmark);
-      },
-    });
+  #isCurrent(token: Token | undefined): boolean {
+    return this.#identities.areSame(token, this.#current);
+  }
+
+  async #read(name: string, args: string): Promise<Rows> {
+    const token = await this.#token();
+    // A later token may have overtaken this one, and the store's session is then that of other claims.
+    const session = this.#isCurrent(token) ? this.#store.session : new Bookmark("");
+    const onBookmark = (bookmark: string) => session.observe(bookmark);
+    const request = { name, args, isRead: true, after: session.newest, token, calledAt: Date.now(), onBookmark };
+    const rows = await this.#written.read(token.user, session, (needsLeader) =>
+      this.#send({ ...request, needsLeader }),
+    );
+    if (this.#isCurrent(token) || !this.#identities.areKnown) return rows;
+    throw signedOut("the user's claims have changed since the call");
+  }
+
+  async #send(request: Omit<Request, "base" | "identities" | "renew" | "isWanted">): Promise<Rows> {
+    const isWanted = () => request.token.user === this.#current?.user;
+    const rest = { base: this.#base, identities: this.#identities, renew: () => this.#token(), isWanted };
+    const rows = await send(this.#connection, { ...request, ...rest });
     if (isWanted()) return rows;
-    throw signedOut("the user who made the call has signed out", isRead ? "failed" : "committed");
+    throw signedOut("the user who made the call has signed out", request.isRead ? "failed" : "committed");
   }
 }
 

@@ -42,7 +42,7 @@ export class TidemarkError extends Error {
 
   /**
    * Sends the same request again, under the same id: if it did take effect, it does not do so twice. Resolves to
-   * what the first call would have given.
+   * what the first call would have given. Ten minutes after a try that may have run, it fails as `unknown` and sends nothing.
    */
   retry(): Promise<unknown> {
     if (this.#retry === undefined) throw new Error(`nothing was sent that could be sent again: ${this.message}`);

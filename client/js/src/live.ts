@@ -41,10 +41,12 @@ export interface LiveSettings {
   deadline: number;
   /** Learns that all callbacks have seen a state. */
   onState?: () => void;
+  /** Learns which claims an app reads from its tokens. */
+  onClaims?: (json: string) => void;
 }
 
 type State = { type: "state"; bookmark: string; answers: Answer[]; stale?: string };
-type Message = State | StaleMessage | ErrorMessage;
+type Message = State | StaleMessage | ErrorMessage | { type: "claims"; claims: string[] };
 type Timer = ReturnType<typeof setTimeout>;
 
 interface Entry {
@@ -203,6 +205,9 @@ export class LiveSocket {
     switch (message.type) {
       case "state":
         this.#onState(message);
+        break;
+      case "claims":
+        this.#settings.onClaims?.(JSON.stringify(message.claims));
         break;
       case "stale":
         this.#onStale(message.message);

@@ -1,6 +1,7 @@
 /** Tokens that a function of the program supplies, and their renewal before they expire. */
 
 import { failed } from "./stream.js";
+import { markLong } from "./values.js";
 
 /** Returns the current token, or nothing if there is none, as when nobody is signed in. */
 export type TokenSource = () => string | null | undefined | Promise<string | null | undefined>;
@@ -13,7 +14,10 @@ const DOUBT_WAIT_MAX_MS = 10_000;
 /** Returns the claims of a token without verifying them. One that is no JSON Web Token has none. */
 export function claimsOf(token: string): Record<string, unknown> {
   try {
-    return { ...JSON.parse(atob((token.split(".")[1] ?? "").replace(/-/g, "+").replace(/_/g, "/"))) };
+    const bytes = atob((token.split(".")[1] ?? "").replace(/-/g, "+").replace(/_/g, "/"));
+    const text = new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
+    // Rounding could make the ids of two organisations equal.
+    return { ...JSON.parse(markLong(text)) };
   } catch {
     return {};
   }

@@ -7,11 +7,13 @@
  * 3. What is left at the end is a `TidemarkError`.
  *
  * Invariant: once a try ended in doubt, only a success settles it. A later refusal says nothing about the earlier try.
+ * Nothing is sent once the cluster may have forgotten that try.
  *
  * A session learns of the state that a try led to as soon as the head of the answer is there: a body that breaks off
  * loses the rows, never the session's place.
  */
 
+import { Age } from "./age.js";
 import type { Bookmark } from "./bookmark.js";
 import { TidemarkError } from "./error.js";
 import { failure, isOfOneNode, isRetryable, lost, type Miss, thrown } from "./failure.js";
@@ -31,6 +33,8 @@ const LIFE_WAIT_MS = 1000;
 const LONG_WORK_MAX_MS = 24 * 3600 * 1000;
 /** Characters of the longest answer to take: above the server's own bound, so that this only stops a stranger. */
 export const ANSWER_MAX = 128 << 20;
+const TOO_LATE =
+  "it was not sent again, because the cluster may have forgotten its first try: look at the data to learn whether that took effect";
 
 /** The parts of `fetch` that are used here. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
@@ -48,8 +52,8 @@ export interface Call {
   /** Says what a failed try means for this call, if that is not the same as for SQL. */
   interpret?: (miss: Miss) => Miss;
   session: Bookmark | undefined;
-  /** Learns the bookmark of a success on the REST API's routes, before its body is read. */
-  onBookmark?: (bookmark: string) => void;
+  /** Learns the head of each answer, before its body is read. */
+  onHead?: (response: Response) => void;
   /** How D1's binding begins the text of an error. May quote what failed. */
   prefix: (text: number | undefined) => string;
 }
@@ -61,9 +65,12 @@ export interface Reply {
   request: string;
 }
 
-interface Tries {
+/** What all tries of one request share. */
+export interface Tries {
   /** The last try that may have run. */
   doubt?: Miss;
+  /** The time since the first try that may have run. */
+  age?: Age;
 }
 
 export class Transport {
@@ -83,13 +90,38 @@ export class Transport {
     let wait = WAIT_MIN_MS;
     // The longest that a node has asked us to stay away, in this round through all of them.
     let told = 0;
+    const error = (last: Miss) => {
+      const { doubt } = tries;
+      const { kind, reason, text } = doubt ?? last;
+      return new TidemarkError(
+        call.prefix(text),
+        doubt === undefined ? reason : `the outcome of request ${request} is unknown: ${reason}`,
+        {
+          outcome: doubt === undefined ? "failed" : "unknown",
+          kind,
+          request,
+          retry: () => this.call(call, read, request, tries),
+        },
+      );
+    };
     for (let attempts = 1; ; attempts += 1) {
-      const node = this.#nodes.preferred;
-      const answer = await this.#attempt(call, node, request, until);
-      if (typeof answer === "string") return read({ text: answer, attempts, request });
+      if (tries.age?.isTooOld) {
+        tries.doubt = lost(TOO_LATE);
+        throw error(tries.doubt);
+      }
+      const [node, age] = [this.#nodes.preferred, new Age()];
+      const answer = await this.#attempt(call, node, request, until, tries.age);
+      if (typeof answer === "string") {
+        // The `retry` of an earlier error may still be called.
+        if (call.method !== "GET") tries.age ??= age;
+        return read({ text: answer, attempts, request });
+      }
 
       const outcome = call.interpret?.(answer) ?? answer;
-      if (outcome.kind === "unknown") tries.doubt = outcome;
+      if (outcome.kind === "unknown") {
+        tries.doubt = outcome;
+        tries.age ??= age;
+      }
       untrusted = outcome.untrusted ? untrusted + 1 : 0;
       if (isRetryable(outcome) && untrusted < this.#nodes.count) {
         this.#nodes.disappointed(node);
@@ -109,23 +141,12 @@ export class Transport {
           if (performance.now() + TRY_MIN_MS < until) continue;
         }
       }
-      const { doubt } = tries;
-      const { kind, reason, text } = doubt ?? outcome;
-      throw new TidemarkError(
-        call.prefix(text),
-        doubt === undefined ? reason : `the outcome of request ${request} is unknown: ${reason}`,
-        {
-          outcome: doubt === undefined ? "failed" : "unknown",
-          kind,
-          request,
-          retry: () => this.call(call, read, request, tries),
-        },
-      );
+      throw error(outcome);
     }
   }
 
   /** The text of a successful answer, or why there is none. */
-  async #attempt(call: Call, node: string, request: string, until: number): Promise<string | Miss> {
+  async #attempt(call: Call, node: string, request: string, until: number, age?: Age): Promise<string | Miss> {
     const left = call.isOpenEnded ? LONG_WORK_MAX_MS : until - performance.now();
     const forNode = Math.max(1, Math.floor(left - Math.min(left / 10, ANSWER_TRIP_MAX_MS)));
     const aborter = new AbortController();
@@ -143,6 +164,7 @@ export class Transport {
           "content-type": "application/json",
           ...(!call.isOpenEnded && { "tidemark-deadline": `${forNode}ms` }),
           "tidemark-request-id": request,
+          ...age?.header(),
         },
         // A node never redirects; following one would carry the token to a stranger.
         redirect: "manual",
@@ -150,7 +172,8 @@ export class Transport {
       });
       const bookmark = response.headers.get("x-cf-d1-session-commit-token");
       if (response.ok && bookmark !== null) call.session?.observe(bookmark);
-      if (response.ok) call.onBookmark?.(response.headers.get("x-d1-bookmark") ?? "");
+      age?.noteClock(response.headers);
+      call.onHead?.(response);
       // The head says what a failure means, even if its text is lost.
       if (!response.ok) return failure(response.status, response.headers, await bounded(response).catch(() => ""));
       hasRun = true;

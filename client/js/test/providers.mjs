@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
-import { createHmac, generateKeyPairSync, sign } from "node:crypto";
+import { createHmac, generateKeyPairSync, randomUUID, sign } from "node:crypto";
 import { once } from "node:events";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
@@ -44,14 +44,15 @@ const provider = createServer((request, response) => {
   else toNodeHandler(auth)(request, response);
 });
 
-const app = (name, keys) => `[${name}]
+const app = (name, keys, database = "notes") => `[${name}]
 issuer = "${issuer}"
 keys = "${issuer}${keys}"
-database = "notes"
+database = "${database}"
 limits = { sql-time = "30s", core = 100 }
 require = { aud = ["${issuer}", "notes"] }\n`;
+const ORGS = `${app("orgs", "/own", "org-{org}")}template = "empty"\nclaims = { org = "/société/id" }\n`;
 const FILES = {
-  "apps.toml": app("auth", "/api/auth/jwks") + app("own", "/own"),
+  "apps.toml": app("auth", "/api/auth/jwks") + app("own", "/own") + ORGS,
   "statements.sql": `
     -- name: notes
     SELECT id, body FROM notes WHERE author = $sub ORDER BY id;
@@ -109,6 +110,8 @@ before(async () => {
     flag: "a",
   });
   await tidemark("migrations apply notes");
+  await tidemark("db create empty");
+  await tidemark("migrations apply empty");
 });
 
 after(async () => {
@@ -304,4 +307,94 @@ test("writes take effect in the order of their calls, however slow the first one
     ends.map((it) => it.reason?.kind),
     [undefined, "conflict", "conflict"],
   );
+});
+
+/** Returns a token for an organisation. Each has a claim of its own that no client can know. */
+const orgToken = (id, claims) => ownToken("EdDSA", {}, { société: { id, trace: randomUUID() }, ...claims });
+const orgClient = (token, more) => connectApp({ url, app: "orgs", token, WebSocket, deadline: 60_000, ...more });
+const idsIn = async (org, claims) =>
+  (await orgClient(() => orgToken(org, claims)).query("notes", {})).map(({ id }) => id);
+
+test("waiting writes outlast a late renewal of a token with claims of its own", async () => {
+  const expired = orgToken("late", { exp: 1 });
+  let asked = 0;
+  const client = orgClient(() => {
+    // After the three calls, the provider is out of reach at first, and then gives the old token once more.
+    if (++asked === 4) throw new TypeError("Failed to fetch");
+    return asked <= 5 ? expired : orgToken("late");
+  });
+  await Promise.all([1, 2, 3].map((id) => client.call("add", { id, body: "waited" })));
+  assert.deepEqual(await idsIn("late"), [1, 2, 3]);
+});
+
+test("a waiting write never runs for another user or organisation, also at a node that names no claims", async () => {
+  const ofOldNode = async (input, init) => {
+    const answer = await fetch(input, init);
+    const headers = [...answer.headers].filter(([name]) => name !== "tidemark-claims");
+    return new Response(answer.body, { status: answer.status, headers });
+  };
+  for (const send of [fetch, ofOldNode]) {
+    for (const [org, sub] of [
+      ["second", "ada"],
+      ["first", "bob"],
+    ]) {
+      const tokens = [orgToken("first", { exp: 1 })];
+      const client = orgClient(() => tokens.pop() ?? orgToken(org, { sub }), { fetch: send });
+      await assert.rejects(client.call("add", { id: 1, body: "astray" }), {
+        outcome: "failed",
+        message: /other claims/,
+      });
+      assert.deepEqual(await idsIn(org, { sub }), []);
+    }
+  }
+});
+
+test("rows stay at a renewal, and go at once at a switch of organisation", async () => {
+  let org = "acme";
+  await orgClient(() => orgToken(org)).call("add", { id: 1, body: org });
+  let release;
+  const held = new Promise((resolve) => {
+    release = resolve;
+  });
+  const client = orgClient(() => orgToken(org), { fetch: (input, init) => held.then(() => fetch(input, init)) });
+  const add = (row) => client.call("add", row, { optimistic: (local) => local.put("notes", {}, "id", row) });
+  const shown = () => client.snapshot("notes", {}).rows?.map(({ body }) => body);
+  const stop = client.watch("notes", {}, () => {});
+  try {
+    await until("the first answer", shown);
+    const writes = [add({ id: 2, body: org })];
+    await client.refresh();
+    assert.deepEqual(shown(), ["acme", "acme"]);
+    org = "globex";
+    writes.push(add({ id: 3, body: org }));
+    await client.refresh();
+    assert.equal(shown(), undefined);
+    await until("the other organisation's answer", shown);
+    assert.deepEqual(shown(), ["globex"]);
+    release();
+    await Promise.all(writes);
+    assert.deepEqual([await idsIn("acme"), await idsIn("globex")], [[1, 2], [3]]);
+  } finally {
+    release();
+    stop();
+  }
+});
+
+test("a query sees the user's writes after each switch of organisation, also at a copy that lags", async () => {
+  let [org, atLeader] = ["", 0];
+  const lagging = async (input, init) => {
+    if (init.headers["x-d1-bookmark"] === "first-primary") atLeader += 1;
+    else if (init.method === "GET" && !input.includes("after=")) return Response.json({ columns: [], rows: [] });
+    return fetch(input, init);
+  };
+  const client = orgClient(() => orgToken(org), { fetch: lagging });
+  const count = async () => (await client.query("notes", {})).length;
+  org = "busy";
+  for (const id of [1, 2, 3]) await client.call("add", { id, body: org });
+  assert.deepEqual([await count(), atLeader], [3, 0]);
+  org = "quiet";
+  await client.call("add", { id: 1, body: org });
+  assert.equal(await count(), 1);
+  org = "busy";
+  assert.deepEqual([await count(), await count(), atLeader], [3, 3, 2]);
 });

@@ -6,6 +6,7 @@ mod admin;
 mod answers;
 mod changes;
 mod failures;
+mod late_retries;
 mod mock_server;
 mod moves;
 mod nearest;

@@ -33,6 +33,9 @@ pub struct Apps {
 #[debug("App({name})")]
 pub struct App {
     pub name: String,
+    /// The names of the claims that it reads besides the subject, or JSON pointers to them, as a JSON array in ASCII. With
+    /// these, a client can tell a renewed token from one for another organisation.
+    pub claims_json: String,
     pub(crate) settings: Settings,
     /// An app that has only test users has none. Apps with the same source of keys share them.
     pub(crate) keys: Option<Arc<Keys>>,
@@ -116,6 +119,7 @@ impl Apps {
                     keys,
                     authorities,
                     name: name.clone(),
+                    claims_json: settings.claims_json(self.has_test_users()),
                     settings,
                     test_users: self.test_users.clone(),
                     accounts: Accounts::default(),

@@ -219,6 +219,17 @@ impl Settings {
         })
     }
 
+    /// Lists where tokens have the mapped claims. A test user's token has each under the name that statements use.
+    pub(crate) fn claims_json(&self, has_test_users: bool) -> String {
+        let of_test_users = self.claims.keys().filter(|_| has_test_users);
+        let places: Json = self.claims.values().chain(of_test_users).cloned().collect();
+        let escape = |unit: u16| match u8::try_from(unit) {
+            Ok(byte @ b' '..=b'~') => char::from(byte).to_string(),
+            Ok(_) | Err(_) => format!("\\u{unit:04x}"),
+        };
+        places.to_string().encode_utf16().map(escape).collect()
+    }
+
     /// Replaces each `{claim}` in the database's name. The error is the claim that `digits` does not know.
     fn database_with(&self, digits: impl Fn(&str) -> Option<String>) -> Result<String, &str> {
         let mut parts = self.database.split('{');

@@ -10,10 +10,12 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::Body as HttpBody;
 use tidemark_host::budget::Budget;
+use tidemark_protocol::headers::CLOCK;
 use tower::Service as _;
 
 use crate::apps;
@@ -72,7 +74,7 @@ impl Dispatch {
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
         let (method, path) = (request.method(), request.uri().path());
-        if cors::allow(&self.origins, request.headers())
+        let mut response = if cors::allow(&self.origins, request.headers())
             || apps::allows_page(path, request.headers())
         {
             let request = trim_slashes(request).map(Body::new);
@@ -94,7 +96,13 @@ impl Dispatch {
             .await)
         } else {
             self.router.clone().call(trim_slashes(request)).await
+        }?;
+        if response.status() == StatusCode::FAILED_DEPENDENCY {
+            // Without this, every retry of a client whose clock is behind would seem too old.
+            let now = HeaderValue::from(self.gateway.environment.clock.unix_ms());
+            response.headers_mut().entry(CLOCK).or_insert(now);
         }
+        Ok(response)
     }
 }
 

@@ -21,7 +21,8 @@ use tidemark_protocol::changes::ChangeSource;
 use tidemark_protocol::live::QuerySource;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    DatabaseId, Failure, FailureKind, Health, Names, Node, NodeId, Region, Regions, headers, node,
+    DatabaseId, Failure, FailureKind, Health, Names, Node, NodeId, Region, Regions, Retry, headers,
+    node,
 };
 use tidemark_router::forwarder::{Forwarder, check_cluster};
 use tidemark_router::trace;
@@ -296,6 +297,10 @@ impl Gateway {
         let admitted = async {
             check_cluster(&*self.health, &self.directory, &head.headers)?;
             caller.check_token()?;
+            // A malformed header is refused where the request's options are read.
+            if let Some(retry) = header::parsed::<Retry>(&head.headers, header::RETRY) {
+                retry.check(self.environment.clock.unix_ms(), Retry::ADMITTED_AGE_MAX)?;
+            }
             let _token_permit =
                 TokenPermit::take(&caller.who, self.admission.limits().token_requests_max)?;
             let _permit = self.admission.enter(head)?;

@@ -333,6 +333,11 @@ impl Writer {
         self.may_run(term)?;
         fail::fail_point!("primary::before_execute");
         let stamp = self.stamp(request.call.request, after);
+        if let Some(retry) = request.retry
+            && let Some(remembered) = self.requests.lock().span_if_full()
+        {
+            retry.check(stamp.proposed_at_ms, remembered)?;
+        }
         let control = Control::until(deadline.expires.into_std()).within(request.run_max);
         let (owner, served_by) = (&mut self.owner, &self.context.served_by);
         let (rules, rights, statements) = (request.rules, request.call.rights, &request.statements);

@@ -132,6 +132,7 @@ pub(crate) fn request(database: DatabaseId, sql: &str, params: &[Value]) -> Exec
         form: ValueForm::Exact,
         rules: Rules::Request,
         run_max: None,
+        retry: None,
         connection: None,
     }
 }

@@ -162,6 +162,7 @@ fn cases(foreign_bookmark: &str, bookmark: &str) -> Vec<Case> {
         header("tidemark-deadline", "1day", 7400, "tidemark-deadline"),
         header("tidemark-on-miss", "perhaps", 7400, "tidemark-on-miss"),
         header("tidemark-request-id", "7", 7400, "tidemark-request-id"),
+        header("tidemark-retry", "age=old", 7400, "tidemark-retry"),
         header("tidemark-values", "rounded", 7400, "tidemark-values"),
     ]
 }

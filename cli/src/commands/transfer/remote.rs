@@ -5,13 +5,13 @@
 
 use std::path::Path;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use indicatif::ProgressBar;
 use tidemark_client::{
-    ExportFrom, ExportRequest, ImportRequest, JobReport, JobStatus, NodeClient, NodeError,
+    Error, ExportFrom, ExportRequest, ImportRequest, JobReport, JobStatus, NodeClient, NodeError,
     RequestId,
 };
 use tidemark_convert::ScriptFile;
@@ -83,8 +83,8 @@ pub(crate) struct OutcomeUnknown(RequestId);
 /// The tries of one import.
 struct Tries {
     request: RequestId,
-    /// Whether one of them may have started the import.
-    may_have_run: AtomicBool,
+    /// When the first of them was sent that may have started the import.
+    first: OnceLock<AttemptTime>,
 }
 
 /// The time at which a node was asked to run a file. It has two clocks, since the monotonic one stops while the machine sleeps.
@@ -96,12 +96,17 @@ struct AttemptTime {
 
 impl AttemptTime {
     /// Returns the present time, or fails if that is too long after the `first` try.
-    fn after(first: Option<Self>) -> anyhow::Result<Self> {
-        let since_1970 = Duration::from_millis(SystemClock.unix_ms());
-        if first.is_some_and(|first| since_1970 > first.since_1970 + AGAIN_MAX) {
-            bail!(TOO_LATE);
+    fn after(first: Option<Self>) -> Result<Self, Error> {
+        let (at, since_1970) = (Instant::now(), Duration::from_millis(SystemClock.unix_ms()));
+        let age = |first: Self| {
+            since_1970
+                .saturating_sub(first.since_1970)
+                .max(at - first.at)
+        };
+        if first.is_some_and(|first| age(first) > AGAIN_MAX) {
+            let reason = TOO_LATE.to_owned();
+            return Err(Error::Config { reason });
         }
-        let at = Instant::now();
         Ok(Self { at, since_1970 })
     }
 }
@@ -130,11 +135,11 @@ impl Remote {
     ) -> anyhow::Result<Option<String>> {
         let tries = Tries {
             request,
-            may_have_run: AtomicBool::new(false),
+            first: OnceLock::new(),
         };
         match self.retry_import(source, script, &tries).await {
             Err(error) if error.is::<Refused>() => Err(error),
-            done if tries.may_have_run.into_inner() => done.context(OutcomeUnknown(request)),
+            done if tries.first.get().is_some() => done.context(OutcomeUnknown(request)),
             done => done.context("the import failed, and changed nothing"),
         }
     }
@@ -145,7 +150,8 @@ impl Remote {
         script: &ScriptFile,
         tries: &Tries,
     ) -> anyhow::Result<Option<String>> {
-        let (mut begun, first) = self.begin_import(script, tries, None).await?;
+        let mut begun = self.begin_import(script, tries).await?;
+        let first = tries.first.get().map_or_else(Instant::now, |it| it.at);
         loop {
             let report = self.end_of_import(begun, tries).await?;
             match report.status {
@@ -165,29 +171,23 @@ impl Remote {
             }
             let again = async {
                 sleep(PAUSE).await;
-                self.begin_import(script, tries, Some(first)).await
+                self.begin_import(script, tries).await
             };
-            let again = timeout_at(first.at + AGAIN_MAX, again).await;
+            let again = timeout_at(first + AGAIN_MAX, again).await;
             let again = again.unwrap_or_else(|_| Err(anyhow!(TOO_LATE)));
             let unreported = || "the node did not report how the import ended".to_owned();
-            (begun, _) = again.with_context(|| report.error.unwrap_or_else(unreported))?;
+            begun = again.with_context(|| report.error.unwrap_or_else(unreported))?;
         }
     }
 
-    /// Sends the file if the node lacks it. Also returns when the node was asked to run it.
-    async fn begin_import(
-        &self,
-        script: &ScriptFile,
-        tries: &Tries,
-        first: Option<AttemptTime>,
-    ) -> anyhow::Result<(JobReport, AttemptTime)> {
+    /// Sends the file if the node lacks it, and asks the node to run it.
+    async fn begin_import(&self, script: &ScriptFile, tries: &Tries) -> anyhow::Result<JobReport> {
         let etag = &script.md5;
         let mut uploads = 0;
         let report = loop {
-            let asked = AttemptTime::after(first)?;
             let (report, node) = self.ask_import(ImportRequest::Init { etag }, tries).await?;
             let Some(link) = &report.upload_url else {
-                return Ok((report, asked));
+                return Ok(report);
             };
             uploads += 1;
             match upload(node, link, script).await {
@@ -199,11 +199,10 @@ impl Remote {
             }
         };
         let filename = report.filename.as_deref();
-        let asked = AttemptTime::after(first)?;
         let (report, _) = self
             .ask_import(ImportRequest::Ingest { etag, filename }, tries)
             .await?;
-        Ok((report, asked))
+        Ok(report)
     }
 
     async fn end_of_import(
@@ -228,16 +227,17 @@ impl Remote {
         tries: &Tries,
     ) -> anyhow::Result<(JobReport, &NodeClient)> {
         ask(&self.nodes, None, |node| async move {
-            // The doubt stays if the caller stops waiting.
-            let was_in_doubt = tries.may_have_run.swap(true, Ordering::Relaxed);
+            // A poll starts nothing, so it is never too late.
+            let may_start = !matches!(request, ImportRequest::Poll { .. });
+            let asked = AttemptTime::after(tries.first.get().copied().filter(|_| may_start))?;
             let answer = node.import(&self.database, request, tries.request).await;
             let may_have_run = match &answer {
                 Ok(report) => report.upload_url.is_none(),
                 Err(error) => error.may_have_happened(),
             };
-            tries
-                .may_have_run
-                .store(was_in_doubt || may_have_run, Ordering::Relaxed);
+            if may_have_run {
+                tries.first.get_or_init(|| asked);
+            }
             answer
         })
         .await

@@ -2,23 +2,26 @@
  * One call of a named statement over HTTP, with its retries.
  *
  * A write keeps its id, so it counts once. While its outcome is unknown it is sent again, for less time than nodes remember ids.
+ * If its token expires meanwhile, it waits for a new one of the same user and organisation.
  */
 
+import { RETRY_AGE_MAX_MS } from "../age.js";
 import type { Connection } from "../connection.js";
 import { TidemarkError } from "../error.js";
 import { isRetryable, type Miss } from "../failure.js";
 import { named } from "../result.js";
-import { claimsOf } from "../token.js";
-import { type Call, type Reply, randomUuid } from "../transport.js";
+import { type Call, type Reply, randomUuid, type Tries } from "../transport.js";
 import { decode } from "../values.js";
+import type { Identities, Token } from "./identity.js";
 import type { Rows } from "./rows.js";
 
-const UNKNOWN_RETRY_MS = 10 * 60_000;
-const UNKNOWN_PAUSE_MS = 200;
+const PAUSE_MS = 200;
+/** The longest pause between two requests for a new token. */
+const RENEWAL_PAUSE_MAX_MS = 2000;
+/** A node refuses an expired token with these words. */
+const EXPIRED = "has expired";
 /** Proxies pass a URL of this length. A longer read is sent as a POST, which the leader answers. */
 const URL_LENGTH_MAX = 7000;
-/** These claims differ between two tokens of the same sign-in. Clerk has the age of the last check in `fva`. */
-const PASSING_CLAIMS = ["exp", "iat", "nbf", "jti", "at_hash", "fva"];
 
 export interface Request {
   /** The path of the app's routes. */
@@ -29,19 +32,25 @@ export interface Request {
   isRead: boolean;
   /** The session's bookmark, if it has one. */
   after: string | null;
-  token: string;
-  /** Returns a new token after a node has refused this one. */
-  renew(): Promise<string>;
+  /** Whether the leader must answer a read, because the session's bookmark may lack a write. */
+  needsLeader: boolean;
+  token: Token;
+  /** When the program made the call, by the wall clock. */
+  calledAt: number;
+  identities: Identities;
+  /** Asks for a new token after a node has refused this one. */
+  renew(): Promise<Token>;
   /** Whether the user who made the call is still there. */
   isWanted(): boolean;
   onBookmark(bookmark: string): void;
 }
 
 export async function send({ transport, deadline }: Connection, request: Request): Promise<Rows> {
-  const { base, name, args, isRead, after, onBookmark } = request;
+  const { base, name, args, isRead, after, needsLeader, identities } = request;
   const path = `${base}/call/${encodeURIComponent(name)}`;
-  const url = `${path}?${new URLSearchParams({ args, ...(after && { after }) })}`;
-  const [id, tries, began] = [randomUuid(), {}, performance.now()];
+  const url = `${path}?${new URLSearchParams({ args, ...(after && !needsLeader && { after }) })}`;
+  const [id, began] = [randomUuid(), performance.now()];
+  const tries: Tries = {};
   let { token } = request;
   let last: Miss | undefined;
   let hasRenewed = false;
@@ -51,29 +60,42 @@ export async function send({ transport, deadline }: Connection, request: Request
     // A read changes nothing, so its outcome is never unknown.
     return isRead && miss.kind === "unknown" ? { ...miss, kind: "unavailable" } : miss;
   };
+  const onHead = ({ ok, headers }: Response) => {
+    identities.learn(headers.get("tidemark-claims"));
+    if (ok) request.onBookmark(headers.get("x-d1-bookmark") ?? "");
+  };
+  // A source that gave an expired token to begin with may never give a better one. One that fails is out of reach.
+  let patience = 1000 * Number(token.claims.exp) <= request.calledAt ? deadline : RETRY_AGE_MAX_MS;
+  const renew = () =>
+    request.renew().catch(() => {
+      patience = RETRY_AGE_MAX_MS;
+      return token;
+    });
+  const mayWait = () => request.isWanted() && (tries.age ? !tries.age.isTooOld : performance.now() - began < patience);
   const how = isRead && url.length <= URL_LENGTH_MAX ? { method: "GET" as const, path: url, body: null } : undefined;
   for (;;) {
-    const headers = { authorization: `Bearer ${token}` };
-    const rest = { headers, deadline, session: undefined, interpret, onBookmark, prefix: () => name };
+    const headers = { authorization: `Bearer ${token.text}`, ...(needsLeader && { "x-d1-bookmark": "first-primary" }) };
+    const rest = { headers, deadline, session: undefined, interpret, onHead, prefix: () => name };
     const call: Call = { ...(how ?? { method: "POST", path, body: args }), ...rest };
     const outcome = await transport.call(call, (reply) => reply, id, tries).catch((error: TidemarkError) => error);
     if (!(outcome instanceof Error)) return rowsOf(name, outcome, isRead);
-    const miss = last as Miss;
-    const mayGoOn = outcome.outcome === "unknown" && performance.now() - began < UNKNOWN_RETRY_MS && request.isWanted();
-    if (miss.kind === "unauthenticated" && !hasRenewed) {
+    if (tries.age?.isTooOld) throw outcome;
+    let miss = last as Miss;
+    const isPatient = () => !isRead && miss.reason.includes(EXPIRED) && mayWait();
+    if (miss.kind === "unauthenticated" && (!hasRenewed || isPatient())) {
+      if (hasRenewed) await pause(RENEWAL_PAUSE_MAX_MS);
       hasRenewed = true;
-      const renewed = await request.renew().catch(() => token);
-      // With other claims the call could reach another database, which does not know its id.
-      const isSame = lasting(renewed) === lasting(token);
-      token = renewed;
-      if (isSame) continue;
+      token = await renewed(renew, token, isPatient);
+      // With other claims the call could reach another database, or act for somebody else.
+      if (identities.areSame(token, request.token)) continue;
+      miss = { ...miss, reason: `${miss.reason}, and the new one has another user or other claims` };
     } else if (miss.kind === "deadline" && !wasSlow && performance.now() - began < deadline / 2) {
       // A user's time in SQLite is short, so a stall of the node may have used it up.
       wasSlow = true;
       continue;
-    } else if (mayGoOn && isRetryable(miss)) {
+    } else if (outcome.outcome === "unknown" && isRetryable(miss) && mayWait()) {
       hasRenewed = false;
-      await new Promise((resolve) => setTimeout(resolve, Math.max(miss.wait, UNKNOWN_PAUSE_MS)));
+      await pause(Math.max(miss.wait, PAUSE_MS));
       continue;
     }
     const { kind = miss.kind, reason } = miss.ofApp ?? {};
@@ -82,8 +104,17 @@ export async function send({ transport, deadline }: Connection, request: Request
   }
 }
 
-function lasting(token: string): string {
-  return JSON.stringify(Object.entries(claimsOf(token)).filter(([name]) => !PASSING_CLAIMS.includes(name)));
+/** Asks for a token until there is a new one, or the patience ends. The provider may be out of reach for longer than the node. */
+async function renewed(renew: Request["renew"], refused: Token, isPatient: () => boolean): Promise<Token> {
+  for (let wait = PAUSE_MS; ; wait = Math.min(2 * wait, RENEWAL_PAUSE_MAX_MS)) {
+    const token = await renew();
+    if (token.text !== refused.text || !isPatient()) return token;
+    await pause(wait);
+  }
+}
+
+function pause(ms: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, ms));
 }
 
 function rowsOf(name: string, { text, request }: Reply, isRead: boolean): Rows {

@@ -4,7 +4,7 @@
  * - Equal queries share one watch.
  * - Listeners hear of a state only when all queries have it, so one render shows one state.
  * - An edit lies over a query until that query's answer has reached the bookmark of its write.
- * - Nothing of one user is shown to the next.
+ * - Nothing of one user or organisation is shown to the next.
  */
 
 import { Bookmark } from "../bookmark.js";
@@ -52,6 +52,8 @@ interface Entry {
 /** An optimistic change. It gets its bookmark when the write has committed. */
 export interface Pending {
   edits: Edit[];
+  /** Whether its write is of the user and the organisation that are shown. */
+  isShown(): boolean;
   bookmark?: string;
 }
 
@@ -131,18 +133,18 @@ export class Store {
     }
   }
 
-  /** Forgets all answers, edits and bookmarks. The queries begin again with the next token. */
+  /** Forgets all answers and bookmarks, and the edits of writes that have ended. The queries begin again with the next token. */
   clear(): void {
     this.#disconnect();
     this.#tried = undefined;
     this.session = new Bookmark("");
-    this.#pending.clear();
+    for (const pending of this.#pending) if (pending.bookmark) this.#pending.delete(pending);
     for (const entry of this.#entries.values()) Object.assign(entry, blank());
     this.#publish();
   }
 
-  addPending(edits: Edit[]): Pending {
-    const pending = { edits };
+  addPending(edits: Edit[], isShown: () => boolean): Pending {
+    const pending = { edits, isShown };
     this.#pending.add(pending);
     this.#touch(pending);
     return pending;
@@ -150,7 +152,7 @@ export class Store {
 
   /** Keeps the edits until the queries reach `bookmark`. Without one the write has failed, and they go at once. */
   settle(pending: Pending, bookmark?: string): void {
-    if (bookmark) pending.bookmark = bookmark;
+    if (bookmark && pending.isShown()) pending.bookmark = bookmark;
     else this.#pending.delete(pending);
     this.#touch(pending);
   }
@@ -243,7 +245,9 @@ export class Store {
   #renew(key: string, entry: Entry): boolean {
     const { answer, error, status, snapshot: old } = entry;
     const reason = status === "stale" || status === "offline" ? entry.reason : undefined;
-    const edits = [...this.#pending].flatMap(({ edits }) => edits.filter(({ query }) => query === key));
+    const edits = [...this.#pending].flatMap(({ edits, isShown }) =>
+      edits.filter(({ query }) => query === key && isShown()),
+    );
     const edited = answer && edits.reduce((rows, edit) => edit.apply(rows), answer);
     const rows = edited && keepingIdentity(old.rows, edited);
     entry.isChanged = false;

@@ -5,7 +5,7 @@
 //! rest of the log always give the whole table.
 //!
 //! A request stays for at least 15 minutes, unless [`COUNT_MAX`] others follow it. Its answer stays until younger
-//! answers fill [`ANSWERS_BYTES_MAX`], or the node lacks the memory. A later retry is a new request.
+//! answers fill [`ANSWERS_BYTES_MAX`], or the node lacks the memory. A later retry is a new request, unless it states its age.
 //!
 //! A node that lacks the memory for the requests themselves moves the oldest ones to a temporary file ([`spill`]). It forgets
 //! those many at a time, and so a little later than other voters.
@@ -34,6 +34,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufReader, Read};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidemark_engine::Finding;
@@ -260,6 +261,14 @@ impl RequestTable {
             return Ok(Some(self.order[*number].1.clone()));
         }
         spill::find(&self.spilled, request)
+    }
+
+    /// Returns how far back the table reaches at least, if it has so many requests that it forgets them before their time.
+    pub fn span_if_full(&self) -> Option<Duration> {
+        let count = self.order.numbers().end - self.first_number();
+        let oldest = self.spilled.front();
+        let span_ms = oldest.map_or(self.age_ms, |part| self.elapsed_ms - part.before_ms);
+        (count >= COUNT_MAX).then(|| Duration::from_millis(span_ms))
     }
 
     /// Adds the request of a committed transaction, or those that it brings from another cell.

@@ -190,7 +190,8 @@ fn oldest_requests_are_forgotten_by_count_and_by_age() {
         };
         by_count.insert(id(number), outcome);
     }
-    by_count.note(&transaction(many, 0, b"[]"));
+    by_count.note(&transaction(many, 700, b"[]"));
+    assert_eq!(by_count.span_if_full(), Some(Duration::from_millis(700)));
     assert_eq!(by_count.order.len(), COUNT_MAX);
     assert!(by_count.get(&id(10)).unwrap().is_none() && by_count.get(&id(11)).unwrap().is_some());
 
@@ -201,6 +202,7 @@ fn oldest_requests_are_forgotten_by_count_and_by_age() {
     }
     // The first step took it from 9 ms to 10,005 ms.
     assert!(by_age.get(&id(4)).unwrap().is_none() && by_age.get(&id(5)).unwrap().is_some());
+    assert_eq!(by_age.span_if_full(), None);
     assert_eq!(by_age.numbers.len(), by_age.order.len());
 }
 
@@ -340,6 +342,7 @@ fn table_that_spills_is_saved_with_its_newest_million() {
         requests.add(id(number), outcome(number, 0));
     }
     assert!(requests.order.len() <= COUNT_MAX / 30);
+    assert_eq!(requests.span_if_full(), Some(Duration::ZERO));
     requests.save(directory.path()).unwrap();
     let mut read = 10..end;
     let file = std::fs::read(directory.path().join(FILE)).unwrap();

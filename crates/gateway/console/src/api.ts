@@ -1,5 +1,6 @@
 // What the console asks of its node. It asks nobody else.
 
+import type { Age } from "../../../../client/js/src/age.js";
 import { decode, encode } from "../../../../client/js/src/values.js";
 
 const TOKEN = "tidemark-token";
@@ -44,6 +45,8 @@ interface Sent {
   exact?: boolean;
   /** Gives the request up earlier. */
   stop?: AbortSignal;
+  /** The time since an earlier try that may have run. */
+  age?: Age | undefined;
 }
 
 interface Reply {
@@ -83,6 +86,8 @@ export interface RunOptions {
   /** A write that is repeated under the same id takes effect once. */
   request?: string;
   stop?: AbortSignal;
+  /** The time since an earlier try that may have run. */
+  age?: Age | undefined;
 }
 
 export interface Ran {
@@ -108,11 +113,12 @@ export const token = {
 /** Sends a request and returns what came, whatever it is. Waits for a token when one is needed. */
 export async function send(
   path: string,
-  { method = "GET", headers = {}, body, wait = 10_000, stop }: Sent = {},
+  { method = "GET", headers = {}, body, wait = 10_000, stop, age }: Sent = {},
 ): Promise<Reply> {
   for (;;) {
     const used = token.get();
-    const all = { ...headers };
+    if (age?.isTooOld) throw new ApiError("It is too late to send the request again", 0, "unknown");
+    const all = { ...headers, ...age?.header() };
     if (used) all.authorization = `Bearer ${used}`;
     const started = performance.now();
     // Not `AbortSignal.any`, which the older of the browsers lack that the console is built for.
@@ -131,6 +137,7 @@ export async function send(
         cache: "no-store",
         signal: end.signal,
       });
+      age?.noteClock(response.headers);
       text = await response.text();
     } catch {
       if (stop?.aborted) throw new ApiError("Stopped waiting. What writes may have taken effect", 0, "unknown");
@@ -185,7 +192,7 @@ export const typedJson = (value: Value): string =>
 export async function run(
   database: string,
   sql: string | Statement[],
-  { params = [], bookmark, at, request, stop }: RunOptions = {},
+  { params = [], bookmark, at, request, stop, age }: RunOptions = {},
 ): Promise<Ran> {
   const sent: Record<string, string> = { "content-type": "application/json", "tidemark-values": "exact" };
   if (bookmark) sent["x-d1-bookmark"] = bookmark;
@@ -198,7 +205,7 @@ export async function run(
       ? json(sql, params.map(exact))
       : `{"batch":[${sql.map((one) => json(one.sql, one.params.map(typedJson))).join()}]}`;
   const path = databasePath(database, "/raw");
-  const options = { method: "POST", headers: sent, body, exact: true, wait: 40_000, ...(stop && { stop }) };
+  const options = { method: "POST", headers: sent, body, exact: true, wait: 40_000, age, ...(stop && { stop }) };
   const { result, headers, took } = await ask(path, options);
   return {
     results: result,

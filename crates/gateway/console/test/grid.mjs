@@ -176,6 +176,20 @@ async function savesAllOrNothing(page) {
   await save(page);
   await holds("SELECT t, r FROM kinds WHERE id <> 2", ["first", 8], ["mine", null]);
 
+  // After a long sleep the cluster may have forgotten the first attempt, so there is no second.
+  await edit(page, 2, 2, "asleep");
+  await onNextSave(page, (route) => route.fulfill({ status: 502, body: "Bad Gateway" }));
+  await refused(page, "Save again now");
+  await page.evaluate(() => {
+    const now = Date.now;
+    Date.now = Object.assign(() => now() + 3_600_000, { real: now });
+  });
+  await refused(page, "too late to save them again");
+  await page.evaluate(() => {
+    Date.now = Date.now.real;
+  });
+  await holds("SELECT count(*) FROM kinds WHERE t = 'asleep'", [0]);
+
   await edit(page, 2, 2, "late");
   await sql("DELETE FROM kinds WHERE id = 2");
   await refused(page, "deleted the row with id = 2");

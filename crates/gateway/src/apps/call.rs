@@ -16,7 +16,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
-use tidemark_apps::{Account, Transaction, User, last_rows};
+use tidemark_apps::{Account, App, Transaction, User, last_rows};
 use tidemark_protocol::live::{Precondition, ReadOutcome};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
@@ -33,6 +33,7 @@ use super::{Visit, failure, read_body};
 use crate::access::Caller;
 use crate::gateway::{Gateway, Shared};
 use crate::http::envelope;
+use crate::http::header::CLAIMS;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{self, APPS, DatabasePath};
 use crate::metrics::Route;
@@ -62,13 +63,15 @@ pub(crate) async fn run(
     request: Request,
 ) -> Response {
     let (head, body) = request.into_parts();
-    let begin = async {
-        let (app, name) = names?;
-        Ok((Visit::begin(gateway, &app, &head).await?, name))
+    let refuse = |failure: Failure| failure::refuse(gateway, Route::Call, &head, &failure);
+    let found = names.and_then(|(app, name)| Ok((gateway.apps.find(&app)?, name)));
+    let (app, name) = match found {
+        Ok(found) => found,
+        Err(failure) => return refuse(failure),
     };
-    let (visit, name) = match begin.await {
-        Ok(begun) => begun,
-        Err(failure) => return failure::refuse(gateway, Route::Call, &head, &failure),
+    let visit = match Visit::begin(gateway, &app.name, &head).await {
+        Ok(visit) => visit,
+        Err(failure) => return with_claims(&app, refuse(failure)),
     };
     let (caller, user) = (&visit.caller(gateway, Route::Call, &head), &*visit.user);
     let work = async {
@@ -100,7 +103,14 @@ pub(crate) async fn run(
             .run(&mut call, &options)
             .await
     };
-    failure::answer(gateway, caller, &head, work).await
+    with_claims(&app, failure::answer(gateway, caller, &head, work).await)
+}
+
+/// Names the claims that the app reads. A client needs them most when its token has expired.
+fn with_claims(app: &App, mut response: Response) -> Response {
+    let claims = HeaderValue::from_str(&app.claims_json).expect("printable ASCII");
+    response.headers_mut().insert(CLAIMS, claims);
+    response
 }
 
 /// Returns the arguments of a GET, and sets its contract.

@@ -115,6 +115,7 @@ fn template(mut head: Parts) -> Parts {
     }
     // All writes of the connection would share this id, and all but the first would count as retries.
     head.headers.remove(headers::REQUEST_ID);
+    head.headers.remove(headers::RETRY);
     head.extensions.clear();
     head
 }

@@ -105,7 +105,7 @@ async fn begin(
     }
     let database = watches.search.uuid;
     let response = match upgrade {
-        Some(upgrade) => socket::upgrade(upgrade, watches, credential.clone(), None),
+        Some(upgrade) => socket::upgrade(upgrade, watches, credential.clone(), None, None),
         None => one_query(watches, head, &options).await?,
     };
     Ok(stay_open(response, permit, database))

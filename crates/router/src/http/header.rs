@@ -7,9 +7,11 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use tidemark_protocol::headers;
 
 pub const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
+pub const CLAIMS: HeaderName = HeaderName::from_static(headers::CLAIMS);
 pub const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
 pub const ENTRY_REGION: HeaderName = HeaderName::from_static(headers::ENTRY_REGION);
 pub const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
+pub const RETRY: HeaderName = HeaderName::from_static(headers::RETRY);
 /// In this header and the next, proxies and nodes pass on the host and scheme that the client used.
 pub const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");

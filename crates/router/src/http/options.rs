@@ -10,7 +10,7 @@ use tidemark_protocol::contract::{
 };
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
-    Failure, FailureKind, Freshness, OnMiss, ReadContract, RequestId, headers,
+    Failure, FailureKind, Freshness, OnMiss, ReadContract, RequestId, Retry, headers,
 };
 
 use crate::http::header::BOOKMARK;
@@ -26,6 +26,7 @@ pub struct RequestOptions {
     pub freshness: Freshness,
     pub on_miss: OnMiss,
     pub request: Option<RequestId>,
+    pub retry: Option<Retry>,
     pub form: ValueForm,
     /// Another node forwarded the request to this one.
     pub forwarded: bool,
@@ -73,6 +74,7 @@ impl RequestOptions {
                 freshness: Freshness::default(),
                 on_miss: OnMiss::default(),
                 request: None,
+                retry: None,
                 form: ValueForm::default(),
                 forwarded: false,
                 is_open_ended: false,
@@ -103,6 +105,7 @@ impl RequestOptions {
             freshness,
             on_miss: parsed(from, headers::ON_MISS)?.unwrap_or_default(),
             request,
+            retry: parsed(from, headers::RETRY)?,
             form,
             forwarded: from.contains_key(headers::FORWARDED_BY),
             is_open_ended: false,

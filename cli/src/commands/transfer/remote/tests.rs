@@ -204,3 +204,28 @@ async fn an_upload_that_breaks_off_is_repeated_a_few_times() {
         assert!(!format!("{ended:?}").contains("secret"));
     }
 }
+
+/// At stake: the command repeats an unanswered request at the next node, however long the machine has slept in between.
+#[tokio::test]
+async fn an_unanswered_import_is_not_repeated_at_another_node_much_later() {
+    let requests = Arc::new(AtomicU32::new(0));
+    let counted = Arc::clone(&requests);
+    let answer = move |_: String| async move {
+        if counted.fetch_add(1, Ordering::Relaxed) == 0 {
+            pass(2 * AGAIN_MAX).await;
+            std::future::pending::<()>().await;
+        }
+        json!({ "result": { "status": "complete" } }).to_string()
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
+    let access = TokenArgs::default().access().unwrap();
+    let remote = Remote::new(&[url.clone(), url], &access, "shop").unwrap();
+    let script = ScriptFile::of_sql("SELECT 1;").unwrap();
+    let ended = remote
+        .import("file", &script, RequestId::from_bytes([1; 16]))
+        .await;
+    assert!(ended.unwrap_err().is::<OutcomeUnknown>());
+    assert_eq!(requests.load(Ordering::Relaxed), 1);
+}

@@ -1,5 +1,6 @@
 // Edits that are not saved yet. They are saved in one transaction, unless somebody else changed the same values.
 
+import { Age } from "../../../../../client/js/src/age.js";
 import { ApiError, randomId, run, type Statement, type Value } from "../api.js";
 import { touch } from "../databases.js";
 import { saw } from "../query.js";
@@ -12,6 +13,8 @@ import { type Cell, isLarge, literal } from "./values.js";
 export const EDITED_BYTES_MAX = 1 << 20;
 /** A failed check puts this and its number into the node's error. */
 const CONFLICT = "tidemark conflict";
+const TOO_LATE =
+  "The changes may have been saved, and it is too late to save them again safely. Discard them, and look at the table.";
 const SHOWN_CHARACTERS = 200;
 
 export interface Change {
@@ -27,7 +30,7 @@ export class Changes {
   added: Map<string, Value> | null = null;
   readonly #rows = new Map<string | null, Change>();
   /** The same statements keep their request id after an unknown outcome, so that they take effect once. */
-  #unknown: { text: string; request: string } | null = null;
+  #unknown: { text: string; request: string; age: Age } | null = null;
 
   constructor(reader: Reader) {
     this.reader = reader;
@@ -84,6 +87,8 @@ export class Changes {
   clear(): void {
     this.#rows.clear();
     this.added = null;
+    // The user was told to look at the table, and may then make the same changes anew.
+    if (this.#unknown?.age.isTooOld) this.#unknown = null;
   }
 
   /** Returns the statements with their values written out. */
@@ -102,9 +107,10 @@ export class Changes {
     const insert = this.added && table.kind === "table" && key.length > 0 && batch.at(-1);
     if (insert) insert.sql += ` RETURNING ${key.map(quoted).join(", ")}`;
     const text = this.text(literal);
-    const request = this.#unknown?.text === text ? this.#unknown.request : randomId();
+    const earlier = this.#unknown?.text === text ? this.#unknown : undefined;
+    const { request, age } = earlier ?? { request: randomId(), age: new Age() };
     try {
-      const { bookmark, results } = await run(database, batch, { request });
+      const { bookmark, results } = await run(database, batch, { request, age: earlier?.age });
       saw(database, bookmark);
       touch();
       this.#unknown = null;
@@ -115,7 +121,8 @@ export class Changes {
       if (!(error instanceof ApiError)) throw error;
       const reason = error.message.replace(/\.$/, "");
       if (error.mayHaveRun) {
-        this.#unknown = { text, request };
+        this.#unknown = { text, request, age };
+        if (age.isTooOld) throw new Error(TOO_LATE);
         throw new Error(`${reason}. The changes may have been saved. Save again now: they take effect only once.`);
       }
       const conflict = changes[Number(new RegExp(`${CONFLICT} (\\d+)`).exec(reason)?.[1])];

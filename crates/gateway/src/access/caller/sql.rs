@@ -41,6 +41,7 @@ impl Caller<'_> {
             freshness: options.freshness,
             on_miss: options.on_miss,
             form: options.form,
+            retry: options.retry,
             ..Execute::new(call, database, statements)
         })
     }

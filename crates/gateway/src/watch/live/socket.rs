@@ -59,12 +59,13 @@ enum Outgoing {
     Json(Bytes),
 }
 
-/// Takes the connection over. `credential` is that of its request.
+/// Takes the connection over. `credential` is that of its request, and `greeting` is sent before any other message.
 pub(super) fn upgrade(
     upgrade: Upgrade,
     watches: Box<Watches>,
     credential: Credential,
     app: Option<Arc<App>>,
+    greeting: Option<Bytes>,
 ) -> Response {
     let is_for_node = watches.search.is_for_node;
     let bytes_max = if is_for_node {
@@ -82,7 +83,7 @@ pub(super) fn upgrade(
     let (response, socket) = accept(upgrade, bytes_max);
     tokio::spawn(async move {
         if let Some(mut socket) = socket.await
-            && let Err(failure) = connection.serve(&mut socket).await
+            && let Err(failure) = connection.serve(&mut socket, greeting).await
         {
             Box::pin(connection.end(&mut socket, failure)).await;
         }
@@ -92,7 +93,14 @@ pub(super) fn upgrade(
 
 impl Connection {
     /// Runs until the client goes, or until a failure that it must be told.
-    async fn serve(&mut self, socket: &mut Socket) -> Result<(), Failure> {
+    async fn serve(&mut self, socket: &mut Socket, greeting: Option<Bytes>) -> Result<(), Failure> {
+        if let Some(json) = greeting {
+            let (kind, message) = self.encode(json);
+            let backlog = &self.watches.search.gateway.backlog;
+            if send(socket, backlog, kind, message).await.is_err() {
+                return Ok(());
+            }
+        }
         let is_for_node = self.watches.search.is_for_node;
         let closing = self.watches.search.gateway.sockets.closing.clone();
         let mut due = None;

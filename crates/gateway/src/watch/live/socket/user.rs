@@ -10,6 +10,7 @@ use axum::extract::Request;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::response::Response;
+use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::Error as _;
 use serde_json::value::RawValue;
@@ -54,7 +55,9 @@ pub(crate) async fn of_app(gateway: Shared, path: NamePath, request: Request) ->
             let permit = gateway.sockets.take()?;
             // The token will name the database. No source is sought before that.
             let watches = Watches::new(&gateway, String::new(), ValueForm::Exact);
-            let response = super::upgrade(upgrade, watches, Credential::none(), Some(app));
+            let greeting = claims_if_asked(&app, &head);
+            let response =
+                super::upgrade(upgrade, watches, Credential::none(), Some(app), greeting);
             gateway
                 .metrics
                 .begin(Route::Live)
@@ -86,13 +89,20 @@ async fn with_token(
             return Ok(pointer);
         }
         let (database, app) = (watches.search.uuid, Arc::clone(&visit.user.app));
+        let greeting = claims_if_asked(&app, head);
         Ok(stay_open(
-            super::upgrade(upgrade, watches, credential.clone(), Some(app)),
+            super::upgrade(upgrade, watches, credential.clone(), Some(app), greeting),
             permit,
             database,
         ))
     };
     failure::answer(gateway, caller, head, work).await
+}
+
+/// Returns the message that names the app's claims. A client that does not ask for it may not know its type.
+fn claims_if_asked(app: &App, head: &Parts) -> Option<Bytes> {
+    let is_asked = head.uri.query()?.split('&').any(|it| it == "claims=true");
+    is_asked.then(|| format!(r#"{{"type":"claims","claims":{}}}"#, app.claims_json).into())
 }
 
 /// Reads a user's message. Only its `watch` differs from that of other clients.

@@ -1,0 +1,145 @@
+//! The requests that may have run, and how long ago. A retry that the cluster might take for a new request is not sent.
+//!
+//! The monotonic clock stands still while the machine sleeps, and the wall clock can be set back. So the one that has advanced
+//! more counts.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reqwest::header::HeaderMap;
+use tidemark_protocol::env::Clock;
+use tidemark_protocol::headers::CLOCK;
+use tidemark_protocol::{RequestId, Retry};
+use tokio::time::Instant;
+
+use crate::error::Error;
+
+/// The requests that a client keeps for its caller's own retries. The older half goes when there are more.
+const COUNT_MAX: usize = 100_000;
+
+/// A reading of both clocks.
+#[derive(Clone, Copy)]
+struct Reading {
+    monotonic: Instant,
+    unix_ms: u64,
+}
+
+/// The time since the first try that may have run.
+#[derive(Clone, Copy)]
+struct Age {
+    age: Duration,
+    measured: Reading,
+    /// How far a node's clock was ahead of ours.
+    node_ahead_ms: u64,
+}
+
+/// The requests of one client whose calls have ended in doubt, or were dropped.
+pub(crate) struct InDoubt {
+    clock: Arc<dyn Clock>,
+    requests: Mutex<HashMap<RequestId, Age>>,
+}
+
+impl InDoubt {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        let requests = Mutex::default();
+        Self { clock, requests }
+    }
+
+    /// Continues the earlier tries of a request, if it had any.
+    pub(crate) fn tries(&self, request: RequestId) -> Tries<'_> {
+        Tries {
+            all: self,
+            request,
+            first: self.requests.lock().get(&request).copied(),
+            is_retry: false,
+        }
+    }
+
+    fn now(&self) -> Reading {
+        Reading {
+            monotonic: Instant::now(),
+            unix_ms: self.clock.unix_ms(),
+        }
+    }
+}
+
+/// The tries of one request. Each counts as one that may have run, until it is known not to.
+pub(crate) struct Tries<'c> {
+    all: &'c InDoubt,
+    request: RequestId,
+    first: Option<Age>,
+    /// Whether a try before the last one may have run.
+    is_retry: bool,
+}
+
+impl Tries<'_> {
+    /// Begins a try, and returns its age if it is a retry. Fails if it is too late for one.
+    pub(crate) fn begin(&mut self) -> Result<Option<Retry>, Error> {
+        let now = self.all.now();
+        self.is_retry = self.first.is_some();
+        let first = self.first.get_or_insert(Age {
+            age: Duration::ZERO,
+            measured: now,
+            node_ahead_ms: 0,
+        });
+        let by_wall = Duration::from_millis(now.unix_ms.saturating_sub(first.measured.unix_ms));
+        first.age += by_wall.max(now.monotonic - first.measured.monotonic);
+        first.measured = now;
+        if first.age >= Retry::SENT_AGE_MAX {
+            let reason = format!(
+                "it was not sent again, because the cluster may have forgotten its first try of {} s ago: look at the data to \
+                 learn whether that took effect",
+                first.age.as_secs()
+            );
+            let request = self.request;
+            return Err(Error::Unknown { request, reason });
+        }
+        Ok(self.is_retry.then(|| Retry {
+            age_ms: u64::try_from(first.age.as_millis()).unwrap_or(u64::MAX),
+            sent_ms: now.unix_ms.saturating_add(first.node_ahead_ms),
+        }))
+    }
+
+    /// Dates later retries by the node's clock, if its answer has that. Returns whether it has.
+    pub(crate) fn note_clock(&mut self, headers: &HeaderMap) -> bool {
+        let node_ms = headers
+            .get(CLOCK)
+            .and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
+        if let (Some(first), Some(node_ms)) = (&mut self.first, node_ms) {
+            first.node_ahead_ms = node_ms.saturating_sub(self.all.clock.unix_ms());
+        }
+        node_ms.is_some()
+    }
+
+    /// Notes that the last try had no effect. That says nothing about earlier ones.
+    pub(crate) fn note_no_effect(&mut self) {
+        if !self.is_retry {
+            self.first = None;
+        }
+    }
+
+    /// Notes that the outcome of the request is known.
+    pub(crate) fn settle(mut self) {
+        self.first = None;
+        if self.is_retry {
+            self.all.requests.lock().remove(&self.request);
+        }
+    }
+}
+
+impl Drop for Tries<'_> {
+    fn drop(&mut self) {
+        let Some(first) = self.first else {
+            return;
+        };
+        let mut requests = self.all.requests.lock();
+        if requests.len() >= COUNT_MAX {
+            let mut times = Vec::from_iter(requests.values().map(|it| it.measured.monotonic));
+            let median = *times.select_nth_unstable(COUNT_MAX / 2).1;
+            requests.retain(|_, it| it.measured.monotonic > median);
+        }
+        requests.insert(self.request, first);
+    }
+}

@@ -1,0 +1,67 @@
+//! The age of a retry, by which a node tells whether the cluster may have forgotten the first try.
+//!
+//! The client measures the age up to the moment of sending. The node adds the time since then, because the client's machine may
+//! sleep while the request is on its way. A first try states no age, so no clock can get it refused.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::error::{Failure, FailureKind};
+
+/// The value of the header `tidemark-retry`, such as `age=1500, sent=1798761600000`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Retry {
+    /// The milliseconds between the first try that may have run and this one.
+    pub age_ms: u64,
+    /// When this try was sent, in milliseconds since 1970.
+    pub sent_ms: u64,
+}
+
+impl Retry {
+    /// Our clients send no older retry.
+    pub const SENT_AGE_MAX: Duration = Duration::from_secs(10 * 60);
+    /// A node admits no older retry. It may then wait for two minutes, and ids are remembered for fifteen.
+    pub const ADMITTED_AGE_MAX: Duration = Duration::from_secs(12 * 60);
+
+    /// Fails with an unknown outcome unless the first try is younger than `remembered`.
+    pub fn check(self, now_ms: u64, remembered: Duration) -> Result<(), Failure> {
+        let on_its_way_ms = now_ms.saturating_sub(self.sent_ms);
+        let age = Duration::from_millis(self.age_ms.saturating_add(on_its_way_ms));
+        if age < remembered {
+            return Ok(());
+        }
+        let text = format!(
+            "this retry did not run, because the cluster may have forgotten its first try of {} s ago: look at the data to \
+             learn whether that took effect",
+            age.as_secs()
+        );
+        Err(Failure::new(FailureKind::Unknown, text))
+    }
+}
+
+impl fmt::Display for Retry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "age={}, sent={}", self.age_ms, self.sent_ms)
+    }
+}
+
+impl FromStr for Retry {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let field = |name: &str| {
+            let mut fields = text.split(',');
+            let value = fields.find_map(|field| field.trim().strip_prefix(name));
+            value
+                .and_then(|value| value.parse::<u64>().ok())
+                .ok_or_else(|| {
+                    format!("'{text}' is not 'age=MILLISECONDS, sent=MILLISECONDS_SINCE_1970'")
+                })
+        };
+        Ok(Self {
+            age_ms: field("age=")?,
+            sent_ms: field("sent=")?,
+        })
+    }
+}
