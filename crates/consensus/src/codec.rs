@@ -79,6 +79,10 @@ impl PartialOrd for StoredVote {
 }
 
 impl StoredPayload {
+    pub(crate) fn is_membership(&self) -> bool {
+        matches!(self.0, EntryPayload::Membership(_))
+    }
+
     /// Returns roughly how many bytes it keeps in memory.
     pub(crate) fn cached_bytes(&self) -> u64 {
         /// Headers and tree nodes around a payload.

@@ -137,14 +137,16 @@ impl ConsensusConfig {
             // The state machine may spend minutes installing a snapshot, and the core must not wait for it.
             state_machine_channel_size: Some(API_QUEUE),
             // Batching comes from the disk, not from waiting.
-            api_batch_linger_ms: 0,
+            api_batch_linger_ms: Some(0),
             // `Consensus::snapshot` decides when to persist and what to purge.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             // A lagging follower gets the log as long as there is one.
             replication_lag_threshold: u64::MAX,
+            // Elections begin once the log is known to be this incarnation's.
+            enable_elect: false,
             enable_pre_vote: Some(true),
-            // A restarted leader must not resume its term: other components use the term as a fencing token.
+            // A restarted leader must not stand without a pre-vote: it would depose its successor.
             enable_leader_restore: Some(false),
             // The least that openraft accepts: the lease, then one longest election.
             quorum_loss_probe_interval: Some(millis(self.election_max).saturating_mul(2)),

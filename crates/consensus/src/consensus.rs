@@ -16,7 +16,6 @@ use tidemark_host::budget::Budget;
 use tidemark_protocol::{Incarnation, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot, watch};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::disk_space::SpaceGuard;
@@ -69,9 +68,6 @@ pub(crate) struct Inner {
     pub(crate) leadership: watch::Receiver<Leadership>,
     /// See [`crate::ConsensusConfig::election_max`].
     pub(crate) lease: Duration,
-    /// Until this time the node votes for no candidate, not even itself. Before its restart it may have promised that
-    /// to a leader.
-    pub(crate) promised_until: Option<Instant>,
     pub(crate) purge_mark: PurgeMark,
     /// Bytes of the appends that were sent to other voters.
     pub(crate) sent_bytes: Counter,

@@ -92,9 +92,6 @@ pub(crate) enum RpcError {
     /// The message is damaged, or of another version.
     #[error("a voter's message cannot be read")]
     Message(#[source] io::Error),
-    /// This node has just restarted, and may have promised a leader not to vote for another.
-    #[error("this voter has started again a moment ago and does not vote yet")]
-    Promised,
     /// This node has no room for the entries.
     #[error("this voter's disk is full")]
     Full,

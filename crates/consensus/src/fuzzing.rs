@@ -8,9 +8,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use codeq::{Decode, Encode};
 use openraft::EntryPayload;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
 use tidemark_protocol::transaction::TransactionBuilder;
 use tidemark_protocol::{
     Epoch, Incarnation, LocalId, NodeId, PAGE_SIZE, PageNo, Position, Seq, StateChecksum,
@@ -22,7 +20,7 @@ use crate::delta::{Decoder, Delta, Encoder};
 use crate::entry::Proposal;
 use crate::entry::chunk::{Chunk, split};
 use crate::log::{LogState, Record, Salt};
-use crate::rpc::message::{Request, Response};
+use crate::rpc::message::{AppendResponse, Candidacy, Request, Response};
 use crate::state_machine::applied::Applied;
 use crate::state_machine::snapshot_receiver::InstallStatus;
 use crate::types::{
@@ -267,10 +265,10 @@ fn requests() -> Vec<Request> {
         log_id: at(3, index),
         payload,
     });
-    let asked = VoteRequest {
+    let asked = Candidacy {
         vote: CellVote::new(4, 2),
         last_log_id: Some(at(3, 9)),
-        leadership_transfer: true,
+        is_transfer: true,
     };
     let meta = SnapshotMeta {
         last_log_id: Some(at(3, 99)),
@@ -301,10 +299,10 @@ fn requests() -> Vec<Request> {
 fn answers() -> Vec<Response> {
     let vote = CellVote::new(4, 2);
     vec![
-        Response::Append(AppendEntriesResponse::Success),
-        Response::Append(AppendEntriesResponse::PartialSuccess(Some(at(3, 7)))),
-        Response::Append(AppendEntriesResponse::Conflict),
-        Response::Append(AppendEntriesResponse::HigherVote(vote)),
+        Response::Append(AppendResponse::Success),
+        Response::Append(AppendResponse::PartialSuccess(Some(at(3, 7)))),
+        Response::Append(AppendResponse::Conflict),
+        Response::Append(AppendResponse::HigherVote(vote)),
         Response::Vote(VoteResponse {
             vote,
             vote_granted: true,

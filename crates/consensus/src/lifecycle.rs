@@ -6,13 +6,12 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
-use openraft::{Raft, RaftLogReader, RaftState};
+use openraft::{Raft, RaftState};
 use prometheus_client::metrics::counter::Counter;
 use tidemark_host::Tasks;
 use tidemark_protocol::{NodeId, Term};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::Inner;
@@ -71,14 +70,6 @@ impl Consensus {
         let fence = Fence::default();
         let failure = Failure::default();
         let (log, applied) = open(&config, &disk, &fence, &failure).await?;
-        let vote = log.clone().read_vote().await;
-        let vote = vote.map_err(|source| ConsensusError::Log {
-            path: config.log_directory(),
-            source,
-        })?;
-        // A response to a leader is a promise not to vote for another during its lease, under which it answers reads.
-        // openraft forgets that promise at a restart.
-        let promised_until = vote.map(|_| Instant::now() + config.election_max);
         let (applied_term, applied_terms) = watch::channel(Term(0));
         let persists = watch::Sender::new(Persists::default());
         let stopping = CancellationToken::new();
@@ -109,27 +100,30 @@ impl Consensus {
             raft_config,
             network,
             log.clone(),
-            state_machine,
+            state_machine.reading_from(log.clone()),
         )
         .await;
-        let raft = raft.map_err(|error| fatal(&failure, &error))?;
+        let raft = raft.map_err(|error| match error {
+            RaftError::APIError(error) => ConsensusError::Config {
+                reason: error.to_string(),
+            },
+            RaftError::Fatal(error) => fatal(&failure, &error),
+        })?;
         raft.run();
-        if promised_until.is_some() {
-            raft.runtime_config().elect(false);
-        }
 
         let (publish, leadership) = watch::channel(Leadership::default());
         let tasks = Tasks::default();
         failure.spawn(&tasks, "publish the leadership", {
             let (server, metrics) = (raft.server_metrics(), raft.metrics());
-            let failure = failure.clone();
+            let (failure, stopping) = (failure.clone(), stopping.clone());
             async move {
                 publish_leadership(server, applied_terms, publish).await;
                 // The core task has ended. Unless it was stopped, that is a failure.
                 let ended = metrics.borrow_watched().running_state.clone();
                 match ended {
                     Ok(()) => failure.set("consensus stopped", &Fatal::<Cell>::Panicked),
-                    Err(Fatal::Stopped) => {}
+                    // openraft also reports this after a panic of the state machine.
+                    Err(Fatal::Stopped) if stopping.is_cancelled() => {}
                     Err(error) => failure.set("consensus stopped", &error),
                 }
             }
@@ -162,7 +156,6 @@ impl Consensus {
                 failure,
                 leadership,
                 lease: config.election_max,
-                promised_until,
                 hold: ProposalHold::default(),
                 changing: Mutex::default(),
                 snapshot: Mutex::new(()),
@@ -175,19 +168,6 @@ impl Consensus {
         let Inner { failure, tasks, .. } = &*consensus.inner;
         let finisher = finish_changes(Arc::downgrade(&consensus.inner), server);
         failure.spawn(tasks, "finish changes of members", finisher);
-        if let Some(until) = promised_until {
-            let raft = consensus.inner.raft.clone();
-            let stopping = consensus.inner.stopping.clone();
-            failure.spawn(tasks, "allow elections", async move {
-                if stopping
-                    .run_until_cancelled(sleep_until(until))
-                    .await
-                    .is_some()
-                {
-                    raft.runtime_config().elect(true);
-                }
-            });
-        }
         if let Err(error) = consensus.inner.check_membership(&config).await {
             consensus.stop().await;
             return Err(error);
@@ -217,7 +197,9 @@ impl Consensus {
         }
         match inner.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => {
+            Err(RaftError::APIError(
+                error @ (InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_)),
+            )) => {
                 let reason = error.to_string();
                 Err(ConsensusError::Config { reason })
             }
@@ -244,7 +226,7 @@ impl Consensus {
         let inner = &self.inner;
         inner.stopping.cancel();
         inner.receiver.stop().await;
-        if let Err(error) = inner.raft.shutdown().await {
+        if let Err(error) = inner.raft.try_shutdown().await {
             tracing::error!(%error, "the consensus task did not end in order");
         }
         inner.tasks.join().await;
@@ -256,17 +238,18 @@ impl Consensus {
 }
 
 impl Inner {
-    /// Refuses the log of another incarnation. The only voter of a cell starts its election at once.
+    /// Refuses the log of another incarnation, and then allows elections. The only voter of a cell stands at once.
     async fn check_membership(&self, config: &ConsensusConfig) -> Result<(), ConsensusError> {
         let failed = |error| fatal(&self.failure, &error);
         let node = config.node.0;
         let known = move |state: &RaftState<Cell>| {
             let membership = state.membership_state.effective().membership();
             let this = membership.get_node(&node).map(|member| member.incarnation);
-            (this, membership.voter_ids().eq([node]))
+            let voted_for = state.vote_ref().leader_id.voted_for;
+            (this, membership.voter_ids().eq([node]), voted_for)
         };
         let known = self.raft.with_raft_state(known).await;
-        let (this, alone) = known.map_err(failed)?;
+        let (this, alone, voted_for) = known.map_err(failed)?;
         if let Some(expected) = this.filter(|this| *this != config.incarnation) {
             return Err(ConsensusError::OtherIncarnation {
                 node: config.node,
@@ -274,9 +257,11 @@ impl Inner {
                 expected,
             });
         }
-        if alone {
+        // In this case openraft would wait for a timeout.
+        if alone && voted_for != node {
             self.raft.trigger().elect(false).await.map_err(failed)?;
         }
+        self.raft.runtime_config().elect(true);
         Ok(())
     }
 }

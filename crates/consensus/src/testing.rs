@@ -4,14 +4,13 @@
 
 use std::time::Duration;
 
-use openraft::raft::VoteRequest;
 use tidemark_protocol::{
     Epoch, LocalId, PAGE_SIZE, PageNo, Position, Seq, StateChecksum, Term, Transaction,
     TransactionBuilder, TransactionHeader,
 };
 
 use crate::Consensus;
-use crate::rpc::message::{Request, Response};
+use crate::rpc::message::{Candidacy, Request, Response};
 use crate::types::{CellVote, CommittedLeaderId, LogId};
 
 /// Deadline of every wait in these tests.
@@ -45,13 +44,13 @@ pub fn close_fence(consensus: &Consensus, newer: Term) {
     consensus.fence().observe(newer);
 }
 
-/// Makes the only voter of a cell vote for another candidate in `term`. It then leads again in a later term.
+/// Makes the only voter of a cell vote for another candidate in `term`, which follows its own. It then leads again in a later term.
 pub async fn depose(consensus: &Consensus, term: Term) {
     let log_id = |index| LogId::new(CommittedLeaderId::new(term.0), index);
-    let request = Request::Vote(VoteRequest {
+    let request = Request::Vote(Candidacy {
         vote: CellVote::new(term.0, 77),
         last_log_id: Some(log_id(u64::MAX / 2)),
-        leadership_transfer: true,
+        is_transfer: true,
     });
     let answer = consensus
         .handle_message(&request.encode().unwrap())

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use openraft::impls::{BoxedErrorSource, Entry, EntryPayload, InlineBatch, Vote};
 use openraft::raft::responder::Responder;
 use openraft::vote::leader_id_std;
-use openraft::{RaftTypeConfig, alias};
+use openraft::{ChangeMembers, RaftTypeConfig, alias};
 
 use crate::Member;
 use crate::entry::Proposal;
@@ -16,7 +16,6 @@ use crate::runtime::Runtime;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Cell;
 
-// Written out because openraft's macro cannot set `Responder<T>`.
 impl RaftTypeConfig for Cell {
     type D = Proposal;
     type R = ();
@@ -25,7 +24,9 @@ impl RaftTypeConfig for Cell {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Proposal, u64, Member>;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<u64, Member>;
+    type Payload = EntryPayload<Proposal, Membership>;
     type Entry = Entry<CommittedLeaderId, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tidemark_tests::history::History;
-use tidemark_tests::{Api, Cells, Load, LongTimeouts, Seed, Workload, rounds, wait};
+use tidemark_tests::{Api, Cells, Load, LongTimeouts, Node, Seed, Workload, rounds, wait};
 
 use crate::PROGRAM;
 
@@ -115,6 +115,29 @@ async fn no_request_to_other_cells_fails_while_the_home_is_away() {
     assert_none_failed(&workload.check_cells(&cells).await);
 }
 
+async fn upgrade(node: &mut Node) {
+    node.stop().await;
+    node.set_program(PROGRAM.as_ref());
+    node.start();
+    node.ready().await;
+}
+
+/// Hands the leadership of the first cell to the voter at this place.
+async fn make_leader(cells: &Cells, at: usize) {
+    let id = Cells::voter_id(0, at);
+    let transfer = ["voters", "transfer", &id, "--cluster-secret", Cells::SECRET];
+    wait::soon("the chosen voter leads", async || {
+        let leader = cells.leader(0).await;
+        if leader != at {
+            cells.voters[0][leader]
+                .command(cells.directory(), &transfer)
+                .await;
+        }
+        (leader == at).then_some(())
+    })
+    .await;
+}
+
 /// `TIDEMARK_OLD_PROGRAM` names the release that the cluster begins with. Without it, the nodes only restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_cluster_restarts_node_by_node_and_then_gets_a_second_cell() {
@@ -124,15 +147,17 @@ async fn a_busy_cluster_restarts_node_by_node_and_then_gets_a_second_cell() {
     cells.api(0).await.create(DATABASE).await;
     let nodes = Vec::from_iter(cells.nodes());
     let mut workload = Workload::at(&nodes, Seed::of("upgrade"), light_load()).await;
-    let mut nodes = Vec::from_iter(cells.voters[0].iter_mut());
-    // The replica meets old and new leaders.
-    nodes.insert(2, &mut cells.replicas[0]);
-    for node in nodes {
-        workload.progress(rounds(30), wait::SOON).await;
-        node.stop().await;
-        node.set_program(PROGRAM.as_ref());
-        node.start();
-        node.ready().await;
+    workload.progress(rounds(30), wait::SOON).await;
+    for at in 0..3 {
+        upgrade(&mut cells.voters[0][at]).await;
+        if at == 1 {
+            upgrade(&mut cells.replicas[0]).await;
+        }
+        // The first voter is new, and the last is old until the end. So old and new nodes meet leaders of both kinds.
+        for leader in [0, 2] {
+            make_leader(&cells, leader).await;
+            workload.progress(rounds(30), wait::SOON).await;
+        }
     }
     cells.program = PROGRAM.into();
     cells.add_cell("WEUR", 1, &[]).await;

@@ -66,6 +66,7 @@ struct Slot {
     /// Offset after the last delta before it.
     deltas_end: u64,
     is_delta: bool,
+    is_membership: bool,
 }
 
 /// A full segment.
@@ -254,7 +255,8 @@ impl Contents {
                 bytes,
                 whole_offset,
                 deltas_end: self.deltas_end,
-                is_delta,
+is_delta,
+is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membership()),
             });
             if is_delta {
                 self.deltas_end = self.end;
@@ -347,6 +349,12 @@ impl Contents {
             };
             Ok((self.entries[place].id, payload))
         })
+    }
+
+    /// The ids of the entries from `start`, before `end`, and whether each is a membership.
+    pub(crate) fn ids(&self, start: u64, end: u64) -> impl Iterator<Item = (StoredLogId, bool)> {
+        let slots = (self.place_of(start)..self.place_of(end)).map(|place| &self.entries[place]);
+        slots.map(|slot| (slot.id, slot.is_membership))
     }
 
     /// The number of entries that are only in the files.

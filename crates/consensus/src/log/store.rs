@@ -19,10 +19,10 @@ use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, stream};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tidemark_host::SlowDisk;
 use tidemark_protocol::Term;
@@ -303,6 +303,33 @@ impl LogStore {
         Ok(entries)
     }
 
+    /// Entries from `start`, before `end`, which are all blank but for the memberships.
+    async fn read_without_commands(&self, start: u64, end: u64) -> io::Result<Vec<CellEntry>> {
+        let ids: Vec<_> = self.shared.lock_open()?.log.ids(start, end).collect();
+        if let Some(got) = ids
+            .first()
+            .map(|(id, _)| id.index)
+            .filter(|got| *got != start)
+        {
+            return Err(damaged(format!("the log goes on at {got}, not at {start}")));
+        }
+        let mut entries = Vec::with_capacity(ids.len());
+        for (id, is_membership) in ids {
+            if is_membership {
+                // A clone's cursor frees its buffers afterwards.
+                entries.extend(
+                    self.clone()
+                        .read(id.index, id.index + 1, ReadBound::All)
+                        .await?,
+                );
+            } else {
+                let (log_id, payload) = (id.into(), EntryPayload::Blank);
+                entries.push(CellEntry { log_id, payload });
+            }
+        }
+        Ok(entries)
+    }
+
     /// Waits while more than `bytes_max` are unflushed. It fails if they will never be flushed.
     async fn room(&self, bytes_max: u64) -> io::Result<()> {
         while self.unflushed_bytes() > bytes_max {
@@ -395,7 +422,10 @@ impl RaftLogReader<Cell> for LogStore {
         Ok(entries)
     }
 
-    /// Reads in batches, so that the backlog after a long absence is not all in memory at once.
+    /// Returns the entries to apply, with blanks in the place of commands.
+    ///
+    /// openraft collects this stream whole, and a backlog may be larger than the memory. So the state machine reads the
+    /// commands itself, a batch at a time. openraft needs only the memberships, for its answers to their changes.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -404,24 +434,11 @@ impl RaftLogReader<Cell> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = half_open(&range);
-        let batches = stream::try_unfold((self, start), move |(store, start)| async move {
-            let batch = store.read(start, end, ReadBound::Batch).await?;
-            match (batch.first(), batch.last()) {
-                (Some(first), _) if first.index() != start => {
-                    let got = first.index();
-                    Err(damaged(format!("the log goes on at {got}, not at {start}")))
-                }
-                (Some(_), Some(last)) => {
-                    let next = last.index() + 1;
-                    Ok(Some((batch, (store, next))))
-                }
-                _ => Ok(None),
-            }
-        });
-        batches.flat_map(|batch| match batch {
-            Ok(entries) => stream::iter(entries.into_iter().map(Ok).collect::<Vec<_>>()),
-            Err(error) => stream::iter(vec![Err(error)]),
-        })
+        let (entries, error) = match self.read_without_commands(start, end).await {
+            Ok(entries) => (entries, None),
+            Err(error) => (Vec::new(), Some(Err(error))),
+        };
+        stream::iter(entries.into_iter().map(Ok).chain(error))
     }
 
     /// Returns the last id of each term from the index. openraft's own search would jump about in the files.

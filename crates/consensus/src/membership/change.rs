@@ -1,8 +1,8 @@
 //! Changes the members of the cell, one change at a time, each through the log.
 //!
-//! A node first joins as a learner, which gets the log and has no vote. Voters change by joint consensus: during the
-//! change a majority of the old voters and a majority of the new ones must agree, so two groups can never decide
-//! without each other. If the leader is lost half way, the next leader finishes the change ([`finish_changes`]).
+//! A node first joins as a learner, which gets the log and has no vote. If every majority of the new voters overlaps every
+//! majority of the old ones, one entry makes the change. Otherwise it takes joint consensus: meanwhile a majority of each
+//! must agree. If the leader is lost half way, the next leader finishes the change ([`finish_changes`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -125,9 +125,13 @@ impl Consensus {
                 ChangeMembershipError::LearnerNotFound(error) => MembershipError::UnknownNode {
                     node: NodeId(error.node_id),
                 },
-                // These are responses to appends of whole memberships, which this crate does not make.
+                // The first entry of the term is about to be committed.
+                ChangeMembershipError::UncommittedLeaderLog(_) => return None,
+                // These refuse whole memberships and custom quorums, which this crate does not propose.
                 ChangeMembershipError::UnsupportedMembershipTransition(_)
-                | ChangeMembershipError::UncommittedLeaderLog(_)
+                | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+                | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+                | ChangeMembershipError::UserDefined(_)
                 | ChangeMembershipError::NodeMetadataChanged(_) => MembershipError::UnderWay,
             },
             ClientWriteError::PreconditionFailed(_) => MembershipError::UnderWay,
@@ -196,7 +200,7 @@ pub(crate) async fn finish_changes(consensus: Weak<Inner>, mut server: ServerRec
     }
 }
 
-/// A watch that changes with the leadership and the membership, not with each entry.
+/// A watch on the leadership and the membership.
 type ServerReceiver = openraft::alias::WatchReceiverOf<Cell, RaftServerMetrics<Cell>>;
 
 /// Whether this node leads and the committed membership is a joint one.

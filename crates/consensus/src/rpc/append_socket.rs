@@ -172,7 +172,7 @@ pub(crate) async fn serve(consensus: Consensus, socket: WebSocket) {
                     tracing::warn!(error, "a voter sent a message that is not understood");
                     break;
                 }
-                Err(RpcError::Stopped | RpcError::Promised | RpcError::Full) => break,
+                Err(RpcError::Stopped | RpcError::Full) => break,
             };
             let sent = timeout(SEND_WAIT, sink.send(ws::Message::Binary(answer)));
             if !matches!(sent.await, Ok(Ok(()))) {

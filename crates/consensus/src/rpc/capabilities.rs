@@ -107,7 +107,9 @@ pub(crate) async fn enable_deltas(
             }
             return;
         }
-        if let Ok(Err(_stopped)) = timeout(backoff.pause(), server.changed()).await {
+        // The watch also changes with every message of the leader.
+        let changed = server.wait_until(|now| now.membership_config.log_id() != members.log_id());
+        if let Ok(Err(_stopped)) = timeout(backoff.pause(), changed).await {
             return;
         }
     }

@@ -9,7 +9,8 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 use codeq::{Decode, Encode};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 
 use crate::codec::{
@@ -20,7 +21,7 @@ use crate::delta::{Decoder, Delta, Encoder};
 use crate::state_machine::applied::MANIFEST_BYTES_MAX;
 use crate::state_machine::snapshot_receiver::InstallStatus;
 use crate::types::{
-    Cell, CellEntry, CellSnapshot, CellVote, SnapshotContent, SnapshotMeta, StoredMembership,
+    Cell, CellEntry, CellSnapshot, CellVote, LogId, SnapshotContent, SnapshotMeta, StoredMembership,
 };
 
 /// Version of everything in this file. Version 1 had no CRC.
@@ -66,9 +67,9 @@ pub(crate) enum Request {
     /// The leader sends entries, or a heartbeat.
     Append(AppendEntriesRequest<Cell>),
     /// A candidate asks for a vote.
-    Vote(VoteRequest<Cell>),
+    Vote(Candidacy),
     /// A voter asks whether it would get the vote, before it starts an election.
-    PreVote(VoteRequest<Cell>),
+    PreVote(Candidacy),
     /// The leader sends a snapshot to a follower that lacks purged entries. It repeats the request to learn the
     /// progress.
     Snapshot {
@@ -86,7 +87,7 @@ pub(crate) enum Request {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Response {
     /// To [`Request::Append`].
-    Append(AppendEntriesResponse<Cell>),
+    Append(AppendResponse),
     /// To [`Request::Vote`] and [`Request::PreVote`].
     Vote(VoteResponse<Cell>),
     /// To [`Request::Snapshot`].
@@ -101,6 +102,63 @@ pub(crate) enum Response {
         /// The newest kind of entry.
         kind: u8,
     },
+}
+
+/// A request for a vote.
+#[derive(Clone, Debug)]
+pub(crate) struct Candidacy {
+    pub(crate) vote: CellVote,
+    pub(crate) last_log_id: Option<LogId>,
+    /// The leader of the term before the candidate's has told it to stand.
+    pub(crate) is_transfer: bool,
+}
+
+impl From<VoteRequest<Cell>> for Candidacy {
+    fn from(request: VoteRequest<Cell>) -> Self {
+        Self {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            is_transfer: request.leadership_transfer_from.is_some(),
+        }
+    }
+}
+
+impl Candidacy {
+    /// Makes the request for a voter that has the vote `held`.
+    ///
+    /// A transfer overrides only the lease of the leader that began it. The message need not name that leader, since a term
+    /// has only one.
+    pub(crate) fn into_request(self, held: CellVote) -> VoteRequest<Cell> {
+        let is_next_term = held.leader_id.term.checked_add(1) == Some(self.vote.leader_id.term);
+        let is_from_held = self.is_transfer && held.is_committed() && is_next_term;
+        VoteRequest {
+            vote: self.vote,
+            last_log_id: self.last_log_id,
+            leadership_transfer_from: is_from_held.then_some(held),
+        }
+    }
+}
+
+/// A follower's response to an append.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum AppendResponse {
+    /// It has all entries of the request on disk. Versions up to 0.3.0 respond so to heartbeats.
+    Success,
+    /// It has the entries up to this one on disk.
+    PartialSuccess(Option<LogId>),
+    /// It lacks the entry before those of the request.
+    Conflict,
+    HigherVote(CellVote),
+}
+
+impl From<AppendResult<Cell>> for AppendResponse {
+    fn from(result: AppendResult<Cell>) -> Self {
+        match result {
+            Ok(upto) => Self::PartialSuccess(upto),
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
 }
 
 impl Request {
@@ -237,13 +295,13 @@ impl Response {
             Self::Append(append) => {
                 w.write_all(&head(KIND_APPEND))?;
                 match append {
-                    AppendEntriesResponse::Success => w.write_all(&[APPENDED])?,
-                    AppendEntriesResponse::PartialSuccess(upto) => {
+                    AppendResponse::Success => w.write_all(&[APPENDED])?,
+                    AppendResponse::PartialSuccess(upto) => {
                         w.write_all(&[APPENDED_PART])?;
                         put_log_id(&mut w, upto.as_ref())?;
                     }
-                    AppendEntriesResponse::Conflict => w.write_all(&[CONFLICT])?,
-                    AppendEntriesResponse::HigherVote(vote) => {
+                    AppendResponse::Conflict => w.write_all(&[CONFLICT])?,
+                    AppendResponse::HigherVote(vote) => {
                         w.write_all(&[HIGHER_VOTE])?;
                         put_vote(&mut w, vote)?;
                     }
@@ -286,10 +344,10 @@ impl Response {
         let (kind, mut r) = opened(bytes)?;
         let answer = match kind {
             KIND_APPEND => Self::Append(match take::<1>(&mut r)? {
-                [APPENDED] => AppendEntriesResponse::Success,
-                [APPENDED_PART] => AppendEntriesResponse::PartialSuccess(get_log_id(&mut r)?),
-                [CONFLICT] => AppendEntriesResponse::Conflict,
-                [HIGHER_VOTE] => AppendEntriesResponse::HigherVote(get_vote(&mut r)?),
+                [APPENDED] => AppendResponse::Success,
+                [APPENDED_PART] => AppendResponse::PartialSuccess(get_log_id(&mut r)?),
+                [CONFLICT] => AppendResponse::Conflict,
+                [HIGHER_VOTE] => AppendResponse::HigherVote(get_vote(&mut r)?),
                 [got] => return Err(damaged(format!("append answered with {got}"))),
             }),
             KIND_VOTE => Self::Vote(VoteResponse {
@@ -319,25 +377,25 @@ impl Response {
     }
 }
 
-fn put_vote_request(w: &mut impl Write, kind: u8, request: &VoteRequest<Cell>) -> io::Result<()> {
-    let VoteRequest {
+fn put_vote_request(w: &mut impl Write, kind: u8, request: &Candidacy) -> io::Result<()> {
+    let Candidacy {
         vote,
         last_log_id,
-        leadership_transfer,
+        is_transfer,
     } = request;
     w.write_all(&head(kind))?;
     put_vote(w, vote)?;
     put_log_id(w, last_log_id.as_ref())?;
-    w.write_all(&[u8::from(*leadership_transfer)])
+    w.write_all(&[u8::from(*is_transfer)])
 }
 
-fn get_vote_request(r: &mut impl Read) -> io::Result<VoteRequest<Cell>> {
+fn get_vote_request(r: &mut impl Read) -> io::Result<Candidacy> {
     let vote = get_vote(r)?;
     let last_log_id = get_log_id(r)?;
-    Ok(VoteRequest {
+    Ok(Candidacy {
         vote,
         last_log_id,
-        leadership_transfer: get_flag(r)?,
+        is_transfer: get_flag(r)?,
     })
 }
 
@@ -428,7 +486,7 @@ mod tests {
     use tidemark_protocol::Incarnation;
 
     use super::*;
-    use crate::types::{CommittedLeaderId, LogId, Membership};
+    use crate::types::{CommittedLeaderId, Membership};
     use crate::{Command, Member};
 
     fn at(term: u64, index: u64) -> LogId {
@@ -520,10 +578,10 @@ mod tests {
             ],
             leader_commit: None,
         };
-        let vote = VoteRequest {
+        let vote = Candidacy {
             vote: CellVote::new(4, 2),
             last_log_id: Some(at(3, 11)),
-            leadership_transfer: true,
+            is_transfer: true,
         };
         let requests = [
             Request::Append(append),
@@ -553,11 +611,11 @@ mod tests {
     fn answers_survive_a_round_trip_and_no_cut_or_flipped_bit() {
         let vote = CellVote::new(4, 2);
         let answers = [
-            Response::Append(AppendEntriesResponse::Success),
-            Response::Append(AppendEntriesResponse::PartialSuccess(Some(at(1, 2)))),
-            Response::Append(AppendEntriesResponse::PartialSuccess(None)),
-            Response::Append(AppendEntriesResponse::Conflict),
-            Response::Append(AppendEntriesResponse::HigherVote(vote)),
+            Response::Append(AppendResponse::Success),
+            Response::Append(AppendResponse::PartialSuccess(Some(at(1, 2)))),
+            Response::Append(AppendResponse::PartialSuccess(None)),
+            Response::Append(AppendResponse::Conflict),
+            Response::Append(AppendResponse::HigherVote(vote)),
             Response::Capabilities { kind: 18 },
             Response::Vote(VoteResponse {
                 vote,

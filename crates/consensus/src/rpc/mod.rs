@@ -9,7 +9,6 @@ pub(crate) mod append_pipeline;
 mod append_socket;
 pub(crate) mod capabilities;
 mod handler;
-mod heartbeat;
 pub(crate) mod http_transport;
 pub(crate) mod message;
 pub(crate) mod network;

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt, stream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use prometheus_client::metrics::counter::Counter;
@@ -25,12 +25,12 @@ use tidemark_host::Backoff;
 use tidemark_protocol::NodeId;
 use tokio::time::{sleep, timeout};
 
-use super::append_pipeline::{AppendPipeline, Connection};
+use super::append_pipeline::AppendPipeline;
 use super::message::{Request, Response};
 use crate::log::purge_mark::PurgeMark;
 use crate::state_machine::snapshot_receiver::InstallStatus;
 use crate::types::{Cell, CellSnapshot, CellVote, SnapshotContent};
-use crate::{Member, Transport};
+use crate::{Channel, Member, Transport};
 
 /// Time for entries to be sent, flushed and acknowledged. A follower's disk may stall for longer than a heartbeat
 /// interval, and sending the entries again would not help it.
@@ -41,7 +41,7 @@ const BYTES_PER_MS_MIN: usize = 8 << 10;
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(20);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_millis(500);
 
-type Appends<'a> = BoxStream<'a, Result<StreamAppendResult<Cell>, RPCError<Cell>>>;
+type Appends<'a> = BoxStream<'a, Result<AppendResult<Cell>, RPCError<Cell>>>;
 
 /// Makes a client per peer.
 #[derive(Clone)]
@@ -62,23 +62,14 @@ pub(crate) struct Peer {
     pub(crate) purge_mark: PurgeMark,
     /// Bytes of the appends to all peers.
     pub(crate) sent_bytes: Counter,
-    /// The connection for appends.
-    pub(crate) connection: Connection,
+    /// The connection for appends, which one pipeline leaves to the next.
+    pub(crate) channel: Option<Channel>,
 }
 
 impl Peer {
     async fn ask(&self, request: &Request, option: &RPCOption) -> Result<Response, RPCError<Cell>> {
         let bytes = request.encode().map_err(|error| self.unreachable(&error))?;
-        let within = match request {
-            Request::Append(append) if !append.entries.is_empty() => send_timeout(bytes.len()),
-            Request::Snapshot { .. } => send_timeout(bytes.len()),
-            Request::Append(_)
-            | Request::Vote(_)
-            | Request::PreVote(_)
-            | Request::Transfer(_)
-            | Request::Capabilities => option.hard_ttl(),
-        };
-        Ok(self.exchange(bytes, within).await?)
+        Ok(self.exchange(bytes, option.hard_ttl()).await?)
     }
 
     async fn exchange(
@@ -128,7 +119,7 @@ impl RaftNetworkFactory<Cell> for Network {
             member: member.clone(),
             purge_mark: self.purge_mark.clone(),
             sent_bytes: self.sent_bytes.clone(),
-            connection: Connection::default(),
+            channel: None,
         }
     }
 }
@@ -140,11 +131,13 @@ impl RaftNetworkV2<Cell> for Peer {
         &mut self,
         request: AppendEntriesRequest<Cell>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Cell>, RPCError<Cell>> {
-        let Response::Append(response) = self.ask(&Request::Append(request), &option).await? else {
-            return self.wrong_response();
-        };
-        Ok(response)
+    ) -> Result<AppendResult<Cell>, RPCError<Cell>> {
+        let answer = self
+            .stream_append(stream::iter([request]), option)
+            .await?
+            .next()
+            .await;
+        answer.unwrap_or_else(|| self.wrong_response())
     }
 
     fn stream_append<'s, S>(
@@ -165,7 +158,7 @@ impl RaftNetworkV2<Cell> for Peer {
         request: VoteRequest<Cell>,
         option: RPCOption,
     ) -> Result<VoteResponse<Cell>, RPCError<Cell>> {
-        self.ask_vote(Request::Vote(request), &option).await
+        self.ask_vote(Request::Vote(request.into()), &option).await
     }
 
     // The default would count as a vote granted.
@@ -174,7 +167,8 @@ impl RaftNetworkV2<Cell> for Peer {
         request: VoteRequest<Cell>,
         option: RPCOption,
     ) -> Result<VoteResponse<Cell>, RPCError<Cell>> {
-        self.ask_vote(Request::PreVote(request), &option).await
+        self.ask_vote(Request::PreVote(request.into()), &option)
+            .await
     }
 
     async fn transfer_leader(

@@ -97,7 +97,7 @@ async fn raft(State(server): State<Arc<RpcServer>>, request: Request) -> Respons
             );
             (StatusCode::BAD_REQUEST, error.to_string()).into_response()
         }
-        Err(error @ (RpcError::Stopped | RpcError::Promised | RpcError::Full)) => {
+        Err(error @ (RpcError::Stopped | RpcError::Full)) => {
             (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response()
         }
     }

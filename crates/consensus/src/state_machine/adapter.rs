@@ -10,13 +10,13 @@
 //!
 //! The durable state never ends between the chunks of a command: see [`crate::entry::reassembly`].
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, vec};
 
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use tidemark_host::DiskPath;
 use tidemark_host::data_directory::LOG;
@@ -27,11 +27,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::applied::Applied;
 use super::{Committed, Machine, MachineError, Persisting};
+use crate::codec::damaged;
 use crate::entry::Proposal;
 use crate::entry::interleaved_reassembly::{InterleavedReassembly, OwnCommand};
 use crate::entry::reassembly::{Complete, Reassembled, Reassembly};
 use crate::failure::{Failure, describe};
-use crate::types::{Cell, CellSnapshot, LogId, SnapshotContent, SnapshotMeta, StoredMembership};
+use crate::log::store::LogStore;
+use crate::types::{
+    Cell, CellEntry, CellSnapshot, LogId, SnapshotContent, SnapshotMeta, StoredMembership,
+};
 use crate::{Command, Disk, LogIndex};
 
 /// Entries handed to the machine at once.
@@ -47,6 +51,8 @@ pub(crate) struct MachineAdapter {
     node: NodeId,
     /// Never locked: openraft wants its state machine `Sync` and then only calls it with `&mut self`.
     machine: Mutex<Box<dyn Machine>>,
+    /// The log, which has the commands that openraft passes as blank entries.
+    log: Option<LogStore>,
     applied: Option<LogId>,
     membership: StoredMembership,
     /// The machine has installed a snapshot up to this entry. Entries up to it are skipped.
@@ -137,6 +143,7 @@ impl MachineAdapter {
         Self {
             node,
             machine: Mutex::new(machine),
+            log: None,
             applied: applied.last,
             membership: applied.membership.clone(),
             installed: applied.last,
@@ -150,6 +157,34 @@ impl MachineAdapter {
             },
             signals,
         }
+    }
+
+    /// Makes the adapter read the commands that [`LogStore::entries_stream`] leaves out.
+    pub(crate) fn reading_from(mut self, log: LogStore) -> Self {
+        self.log = Some(log);
+        self
+    }
+
+    /// Returns the entry as the log has it. It reads some of the `following` committed entries too, and leaves them in `ahead`.
+    async fn with_command(
+        &mut self,
+        entry: io::Result<EntryResponder<Cell>>,
+        following: usize,
+        ahead: &mut vec::IntoIter<CellEntry>,
+    ) -> io::Result<EntryResponder<Cell>> {
+        let (entry, responder) = entry?;
+        let (EntryPayload::Blank, Some(log)) = (&entry.payload, &mut self.log) else {
+            return Ok((entry, responder));
+        };
+        let is_wanted = |read: &CellEntry| read.log_id == entry.log_id;
+        if let Some(read) = ahead.find(is_wanted) {
+            return Ok((read, responder));
+        }
+        let index = entry.log_id.index;
+        let read = log.limited_get_log_entries(index, index + 1 + following as u64);
+        *ahead = read.await?.into_iter();
+        let missing = || damaged(format!("entry {index} is committed, and is not in the log"));
+        Ok((ahead.find(is_wanted).ok_or_else(missing)?, responder))
     }
 
     pub(crate) fn machine(&mut self) -> &mut dyn Machine {
@@ -304,7 +339,10 @@ impl RaftStateMachine<Cell> for MachineAdapter {
         let mut applied = self.applied;
         let from = applied.map_or(0, |applied| applied.index);
         let mut logged = Instant::now();
+        let mut ahead = vec::IntoIter::default();
         while let Some(next) = entries.next().await {
+            let (following, _) = entries.size_hint();
+            let next = self.with_command(next, following, &mut ahead).await;
             let (entry, responder) =
                 next.inspect_err(|e| self.signals.failure.set("read the log", e))?;
             let log_id = entry.log_id;

@@ -9,20 +9,19 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use openraft::RaftNetworkV2;
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use tidemark_host::TempDir;
 use tidemark_protocol::NodeId;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::harness::*;
 use super::network::*;
 use crate::log::purge_mark::PurgeMark;
-use crate::rpc::append_pipeline::Connection;
-use crate::rpc::message::Response;
+use crate::rpc::message::{AppendResponse, Response};
 use crate::rpc::network::Peer;
-use crate::types::{Cell, CellEntry, CellPayload, CellVote, CommittedLeaderId, LogId};
+use crate::types::{Cell, CellVote};
 use crate::{Channel, Member, Transport, TransportError};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,7 +87,7 @@ async fn a_broken_connection_loses_and_repeats_nothing() {
     stop(&network).await;
 }
 
-/// Time that openraft gives a heartbeat.
+/// Time between two heartbeats.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Time to open a connection with TLS at 80 ms.
 const OPENING: Duration = Duration::from_millis(240);
@@ -118,34 +117,30 @@ impl Transport for OneChannel {
     }
 }
 
-fn peer(to_open: Option<Channel>, connection: Connection) -> Peer {
+fn peer(to_open: Option<Channel>, channel: Option<Channel>) -> Peer {
     Peer {
         transport: Arc::new(OneChannel(Mutex::new(to_open))),
         node: NodeId(2),
         member: member(NodeId(2)),
         purge_mark: PurgeMark::default(),
         sent_bytes: Default::default(),
-        connection,
+        channel,
     }
 }
 
-/// Sends one heartbeat as openraft does. Returns whether it was answered in time.
-async fn heartbeat(peer: &mut Peer) -> bool {
+/// Sends one heartbeat as openraft does. Returns the time until its answer.
+async fn heartbeat(peer: &mut Peer) -> Duration {
     let heartbeat = AppendEntriesRequest::<Cell> {
         vote: CellVote::new_committed(1, 1),
         prev_log_id: None,
         entries: Vec::new(),
         leader_commit: None,
     };
-    let answers = async {
-        let answers = peer.stream_append(stream::iter([heartbeat]), RPCOption::new(INTERVAL));
-        answers.await.unwrap().collect::<Vec<_>>().await
-    };
-    let Ok(answers) = timeout(INTERVAL, answers).await else {
-        return false;
-    };
+    let sent = Instant::now();
+    let answers = peer.stream_append(stream::iter([heartbeat]), RPCOption::new(INTERVAL));
+    let answers: Vec<_> = answers.await.unwrap().collect().await;
     assert!(matches!(answers[..], [Ok(Ok(None))]), "{answers:?}");
-    true
+    sent.elapsed()
 }
 
 /// A follower that answers its n-th heartbeat after the n-th of these times, in milliseconds.
@@ -158,7 +153,7 @@ fn follower(round_trips_ms: &'static [u64]) -> Channel {
             let answer = answer.clone();
             tokio::spawn(async move {
                 sleep(Duration::from_millis(*ms)).await;
-                let success = Response::Append(AppendEntriesResponse::Success);
+                let success = Response::Append(AppendResponse::Success);
                 answer.send(success.encode().unwrap()).await
             });
         }
@@ -172,69 +167,17 @@ fn follower(round_trips_ms: &'static [u64]) -> Channel {
 }
 
 #[tokio::test(start_paused = true)]
-async fn heartbeats_get_a_connection_that_takes_longer_to_open_than_they_wait() {
-    let mut peer = peer(Some(follower(&[80; 3])), Connection::default());
-    // The third leaves after 240 ms, and is answered after 320.
-    for answered in [false, false, false, true, true] {
-        assert_eq!(heartbeat(&mut peer).await, answered);
+async fn heartbeats_share_a_connection_though_it_takes_longer_than_their_interval() {
+    let mut peer = peer(Some(follower(&[80, 130, 80])), None);
+    for ms in [320, 130, 80] {
+        assert_eq!(heartbeat(&mut peer).await.as_millis(), ms);
     }
 }
 
 /// The lease runs from when the answered heartbeat was sent: an older answer would make it too long.
 #[tokio::test(start_paused = true)]
-async fn a_late_answer_keeps_the_connection_and_does_not_count_for_the_next_heartbeat() {
-    let mut peer = peer(None, follower(&[130, 130, 80, 80]).into());
-    for answered in [false, false, true, true] {
-        assert_eq!(heartbeat(&mut peer).await, answered);
-    }
-}
-
-/// A leader that was paused sends a commit notice, and then finds the response to its earlier append. It must not
-/// conclude that the follower got the notice.
-#[tokio::test]
-async fn an_answer_is_not_taken_for_one_to_a_later_message_without_entries() {
-    let at = |index| LogId::new(CommittedLeaderId::new(1), index);
-    let append = |before, entries: &[u64]| AppendEntriesRequest::<Cell> {
-        vote: CellVote::new_committed(1, 1),
-        prev_log_id: Some(at(before)),
-        entries: entries
-            .iter()
-            .map(|index| CellEntry {
-                log_id: at(*index),
-                payload: CellPayload::Blank,
-            })
-            .collect(),
-        leader_commit: None,
-    };
-    let answer = |upto| {
-        let answer = Response::Append(AppendEntriesResponse::PartialSuccess(Some(at(upto))));
-        answer.encode().unwrap()
-    };
-
-    let (requests, mut sent) = mpsc::channel(8);
-    let (answers, received) = mpsc::channel(8);
-    let channel = Channel {
-        requests,
-        answers: received,
-        encoder: Default::default(),
-    };
-    let mut peer = peer(None, channel.into());
-    let messages = [append(3, &[4]), append(4, &[5]), append(5, &[])];
-    let input = stream::iter(messages).chain(stream::pending());
-    let option = RPCOption::new(Duration::from_secs(1));
-    let mut appended = peer.stream_append(input, option).await.unwrap();
-
-    assert!(appended.next().now_or_never().is_none());
-    for _ in 0..3 {
-        sent.try_recv().unwrap();
-    }
-    answers.try_send(answer(4)).unwrap();
-    let first = appended.next().now_or_never().flatten();
-    assert_eq!(first.unwrap().unwrap().unwrap(), Some(at(4)));
-    answers.try_send(answer(5)).unwrap();
-    let second = appended.next().now_or_never();
-    assert!(second.is_none(), "{second:?} would vouch for the third");
-    answers.try_send(answer(5)).unwrap();
-    let both = appended.next().now_or_never().flatten();
-    assert_eq!(both.unwrap().unwrap().unwrap(), Some(at(5)));
+async fn the_answer_to_an_abandoned_heartbeat_does_not_count_for_the_next() {
+    let mut peer = peer(Some(follower(&[80])), Some(follower(&[130, 130])));
+    assert!(timeout(INTERVAL, heartbeat(&mut peer)).await.is_err());
+    assert_eq!(heartbeat(&mut peer).await.as_millis(), 320);
 }

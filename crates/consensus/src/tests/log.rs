@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use futures_util::StreamExt;
-use openraft::storage::{IOFlushed, RaftLogStorage};
+use futures_util::{StreamExt, stream};
+use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, RaftLogReader, StorageError};
@@ -351,9 +351,20 @@ async fn a_read_is_bounded_in_bytes_and_never_empty() {
     );
     assert_eq!(log.limited_get_log_entries(9, 9).await.unwrap(), []);
     assert_eq!(log.try_get_log_entries(0..9).await.unwrap(), entries);
-    let streamed: Vec<_> = log.entries_stream(1..=8).await.collect().await;
-    let streamed: Vec<_> = streamed.into_iter().map(Result::unwrap).collect();
-    assert_eq!(streamed, entries[1..]);
+
+    // openraft collects the entries to apply, so they must hold no commands. The machine gets those all the same.
+    let streamed: Vec<_> = log
+        .entries_stream(1..=8)
+        .await
+        .map(Result::unwrap)
+        .collect()
+        .await;
+    assert!(streamed.iter().all(|it| it.payload == EntryPayload::Blank));
+    let (home, recorder) = (TempDir::new().unwrap(), Recorder::default());
+    let mut machine = state_machine(home.path(), recorder.clone()).reading_from(log);
+    let streamed = stream::iter(streamed).map(|entry| Ok((entry, None)));
+    machine.apply(streamed).await.unwrap();
+    assert_eq!(recorder.seqs(), Vec::from_iter(1..=8));
 }
 
 #[tokio::test(flavor = "multi_thread")]

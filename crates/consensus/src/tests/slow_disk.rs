@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use tidemark_host::{DiskPath, Flush, SlowDisk, TempDir};
 use tidemark_protocol::{NodeId, Term};
 use tokio::runtime::Handle;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use super::harness::*;
 use super::network::*;
-use crate::rpc::message::{Request, Response};
+use crate::rpc::message::{AppendResponse, Request, Response};
 use crate::types::{CellVote, CommittedLeaderId, LogId};
 use crate::*;
 
@@ -161,7 +161,7 @@ async fn a_heartbeat_is_answered_once_the_entry_that_it_names_is_on_disk() {
             Response::decode(&answer).unwrap()
         }
     };
-    let is_success = |answer| matches!(answer, Response::Append(AppendEntriesResponse::Success));
+    let is_success = |answer| matches!(answer, Response::Append(AppendResponse::PartialSuccess(_)));
 
     let known = timeout(DEADLINE, heartbeat(hanging.on_disk)).await;
     assert!(is_success(known.unwrap()));
@@ -173,7 +173,7 @@ async fn a_heartbeat_is_answered_once_the_entry_that_it_names_is_on_disk() {
     let missing = timeout(DEADLINE, heartbeat(LogIndex(accepted.0 + 1))).await;
     assert!(matches!(
         missing.unwrap(),
-        Response::Append(AppendEntriesResponse::Conflict)
+        Response::Append(AppendResponse::Conflict)
     ));
     hanging.disk.held.send_replace(false);
     assert!(is_success(timeout(DEADLINE, early).await.unwrap()));
