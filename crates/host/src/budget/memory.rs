@@ -106,9 +106,7 @@ impl Memory {
 
     /// Whether no large reservation would fit.
     pub(super) fn is_short(&self) -> bool {
-        let is_short = !self.leaves(self.limit / 5);
-        self.measured.store(self.resident_bytes(), Relaxed);
-        is_short
+        !self.leaves(self.limit / 5)
     }
 
     /// Whether so many bytes are free, if need be after the allocator has returned what it keeps.
@@ -120,13 +118,11 @@ impl Memory {
         }
     }
 
-    fn resident_bytes(&self) -> usize {
-        let resident = (self.resident)().and_then(|it| usize::try_from(it).ok());
-        resident.unwrap_or(0)
-    }
-
+    /// Measures the process, and returns what it counts as having.
     fn taken(&self) -> usize {
-        let resident = self.resident_bytes();
+        let resident = (self.resident)().and_then(|it| usize::try_from(it).ok());
+        let resident = resident.unwrap_or(0);
+        self.measured.store(resident, Relaxed);
         let reserved: usize = self.of_requests.iter().map(WeakPool::used).sum();
         let before = match reserved <= QUIET_BYTES_MAX {
             true => resident,
