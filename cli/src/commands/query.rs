@@ -1,10 +1,12 @@
 //! `tidemark query`: runs one SELECT on every database that matches a pattern, and prints all rows or none.
 
+mod double_quotes;
+
 use std::cell::Cell;
 use std::io::{self, BufWriter, Write as _};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use tidemark_client::{FailureKind, MatchedDatabase, RawResult};
 use tidemark_convert::{RowFormat, RowWriter};
 use tidemark_engine::{FileError, SqliteFile};
@@ -16,7 +18,7 @@ use tidemark_protocol::{Value, ValueRef};
 
 use super::matching::{Matching, MatchingArgs, Outcome, Outcomes};
 use crate::access::NodeArgs;
-use crate::output::{self, counted, double_quoted_string};
+use crate::output::{self, counted};
 use crate::progress::Progress;
 use crate::shell::render;
 use crate::terminal::{self, note};
@@ -66,6 +68,8 @@ enum Mode {
 struct Rows {
     columns: Vec<String>,
     rows: Vec<Vec<Value>>,
+    /// The double-quoted words of `--combine` that SQLite took for strings.
+    strings: Vec<String>,
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
@@ -94,18 +98,19 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             held.get() <= ROWS_BYTES_MAX,
             "the rows of all databases take more than 1 GiB: select fewer, or sum them up in each database"
         );
-        for word in &result.meta.double_quoted_strings {
-            note!("warning: {}", double_quoted_string(word));
-        }
         Ok(result)
     };
-    let outcomes = matching
+    let mut outcomes = matching
         .each(&matching.databases, "asking", FAILURES_MAX, ask)
         .await;
+    double_quotes::fail_missing_columns(&args.sql, &mut outcomes);
     let mut rows = join(outcomes)?;
     if let Some(sql) = &args.combine {
         let _progress = Progress::spinner("combining");
         rows = combine(rows, sql).context("--combine")?;
+    }
+    if matches!(args.mode, Mode::Json) {
+        check_json_keys(&rows.columns)?;
     }
     match print(&rows, &args) {
         // The reader has all that it wants, as `head` does.
@@ -123,6 +128,17 @@ fn check_select(sql: &str, what: &str) -> anyhow::Result<()> {
         statements.count() == 1 && only_reads(sql),
         "{what} must be one complete SELECT. To write to many databases, use `tidemark migrations apply`"
     );
+    Ok(())
+}
+
+/// A table and CSV can have two columns of one name, but an object would lose one.
+fn check_json_keys(columns: &[String]) -> anyhow::Result<()> {
+    for (at, name) in columns.iter().enumerate() {
+        ensure!(
+            !columns[..at].contains(name),
+            "two columns would be called {name}, and JSON would keep only one: give one another name with AS"
+        );
+    }
     Ok(())
 }
 
@@ -192,11 +208,15 @@ fn join(mut outcomes: Outcomes<RawResult>) -> anyhow::Result<Rows> {
             "two columns would be called {name}: give one another name with AS. The first column is always `{DATABASE_COLUMN}`"
         );
     }
-    Ok(Rows { columns, rows })
+    Ok(Rows {
+        columns,
+        rows,
+        strings: Vec::new(),
+    })
 }
 
 /// Runs a query on a temporary table of these rows. Its columns have no types, so each value stays as it is.
-fn combine(Rows { columns, rows }: Rows, sql: &str) -> anyhow::Result<Rows> {
+fn combine(Rows { columns, rows, .. }: Rows, sql: &str) -> anyhow::Result<Rows> {
     let columns = Vec::from_iter(columns.iter().map(|it| quoted(it))).join(", ");
     let mut script = format!("CREATE TABLE results({columns});\n").into_bytes();
     for row in rows {
@@ -215,13 +235,22 @@ fn combine(Rows { columns, rows }: Rows, sql: &str) -> anyhow::Result<Rows> {
     match file.read(sql, &mut combined) {
         // The path of the temporary file would tell the user nothing.
         Err(FileError::Sqlite { reason, .. }) => {
-            Err(anyhow!("{reason}. The table is results({columns})"))
+            bail!("{reason}. The table is results({columns})")
         }
-        read => Ok(read.map(|()| combined)?),
+        read => read?,
     }
+    for word in &combined.strings {
+        ensure!(
+            !double_quotes::is_used_as_column(sql, word),
+            "{}. The table is results({columns})",
+            double_quotes::no_such_column(word)
+        );
+        note!("warning: --combine: \"{word}\" names no column, so it was taken for a string");
+    }
+    Ok(combined)
 }
 
-fn print(Rows { columns, rows }: &Rows, args: &Args) -> io::Result<()> {
+fn print(Rows { columns, rows, .. }: &Rows, args: &Args) -> io::Result<()> {
     let mut out = BufWriter::new(terminal::stdout());
     let format = match args.mode {
         Mode::Table => {
@@ -249,7 +278,7 @@ fn print(Rows { columns, rows }: &Rows, args: &Args) -> io::Result<()> {
 
 impl ResultSink for Rows {
     fn double_quoted_string(&mut self, word: &str) {
-        note!("warning: --combine: \"{word}\" names no column, so it was taken for a string");
+        self.strings.push(word.to_owned());
     }
 
     fn columns(&mut self, names: &[&str]) -> Result<(), AnswerLimit> {

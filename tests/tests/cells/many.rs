@@ -337,6 +337,33 @@ async fn a_query_gives_the_rows_of_all_databases_or_none() {
     )
     .await;
     fails_with("query t-*", "SELECT 1 AS Database", "give one another name").await;
+    let lacks = "t-00, t-01, t-03, t-04, t-05\n  no such column: \"own\"";
+    fails_with("query t-*", r#"SELECT "own" AS a FROM users"#, lacks).await;
+    fails_with(
+        "query t-*",
+        r#"SELECT id FROM users WHERE "debt" > 1"#,
+        "no such column",
+    )
+    .await;
+    let string = r#"SELECT "id" FROM users WHERE "plan" = "p1""#;
+    project.ok("query t-*", &[string]).await;
+    let twice = "SELECT min(n) AS n, max(n) AS n FROM results";
+    for (sql, error) in [
+        (twice, "another name"),
+        (r#"SELECT sum("m") FROM results"#, "no such column"),
+    ] {
+        let failed = project
+            .fails("query t-* --mode json", &[count, "--combine", sql])
+            .await;
+        assert!(
+            failed.out.is_empty() && failed.err.contains(error),
+            "{failed:?}"
+        );
+    }
+    let both = project
+        .ok("query t-* --mode csv", &[count, "--combine", twice])
+        .await;
+    assert_eq!(both.out, "n,n\n1,5\n");
 
     api.send(Method::DELETE, &Api::path("t-04"), &[], "")
         .await
