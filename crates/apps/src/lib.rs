@@ -14,6 +14,7 @@
 mod account;
 mod app;
 mod definition;
+mod guard;
 mod key_set;
 mod keys;
 mod settings;
@@ -25,6 +26,7 @@ mod values;
 pub use account::{Account, Activity, Permit};
 pub use app::{App, Apps};
 pub use definition::{Definition, Step, Transaction, last_rows};
+pub use guard::GuardFlaw;
 pub use key_set::KeySet;
 pub use keys::NO_KEY;
 pub use settings::UserLimits;

@@ -3,17 +3,18 @@
 //! The last one that was found for an app and a name is kept as a guess for all of the app's databases. A wrong guess costs only
 //! a second try, because its precondition fails. But no call may be refused for a guess.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::quality::RandomState;
 use parking_lot::RwLock;
 use serde::Deserialize;
-use tidemark_apps::{Definition, User, VIEW, is_name};
+use tidemark_apps::{Definition, GuardFlaw, User, VIEW, is_name};
 use tidemark_protocol::live::{Precondition, Read, ReadOutcome};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Statement, Why};
+use tracing::warn;
 
 use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
@@ -46,11 +47,28 @@ struct Guesses {
     all: HashMap<String, HashMap<String, Arc<Known>, RandomState>, RandomState>,
     /// The size of all sources that were added since it was last emptied.
     bytes: usize,
+    /// The sources of which the log has warned. Databases with different definitions replace each other's guess all the time.
+    warned_of: HashSet<String, RandomState>,
 }
 
 impl Definitions {
     pub(super) fn guess(&self, user: &User, name: &str) -> Option<Arc<Known>> {
         self.0.read().all.get(&user.app.name)?.get(name).cloned()
+    }
+
+    /// Logs a `require` that cannot fail. Its definition is released, so it runs all the same.
+    fn warn_of_guard(&self, user: &User, database: DatabaseId, definition: &Definition) {
+        let flaw = GuardFlaw::AlwaysReturnsRow;
+        let step = definition
+            .steps
+            .iter()
+            .find(|it| it.guard_flaw(&[]) == Some(flaw));
+        if let Some(word) = step.and_then(|it| it.require.as_ref())
+            && self.0.write().warned_of.insert(definition.source.clone())
+        {
+            let (app, statement) = (&user.app.name, &definition.name);
+            warn!(%app, %database, %statement, "`-- require: {word}` {flaw}");
+        }
     }
 
     fn keep(&self, user: &User, known: &Arc<Known>) {
@@ -139,6 +157,7 @@ pub(super) async fn look_up(
         precondition: Arc::new(precondition),
     });
     definitions.keep(user, &known);
+    definitions.warn_of_guard(user, database, &known.definition);
     Ok(LookedUp::Found(known, answer.bookmark))
 }
 

@@ -469,3 +469,20 @@ async fn calls_whose_client_hangs_up_count_against_the_user() {
         assert!(refused.text.contains("processor time"), "{}", refused.text);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_require_that_cannot_fail_runs_with_one_warning() {
+    let site = Site::start(&[("ENAM", 1)], &[]).await;
+    let guard = "-- require: no_member\nSELECT count(*) FROM members WHERE user = $sub";
+    let statements =
+        format!("-- name: open\n{guard};\n-- name: mended\n{guard} HAVING count(*) > 0;");
+    site.write("notes", &Issuer::view_of(&statements)).await;
+    let (voter, token) = (&site.cells.voters[0][0], site.token("stranger"));
+    for (name, status) in [("mended", 403), ("open", 200), ("open", 200)] {
+        let reply = call(voter, &token, &format!("POST notes/{name}"), json!({}), &[]).await;
+        assert_eq!(reply.status, status, "{}", reply.text);
+    }
+    let warnings =
+        async || Some(voter.log().matches("can never fail").count()).filter(|it| *it > 0);
+    assert_eq!(wait::soon("the voter warns", warnings).await, 1);
+}
