@@ -39,6 +39,7 @@ pub(crate) struct MatchingArgs {
 }
 
 /// The databases that matched when the command began.
+#[derive(Clone)]
 pub(crate) struct Matching {
     pub(crate) client: Client,
     pub(crate) pattern: NamePattern,
@@ -111,6 +112,13 @@ impl Matching {
         let mut databases = list(&self.client, &self.pattern).await?;
         databases.retain(|it| self.args.keeps(it));
         Ok(databases)
+    }
+
+    /// Returns the same databases, for work that does not wait for those that are away.
+    pub(crate) fn without_retries(&self) -> Self {
+        let mut hasty = self.clone();
+        hasty.args.retry_for = Duration::ZERO;
+        hasty
     }
 
     /// Does `work` on these databases, perhaps several times on one. It begins no more once `failures_max` have failed.

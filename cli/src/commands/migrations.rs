@@ -2,6 +2,8 @@
 
 mod apply;
 mod baseline;
+mod changed_files;
+mod checksums;
 mod dotenv;
 mod file_name;
 mod folder;
@@ -35,7 +37,7 @@ use self::many::{Many, ManyArgs, RolloutArgs};
 use self::plan::Plan;
 use self::wrangler::Binding;
 use super::db::find_database;
-use super::statements;
+use super::statements::{self, FlawedGuard};
 use super::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
@@ -109,9 +111,16 @@ struct Checks {
     /// Leave out this baseline of Flyway, even if files up to its version seem to be missing
     #[arg(long, value_name = "MIGRATION")]
     skip_baseline: Vec<String>,
-    /// Apply the migrations even if a named statement does not compile against the schema that they make
+    /// Apply the migrations even if a named statement does not compile against the schema that they make, or has a
+    /// `require` that cannot fail
     #[arg(long)]
     skip_statements_check: bool,
+    /// Accept that this file has changed since it was applied. It does not run again
+    #[arg(long, value_name = "MIGRATION")]
+    accept_changed: Vec<String>,
+    /// What the check of the named statements has found. Whether it stops the command depends on the database.
+    #[arg(skip)]
+    flawed_guards: Vec<FlawedGuard>,
 }
 
 #[derive(clap::Args, Debug)]
@@ -181,7 +190,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         },
         Command::Apply {
             is_trial,
-            checks,
+            mut checks,
             args,
             rollout,
             many,
@@ -189,15 +198,16 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             // What is wrong with the folder itself is reported below.
             if !checks.skip_statements_check
                 && let Ok((folder, _)) = args.project.find(args.named())
-                && local::has_statements(&folder)
+                && let Some(newest) = local::newest_statements(&folder)
             {
-                statements::check_migrations(LocalSchema::of(&folder))?;
+                checks.flawed_guards =
+                    statements::check_migrations(LocalSchema::of(&folder), &newest)?;
             }
             if let Some(pattern) = args.pattern(many.needs_pattern() || rollout.canary.is_some())? {
                 let many = Many::begin(pattern, &args, &many, Some(&checks)).await?;
                 return match is_trial {
                     true => many.try_on_branches().await,
-                    false => many.apply(&rollout).await,
+                    false => many.apply(&rollout, &checks).await,
                 };
             }
             let apply = async |plan: &Plan, ledger: &Ledger| {
@@ -356,11 +366,16 @@ fn list(args: &DatabaseArgs, plan: &Plan) -> anyhow::Result<()> {
     });
     let pending = plan.pending().map(|it| (it.file.path.clone(), None, true));
     let rows: Vec<_> = applied.chain(pending).collect();
+    let has_changed = |name: &str| plan.changed.iter().any(|it| it.recorded_as == name);
 
     let mut out = terminal::stdout();
     if args.json {
         let rows = rows.iter().map(|(name, applied_at, has_file)| {
-            json!({ "name": name, "applied_at": applied_at, "has_file": has_file })
+            let mut row = json!({ "name": name, "applied_at": applied_at, "has_file": has_file });
+            if has_changed(name) {
+                row["has_changed"] = true.into();
+            }
+            row
         });
         return Ok(writeln!(out, "{}", serde_json::Value::from_iter(rows))?);
     }
@@ -369,6 +384,7 @@ fn list(args: &DatabaseArgs, plan: &Plan) -> anyhow::Result<()> {
     for (name, applied_at, has_file) in rows {
         let state = match applied_at {
             None => "pending".to_owned(),
+            Some(time) if has_changed(&name) => format!("applied {time} UTC; the file has changed"),
             Some(time) if has_file => format!("applied {time} UTC"),
             Some(time) => format!("applied {time} UTC; the file is missing"),
         };

@@ -1,6 +1,7 @@
 //! `tidemark statements check` compiles an app's named statements against the schema that its migrations make. It needs no node.
 
 mod compile;
+mod guards;
 mod types;
 
 use std::collections::BTreeSet;
@@ -9,8 +10,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
 use tidemark_apps::{Definition, VIEW, parse_statements, view_sql};
+use tidemark_protocol::sql::{tokens, unquoted};
 
 use self::compile::compile;
+pub(super) use self::guards::FlawedGuard;
 use super::migrations::{LocalSchema, ProjectArgs, read_text};
 use crate::output::counted;
 use crate::terminal::{self, note};
@@ -63,10 +66,21 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             }
         }
     }
+    let guards = FlawedGuard::find(&definitions, Some(&mut schema))?;
+    for guard in &guards {
+        let level = if guard.is_error() { "" } else { "warning: " };
+        note!("{level}{}, line {}: {guard}", file.display(), guard.line);
+    }
     ensure!(
         mistakes == 0,
         "{} cannot run",
         counted(mistakes, "statement")
+    );
+    let open = guards.iter().filter(|it| it.is_error()).count();
+    ensure!(
+        open == 0,
+        "{} would admit everybody",
+        counted(open as u64, "guard")
     );
     let released = stored(&mut schema).unwrap_or_default();
     warn_of_old_clients(&released, &definitions);
@@ -96,8 +110,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Returns the SQL of a migration that releases the statements of a file. `before` is what the earlier migrations make.
-pub(super) fn migration(file: &Path, before: Option<LocalSchema>) -> anyhow::Result<String> {
+pub(super) fn migration(file: &Path, mut before: Option<LocalSchema>) -> anyhow::Result<String> {
     let definitions = read(file)?;
+    FlawedGuard::find(&definitions, before.as_mut())?
+        .iter()
+        .for_each(FlawedGuard::warn);
     if let Some(Ok(released)) = before.map(|mut it| stored(&mut it)) {
         warn_of_old_clients(&released, &definitions);
     }
@@ -107,20 +124,27 @@ pub(super) fn migration(file: &Path, before: Option<LocalSchema>) -> anyhow::Res
     ))
 }
 
-/// Fails if the migrations would leave a statement that cannot run.
-pub(super) fn check_migrations(schema: anyhow::Result<LocalSchema>) -> anyhow::Result<()> {
+/// Fails if the migrations would leave a statement that cannot run, and returns the flawed guards that they would leave. `newest` is
+/// the SQL of the last migration that names the view.
+pub(super) fn check_migrations(
+    schema: anyhow::Result<LocalSchema>,
+    newest: &str,
+) -> anyhow::Result<Vec<FlawedGuard>> {
     // The database may have begun with tables that no migration makes.
     let Ok(mut schema) = schema
         .inspect_err(|error| note!("warning: the named statements are not checked: {error:#}"))
     else {
-        return Ok(());
+        // Each definition is a string in that SQL.
+        let parsed = tokens(newest).filter_map(|it| parse_statements(&unquoted(it.text)).ok());
+        return FlawedGuard::find(&Vec::from_iter(parsed.flatten()), None);
     };
     let mut check = || {
-        for definition in stored(&mut schema)? {
-            compile(&mut schema, &definition)
+        let definitions = stored(&mut schema)?;
+        for definition in &definitions {
+            compile(&mut schema, definition)
                 .map_err(|(_, reason)| anyhow!("{}: {reason}", definition.name))?;
         }
-        anyhow::Ok(())
+        FlawedGuard::find(&definitions, Some(&mut schema))
     };
     check().map_err(|error| {
         anyhow!(

@@ -15,7 +15,7 @@ use super::file_name::{FileName, Kind};
 use super::layout::{CHECKSUM_SIGN, Member};
 use super::ledger::{Ledger, NOT_KEPT, NOT_KEPT_REASON};
 use super::plan::Plan;
-use super::{Checks, DatabaseArgs, script, sections};
+use super::{Checks, DatabaseArgs, changed_files, checksums, script, sections};
 use crate::commands::transfer::{Refused, Target};
 use crate::progress;
 use crate::terminal::{self, note};
@@ -23,6 +23,8 @@ use crate::terminal::{self, note};
 const CHECK_DROPS: &str = "PRAGMA check_drops;";
 /// The node's error for that check has these words.
 const CHECK_FAILED: &str = "check_drops failed: ";
+/// The node's error has these words if the token may not create a table.
+const NO_SCHEMA_RIGHT: &str = "does not have the right 'schema'";
 
 /// `apply` gives up if other clients outdate so many of its plans.
 pub(super) const PLANS_MAX: usize = 20;
@@ -34,10 +36,20 @@ pub(super) struct Migration {
     recorded_as: String,
     /// The records that its own replaces.
     replaces: Vec<String>,
-    /// The SQL before and after the check of the table. It includes the record. A migration in a programming language has none.
-    sql: Option<(String, String)>,
+    /// A migration in a programming language has none.
+    sql: Option<Sql>,
     /// The file may change the table itself.
     names_table: bool,
+}
+
+/// The parts of a migration's transaction.
+struct Sql {
+    /// What runs before the check of the table.
+    head: String,
+    /// The file's statements, and the record on a line of its own.
+    body: String,
+    /// The statements that store the checksum. They continue the record's line.
+    checksum: String,
 }
 
 pub(super) enum Applied {
@@ -61,6 +73,8 @@ pub(super) async fn run(
     let mut out = terminal::stdout();
     let (mut applied, mut previous, mut newest) = (Vec::new(), None, None);
     let outcome = async {
+        changed_files::check(plan, checks, !migrations.is_empty())?;
+        changed_files::accept(plan, checks, ledger).await?;
         let mut recorded = plan.recorded();
         for _ in 0..PLANS_MAX {
             let mut rest = &migrations[..];
@@ -95,6 +109,7 @@ pub(super) async fn run(
             );
             let plan = Plan::read(plan.folder.clone(), ledger).await?;
             (migrations, recorded) = (pending(&plan, ledger, checks).await?, plan.recorded());
+            changed_files::check(&plan, checks, !migrations.is_empty())?;
         }
         Err(keeps_changing(&ledger.table))
     };
@@ -106,6 +121,7 @@ pub(super) async fn run(
             "database": ledger.name,
             "applied": applied,
             "left_out": Vec::from_iter(plan.layout.left_out.values().flatten()),
+            "changed": Vec::from_iter(plan.changed.iter().map(|it| &it.path)),
             "missing": Vec::from_iter(plan.missing()),
             "previous_bookmark": previous,
             "bookmark": newest,
@@ -174,10 +190,21 @@ pub(super) async fn pending(
         let unique = ledger.client.new_request_id();
         let record = ledger.record_statements(migration) + &ledger.keep_statement(kept);
         let names_table = body.to_lowercase().contains(&ledger.table.to_lowercase());
-        let sql = (
-            format!("{create}{check}"),
-            format!("{body}\n-- {unique}\n{record}\n"),
-        );
+        let mut checksum = String::new();
+        // A tool that writes migrations from a model may drop the table of checksums, which the model lacks.
+        if plan.checksums.is_none() || (names_table && script::drops_table(&body)) {
+            checksum += &checksums::create_statement(&ledger.table);
+        }
+        // A repeatable migration is meant to change.
+        if migration.file.kind != Kind::Flyway('R') {
+            checksum +=
+                &checksums::store_statement(&ledger.table, &migration.name, &checksums::of(&text));
+        }
+        let sql = Sql {
+            head: format!("{create}{check}"),
+            body: format!("{body}\n-- {unique}\n{record}"),
+            checksum,
+        };
         Ok((sql, names_table))
     };
     let (mut migrations, mut kept) = (Vec::new(), plan.applied());
@@ -198,6 +225,12 @@ pub(super) async fn pending(
             name,
         });
     }
+    for guard in &checks.flawed_guards {
+        if !migrations.is_empty() {
+            guard.refuse_if_new(&ledger.client, &ledger.uuid).await?;
+        }
+        guard.warn();
+    }
     if has_checks && ledger.cannot_check_drops().await {
         note!(
             "warning: nodes before 0.3.0 do not check whether dropping a table costs or doubles rows of another"
@@ -216,19 +249,35 @@ impl Migration {
         later: &[Self],
     ) -> anyhow::Result<Applied> {
         let name = &self.name;
-        let Some((head, tail)) = &self.sql else {
+        let Some(Sql {
+            head,
+            body,
+            checksum,
+        }) = &self.sql
+        else {
             bail!(
                 "{name} is a program, which only its own tool can run: replace it with SQL, or do its work yourself and \
                  record it with `{}`",
                 ledger.baseline_command(name)
             );
         };
-        // Each further round needs another of our migrations to be recorded.
+        let mut checksum = Some(checksum.as_str());
+        // Each further round gives up the checksum, or needs another of our migrations to be recorded.
         while !recorded.contains(&self.recorded_as) {
-            let sql = format!("{head}{}{tail}", ledger.check_statement(recorded));
+            let sql = format!(
+                "{head}{}{body}{}\n",
+                ledger.check_statement(recorded),
+                checksum.unwrap_or_default()
+            );
             let running = ledger.run(target, name, &sql);
             let error = match progress::during(format!("applying {name}"), running).await {
                 Ok(bookmark) => {
+                    if checksum.is_none() {
+                        note!(
+                            "warning: {name} gets no checksum, because the token lacks the right 'schema' to create the table {}",
+                            checksums::table(&ledger.table)
+                        );
+                    }
                     recorded.retain(|it| !self.replaces.contains(it));
                     recorded.insert(self.recorded_as.clone());
                     if self.names_table && !later.is_empty() {
@@ -241,6 +290,10 @@ impl Migration {
             };
             if !error.is::<Refused>() {
                 return Err(error.context(format!("apply {name} (it is safe to try again)")));
+            }
+            // A migration of rows needs no right to create tables.
+            if error.to_string().contains(NO_SCHEMA_RIGHT) && checksum.take().is_some() {
+                continue;
             }
             // Without the table, a refusal by the check could pass for an error in the file.
             let now = ledger.names().await;

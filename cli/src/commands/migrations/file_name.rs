@@ -18,6 +18,10 @@ const CONFLICT: [&str; 6] = [
 const PROGRAMS: [&str; 11] = [
     "cjs", "fizz", "go", "java", "js", "kt", "mjs", "py", "rb", "rs", "ts",
 ];
+/// Notes, settings and data with these extensions often lie beside migrations, under similar names.
+const COMPANIONS: [&str; 10] = [
+    "conf", "csv", "db", "json", "md", "sqlite", "sqlite3", "toml", "yaml", "yml",
+];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
@@ -53,6 +57,29 @@ pub(super) struct FileName {
 /// Returns a path or a recorded name without its folders.
 pub(super) fn base_name(path: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
+}
+
+/// Returns the name that a file such as `2_name.sql.txt`, `2_name.slq` or `2_name` would need, if it looks like a migration.
+pub(super) fn intended_name(path: &str) -> Option<String> {
+    let name = base_name(path);
+    let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));
+    let extension = extension.to_ascii_lowercase();
+    if name.starts_with(['.', '#'])
+        || COMPANIONS.contains(&&*extension)
+        || PROGRAMS.contains(&&*extension)
+    {
+        return None;
+    }
+    let folders = &path[..path.len() - name.len()];
+    if let Some(at) = name.to_ascii_lowercase().rfind(".sql") {
+        return Some(format!("{folders}{}", &name[..at + ".sql".len()]));
+    }
+    let is_numbered = |name: &str| name.starts_with(|it: char| it.is_ascii_digit());
+    let is_like_migration = match folders {
+        "" => is_numbered(name),
+        _ => is_numbered(folders) && ["migration", "up"].contains(&stem),
+    };
+    (is_like_migration || flyway_letter(name).is_some()).then(|| format!("{folders}{stem}.sql"))
 }
 
 impl FileName {

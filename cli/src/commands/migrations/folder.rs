@@ -1,5 +1,6 @@
 //! Lists, reads and creates the files in the folder of migrations.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use glob::{MatchOptions, Pattern};
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 
-use super::file_name::{FileName, Kind, base_name};
+use super::file_name::{FileName, Kind, base_name, intended_name};
 use crate::terminal::note;
 
 /// Subfolders are searched to this depth, which also ends a loop of links.
@@ -60,7 +61,34 @@ impl Folder {
 
     /// Returns all files that could be migrations, in the order of their versions.
     pub(super) fn files(&self) -> anyhow::Result<Vec<FileName>> {
-        let mut files = Vec::new();
+        let mut files = Vec::from_iter(self.paths()?.iter().filter_map(|it| self.file(it)));
+        files.sort_by_cached_key(FileName::order);
+        Ok(files)
+    }
+
+    /// Returns the other files that look like migrations, except backups and the like of a file that is there.
+    pub(super) fn misnamed(&self) -> anyhow::Result<Vec<String>> {
+        let paths = self.paths()?;
+        let is_misnamed = |path: &&String| {
+            self.file(path).is_none() && intended_name(path).is_some_and(|it| !paths.contains(&it))
+        };
+        Ok(paths.iter().filter(is_misnamed).cloned().collect())
+    }
+
+    fn file(&self, path: &str) -> Option<FileName> {
+        // A pattern may choose files that do not end in `.sql`.
+        let is_chosen = self.matches(path) == Some(true);
+        let chosen = || FileName::of(&format!("{path}.sql")).filter(|_| is_chosen);
+        let file = FileName::of(path).or_else(chosen)?;
+        Some(FileName {
+            path: path.to_owned(),
+            ..file
+        })
+    }
+
+    /// Returns the paths of all files in the folder and its subfolders.
+    fn paths(&self) -> anyhow::Result<BTreeSet<String>> {
+        let mut paths = BTreeSet::new();
         let mut folders = Vec::from_iter(self.path.exists().then(String::new));
         while let Some(folder) = folders.pop() {
             let path = self.path.join(&folder);
@@ -78,18 +106,13 @@ impl Folder {
                 let own = entry.file_name().to_string_lossy().into_owned();
                 let name = format!("{folder}{own}");
                 if !entry.path().is_dir() {
-                    // A pattern may choose files that do not end in `.sql`.
-                    let is_chosen = self.matches(&name) == Some(true);
-                    let chosen = || FileName::of(&format!("{name}.sql")).filter(|_| is_chosen);
-                    let file = FileName::of(&name).or_else(chosen);
-                    files.extend(file.map(|file| FileName { path: name, ..file }));
+                    paths.insert(name);
                 } else if is_searched(&own) && folder.matches('/').count() < DEPTH_MAX {
                     folders.push(name + "/");
                 }
             }
         }
-        files.sort_by_cached_key(FileName::order);
-        Ok(files)
+        Ok(paths)
     }
 
     pub(super) fn read(&self, name: &str) -> anyhow::Result<String> {

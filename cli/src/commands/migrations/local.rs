@@ -20,12 +20,14 @@ pub(crate) struct LocalSchema {
     _folder: TempDir,
 }
 
-/// Whether a migration mentions the view of named statements.
-pub(super) fn has_statements(folder: &Folder) -> bool {
-    let files = folder.files().unwrap_or_default();
-    files
+/// Returns the SQL of the last migration that mentions the view of named statements.
+pub(super) fn newest_statements(folder: &Folder) -> Option<String> {
+    let migrations = Layout::of(folder, &[]).ok()?.migrations;
+    let texts = migrations
         .iter()
-        .any(|it| folder.read(&it.path).is_ok_and(|sql| sql.contains(VIEW)))
+        .filter_map(|it| folder.read(&it.file.path).ok());
+    let mut ups = texts.filter_map(|text| Some(sections::up(&text).ok()?.sql));
+    ups.rfind(|sql| sql.to_ascii_lowercase().contains(VIEW))
 }
 
 impl LocalSchema {

@@ -1,9 +1,10 @@
 //! Migrations for all databases that match a pattern.
 //!
 //! Each database's own table is the only state, so repeating a command is all that is needed after any interruption. Databases
-//! whose tables have the same names share one plan.
+//! whose tables have the same names and checksums share one plan.
 
 mod apply;
+mod changed_files;
 mod list;
 mod trial;
 mod undo;
@@ -13,12 +14,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 
 use anyhow::Context as _;
-use tidemark_client::{CellId, Client, FailureKind, MatchedDatabase};
+use tidemark_client::{CellId, Client, MatchedDatabase};
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::pattern::NamePattern;
 
 pub(super) use self::apply::RolloutArgs;
 use super::apply::{Migration, PLANS_MAX, keeps_changing, pending};
+use super::checksums::{self, Checksums};
 use super::folder::Folder;
 use super::ledger::Ledger;
 use super::plan::Plan;
@@ -49,8 +51,8 @@ impl ManyArgs {
     }
 }
 
-/// The names in a table of migrations. It is `None` if there is no table.
-type Recorded = Option<BTreeSet<String>>;
+/// The names in a table of migrations, and their checksums. It is `None` if there is no table.
+type Recorded = Option<(BTreeSet<String>, Checksums)>;
 /// The SQL of each table, index, view and trigger, by its type and name.
 type Schema = BTreeMap<String, String>;
 
@@ -74,7 +76,10 @@ struct Planned {
 
 impl Planned {
     fn recorded(&self) -> Recorded {
-        self.plan.entries.is_some().then(|| self.plan.recorded())
+        self.plan
+            .entries
+            .is_some()
+            .then(|| (self.plan.recorded(), self.plan.checksums.clone()))
     }
 }
 
@@ -222,21 +227,23 @@ impl<'a> Many<'a> {
             other_tools::condition(),
             Ledger::CONDITION
         );
-        // Another tool may have created the table of migrations, with other spaces in its SQL.
+        // Another tool may have created the table of migrations, with other spaces in its SQL and no table of checksums.
         let schema = "SELECT type || ' ' || name, sql FROM sqlite_schema WHERE ?2 AND sql IS NOT NULL \
-                      AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name <> ?1 COLLATE NOCASE";
+                      AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name <> ?1 COLLATE NOCASE AND name NOT GLOB '*' || ?3";
         let mut queries = vec![
             text(&tables).bind(&*self.table),
-            text(schema).bind(&*self.table).bind(with_schema),
+            text(schema)
+                .bind(&*self.table)
+                .bind(with_schema)
+                .bind(checksums::SUFFIX),
             text(&format!("SELECT name FROM {}", quoted(&self.table))),
+            text(&checksums::query(&self.table)),
         ];
         let mut answers = connection.batch(queries.clone()).await;
-        if let Err(error) = &answers
-            && error.kind() == Some(FailureKind::Sql)
-            && error.to_string().starts_with("no such table")
-        {
+        // The last two queries read tables that need not exist.
+        while queries.len() > 2 && answers.as_ref().is_err_and(checksums::is_missing_table) {
             queries.pop();
-            answers = connection.batch(queries).await;
+            answers = connection.batch(queries.clone()).await;
         }
         let context = || format!("read the table {}", self.table);
         let mut results = answers.with_context(context)?.results.into_iter();
@@ -247,9 +254,16 @@ impl<'a> Many<'a> {
         let (has_own, has_others) = *tables.rows.first().with_context(context)?;
         let schema = results.next().with_context(context)?.typed()?.rows;
         let names = results.next().map(|it| it.typed::<String>()).transpose();
+        let checksums = results
+            .next()
+            .map(|it| it.typed::<(String, String)>())
+            .transpose();
+        let checksums = checksums
+            .with_context(context)?
+            .map(|it| BTreeMap::from_iter(it.rows));
         let recorded = names
             .with_context(context)?
-            .map(|it| BTreeSet::from_iter(it.rows));
+            .map(|it| (BTreeSet::from_iter(it.rows), checksums));
 
         let bytes = tables.meta.size_after;
         let ledger = Ledger {

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
 
+use super::changed_files::{self, ChangedFile};
+use super::checksums::{self, Checksums};
 use super::file_name::{FileName, Kind};
 use super::folder::Folder;
 use super::layout::{CHECKSUM_SIGN, Layout, Member};
@@ -19,6 +21,8 @@ pub(super) struct Plan {
     pub(super) layout: Layout,
     /// It is `None` if the table does not exist yet.
     pub(super) entries: Option<Vec<Entry>>,
+    pub(super) checksums: Checksums,
+    pub(super) changed: Vec<ChangedFile>,
     /// What another folder that uses the same table has to do with the records.
     shared: Shared,
     other_tools: Vec<Table>,
@@ -26,7 +30,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Reads both, and names each file that is left out or missing.
+    /// Reads both, and names each file that is left out, missing or changed.
     pub(super) async fn read(folder: Folder, ledger: &Ledger) -> anyhow::Result<Self> {
         folder.require()?;
         let entries = ledger.read().await?;
@@ -44,6 +48,16 @@ impl Plan {
         let mut plan = Self::new(folder, entries, shared, other_tools)?;
         plan.other_tools.retain(|_| !ledger.ignores_other_tools);
         plan.missing_files = missing_files;
+        if plan.entries.is_some() {
+            plan.checksums = checksums::read(ledger).await?;
+        }
+        plan.changed = changed_files::find(&plan)?;
+        // The checksum of such a name may be that of the other folder's file, which has a refusal of its own.
+        plan.changed
+            .retain(|it| !plan.shared.clashes.contains_key(&it.recorded_as));
+        for ChangedFile { path, .. } in &plan.changed {
+            note!("warning: {path} has changed since it was applied, and does not run again");
+        }
         for (name, other) in plan.shared.clashes.iter().chain(&plan.shared.namesakes) {
             note!(
                 "warning: '{}' has another {name}. The table knows only names, so if that one was applied, this one was not",
@@ -58,6 +72,11 @@ impl Plan {
         }
         for (reason, files) in &plan.layout.left_out {
             note!("left out ({reason}): {}", files.join(", "));
+        }
+        for name in plan.folder.misnamed()? {
+            note!(
+                "warning: '{name}' is left out, because its name does not end in .sql: rename it if it is a migration"
+            );
         }
         for name in plan.missing() {
             match plan.shared.in_doubt.get(name) {
@@ -102,6 +121,8 @@ impl Plan {
             shared,
             other_tools,
             missing_files: None,
+            checksums: None,
+            changed: Vec::new(),
         })
     }
 

@@ -9,9 +9,9 @@ use serde_json::json;
 use tidemark_client::{FailureKind, Past};
 use tidemark_protocol::node::{Difference, SchemaChange};
 
-use super::DatabaseArgs;
 use super::apply::{Applied, Migration};
 use super::ledger::Ledger;
+use super::{DatabaseArgs, checksums};
 use crate::commands::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
@@ -130,8 +130,12 @@ async fn compare(
     let preview = patient.preview_restore(uuid, Past::Bookmark(before));
     let differences = progress::during("comparing", preview).await;
     let mut differences = differences.context("the migrations ran, but the comparison failed")?;
+    let own_tables = [branch.table.clone(), checksums::table(&branch.table)];
     differences.retain(|it| {
-        !it.name.eq_ignore_ascii_case(&branch.table) && !it.name.starts_with("sqlite_")
+        !own_tables
+            .iter()
+            .any(|own| own.eq_ignore_ascii_case(&it.name))
+            && !it.name.starts_with("sqlite_")
     });
     Ok(differences.into_iter().map(Change::from).collect())
 }

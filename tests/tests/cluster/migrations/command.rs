@@ -1,5 +1,6 @@
 //! `tidemark migrations` as a program.
 
+mod changed_files;
 mod other_tools;
 mod statements;
 

@@ -12,6 +12,7 @@ use tidemark_protocol::pattern::{NamePattern, PatternError};
 
 use super::{Many, Seen, TEMPLATE_FAILED};
 use crate::commands::migrations::apply::{Applied, PLANS_MAX, keeps_changing};
+use crate::commands::migrations::{Checks, changed_files};
 use crate::output::counted;
 use crate::terminal;
 
@@ -60,7 +61,11 @@ struct Tally {
 }
 
 impl Many<'_> {
-    pub(in super::super) async fn apply(&self, args: &RolloutArgs) -> anyhow::Result<()> {
+    pub(in super::super) async fn apply(
+        &self,
+        args: &RolloutArgs,
+        checks: &Checks,
+    ) -> anyhow::Result<()> {
         let tenants = self
             .matching
             .databases
@@ -78,8 +83,13 @@ impl Many<'_> {
                 self.matching.pattern
             );
         }
+        let failures_max = args.max_failures as usize;
+        let finished = self.refuse_changed_files(checks, failures_max).await?;
         let tally = RefCell::<Tally>::default();
-        let migrate = async |database: &MatchedDatabase| self.migrate(database, &tally).await;
+        let migrate = async |database: &MatchedDatabase| match finished.contains(&database.uuid) {
+            true => Ok(()),
+            false => self.migrate(database, checks, &tally).await,
+        };
         let mut outcomes = self
             .matching
             .each(&canaries, "migrating the canaries", 1, &migrate)
@@ -90,7 +100,6 @@ impl Many<'_> {
         if have_canaries_failed || args.canary_only {
             self.stop(&mut outcomes);
         } else {
-            let failures_max = args.max_failures as usize;
             has_template = self
                 .template_then_others(&mut outcomes, "migrating", failures_max, &migrate)
                 .await?;
@@ -140,6 +149,7 @@ impl Many<'_> {
     async fn migrate(
         &self,
         database: &MatchedDatabase,
+        checks: &Checks,
         tally: &RefCell<Tally>,
     ) -> anyhow::Result<()> {
         // A script whose answer was lost may have been too slow.
@@ -150,6 +160,8 @@ impl Many<'_> {
                 planned,
                 ..
             } = self.look_at(database, false).await?;
+            changed_files::check(&planned.plan, checks, !planned.migrations.is_empty())?;
+            changed_files::accept(&planned.plan, checks, &ledger).await?;
             ledger.sends_scripts &= !was_tried;
             let (mut recorded, mut rest) = (planned.plan.recorded(), &planned.migrations[..]);
             while let [migration, later @ ..] = rest {

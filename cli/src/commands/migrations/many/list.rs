@@ -22,7 +22,19 @@ pub(super) struct State {
     pub(super) pending: Vec<String>,
     /// The recorded migrations that have no file.
     missing: Vec<String>,
+    /// The files of which another text was applied.
+    changed: Vec<String>,
     schema: Schema,
+}
+
+impl State {
+    fn word(&self) -> &'static str {
+        match (&self.pending[..], &self.changed[..]) {
+            ([], []) => "current",
+            ([], _) => "changed",
+            _ => "behind",
+        }
+    }
 }
 
 /// Databases in the same state.
@@ -62,6 +74,7 @@ impl Many<'_> {
                 recorded: plan.recorded(),
                 pending: plan.pending().map(|it| it.file.path.clone()).collect(),
                 missing: plan.missing().map(str::to_owned).collect(),
+                changed: plan.changed.iter().map(|it| it.path.clone()).collect(),
                 schema: seen.schema,
             });
             let mut states = states.borrow_mut();
@@ -89,15 +102,12 @@ impl Many<'_> {
                     "applied": state.recorded,
                     "pending": state.pending,
                     "missing": state.missing,
+                    "changed": state.changed,
                     "drift": drift,
                 }));
                 continue;
             }
-            let word = if state.pending.is_empty() {
-                "current"
-            } else {
-                "behind"
-            };
+            let word = state.word();
             writeln!(
                 out,
                 "{word}, {}: {}",
@@ -111,6 +121,7 @@ impl Many<'_> {
             for (label, items) in [
                 ("pending", &state.pending),
                 ("applied, but the file is missing", &state.missing),
+                ("applied, but the file has changed", &state.changed),
                 (&differs, &drift),
             ] {
                 if !items.is_empty() {
@@ -118,8 +129,10 @@ impl Many<'_> {
                 }
             }
         }
-        let behind = groups.iter().filter(|it| !it.state.pending.is_empty());
-        let behind: usize = behind.map(|it| it.databases.len()).sum();
+        let [current, behind, changed] = ["current", "behind", "changed"].map(|word| {
+            let groups = groups.iter().filter(|it| it.state.word() == word);
+            groups.map(|it| it.databases.len()).sum::<usize>()
+        });
         if self.args.json {
             let (pattern, others) = (self.matching.pattern.to_string(), outcomes.others_as_json());
             writeln!(
@@ -129,13 +142,14 @@ impl Many<'_> {
             )?;
         } else {
             write!(out, "{}", outcomes.describe_others())?;
-            let (all, current) = (
-                counted(outcomes.len() as u64, "database"),
-                outcomes.done().count() - behind,
-            );
+            let all = counted(outcomes.len() as u64, "database");
+            let changed = match changed {
+                0 => String::new(),
+                count => format!(", {count} changed"),
+            };
             writeln!(
                 out,
-                "{all}: {current} current, {behind} behind{}",
+                "{all}: {current} current, {behind} behind{changed}{}",
                 outcomes.other_counts()
             )?;
         }
@@ -149,6 +163,11 @@ impl Many<'_> {
             behind == 0,
             "migrations are pending in {}",
             counted(behind as u64, "database")
+        );
+        ensure!(
+            changed == 0,
+            "files have changed since they were applied to {}: put the old text back, or run `apply` with --accept-changed",
+            counted(changed as u64, "database")
         );
         Ok(())
     }

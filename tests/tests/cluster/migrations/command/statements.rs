@@ -75,3 +75,57 @@ async fn statement_that_cannot_run_is_neither_passed_nor_released() {
     );
     project.ok("migrations apply app").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn require_that_cannot_fail_is_refused_unless_it_is_released() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    project.ok("db create shop").await;
+    project
+        .add("CREATE TABLE admins (user); CREATE VIEW counted AS SELECT count(*) FROM admins")
+        .await;
+    for guard in [
+        "SELECT * FROM counted",
+        "SELECT EXISTS (SELECT 1 FROM admins WHERE user = $sub)",
+    ] {
+        let text = format!(
+            "-- name: promote\n-- require: no_admin\n{guard};\nINSERT INTO admins VALUES ($sub);"
+        );
+        project.write("statements.sql", &text);
+        project
+            .ok("migrations new guard --statements statements.sql")
+            .await;
+        for line in [
+            "statements check",
+            "migrations apply",
+            "migrations apply s*",
+        ] {
+            let printed = project.fails(line).await;
+            assert!(
+                printed.contains("promote: `-- require: no_admin` can never fail"),
+                "{printed}"
+            );
+        }
+    }
+    assert_eq!(project.count("sqlite_schema").await, 0);
+
+    // The migrations alone no longer make the schema.
+    project.sql("CREATE TABLE older (a)").await;
+    project.add("DELETE FROM older").await;
+    assert!(
+        project
+            .fails("migrations apply")
+            .await
+            .contains("can never fail")
+    );
+
+    project.ok("migrations apply --skip-statements-check").await;
+    project.add("CREATE TABLE later (a)").await;
+    let printed = project.ok("migrations apply").await;
+    assert!(printed.contains("warning: promote: "), "{printed}");
+    assert_eq!(project.count("later").await, 0);
+}

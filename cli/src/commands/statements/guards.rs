@@ -1,0 +1,79 @@
+//! Keeps a `require` that cannot fail from being released. One that a database already has only gets a warning.
+
+use anyhow::{Context as _, ensure};
+use tidemark_apps::{Definition, GuardFlaw, VIEW};
+use tidemark_client::{Client, FailureKind};
+
+use crate::commands::migrations::LocalSchema;
+use crate::terminal::note;
+
+/// A `require` with a flaw.
+#[derive(Debug, derive_more::Display)]
+#[display("{name}: `-- require: {word}` {flaw}")]
+pub(crate) struct FlawedGuard {
+    /// The name and the text of its definition.
+    name: String,
+    source: String,
+    pub(super) line: usize,
+    word: String,
+    flaw: GuardFlaw,
+}
+
+impl FlawedGuard {
+    /// Checks all guards of these definitions. Without a schema it takes each view for a table.
+    pub(super) fn find(
+        definitions: &[Definition],
+        schema: Option<&mut LocalSchema>,
+    ) -> anyhow::Result<Vec<Self>> {
+        let views =
+            schema.map(|it| it.texts("SELECT name, sql FROM sqlite_schema WHERE type = 'view'"));
+        let views = views
+            .transpose()
+            .map_err(anyhow::Error::msg)?
+            .unwrap_or_default();
+        let views = Vec::from_iter(views.iter().map(|row| (row[0].clone(), row[1].clone())));
+        let mut found = Vec::new();
+        for definition in definitions {
+            found.extend(definition.steps.iter().filter_map(|step| {
+                Some(Self {
+                    flaw: step.guard_flaw(&views)?,
+                    word: step.require.clone()?,
+                    line: step.line,
+                    name: definition.name.clone(),
+                    source: definition.source.clone(),
+                })
+            }));
+        }
+        Ok(found)
+    }
+
+    /// The other flaws may be meant, so they only get a warning.
+    pub(super) fn is_error(&self) -> bool {
+        self.flaw == GuardFlaw::AlwaysReturnsRow
+    }
+
+    /// Fails if migrations that leave this guard would be the first to bring it into the database.
+    pub(crate) async fn refuse_if_new(&self, client: &Client, uuid: &str) -> anyhow::Result<()> {
+        if !self.is_error() {
+            return Ok(());
+        }
+        let query = client
+            .database(uuid)
+            .prepare(format!("SELECT source FROM {VIEW} WHERE name = ?"));
+        let stored = match query.bind(&*self.name).first::<String>().await {
+            // The database has no named statements yet.
+            Err(error) if error.kind() == Some(FailureKind::Sql) => None,
+            stored => stored.context("read the named statements")?,
+        };
+        ensure!(
+            stored.is_some_and(|it| it.lines().eq(self.source.lines())),
+            "nothing was applied, because the migrations would release a guard that admits everybody. {self}. Add a migration \
+             that mends it, or give --skip-statements-check"
+        );
+        Ok(())
+    }
+
+    pub(crate) fn warn(&self) {
+        note!("warning: {self}");
+    }
+}

@@ -1,0 +1,134 @@
+//! Files that change after they were applied, and files that only look like migrations.
+
+use tidemark_tests::Cluster;
+
+use super::Project;
+use crate::PROGRAM;
+
+#[track_caller]
+fn assert_says(text: &str, part: &str) {
+    assert!(text.contains(part), "no {part:?} in: {text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_file_stops_later_ones_until_it_is_accepted() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    project.ok("db create shop").await;
+    project.write("migrations/1_a.sql", "CREATE TABLE ran (a DEFAULT 'x\ny');");
+    project.ok("migrations apply").await;
+    project.write(
+        "migrations/1_a.sql",
+        "\u{feff}CREATE TABLE ran (a DEFAULT 'x\r\ny');\r\n",
+    );
+    assert!(!project.ok("migrations list").await.contains("changed"));
+
+    project.write("migrations/1_a.sql", "CREATE TABLE ran (a);");
+    assert_says(
+        &project.ok("migrations list --json").await,
+        r#""has_changed":true"#,
+    );
+    assert_says(&project.ok("migrations apply").await, "1_a.sql has changed");
+    project.write_logging("migrations", "2_b");
+    assert_says(
+        &project.fails("migrations apply").await,
+        "--accept-changed 1_a.sql",
+    );
+    assert_eq!(project.count("ran").await, 0);
+    project
+        .ok("migrations apply --accept-changed 1_a.sql")
+        .await;
+    assert_eq!(project.count("ran").await, 1);
+
+    // Another tool applies a new text of the second file, so the checksum of the old one no longer counts.
+    project.write("migrations/2_b.sql", "SELECT 2;");
+    project
+        .sql("REPLACE INTO d1_migrations (name) VALUES ('2_b.sql')")
+        .await;
+    assert!(!project.ok("migrations list").await.contains("changed"));
+    project.write(
+        "migrations/3_c.sql",
+        "DROP TABLE d1_migrations_sql_checksums;",
+    );
+    project.write_logging("migrations", "4_d");
+    project.ok("migrations apply").await;
+    assert_eq!(project.count("d1_migrations_sql_checksums").await, 2);
+
+    let misnamed = [
+        "5_e.sql.txt",
+        "6_f.sql ",
+        "7_g",
+        "8_h.slq",
+        "9_i/migration.txt",
+    ];
+    let ordinary = [
+        "README.md",
+        "1_a.sql~",
+        "4_notes.md",
+        "meta/0001_snapshot.json",
+        "atlas.sum",
+    ];
+    for name in misnamed.iter().chain(&ordinary) {
+        project.write(&format!("migrations/{name}"), "DROP TABLE ran;");
+    }
+    let text = project.ok("migrations apply").await;
+    assert!(misnamed.iter().all(|it| text.contains(it)), "{text}");
+    assert!(!ordinary.iter().any(|it| text.contains(it)), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn file_that_is_mended_after_its_canary_reaches_no_other_database() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    project.ok("db create shop").await;
+    project.ok("db create staff").await;
+    project.write("migrations/1_a.sql", "CREATE TABLE ran (a);");
+    project.ok("migrations apply s*").await;
+    // An earlier release has migrated this one.
+    project.sql("DROP TABLE d1_migrations_sql_checksums").await;
+    assert_says(
+        &project.ok("migrations list s*").await,
+        "current, 2 databases",
+    );
+
+    project.write("migrations/2_b.sql", "INSERT INTO ran VALUES (10);");
+    project
+        .ok("migrations apply s* --canary staff --canary-only")
+        .await;
+    project.write("migrations/2_b.sql", "INSERT INTO ran VALUES (100);");
+    for line in [
+        "migrations apply s* --concurrency 1",
+        "migrations apply s* --canary staff",
+    ] {
+        assert_says(
+            &project.fails(line).await,
+            "2_b.sql was applied to 1 database: staff",
+        );
+    }
+    assert_eq!(project.count("ran").await, 0);
+    assert_says(
+        &project.fails("migrations list s*").await,
+        "0 current, 1 behind, 1 changed",
+    );
+    project.ok("migrations undo 2_b.sql s*").await;
+    assert_says(
+        &project.ok("migrations apply s* --canary staff").await,
+        "2 applied",
+    );
+
+    project.write("migrations/2_b.sql", "INSERT INTO ran (a) VALUES (100);");
+    project.fails("migrations list s*").await;
+    project
+        .ok("migrations apply s* --accept-changed 2_b.sql")
+        .await;
+    project.ok("migrations list s*").await;
+    assert_eq!(project.ran().await, "100");
+}
