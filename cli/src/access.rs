@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use tidemark_client::{Client, ClientBuilder, FailureKind, NodeClient, NodeError};
-use tidemark_server::config::{Secret, SecretFileError};
+use tidemark_host::credential_text;
+use tidemark_server::config::{Secret, SecretFileError, list_item};
 
 pub(crate) use self::saved::SavedConnection;
 pub use self::saved::use_configuration_folder;
@@ -31,6 +32,7 @@ pub(crate) struct NodeArgs {
         env = "TIDEMARK_URL",
         value_name = "URL",
         value_delimiter = ',',
+        value_parser = list_item::<String>,
         help_heading = "Connection"
     )]
     pub(crate) urls: Vec<String>,
@@ -265,6 +267,7 @@ impl TrustArgs {
     ) -> anyhow::Result<Access> {
         let roots = self.file(saved).map(|path| {
             std::fs::read(path)
+                .map(|it| credential_text(&it).into_bytes())
                 .with_context(|| format!("--tls-ca: cannot read '{}'", path.display()))
         });
         let (roots, saved) = (roots.transpose()?, saved.cloned());

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::bail;
-use tidemark_server::config::REGION_DEFAULT;
 use tidemark_server::config::credentials::{BACKUP_KEY, CERTIFICATE, DATA_KEY};
+use tidemark_server::config::{REGION_DEFAULT, list_item};
 
 use self::authority::VALID_MAX;
 use self::folder::{CONFIGURATION, ExistingNode, Folder, HOME, MONITORING, NODES, Node, Peers};
@@ -57,11 +57,11 @@ enum Command {
 struct NodesArgs {
     /// Node that votes in the cell which takes the writes: its region, and the name or address by which others reach it.
     /// A cell begins with 1, 3 or 5 (repeat it, or separate by commas)
-    #[arg(long, value_name = "REGION=HOST[:PORT]", value_delimiter = ',')]
+    #[arg(long, value_name = "REGION=HOST[:PORT]", value_delimiter = ',', value_parser = list_item::<Site>)]
     primary: Vec<Site>,
 
     /// The same for a node with read-only copies
-    #[arg(long, value_name = "REGION=HOST[:PORT]", value_delimiter = ',')]
+    #[arg(long, value_name = "REGION=HOST[:PORT]", value_delimiter = ',', value_parser = list_item::<Site>)]
     replica: Vec<Site>,
 
     #[command(flatten)]
@@ -105,6 +105,7 @@ fn backup_url(text: &str) -> Result<String, String> {
 
 /// A name or an address without a port.
 fn host(text: &str) -> Result<String, String> {
+    let text = text.trim();
     if text.parse::<IpAddr>().is_ok() {
         return Ok(text.to_owned());
     }

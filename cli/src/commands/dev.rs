@@ -22,7 +22,7 @@ use tidemark_deploy::{Link, Relay};
 use tidemark_gateway::Origin;
 use tidemark_protocol::Region;
 use tidemark_protocol::node::Role;
-use tidemark_server::config::{Config, LogFormat, PORT_DEFAULT, REGION_DEFAULT, Secret};
+use tidemark_server::config::{Config, LogFormat, PORT_DEFAULT, REGION_DEFAULT, Secret, list_item};
 use tidemark_server::logging;
 use tokio::net::TcpListener;
 
@@ -58,7 +58,7 @@ pub(crate) struct Args {
     #[arg(long, global = true, value_name = "DIR", default_value = DATA_DEFAULT)]
     data: PathBuf,
     /// Sites whose pages may use the nodes (CORS), such as `http://localhost:5173`
-    #[arg(long, value_name = "ORIGIN", value_delimiter = ',')]
+    #[arg(long, value_name = "ORIGIN", value_delimiter = ',', value_parser = list_item::<Origin>)]
     allow_origin: Vec<Origin>,
     /// Require tokens; a token for everything and a key that signs others are put into the directory
     #[arg(long)]

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use tidemark_server::config::list_item;
 
 use crate::access::{NodeArgs, SavedConnection};
 use crate::{progress, terminal};
@@ -14,7 +15,7 @@ const CHECK_WAIT: Duration = Duration::from_secs(10);
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
     /// The same as --url
-    #[arg(value_name = "URL", value_delimiter = ',')]
+    #[arg(value_name = "URL", value_delimiter = ',', value_parser = list_item::<String>)]
     named: Vec<String>,
 
     #[command(flatten)]

@@ -13,6 +13,7 @@ use tidemark_gateway::{Claims, QueryClaim, SigningKey};
 use tidemark_host::{SystemClock, SystemRandom};
 use tidemark_protocol::d1::check_name;
 use tidemark_protocol::env::{Clock as _, Random as _};
+use tidemark_protocol::pattern::NamePattern;
 use tidemark_protocol::{DatabaseId, Right};
 
 use self::revocation::{NodeArgs, RevokeArgs};
@@ -60,19 +61,19 @@ struct CreateArgs {
 
     /// Database that may be read, with the past states in its history. Give a name, a UUID, or a pattern such as 'shop-*'
     /// (repeat it, or separate by commas)
-    #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
+    #[arg(long, value_name = "DATABASE", value_delimiter = ',', value_parser = listed_database)]
     read: Vec<String>,
 
     /// Database whose rows may be changed and read, named as for --read
-    #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
+    #[arg(long, value_name = "DATABASE", value_delimiter = ',', value_parser = listed_database)]
     write: Vec<String>,
 
     /// Database whose tables may be made, changed and dropped, and written and read, named as for --read
-    #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
+    #[arg(long, value_name = "DATABASE", value_delimiter = ',', value_parser = listed_database)]
     schema: Vec<String>,
 
     /// Database that may be created, configured, verified and deleted, named as for --read
-    #[arg(long, value_name = "DATABASE", value_delimiter = ',')]
+    #[arg(long, value_name = "DATABASE", value_delimiter = ',', value_parser = listed_database)]
     administer: Vec<String>,
 
     /// Open only the present state: no past states, restores, branches, streams of changes or embedded replicas
@@ -181,6 +182,17 @@ fn key(args: &KeyArgs) -> anyhow::Result<String> {
     Ok(key.public_pem())
 }
 
+/// Parses one item of a list of databases. An empty one comes from a surplus comma, and [`create`] leaves it out.
+fn listed_database(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    match text.parse::<NamePattern>() {
+        Err(error) if !text.is_empty() => Err(format!(
+            "no database can have this name. Separate names by commas; {error}"
+        )),
+        Ok(_) | Err(_) => Ok(text.to_owned()),
+    }
+}
+
 fn template(text: &str) -> Result<String, &'static str> {
     match text.parse::<DatabaseId>().is_ok() || check_name(text).is_ok() {
         true => Ok(text.to_owned()),
@@ -201,16 +213,16 @@ struct Created {
 
 fn create(args: CreateArgs) -> anyhow::Result<Created> {
     let query = args.query.claim()?;
-    let rights = BTreeMap::from([
+    let mut rights = BTreeMap::from([
         (Right::Read, args.read),
         (Right::Write, args.write),
         (Right::Schema, args.schema),
         (Right::Administer, args.administer),
     ]);
-    let rights: BTreeMap<_, _> = rights
-        .into_iter()
-        .filter(|(_, databases)| !databases.is_empty())
-        .collect();
+    rights.retain(|_, databases| {
+        databases.retain(|it| !it.is_empty());
+        !databases.is_empty()
+    });
     if rights.is_empty() && query.is_none() {
         bail!(
             "the token has no rights: name databases with --read, --write, --schema or --administer, or use --query"

@@ -28,6 +28,7 @@ use tidemark_host::DiskPath;
 use tidemark_protocol::cluster::ClusterNode;
 use tidemark_protocol::{DatabaseId, NodeId};
 use tidemark_recovery::verify::{self as offline, CATALOGUE, name_to_ask};
+use tidemark_server::config::list_item;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -53,6 +54,7 @@ pub(crate) struct Args {
         env = "TIDEMARK_URL",
         value_name = "URL",
         value_delimiter = ',',
+        value_parser = list_item::<String>,
         help_heading = "Connection"
     )]
     urls: Vec<String>,

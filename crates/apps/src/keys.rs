@@ -224,6 +224,7 @@ impl Keys {
         let bytes = match &self.source {
             KeySource::File(path) => tokio::fs::read(path)
                 .await
+                .map(|it| tidemark_host::credential_text(&it).into_bytes())
                 .map_err(|error| format!("read '{}': {error}", path.display()))?,
             KeySource::Url { url, trust } => get(url, trust)
                 .await

@@ -276,7 +276,7 @@ impl Settings {
             let path = folder.join(keys);
             let set = std::fs::read(&path)
                 .map_err(|error| error.to_string())
-                .and_then(|it| KeySet::parse(&it));
+                .and_then(|it| KeySet::parse(tidemark_host::credential_text(&it).as_bytes()));
             set.map_err(|reason| format!("keys: '{}': {reason}", path.display()))?;
             return Ok(Some(KeySource::File(path)));
         }

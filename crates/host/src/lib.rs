@@ -23,6 +23,7 @@ mod background;
 mod backoff;
 pub mod budget;
 mod connector;
+mod credential_text;
 pub mod data_directory;
 mod deadline;
 mod disk;
@@ -44,6 +45,7 @@ pub use address::{Address, AddressError};
 pub use background::Background;
 pub use backoff::{Backoff, jitter};
 pub use connector::{Connecting, Connector, Io, TcpConnector};
+pub use credential_text::credential_text;
 pub use deadline::{Deadline, poll_until};
 pub use disk::{
     Disk, DiskFile, DiskPath, Flush, Metadata, Mode, OpenFile, ReserveDisk, SlowDisk, Space,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use tidemark_encryption::NodeKeys;
 use tidemark_protocol::ClusterId;
 use tidemark_protocol::placement::CellId;
-use tidemark_server::config::{JurisdictionStore, variable};
+use tidemark_server::config::{JurisdictionStore, list_item, variable};
 use tidemark_server::read_key_file;
 
 /// The flags of `recover` that say how to read the sources.
@@ -33,7 +33,8 @@ pub struct Options {
         alias = "archive-jurisdiction",
         env = variable("TIDEMARK_BACKUP_JURISDICTION", "TIDEMARK_ARCHIVE_JURISDICTION"),
         value_name = "NAME=URL",
-        value_delimiter = ','
+        value_delimiter = ',',
+        value_parser = list_item::<JurisdictionStore>
     )]
     pub(crate) backup_jurisdiction: Vec<JurisdictionStore>,
     /// File of the keys that encrypt the backup, as in the node's --backup-key

@@ -31,7 +31,7 @@ pub use self::choices::{
 pub use self::jurisdiction_store::JurisdictionStore;
 pub use self::quantity::{Period, Size};
 pub use self::secret::{Secret, SecretFileError};
-pub use self::settings::{Config, Settings, variable};
+pub use self::settings::{Config, Settings, list_item, variable};
 pub use self::validation::{Problems, is_base_url};
 pub use self::voter::{HexNodeId, Voter};
 

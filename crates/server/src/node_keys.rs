@@ -66,7 +66,7 @@ pub fn read_key_file(path: &Path) -> anyhow::Result<NodeKeys> {
 }
 
 pub(crate) fn parse(content: &[u8]) -> anyhow::Result<NodeKeys> {
-    NodeKeys::parse(&String::from_utf8_lossy(content)).map_err(anyhow::Error::msg)
+    NodeKeys::parse(&tidemark_host::credential_text(content)).map_err(anyhow::Error::msg)
 }
 
 /// The command's errors go to the node's standard error.

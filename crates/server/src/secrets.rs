@@ -134,8 +134,7 @@ impl Secrets {
 
     /// Puts the content of a file into effect. If it is invalid, nothing changes.
     fn load(&self, kind: Kind, path: &Path, content: &[u8]) -> anyhow::Result<()> {
-        let text = std::str::from_utf8(content);
-        let text = text.with_context(|| format!("'{}' is no text", path.display()))?;
+        let text = &tidemark_host::credential_text(content);
         match kind {
             Kind::ClusterSecret | Kind::ReplicaSecret => {
                 let secrets = Secret::read(path, text)?;
@@ -153,10 +152,13 @@ impl Secrets {
                 self.clients.set_tokens(tokens.collect());
             }
             Kind::TokenKeys => self.clients.set_keys(TokenKeys::parse(path, text)?),
-            Kind::Apps => self
-                .apps
-                .load(path, text)
-                .map_err(|reason| anyhow::anyhow!("'{}': {reason}", path.display()))?,
+            Kind::Apps => {
+                let text = std::str::from_utf8(content);
+                let text =
+                    text.with_context(|| format!("'{}' is not text in UTF-8", path.display()))?;
+                let loaded = self.apps.load(path, text);
+                loaded.map_err(|reason| anyhow::anyhow!("'{}': {reason}", path.display()))?;
+            }
         }
         Ok(())
     }

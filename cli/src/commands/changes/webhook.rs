@@ -109,7 +109,7 @@ impl Webhook {
 
 /// Reads one secret a line. Empty lines and comments are skipped.
 fn keys(bytes: &[u8]) -> anyhow::Result<Vec<hmac::Key>> {
-    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    let text = tidemark_host::credential_text(bytes);
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut keys = Vec::new();
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {

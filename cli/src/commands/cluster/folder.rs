@@ -32,7 +32,7 @@ use anyhow::{Context as _, bail};
 use serde::Serialize;
 use tempfile::{NamedTempFile, TempDir};
 use tidemark_gateway::{Claims, SigningKey};
-use tidemark_host::SystemClock;
+use tidemark_host::{SystemClock, credential_text};
 use tidemark_protocol::Right;
 use tidemark_protocol::env::Clock as _;
 use tidemark_server::config::credentials::{
@@ -166,7 +166,8 @@ impl Folder {
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         let file = path.join(AUTHORITY_KEY);
         let shown = file.display();
-        let key = std::fs::read_to_string(&file)
+        let key = std::fs::read(&file)
+            .map(|it| credential_text(&it))
             .with_context(|| format!("read '{shown}', which `tidemark cluster init` makes"))?;
         let authority = Authority::read(&key).with_context(|| format!("understand '{shown}'"))?;
         Ok(Self {
@@ -242,7 +243,7 @@ impl Folder {
             .chain(backup_key)
         {
             let from = self.path.join(name);
-            let content = std::fs::read_to_string(&from);
+            let content = std::fs::read(&from).map(|it| credential_text(&it));
             let content = content.with_context(|| format!("read '{}'", from.display()))?;
             private_file::create(&staging.path().join(name), &content)?;
         }

@@ -29,7 +29,7 @@ scrape_configs:
 /// Lists `nodes` as the targets. The other files are written only if they are missing, because the operator may have edited them.
 pub(super) fn write(folder: &Path, authorities: &Path, nodes: &[ExistingNode]) -> io::Result<()> {
     std::fs::create_dir_all(folder)?;
-    let authorities = std::fs::read_to_string(authorities)?;
+    let authorities = tidemark_host::credential_text(&std::fs::read(authorities)?);
     for (name, content) in [
         ("prometheus.yml", CONFIGURATION),
         ("alerts.yml", ALERTS),

@@ -14,6 +14,7 @@ use ring::rand::SystemRandom;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tidemark_host::credential_text;
 use tidemark_protocol::{Failure, FailureKind};
 
 use super::authenticator::unauthenticated;
@@ -162,7 +163,11 @@ impl SigningKey {
             path: path.to_owned(),
             reason,
         };
-        let item = pem::parse(&text).map_err(|error| unusable(error.to_string()))?;
+        let item = pem::parse(&text).map_err(|error| {
+            unusable(format!(
+                "want PEM, as `tidemark token key` writes it ({error})"
+            ))
+        })?;
         let key = Some(item.contents()).filter(|_| item.tag() == PRIVATE);
         let key = key.and_then(Self::of);
         key.ok_or_else(|| unusable("want a private key of Ed25519".to_owned()))
@@ -218,7 +223,8 @@ impl SigningKey {
 
 #[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
 fn read(path: &Path) -> Result<String, KeyError> {
-    std::fs::read_to_string(path).map_err(|source| KeyError::Read {
+    let text = std::fs::read(path).map(|it| credential_text(&it));
+    text.map_err(|source| KeyError::Read {
         path: path.to_owned(),
         source,
     })

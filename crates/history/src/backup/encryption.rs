@@ -47,7 +47,7 @@ impl EncryptionKeys {
     /// The keys of a file: 64 hexadecimal digits a line. Lines that are empty or start with `#` do not count.
     #[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
     pub(super) fn read(path: &Path) -> Result<Self, BackupError> {
-        let text = std::fs::read_to_string(path).map_err(io("read", path))?;
+        let text = tidemark_host::credential_text(&std::fs::read(path).map_err(io("read", path))?);
         Self::parse(&text).map_err(|reason| BackupError::KeyFile {
             path: path.to_owned(),
             reason,

@@ -124,7 +124,8 @@ fn client(options: &ClientOptions, files: &Content) -> object_store::Result<Http
 }
 
 fn certificates(pem: &[u8]) -> object_store::Result<Vec<Certificate>> {
-    let certificates = Certificate::from_pem_bundle(pem)?;
+    let certificates =
+        Certificate::from_pem_bundle(tidemark_host::credential_text(pem).as_bytes())?;
     if certificates.is_empty() {
         return Err(object_store::Error::Generic {
             store: "TLS",

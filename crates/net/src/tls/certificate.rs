@@ -16,6 +16,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, RootCertStore, SignatureScheme};
+use tidemark_host::credential_text;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -237,12 +238,14 @@ impl Files {
             what,
             reason: reason.to_string(),
         };
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
+        let (certificate, key) = (credential_text(certificate), credential_text(key));
+        let chain: Result<Vec<_>, _> =
+            CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
         let chain = chain.map_err(|error| unusable(&self.certificate, "certificate", &error))?;
         if chain.is_empty() {
             return Err(missing(&self.certificate, "certificate"));
         }
-        let key = match PrivateKeyDer::from_pem_slice(key) {
+        let key = match PrivateKeyDer::from_pem_slice(key.as_bytes()) {
             Ok(key) => key,
             Err(pem::Error::NoItemsFound) => return Err(missing(&self.key, "private key")),
             Err(error) => return Err(unusable(&self.key, "private key", &error)),

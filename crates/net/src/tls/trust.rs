@@ -14,6 +14,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use tidemark_host::credential_text;
 use tracing::{info, warn};
 
 use super::client_auth::KeyOnlyVerifier;
@@ -157,7 +158,7 @@ fn parse(
         reason,
     };
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(content) {
+    for certificate in CertificateDer::pem_slice_iter(credential_text(content).as_bytes()) {
         let certificate = certificate.map_err(|error| unusable(error.to_string()))?;
         let added = roots.add(certificate);
         added.map_err(|error| unusable(error.to_string()))?;

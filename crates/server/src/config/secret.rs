@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use serde::Deserialize;
+use tidemark_host::credential_text;
 
 /// Shortest secret accepted, in characters: a shorter one can be guessed.
 pub(crate) const SECRET_LENGTH_MIN: usize = 8;
@@ -53,11 +54,11 @@ impl Secret {
         reason = "secrets are not on the node's disk"
     )]
     pub fn read_file(path: &Path) -> Result<Vec<Self>, SecretFileError> {
-        let text = std::fs::read_to_string(path).map_err(|source| SecretFileError::Read {
+        let content = std::fs::read(path).map_err(|source| SecretFileError::Read {
             path: path.to_owned(),
             source,
         })?;
-        Self::read(path, &text)
+        Self::read(path, &credential_text(&content))
     }
 
     /// Parses the text of such a file. Errors name `path`.

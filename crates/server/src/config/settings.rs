@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
@@ -29,6 +30,11 @@ use super::{
     Copies, LISTEN_DEFAULT, LogBounds, LogFormat, NodeCertificates, PlainHttp, REGION_DEFAULT,
     SqlLimits, StreamCompression,
 };
+
+/// Parses one item of a list in a flag or a variable. Spaces around the commas do not count.
+pub fn list_item<T: FromStr>(text: &str) -> Result<T, T::Err> {
+    text.trim().parse()
+}
 
 macro_rules! settings {
     ($(
@@ -157,7 +163,7 @@ settings! {
     /// All voters of a new cell [default: this node alone]
     ///
     /// Give every voter the same list. Repeat the flag, or separate by commas.
-    #[arg(long, env = "TIDEMARK_VOTER", value_name = "ID=URL", value_delimiter = ',')]
+    #[arg(long, env = "TIDEMARK_VOTER", value_name = "ID=URL", value_delimiter = ',', value_parser = list_item::<Voter>)]
     voter: Vec<Voter> => voters: Vec<Voter> = Vec::new();
 
     /// Join the running cell of this member
@@ -185,20 +191,20 @@ settings! {
     /// Reach a voter at another URL, such as a tunnel
     ///
     /// Repeat the flag, or separate by commas.
-    #[arg(long, env = "TIDEMARK_VIA", value_name = "ID=URL", value_delimiter = ',')]
+    #[arg(long, env = "TIDEMARK_VIA", value_name = "ID=URL", value_delimiter = ',', value_parser = list_item::<Voter>)]
     via: Vec<Voter> => via: Vec<Voter> = Vec::new();
 
     /// URL of a primary to follow (required)
     ///
     /// One voter is enough while it runs. For more, repeat the flag, or separate by commas.
-    #[arg(long, env = "TIDEMARK_UPSTREAM", value_name = "URL", value_delimiter = ',')]
+    #[arg(long, env = "TIDEMARK_UPSTREAM", value_name = "URL", value_delimiter = ',', value_parser = list_item::<String>)]
     #[serde(deserialize_with = "one_or_several")]
     upstream: Vec<String> => upstreams: Vec<String> = Vec::new();
 
     /// URL of a replica to follow instead of the leaders
     ///
     /// For more, repeat the flag, or separate by commas. The first that works is followed.
-    #[arg(long, env = "TIDEMARK_PARENT", value_name = "URL", value_delimiter = ',')]
+    #[arg(long, env = "TIDEMARK_PARENT", value_name = "URL", value_delimiter = ',', value_parser = list_item::<String>)]
     #[serde(deserialize_with = "one_or_several")]
     parent: Vec<String> => parents: Vec<String> = Vec::new();
 
@@ -241,7 +247,7 @@ settings! {
     /// Accepted values of a signed token's claim `aud`
     ///
     /// A token that has this claim must name one of them.
-    #[arg(long, env = "TIDEMARK_TOKEN_AUDIENCE", value_name = "AUDIENCE", value_delimiter = ',')]
+    #[arg(long, env = "TIDEMARK_TOKEN_AUDIENCE", value_name = "AUDIENCE", value_delimiter = ',', value_parser = list_item::<String>)]
     #[serde(deserialize_with = "one_or_several")]
     token_audience: Vec<String> => token_audiences: Vec<String> = Vec::new();
 
@@ -317,7 +323,7 @@ settings! {
     /// Websites that may use this node (CORS); `*` for all
     ///
     /// Give origins such as `https://app.example`. By default none is allowed.
-    #[arg(long, env = "TIDEMARK_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
+    #[arg(long, env = "TIDEMARK_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',', value_parser = list_item::<Origin>)]
     allow_origin: Vec<Origin> => origins: Vec<Origin> = Vec::new();
 
     /// Concurrent requests per token [default: no limit]
@@ -398,7 +404,7 @@ settings! {
     /// flag, or separate by commas.
     #[serde(alias = "archive-jurisdiction")]
     #[arg(long, alias = "archive-jurisdiction", env = variable("TIDEMARK_BACKUP_JURISDICTION", "TIDEMARK_ARCHIVE_JURISDICTION"))]
-    #[arg(value_name = "NAME=URL", value_delimiter = ',')]
+    #[arg(value_name = "NAME=URL", value_delimiter = ',', value_parser = list_item::<JurisdictionStore>)]
     backup_jurisdiction: Vec<JurisdictionStore> => backup_jurisdictions: Vec<JurisdictionStore> = Vec::new();
 
     /// File of keys that encrypt the backup
@@ -448,7 +454,7 @@ settings! {
     /// Databases to hold even if nobody reads them
     ///
     /// Each is a name, a UUID, or the beginning of names and `*`. Repeat the flag, or separate by commas.
-    #[arg(long, env = "TIDEMARK_PIN", value_name = "NAME", value_delimiter = ',')]
+    #[arg(long, env = "TIDEMARK_PIN", value_name = "NAME", value_delimiter = ',', value_parser = list_item::<String>)]
     #[serde(deserialize_with = "one_or_several")]
     pin: Vec<String> => pins: Vec<String> = Vec::new();
 
