@@ -1,6 +1,5 @@
 //! Secure clusters by the files of `deploy/`: what they take of `tidemark cluster init` is what that makes by their own words.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use crate::PROGRAM;
 const KUSTOMIZE_WAIT: Duration = Duration::from_secs(60);
 
 /// The folder that `tidemark cluster init` makes by these words.
-fn made(words: &str) -> (TempDir, PathBuf) {
+pub(super) fn made(words: &str) -> (TempDir, PathBuf) {
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("cluster");
     cluster("init", &dir, words);
@@ -34,7 +33,7 @@ fn cluster(command: &str, dir: &Path, words: &str) {
 }
 
 /// What stands between the two in a file of `deploy/`.
-fn between(file: &str, from: &str, to: &str) -> String {
+pub(super) fn between(file: &str, from: &str, to: &str) -> String {
     let text = text(file);
     let found = text
         .split_once(from)
@@ -74,23 +73,6 @@ fn each_container_has_the_certificate_of_its_name() {
         assert!(urls.clone().any(|value| value.contains("https://")));
         assert!(!urls.clone().any(|value| value.contains("http://")));
     }
-}
-
-#[test]
-fn unit_hands_a_node_all_files_of_its_folder() {
-    let (_home, dir) = made("--primary ENAM=db-1.example --backup s3://backups/tidemark --encrypt");
-    let folder = std::fs::read_dir(dir.join("nodes/db-1.example")).expect("a folder");
-    let files = folder.map(|file| file.expect("a file").file_name());
-    let files: BTreeSet<_> = files
-        .map(|name| name.into_string().expect("text"))
-        .collect();
-    let unit = text("systemd/tidemark@.service");
-    let granted = unit.split_once("\"GRANTED=").expect("a list of files").1;
-    let granted = granted.split_once('"').expect("its end").0;
-    // The shell expands this to those that a folder has.
-    let granted = granted.replace("*-secret", "cluster-secret replica-secret");
-    let granted: BTreeSet<_> = granted.split(' ').map(str::to_owned).collect();
-    assert_eq!(granted, files);
 }
 
 #[tokio::test]

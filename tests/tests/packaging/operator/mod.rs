@@ -1,11 +1,13 @@
 //! The files that an operator starts from: what they name exists, in the program and in what nodes show.
 
 mod certificates;
+mod credentials;
 mod exposition;
 mod files;
 mod observed;
 pub(crate) mod queries;
 mod settings;
+mod units;
 
 use std::path::PathBuf;
 
