@@ -15,7 +15,7 @@
 //! Trap: HTTP/1.1 cannot close an idle connection without the risk that a request is just on its way, and meets a
 //! reset. Step 1 makes that rare, because clients that send often have left by then.
 
-mod bounded_input;
+mod bounded_stream;
 mod header_timer;
 mod http2;
 mod returning_stream;
@@ -59,10 +59,9 @@ use crate::http::header::FORWARDED_PROTO;
 use crate::http::header::{NODE_ACCEPT_ENCODING, ZSTD};
 use crate::http::paths::{OWN, READY};
 use crate::http::sockets::SocketPermit;
-use crate::serve::bounded_input::{BoundedInput, Protocol};
+use crate::serve::bounded_stream::{BoundedStream, Protocol};
 use crate::serve::header_timer::HeaderTimer;
 use crate::serve::returning_stream::ReturningStream;
-use crate::serve::write_timeout::WriteTimeout;
 
 /// How long to wait after a failed accept: out of file descriptors, most likely.
 const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(100);
@@ -236,9 +235,9 @@ struct Place {
 }
 
 impl Service {
-    fn bounded<S>(&self, stream: S) -> BoundedInput<S> {
+    fn bounded<S>(&self, stream: S, write_wait: Duration) -> BoundedStream<S> {
         let budget = Arc::clone(self.dispatch.budget());
-        BoundedInput::new(stream, budget, Arc::clone(&self.place))
+        BoundedStream::new(stream, budget, Arc::clone(&self.place), write_wait)
     }
 
     async fn answer<B>(self: Arc<Self>, mut request: Request<B>) -> Result<Response, Infallible>
@@ -356,7 +355,7 @@ fn connection(
 ) -> BoxFuture<'static, ()> {
     if service.way.as_ref().is_some_and(Way::is_http2) {
         service.place.lock().protocol = Protocol::Http2;
-        let stream = Box::new(service.bounded(stream));
+        let stream = Box::new(service.bounded(stream, config.write_wait));
         return Box::pin(eager(http2::serve(stream, service, signals, config)));
     }
     Box::pin(async move {
@@ -392,17 +391,14 @@ async fn serve_http(
     config: ServeConfig,
 ) {
     let place = Arc::clone(&service.place);
-    let stream = service.bounded(stream);
+    let stream = service.bounded(stream, config.write_wait);
     // Requests clone this one `Arc`, and not those inside it, which all threads share.
     let service = Arc::new(service);
     let service = service_fn(move |request| Arc::clone(&service).answer(request));
     let connection = http1::Builder::new()
         .timer(HeaderTimer::default())
         .header_read_timeout(config.head_wait)
-        .serve_connection(
-            TokioIo::new(WriteTimeout::new(stream, config.write_wait)),
-            service,
-        )
+        .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     tokio::pin!(connection);
     let ended = tokio::select! {

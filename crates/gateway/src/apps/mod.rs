@@ -38,10 +38,10 @@ use self::failure::LogLimit;
 use self::tokens::VerifiedTokens;
 use crate::access::{Caller, Credential, header_token, is_loopback};
 use crate::gateway::{Gateway, Shared};
-use crate::http::admission::cut_off;
+use crate::http::admission::body_failure;
 use crate::http::options::{RequestOptions, deadline_passed};
 use crate::http::paths::{self, APPS, NamePath};
-use crate::http::{crc, envelope, header};
+use crate::http::{envelope, header};
 use crate::metrics::Route;
 use crate::templates::{ensure_at_leader, is_known};
 
@@ -198,7 +198,6 @@ async fn read_body(body: Body, options: &RequestOptions) -> Result<Bytes, Failur
         let text = format!(
             "The arguments exceed the limit of {ARGUMENTS_BYTES_MAX} bytes, or their body broke off"
         );
-        let known = crc::as_failure(&error).or_else(|| cut_off(&error));
-        known.unwrap_or_else(|| Failure::too_large(text))
+        body_failure(&error).unwrap_or_else(|| Failure::too_large(text))
     })
 }

@@ -34,6 +34,7 @@ use self::connection::{Connection, Violation};
 use self::exchange::Client;
 use crate::gateway::Gateway;
 use crate::http::admission::cut_off;
+use crate::http::sockets::LIBSQL_BYTES;
 use crate::http::web_socket::{Refused, SEND_WAIT, Socket, Upgrade, close, fragment};
 use crate::http::{envelope, header};
 
@@ -65,7 +66,7 @@ pub(super) fn upgrade(
         );
         return (StatusCode::BAD_REQUEST, text).into_response();
     }
-    let permit = match gateway.sockets.take_for_libsql() {
+    let permit = match gateway.sockets.take(LIBSQL_BYTES) {
         Ok(permit) => permit,
         Err(failure) => {
             return ([(CONNECTION, "close")], envelope::failure(&failure)).into_response();

@@ -189,7 +189,7 @@ impl Admission {
         let mut got = 0;
         while let Some(chunk) = body.next().await {
             let chunk = chunk.map_err(|error| {
-                if let Some(failure) = crc::as_failure(&error).or_else(|| cut_off(&error)) {
+                if let Some(failure) = body_failure(&error) {
                     return failure;
                 }
                 let text = format!("The request is malformed: its body broke off: {error}");
@@ -289,6 +289,11 @@ pub(crate) async fn discard(mut body: BodyDataStream) {
     {
         discarded += chunk.len();
     }
+}
+
+/// Returns the failure for a body that this node broke off, because it was damaged or found no memory.
+pub(crate) fn body_failure(error: &axum::Error) -> Option<Failure> {
+    crc::as_failure(error).or_else(|| cut_off(error))
 }
 
 /// Returns the failure for input that broke off because the node had no memory for it.

@@ -14,9 +14,10 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a client should wait that got no permit.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
-/// About the memory of a socket of each kind that is in no other pool: its buffers, its task and its first waiting requests.
-const SUBSCRIBER_BYTES: usize = 16 << 10;
-const LIBSQL_BYTES: usize = 40 << 10;
+/// About the memory of a subscriber's socket, or of a connection that relays one.
+pub(crate) const SUBSCRIBER_BYTES: usize = 16 << 10;
+/// About the memory of a libSQL client's WebSocket.
+pub(crate) const LIBSQL_BYTES: usize = 40 << 10;
 
 /// Counts the sockets and streams of one node.
 pub(crate) struct Sockets {
@@ -42,17 +43,9 @@ impl Sockets {
         Self { budget, closing }
     }
 
-    /// Takes the permit for a subscriber, or for a connection that relays one.
-    pub(crate) fn take(&self) -> Result<SocketPermit, Failure> {
-        self.take_with(SUBSCRIBER_BYTES)
-    }
-
-    /// Takes the permit for a WebSocket of a libSQL client.
-    pub(crate) fn take_for_libsql(&self) -> Result<SocketPermit, Failure> {
-        self.take_with(LIBSQL_BYTES)
-    }
-
-    fn take_with(&self, bytes: usize) -> Result<SocketPermit, Failure> {
+    /// Takes the permit for a socket. `bytes` is its memory that is in no other pool: its buffers, its task and its first waiting
+    /// requests.
+    pub(crate) fn take(&self, bytes: usize) -> Result<SocketPermit, Failure> {
         let (pool, handles) = (&self.budget.sockets, &self.budget.file_handles);
         let permit = pool.try_reserve(Holder::REQUEST, 1);
         let before = pool.used() - usize::from(permit.is_some());

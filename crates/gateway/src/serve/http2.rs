@@ -34,7 +34,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use self::stream::{Stream, StreamBody};
-use super::write_timeout::WriteTimeout;
 use super::{ServeConfig, Service, StopSignals};
 use crate::http::admission::discard;
 use crate::http::{cors, envelope};
@@ -68,7 +67,7 @@ pub(super) async fn serve(
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_header_list_size(HEAD_BYTES_MAX)
         .serve_connection(
-            TokioIo::new(WriteTimeout::new(io, config.write_wait)),
+            TokioIo::new(io),
             service_fn(|request| answer(Arc::clone(&service), request)),
         );
     let mut connection = pin!(connection);

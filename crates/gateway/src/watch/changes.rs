@@ -24,6 +24,7 @@ use super::tokens::{Registration, Throttle};
 use crate::access::Credential;
 use crate::gateway::{Gateway, Shared};
 use crate::http::paths::{NamePath, check_database, parse_query, variables};
+use crate::http::sockets::SUBSCRIBER_BYTES;
 use crate::metrics::Route;
 
 /// A relayed stream pauses this long at most, to see whether this node can take it over.
@@ -37,7 +38,7 @@ pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -
         let name = variables(path)?;
         check_database(&name)?;
         let (request, unwraps) = parameters(&head)?;
-        let permit = gateway.sockets.take()?;
+        let permit = gateway.sockets.take(SUBSCRIBER_BYTES)?;
         let mut consumer = Consumer::new(&gateway, name, request, credential.clone())?;
         match consumer
             .search

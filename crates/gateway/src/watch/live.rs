@@ -29,6 +29,7 @@ use crate::http::cors;
 use crate::http::header::FORWARDED_BY;
 use crate::http::options::RequestOptions;
 use crate::http::paths::{NamePath, check_database, parse_query, variables};
+use crate::http::sockets::SUBSCRIBER_BYTES;
 use crate::http::web_socket::Upgrade;
 use crate::metrics::Route;
 
@@ -81,7 +82,7 @@ async fn begin(
             "either pass a query, or open a WebSocket and send it there",
         ));
     }
-    let permit = gateway.sockets.take()?;
+    let permit = gateway.sockets.take(SUBSCRIBER_BYTES)?;
     let mut watches = Watches::new(gateway, name, form.unwrap_or(options.form));
     if let Some(mut watch) = watch {
         if let ReadContract::Bookmark(session) = options.read {

@@ -34,7 +34,7 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use super::message::Message;
 use crate::gateway::Gateway;
 use crate::http::header;
-use crate::http::sockets::{Counted, SocketPermit};
+use crate::http::sockets::{Counted, SUBSCRIBER_BYTES, SocketPermit};
 
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -76,7 +76,7 @@ impl Relay {
             return Err(refusal(response, "streams and live queries").await);
         };
         let _counted = (
-            gateway.sockets.take()?,
+            gateway.sockets.take(SUBSCRIBER_BYTES)?,
             Counted::new(&gateway.metrics.relays),
         );
         let link = if response.status() == StatusCode::SWITCHING_PROTOCOLS {

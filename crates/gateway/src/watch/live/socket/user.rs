@@ -27,6 +27,7 @@ use crate::apps::{Visit, failure, subscription};
 use crate::gateway::{Gateway, Shared};
 use crate::http::header::FORWARDED_BY;
 use crate::http::paths::{NamePath, variables};
+use crate::http::sockets::SUBSCRIBER_BYTES;
 use crate::http::web_socket::Upgrade;
 use crate::metrics::Route;
 use crate::watch::live::watches::Watches;
@@ -52,7 +53,7 @@ pub(crate) async fn of_app(gateway: Shared, path: NamePath, request: Request) ->
         let app = gateway.apps.find(&variables(path)?)?;
         let upgrade = upgrade?;
         if !has_token {
-            let permit = gateway.sockets.take()?;
+            let permit = gateway.sockets.take(SUBSCRIBER_BYTES)?;
             // The token will name the database. No source is sought before that.
             let watches = Watches::new(&gateway, String::new(), ValueForm::Exact);
             let greeting = claims_if_asked(&app, &head);
@@ -80,7 +81,7 @@ async fn with_token(
 ) -> Response {
     let (caller, credential) = (&visit.caller(gateway, Route::Live, head), &visit.credential);
     let work = async {
-        let permit = gateway.sockets.take()?;
+        let permit = gateway.sockets.take(SUBSCRIBER_BYTES)?;
         let mut watches = Watches::new(gateway, visit.user.database.clone(), ValueForm::Exact);
         watches.admit(credential.clone())?;
         if head.headers.contains_key(FORWARDED_BY)

@@ -1,4 +1,4 @@
-//! A stream that bounds the memory which a client's input takes before any pool counts it.
+//! A stream that bounds the memory which a client's input takes before any pool counts it, and how long a write may stall.
 //!
 //! hyper doubles the read buffer of an HTTP/1.1 connection whenever a read fills it, up to 400 KiB, and an idle connection keeps it.
 //! Its own bound on the buffer would also bound the head of a request. So no read gets enough to make the buffer grow beyond 16 KiB.
@@ -10,18 +10,20 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_host::budget::Budget;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Place;
+use super::write_timeout::WriteTimeout;
 use crate::http::admission::SMALL_INPUT_BYTES_MAX;
 
 const READ_BYTES_MAX: usize = (16 << 10) - 1;
 
 /// Wraps the stream of an accepted connection.
-pub(super) struct BoundedInput<S> {
+pub(super) struct BoundedStream<S> {
     stream: S,
     budget: Arc<Budget>,
     place: Arc<Mutex<Place>>,
@@ -29,16 +31,23 @@ pub(super) struct BoundedInput<S> {
     unanswered: usize,
     /// Bytes were dropped, so nothing that follows them may be read.
     is_cut_off: bool,
+    write_timeout: WriteTimeout,
 }
 
-impl<S> BoundedInput<S> {
-    pub(super) fn new(stream: S, budget: Arc<Budget>, place: Arc<Mutex<Place>>) -> Self {
+impl<S> BoundedStream<S> {
+    pub(super) fn new(
+        stream: S,
+        budget: Arc<Budget>,
+        place: Arc<Mutex<Place>>,
+        write_wait: Duration,
+    ) -> Self {
         Self {
             stream,
             budget,
             place,
             unanswered: 0,
             is_cut_off: false,
+            write_timeout: WriteTimeout::new(write_wait),
         }
     }
 
@@ -57,7 +66,7 @@ pub(super) enum Protocol {
     WebSocket,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for BoundedInput<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for BoundedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -85,14 +94,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for BoundedInput<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for BoundedInput<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for BoundedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.unanswered = 0;
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.write_timeout.timed(cx, written)
     }
 
     fn poll_write_vectored(
@@ -101,7 +111,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BoundedInput<S> {
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.unanswered = 0;
-        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
+        self.write_timeout.timed(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -109,11 +120,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BoundedInput<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+        self.write_timeout.timed(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let shut = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.write_timeout.timed(cx, shut)
     }
 }
 
@@ -131,10 +144,11 @@ mod tests {
             protocol,
             ..Place::default()
         };
-        BoundedInput::new(
+        BoundedStream::new(
             join(repeat(7), sink()),
             Arc::clone(budget),
             Arc::new(place.into()),
+            Duration::ZERO,
         )
     }
 
