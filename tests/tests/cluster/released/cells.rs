@@ -1,5 +1,5 @@
-//! Two cells, two replicas and both backups, as the third release left them. They answer what that release did, about the
-//! present, the past and the changes in between, and all of them go on from there.
+//! Two cells, two replicas and both backups, as the third and the fourth release left them. They answer what that release did,
+//! about the present, the past and the changes in between, and all of them go on from there.
 //!
 //! `tests/released/README.md` says what is in them. With less than 2 GiB of free disk a node forgets its past, and this
 //! test fails.
@@ -15,15 +15,19 @@ use serde_json::{Value, json};
 use tidemark_tests::{Api, Node, wait};
 
 use self::kept::{CELLS, Kept, REPLICAS};
-use super::examiner::{Examiner, TOKEN, list, own_copy, word};
-use super::{THIRD, unpacked};
+use super::examiner::{Examiner, TOKEN, assert_has, list, own_copy, word};
+use super::{FOURTH, THIRD, unpacked};
 
-/// The voters' addresses are stored, so the two clusters cannot run side by side.
+/// The voters' addresses are stored, so the clusters cannot run side by side.
 #[tokio::test(flavor = "multi_thread")]
-async fn cells_of_the_third_release_answer_as_they_did_and_go_on() {
-    for end in ["killed", "clean"] {
-        eprintln!("checking the cluster that ended {end}");
-        let (directory, expected) = unpacked(THIRD, end);
+async fn cells_of_the_third_and_fourth_release_answer_as_they_did_and_go_on() {
+    for (release, end) in [
+        (THIRD, "killed"),
+        (THIRD, "clean"),
+        (FOURTH, "cells/killed"),
+    ] {
+        eprintln!("checking the cluster {release}/{end}");
+        let (directory, expected) = unpacked(release, end);
         check(&Kept(directory.path()), &expected).await;
     }
 }
@@ -241,15 +245,4 @@ fn with_query(path: &str, parameters: &Value) -> String {
         url.query_pairs_mut().append_pair(name, word(value));
     }
     format!("{path}?{}", url.query().expect("a parameter"))
-}
-
-/// Compares two lists of objects. A later release may add properties.
-#[track_caller]
-fn assert_has(now: &Value, was: &Value) {
-    assert_eq!(list(now).len(), list(was).len(), "{now}");
-    for (now, was) in list(now).iter().zip(list(was)) {
-        for (property, value) in was.as_object().expect("an object") {
-            assert_eq!(&now[property], value, "{property} of {now}");
-        }
-    }
 }

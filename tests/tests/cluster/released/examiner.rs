@@ -1,10 +1,11 @@
 //! Asks a node the questions that a release was asked, and compares the answers with those that it gave.
 
+use std::path::Path;
 use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Node, Reply, wait};
+use tidemark_tests::{Api, Node, Reply, sqlite3, wait};
 
 /// The token that the kept nodes were started with.
 pub(super) const TOKEN: &str = "token-of-the-fixture";
@@ -187,6 +188,30 @@ impl Examiner {
 /// The headers of a read that a replica must answer from its own files.
 pub(super) fn own_copy(bookmark: &str) -> [(&str, &str); 2] {
     [("x-d1-bookmark", bookmark), ("tidemark-on-miss", "error")]
+}
+
+/// Compares two lists of objects. A later release may add properties.
+#[track_caller]
+pub(super) fn assert_has(now: &Value, was: &Value) {
+    assert_eq!(list(now).len(), list(was).len(), "{now}");
+    for (now, was) in list(now).iter().zip(list(was)) {
+        for (property, value) in was.as_object().expect("an object") {
+            assert_eq!(&now[property], value, "{property} of {now}");
+        }
+    }
+}
+
+/// Runs a kept query on the SQLite file that its database has in this folder.
+pub(super) fn assert_file_answers(folder: &Path, query: &Value) {
+    if !sqlite3::available() {
+        return;
+    }
+    let text = |value: &Value| value.as_str().map_or(value.to_string(), str::to_owned);
+    let line = |row| list(row).iter().map(text).collect::<Vec<_>>().join("|");
+    let wanted: Vec<_> = list(&query["rows"]).iter().map(line).collect();
+    let file = folder.join(format!("{}.db", word(&query["database"])));
+    let printed = sqlite3::run(&file, &["-list"], word(&query["sql"]));
+    assert_eq!(printed.lines().collect::<Vec<_>>(), wanted, "{query}");
 }
 
 /// The elements of a kept list. An empty one would check nothing.

@@ -8,7 +8,9 @@ mod cluster;
 mod commands;
 mod data;
 mod examiner;
+mod fourth_client;
 mod second_client;
+mod tenants;
 mod third_client;
 
 use std::path::{Path, PathBuf};
@@ -26,8 +28,10 @@ const FIRST: &str = "0.1.0";
 const SECOND: &str = "c6b0eee";
 /// The directory of 0.2.0.
 const THIRD: &str = "109fcffe";
+/// The directory of 0.3.0.
+const FOURTH: &str = "ee516988";
 /// The releases, oldest first.
-const RELEASES: [&str; 3] = [FIRST, SECOND, THIRD];
+const RELEASES: [&str; 4] = [FIRST, SECOND, THIRD, FOURTH];
 /// The secret that the kept nodes were started with.
 const SECRET: &str = "secret-of-the-fixture";
 /// With the default of 30 days, a node would rightly forget the kept past.
@@ -86,4 +90,10 @@ fn kept_node(root: &Path, name: &str, words: &[&str]) -> Node {
     let words = words.iter().chain(&credentials);
     let words = words.map(|word| (*word).to_owned()).collect();
     Node::new(name, crate::PROGRAM.as_ref(), &directory, words)
+}
+
+/// Gives a node the unpacked directory that has its name.
+fn with_kept_files(root: &Path, node: Node) -> Node {
+    std::fs::rename(root.join(node.name()), node.data()).expect("move a node's files");
+    node
 }

@@ -3,11 +3,10 @@
 use std::fs::File;
 
 use serde_json::Value;
-use tidemark_tests::sqlite3;
 
 use super::check_tokens;
 use super::kept::{CELLS, Kept, REPLICAS};
-use crate::released::examiner::{Examiner, list, word};
+use crate::released::examiner::{Examiner, assert_file_answers, list, word};
 
 /// Verifies the directories, and restores single databases and the whole cluster, before any node has touched them.
 pub(super) async fn untouched_files_are_restored(kept: &Kept<'_>, expected: &Value) {
@@ -60,19 +59,8 @@ pub(super) fn check_file(kept: &Kept<'_>, source: &[String], query: &Value, flag
         source,
         &[&["--data", &data, "--database", database], flags].concat(),
     );
-    if !sqlite3::available() {
-        return;
-    }
-    let text = |value: &Value| value.as_str().map_or(value.to_string(), str::to_owned);
-    let line = |row| list(row).iter().map(text).collect::<Vec<_>>().join("|");
-    let wanted: Vec<_> = list(&query["rows"]).iter().map(line).collect();
-    let file = folder.path().join(format!("{database}.db"));
-    let printed = sqlite3::run(&file, &["-list"], word(&query["sql"]));
-    assert_eq!(
-        printed.lines().collect::<Vec<_>>(),
-        wanted,
-        "{database} of {source:?}"
-    );
+    eprintln!("checking {database} of {source:?}");
+    assert_file_answers(folder.path(), query);
 }
 
 /// Cuts the last write off a deleted database's history. Only the catalogue can tell afterwards.

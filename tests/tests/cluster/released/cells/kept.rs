@@ -4,7 +4,7 @@ use std::path::Path;
 
 use tidemark_tests::{Node, STORED_ADDRESSES};
 
-use crate::released::{HISTORY, SECRET, kept_node, tidemark};
+use crate::released::{HISTORY, SECRET, kept_node, tidemark, with_kept_files};
 
 /// The directories of the voters, one for each cell.
 pub(super) const CELLS: [&str; 2] = ["home", "far"];
@@ -46,7 +46,7 @@ impl Kept<'_> {
         let mut voter = self.new_voter(cell, cell);
         voter.add_arguments(["--archive".to_owned()]);
         voter.add_arguments(self.backup(cell));
-        self.with_kept_files(voter)
+        with_kept_files(self.0, voter)
     }
 
     /// A voter without files, at the address of a cell's kept one.
@@ -74,12 +74,7 @@ impl Kept<'_> {
             words.extend(["--copies", "asked", "--pin", "settler"]);
         }
         words.extend(["--copies-idle", "1h"]);
-        self.with_kept_files(kept_node(self.0, name, &words))
-    }
-
-    fn with_kept_files(&self, node: Node) -> Node {
-        std::fs::rename(self.0.join(node.name()), node.data()).expect("move a node's files");
-        node
+        with_kept_files(self.0, kept_node(self.0, name, &words))
     }
 }
 
