@@ -177,7 +177,7 @@ async fn heartbeats_share_a_connection_though_it_takes_longer_than_their_interva
 /// The lease runs from when the answered heartbeat was sent: an older answer would make it too long.
 #[tokio::test(start_paused = true)]
 async fn the_answer_to_an_abandoned_heartbeat_does_not_count_for_the_next() {
-    let mut peer = peer(Some(follower(&[80])), Some(follower(&[130, 130])));
+    let mut peer = peer(Some(follower(&[80])), Some(follower(&[130])));
     assert!(timeout(INTERVAL, heartbeat(&mut peer)).await.is_err());
     assert_eq!(heartbeat(&mut peer).await.as_millis(), 320);
 }
