@@ -47,6 +47,8 @@ ON CONFLICT DO UPDATE SET reads = max(reads, excluded.reads), writes = max(write
   failures = max(failures, excluded.failures), rows_read = max(rows_read, excluded.rows_read),
   rows_written = max(rows_written, excluded.rows_written), bytes_sent = max(bytes_sent, excluded.bytes_sent),
   sql_us = max(sql_us, excluded.sql_us)";
+const LAST_DAY: &str =
+    "SELECT day FROM usage WHERE node = ? AND day <= ? ORDER BY day DESC LIMIT 1";
 const ADD_SIZES: &str = "INSERT OR REPLACE INTO sizes SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3 FROM json_each(?)";
 
 #[derive(clap::Args, Debug)]
@@ -85,6 +87,11 @@ struct KnownNode {
     region: String,
     url: Option<String>,
     collected_at: String,
+}
+
+#[derive(Deserialize)]
+struct LastDay {
+    day: String,
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
@@ -173,7 +180,8 @@ async fn prepare(client: &Client, all: &EveryNode, args: &CollectArgs) -> anyhow
     Ok(database)
 }
 
-/// Copies a node's counts, from the day before the `last` complete run on. The two clocks may differ.
+/// Copies a node's counts, from the day before the `last` complete run on. The clock of that run may have been ahead of the node's,
+/// so the node's last day that has rows is copied again too.
 async fn collect(
     all: &EveryNode,
     node: &Node,
@@ -182,7 +190,11 @@ async fn collect(
 ) -> anyhow::Result<()> {
     let began = timestamp(SystemClock.unix_ms());
     let day_before = last.and_then(|time| time.get(..10)?.parse::<Date>().ok()?.yesterday().ok());
-    let mut since = day_before.map(|day| day.to_string());
+    let last_day = database
+        .prepare(LAST_DAY)
+        .bind(&*node.id)
+        .bind(day_before.map(|day| day.to_string()));
+    let mut since = last_day.all::<LastDay>().await?.rows.pop().map(|it| it.day);
     loop {
         let question = async |client: &NodeClient| client.usage(since.as_deref()).await;
         let usage = all.ask(node, question, |it: &UsageOfDay| &it.node).await?;

@@ -28,6 +28,9 @@ async fn usage_counts_once_for_the_region_of_the_client_through_retries_moves_an
     create.header(claimed, "OC 0123456789abcdef").ok().await;
     project.ok("usage collect", &[]).await;
     let created = totals(&home).await[0]["written"].clone();
+    // The clock of that run was far ahead, which must not hide the days in between.
+    let ahead = "UPDATE nodes SET collected_at = datetime('now', '+40 days')";
+    home.query("usage", ahead).ok().await;
 
     for number in 0..6 {
         if number == 3 {
@@ -69,6 +72,7 @@ async fn usage_counts_once_for_the_region_of_the_client_through_retries_moves_an
         partial.err.contains("in APAC") && partial.out.contains("of 2 nodes"),
         "{partial:?}"
     );
+    assert_eq!(totals(&home).await[0]["writes"], 6);
     cells.replicas[0].start();
     cells.replicas[0].ready().await;
     for round in 0..2 {
