@@ -27,8 +27,14 @@ const LASTS_MS: std::ops::Range<u64> = 200..8_000;
 const SLOW_LINK: Duration = Duration::from_millis(700);
 /// A disk that has become slow: a flush may take longer than the lease, which must not depend on it.
 const SLOW_FLUSH: Duration = Duration::from_millis(1500);
-/// How far a clock is wrong, in milliseconds.
-const SKEW_MAX_MS: i64 = 3_600_000;
+/// A clock is wrong by up to one of these: not at all, a minute, five hours, or far longer than a history is kept.
+const SKEWS_MAX_MS: [i64; 5] = [
+    0,
+    60_000,
+    5 * 3_600_000,
+    400 * 86_400_000,
+    4000 * 86_400_000,
+];
 
 /// A disk in trouble takes up to this many more changes. So the trouble begins anywhere in a piece of work.
 const CHANGES_MAX: u32 = 60;
@@ -120,6 +126,8 @@ pub(crate) struct Faults {
     /// Decides what happens to disks. The other faults of a seed do not depend on which of these are allowed.
     disk_random: fastrand::Rng,
     disk_faults: Vec<DiskFault>,
+    /// Decides what happens to wall clocks.
+    clock_random: fastrand::Rng,
     next_ms: u64,
     active: Vec<(u64, Undo)>,
     counts: BTreeMap<Kind, u64>,
@@ -139,6 +147,7 @@ impl Faults {
             scheduler,
             disk_random: random.clone().fork(),
             disk_faults: disk_faults.to_vec(),
+            clock_random: random.clone().fork().fork(),
             random,
             next_ms: 0,
             active: Vec::new(),
@@ -347,13 +356,40 @@ impl Faults {
                 lock(&self.sites[at].health).flush_max = SLOW_FLUSH;
                 self.active.push((until, Undo::SpeedUp(at)));
             }
-            Kind::ClockJump => {
-                let ahead = self.random.i64(-SKEW_MAX_MS..=SKEW_MAX_MS);
-                self.note(&format!("clock of {}: {ahead} ms", self.name(at)));
-                self.sites[at].ahead_ms.store(ahead, Ordering::Relaxed);
-            }
+            Kind::ClockJump => self.jump_clock(at),
         }
         *self.counts.entry(kind).or_default() += 1;
+        // A wrong clock does most harm at a start or an election.
+        if kind != Kind::ClockJump && self.clock_random.u32(..4) == 0 {
+            self.jump_clock(at);
+            *self.counts.entry(Kind::ClockJump).or_default() += 1;
+        }
+    }
+
+    /// Sets a node's wall clock. Mostly, the clocks of the other voters of its cell are put right.
+    fn jump_clock(&mut self, at: usize) {
+        let most = SKEWS_MAX_MS[self.clock_random.usize(..SKEWS_MAX_MS.len())];
+        let (ahead, is_alone) = (
+            self.clock_random.i64(-most..=most),
+            self.clock_random.u32(..8) > 0,
+        );
+        self.note(&format!(
+            "clock of {}: {ahead} ms, alone: {is_alone}",
+            self.name(at)
+        ));
+        let site = &self.sites[at];
+        let voters = self
+            .sites
+            .iter()
+            .filter(|it| it.votes_in().is_some() && it.votes_in() == site.votes_in());
+        for voter in voters.clone().filter(|_| is_alone) {
+            voter.ahead_ms.store(0, Ordering::Relaxed);
+        }
+        site.ahead_ms.store(ahead, Ordering::Relaxed);
+        let wrong = voters.filter(|it| it.ahead_ms.load(Ordering::Relaxed) != 0);
+        if wrong.count() > site.layout.minority() {
+            site.time.was_majority_wrong.store(true, Ordering::Relaxed);
+        }
     }
 
     fn hold(&mut self, sim: &Sim<'_>, at: usize, until: u64) {

@@ -75,6 +75,10 @@ impl Monitor {
         }
     }
 
+    pub(crate) fn time(&self) -> &Time {
+        &self.time
+    }
+
     /// A host's node tells of itself.
     pub(crate) fn saw(&self, host: &str, status: NodeStatus) {
         let mut seen = self.lock();

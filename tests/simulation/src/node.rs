@@ -1,16 +1,18 @@
 //! One life of a node: what `tidemark primary` and `tidemark replica` do, on a simulated host.
 
-use std::sync::atomic::AtomicI64;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tidemark_encryption::{DataKey, EncryptedDisk};
 use tidemark_host::budget::{Budget, Holder, Sizes};
+use tidemark_host::data_directory::ARCHIVE;
 use tidemark_host::{Disk, DiskPath, Environment};
 use tidemark_net::Listen;
 use tidemark_primary::Primary;
 use tidemark_protocol::node::Role;
-use tidemark_protocol::{CellId, Incarnation, Node, NodeId, Region};
+use tidemark_protocol::{CellId, Incarnation, LocalId, Node, NodeId, Region};
 use tidemark_server::config::{Config, Copies, LogBounds, Voter};
 use tidemark_server::{Identity, Secrets, Server, Setup};
 use tidemark_watch::{ChangesConfig, QueriesConfig};
@@ -29,6 +31,8 @@ use crate::world::time::{SeededRandom, SkewedClock, Time};
 
 /// How often a node is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How often a voter with a wrong clock looks for expired history.
+const SWEEP_EVERY: Duration = Duration::from_secs(7);
 /// What the nodes show each other.
 pub(crate) const SECRET: &str = "simulated";
 
@@ -122,7 +126,8 @@ impl Site {
             let _ = power.wait_for(|power| *power == Power::Stopping).await;
             stop.cancel();
         };
-        let beside = async { tokio::join!(self.look(&*node, voter), stop_when_told) };
+        let sweep = self.check_expiry(voter.clone());
+        let beside = async { tokio::join!(self.look(&*node, voter), sweep, stop_when_told) };
         tokio::select! {
             ended = server.serve(listener, stop.clone()) => ended?,
             _ = beside => unreachable!("looks for ever"),
@@ -240,6 +245,45 @@ impl Site {
         })
     }
 
+    /// Sweeps a voter's history while its wall clock is wrong. A run is far too short for anything to expire.
+    async fn check_expiry(&self, voter: Option<Arc<Primary>>) {
+        let Some(voter) = voter else { return };
+        loop {
+            if self.ahead_ms.load(Ordering::Relaxed) != 0 {
+                let before = self.oldest_segments();
+                voter.sweep_history().await;
+                let after = self.oldest_segments();
+                let lost = before
+                    .iter()
+                    .find(|(id, oldest)| after.get(*id).is_none_or(|it| it > *oldest));
+                if let Some((id, oldest)) = lost {
+                    self.monitor.violate(&format!(
+                        "{}: {id}/{oldest} has expired too early",
+                        self.name
+                    ));
+                }
+            }
+            sleep(SWEEP_EVERY).await;
+        }
+    }
+
+    /// Returns the name of each history's first segment. With several cells only the catalogue counts, because a sweep rightly
+    /// removes the histories of cancelled moves.
+    fn oldest_segments(&self) -> BTreeMap<LocalId, String> {
+        let folders = DiskPath::system(self.disk().join(ARCHIVE)).list();
+        let oldest = |folder: DiskPath| {
+            let id: LocalId = folder.name().parse().ok()?;
+            let names = folder
+                .list()
+                .ok()?
+                .into_iter()
+                .map(|it| it.name().to_owned());
+            let oldest = names.filter(|it| it.ends_with(".log")).min()?;
+            (self.layout.cells == 1 || id == LocalId::CATALOGUE).then_some((id, oldest))
+        };
+        folders.into_iter().flatten().filter_map(oldest).collect()
+    }
+
     /// Reports the node's status to the monitor at regular times.
     async fn look(&self, node: &dyn Node, voter: Option<Arc<Primary>>) {
         loop {
@@ -247,6 +291,13 @@ impl Site {
             let reports_names = status.leading && self.monitor.is_resting();
             if lock(&self.health).has_refused {
                 self.monitor.disk_refused(&self.name);
+            }
+            if voter
+                .as_ref()
+                .map(|it| it.clock())
+                .is_some_and(|it| it.is_in_doubt() || (status.leading && !it.is_confirmed()))
+            {
+                self.time.was_doubted.store(true, Ordering::Relaxed);
             }
             self.monitor.saw(&self.name, status);
             if let Some(voter) = &voter {

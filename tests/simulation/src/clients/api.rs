@@ -281,8 +281,15 @@ impl ApiRequest {
         )
     }
 
-    pub(super) fn at(self, bookmark: &str) -> Self {
-        self.header(headers::READ, &format!("at={bookmark}"))
+    pub(super) fn restore_to_time(database: &str, time_ms: u64) -> Self {
+        Self::post(
+            format!("{DATABASES}/{database}/time_travel/restore?timestamp={time_ms}"),
+            Value::Null,
+        )
+    }
+
+    pub(super) fn at(self, moment: &str) -> Self {
+        self.header(headers::READ, &format!("at={moment}"))
     }
 
     pub(super) fn in_cell(mut self, cell: u64) -> Self {

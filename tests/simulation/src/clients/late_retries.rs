@@ -3,6 +3,8 @@
 //! No other client uses its names, and it finishes one operation before it begins the next. So it knows what its database
 //! must hold. A retry must get the first answer, and must change nothing.
 
+mod by_time;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -67,24 +69,43 @@ struct Retrier<'a> {
     done: Vec<Done>,
 }
 
+/// What a client does with the database that only it uses.
+#[derive(Clone, Copy)]
+pub(super) enum Work {
+    LateRetries,
+    TimeTravel,
+}
+
 impl Table {
-    pub(super) async fn keep_retrying(self: Arc<Self>, api: Api, mut random: fastrand::Rng) {
+    pub(super) async fn work_alone(
+        self: Arc<Self>,
+        work: Work,
+        api: Api,
+        mut random: fastrand::Rng,
+    ) {
+        let (prefix, promise) = match work {
+            Work::LateRetries => ("retried", "an operation is lost or counts twice"),
+            Work::TimeTravel => ("timed", "a time does not name its state"),
+        };
         for number in 0.. {
             let mut retrier = Retrier {
                 table: &self,
                 api: &api,
                 random: &mut random,
-                name: format!("retried-{number}"),
+                name: format!("{prefix}-{number}"),
                 living: None,
                 deleted: None,
                 done: Vec::new(),
             };
-            match retrier.work().await {
+            let ended = match work {
+                Work::LateRetries => retrier.work().await,
+                Work::TimeTravel => retrier.travel_in_time().await,
+            };
+            match ended {
                 Ok(()) => return,
                 Err(Stop::Uncertain) => {}
                 Err(Stop::Violation(what)) => {
-                    let violation = format!("an operation is lost or counts twice: {what}");
-                    return self.monitor.violate(&violation);
+                    return self.monitor.violate(&format!("{promise}: {what}"));
                 }
             }
         }
@@ -303,10 +324,7 @@ impl Retrier<'_> {
         request: &ApiRequest,
     ) -> Result<Result<Answer, (FailureKind, String)>, Stop> {
         loop {
-            let host = self
-                .random
-                .choice(self.table.layout.hosts())
-                .expect("there are nodes");
+            let host = self.any_host();
             match self.api.ask(&host, request.clone()).await {
                 Ok(answer) => return Ok(Ok(answer)),
                 Err(Refusal::Failed(kind, text)) if !kind.retryable() => {
@@ -327,6 +345,11 @@ impl Retrier<'_> {
             0 => &database.uuid,
             _ => &self.name,
         }
+    }
+
+    fn any_host(&mut self) -> String {
+        let hosts = self.table.layout.hosts();
+        self.random.choice(hosts).expect("there are nodes")
     }
 
     fn any_cell(&mut self) -> u64 {

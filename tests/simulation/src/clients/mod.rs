@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::api::{Api, ApiRequest};
+use self::late_retries::Work;
 use self::watchers::{WATCHED, Watchers};
 use self::worker::Worker;
 use crate::layout::Layout;
@@ -148,7 +149,9 @@ impl Table {
                 clients.spawn(Arc::clone(&self).keep_moving(WATCHED, api.clone(), random.fork()));
             }
         }
-        clients.spawn(Arc::clone(&self).keep_retrying(api.clone(), random.fork()));
+        for work in [Work::LateRetries, Work::TimeTravel] {
+            clients.spawn(Arc::clone(&self).work_alone(work, api.clone(), random.fork()));
+        }
         self.enter(Phase::Working);
         while self.phase() == Phase::Working {
             if let Some(ended) = clients.try_join_next() {

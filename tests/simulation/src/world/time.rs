@@ -1,6 +1,6 @@
 //! Wall time and randomness.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidemark_protocol::env::{Clock, Random};
@@ -10,16 +10,27 @@ const BEGINNING_MS: u64 = 1_767_225_600_000;
 
 /// The time of the simulation, for all nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Time(AtomicU64);
+pub(crate) struct Time {
+    ms: AtomicU64,
+    /// Whether most wall clocks of some cell have been wrong together. That cell may then have a wrong time.
+    pub(crate) was_majority_wrong: AtomicBool,
+    /// Whether some voter has doubted its time, or has led without confirming it.
+    pub(crate) was_doubted: AtomicBool,
+}
 
 impl Time {
     /// It is this many milliseconds after the beginning.
     pub(crate) fn set_ms(&self, ms: u64) {
-        self.0.store(ms, Ordering::Relaxed);
+        self.ms.store(ms, Ordering::Relaxed);
     }
 
     pub(crate) fn ms(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.ms.load(Ordering::Relaxed)
+    }
+
+    /// Returns the true time, in milliseconds since 1970.
+    pub(crate) fn unix_ms(&self) -> u64 {
+        BEGINNING_MS + self.ms()
     }
 }
 
@@ -34,7 +45,11 @@ pub(crate) struct SkewedClock {
 impl Clock for SkewedClock {
     fn unix_ms(&self) -> u64 {
         let ahead = self.ahead_ms.load(Ordering::Relaxed);
-        (BEGINNING_MS + self.time.ms()).saturating_add_signed(ahead)
+        self.time.unix_ms().saturating_add_signed(ahead)
+    }
+
+    fn monotonic_ms(&self) -> u64 {
+        self.time.ms()
     }
 }
 
