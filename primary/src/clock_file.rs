@@ -1,11 +1,11 @@
 //! The file `clock`, in which a voter keeps the state of its [`SteadyClock`] for its next start.
 //!
-//! The file has a magic, the state as JSON, and the CRC-32 of both. A voter that has lost it only keeps old data for longer.
+//! The file has a magic, the state as JSON, and the CRC-32 of both. A voter that lacks it goes by the times of its other files.
 
 use std::io;
 use std::sync::Arc;
 
-use tidemark_host::data_directory::{CLOCK, DATABASES};
+use tidemark_host::data_directory::{APPLIED, CLOCK, DATABASES};
 use tidemark_host::{ClockState, DiskPath, LastRun, SteadyClock};
 use tidemark_protocol::env::Clock;
 
@@ -16,10 +16,17 @@ pub(crate) fn load(directory: &DiskPath, machine: Arc<dyn Clock>) -> Arc<SteadyC
     let bytes = directory.join(CLOCK).read().unwrap_or_default();
     let last_run = match decode(&bytes) {
         Some(state) => LastRun::Stored(state),
-        None if directory.join(DATABASES).exists() => LastRun::Unknown,
-        None => LastRun::None,
+        None => last_written_ms(directory).map_or(LastRun::None, LastRun::Files),
     };
     Arc::new(SteadyClock::new(machine, last_run))
+}
+
+fn last_written_ms(directory: &DiskPath) -> Option<u64> {
+    let files = [APPLIED, DATABASES]
+        .into_iter()
+        .filter_map(|name| directory.join(name).metadata().ok());
+    let seconds = files.map(|it| it.modified.0).max()?;
+    u64::try_from(seconds).ok()?.checked_mul(1000)
 }
 
 /// Replaces the file durably. Blocks.

@@ -1,6 +1,7 @@
 //! `tidemark recover` makes a cell or SQLite files of what is left, in its newest state or as of a moment.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use tidemark_host::{DiskPath, SystemClock};
@@ -103,7 +104,10 @@ fn recover(sources: &[PathBuf], wanted: &Wanted, abandoned: Abandoned) -> anyhow
     let recovery = Recovery {
         given: &Vec::from_iter(sources.iter().map(DiskPath::system)),
         options: &wanted.options,
-        goal: time_ms.map_or(Goal::Newest, Goal::Time),
+        // `now` means the newest state, even if a wrong clock has given it a later time.
+        goal: time_ms
+            .filter(|_| wanted.at != Some(Moment::Ago(Duration::ZERO)))
+            .map_or(Goal::Newest, Goal::Time),
         abandoned,
         output: OUTPUT,
     };

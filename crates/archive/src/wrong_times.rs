@@ -13,7 +13,7 @@ use crate::history::History;
 
 /// Times stand still if this many blocks end at the same one. Two may do so by chance.
 const STILL_BLOCKS: usize = 3;
-/// A jump ahead is looked for at most this long before a standstill.
+/// A clock is taken to have been wrong for at most this long, before a standstill or after it.
 const WRONG_FOR_MAX_MS: u64 = 24 * 3_600_000;
 
 /// The recorded times of a database's transactions.
@@ -49,14 +49,23 @@ impl<F> RecordedTimes<F> {
         let still = ends
             .chunk_by(u64::eq)
             .filter(|same| same.len() >= STILL_BLOCKS);
+        let is_on_record = |ms: &u64| {
+            steps
+                .iter()
+                .any(|it| it.to_ms < it.from_ms && (it.since_ms..=it.from_ms).contains(ms))
+        };
         for still_ms in still
             .map(|same| same[0])
+            .filter(|ms| !is_on_record(ms))
             .chain(self.first_after(future_ms)?)
         {
             let is_doubtful = match time_ms < still_ms {
                 true => self.jump_before(still_ms)? <= time_ms,
                 // If the clock was wrong after it was set back, these transactions may be as late as the next one.
-                false => self.first_after(still_ms)?.is_none_or(|ms| time_ms < ms),
+                false => {
+                    time_ms - still_ms < WRONG_FOR_MAX_MS
+                        && self.first_after(still_ms)?.is_none_or(|ms| time_ms < ms)
+                }
             };
             if is_doubtful {
                 return Ok(true);

@@ -122,22 +122,22 @@ impl AnswerRow {
         Self { name, ..self }
     }
 
-    /// Returns the statements that add the row. They fail their transaction if the request has one already.
-    pub fn record(&self) -> Vec<Statement> {
-        let mut statements = prepare(self.at_ms);
+    /// Returns the statements that add the row. They fail their transaction if the request has one already. Other rows
+    /// expire by the time `expiry_ms`.
+    pub fn record(&self, expiry_ms: u64) -> Vec<Statement> {
+        let mut statements = prepare(expiry_ms);
         statements.push(self.insert("INSERT"));
         statements
     }
 
-    /// Like [`AnswerRow::record`], for a deletion with its database's last `writes`. The row's time may be ahead
-    /// of the clock, so other rows expire by `now_ms`.
+    /// Like [`AnswerRow::record`], for a deletion with its database's last `writes`.
     pub fn record_deletion(
         mut self,
         writes: &LastWrites,
-        now_ms: u64,
+        expiry_ms: u64,
         random: &dyn Random,
     ) -> Vec<Statement> {
-        let (mut statements, mut lists) = (prepare(now_ms), writes.ids.chunks(WRITES_MAX));
+        let (mut statements, mut lists) = (prepare(expiry_ms), writes.ids.chunks(WRITES_MAX));
         self.writes = lists.next().unwrap_or_default().to_vec();
         statements.push(self.insert("INSERT"));
         for older in lists.chain(writes.is_cut.then_some(&[][..])) {
@@ -184,17 +184,17 @@ impl AnswerRow {
     }
 }
 
-fn prepare(now_ms: u64) -> Vec<Statement> {
-    let forget = |sql| statement(sql, [integer(now_ms.saturating_sub(KEPT_MS))]);
+fn prepare(expiry_ms: u64) -> Vec<Statement> {
+    let forget = |sql| statement(sql, [integer(expiry_ms.saturating_sub(KEPT_MS))]);
     vec![statement(SCHEMA, []), forget(FORGET), forget(FORGET_WRITES)]
 }
 
 /// Returns the statements that add the rows of another cell, unless they are here already.
-pub fn adopt(rows: &[AnswerRow], now_ms: u64) -> Vec<Statement> {
+pub fn adopt(rows: &[AnswerRow], expiry_ms: u64) -> Vec<Statement> {
     if rows.is_empty() {
         return Vec::new();
     }
-    let mut statements = prepare(now_ms);
+    let mut statements = prepare(expiry_ms);
     statements.extend(rows.iter().map(|row| row.insert("INSERT OR IGNORE")));
     statements
 }

@@ -171,7 +171,7 @@ impl Cluster {
         }
         let own = self.catalogue()?.generations(&entry.name);
         let is_newer = |range: &GenerationRange| own.is_none_or(|own| own.newest < range.newest);
-        let mut statements = answers::adopt(&verdict.answers, self.clock.unix_ms());
+        let mut statements = answers::adopt(&verdict.answers, self.clock.expiry_ms());
         if let Some(range) = verdict.generations.filter(is_newer) {
             statements.extend(range.record(&entry.name, self.position()?));
         }

@@ -179,7 +179,7 @@ impl Registry<'_> {
             statements.push(statement(TAKE_GENERATIONS, [json(&notices)]));
             statements.push(statement(FORGET, [integer(clock.expiry_ms())]));
         }
-        statements.extend(answers::adopt(answers, now_ms));
+        statements.extend(answers::adopt(answers, clock.expiry_ms()));
         self.write(term, statements).await
     }
 

@@ -35,7 +35,9 @@ const EXPIRY_DELAY_MS: u64 = 12 * 3_600_000;
 const RECENT_MS: u64 = 10 * 60_000;
 /// A stored state is at most this old, unless the disk fails.
 const STORE_EVERY_MS: u64 = 60_000;
-/// At most this many steps wait for the catalogue. The newest stay.
+/// A step this large undoes an earlier jump of about its size. Smaller ones may be alike by chance.
+const UNDONE_MIN_MS: u64 = 5 * 60_000;
+/// At most this many steps wait for the catalogue, and as many jumps are remembered. The newest stay.
 const STEPS_MAX: usize = 64;
 /// The time between two looks at the wall clock, in a node that has no voters to ask.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
@@ -68,6 +70,10 @@ pub struct ClockState {
     waited_ms: u64,
     /// These steps are not known to be in the catalogue.
     steps: Vec<ClockStep>,
+    /// The last starts and steps, oldest first: the time just afterwards, and how far the time moved.
+    jumps: Vec<(u64, i64)>,
+    /// The state before the start. It is compared with the time once that is confirmed.
+    last_run: Option<Box<Self>>,
     #[serde(skip)]
     is_confirmed: bool,
     #[serde(skip)]
@@ -75,9 +81,6 @@ pub struct ClockState {
     /// Whether the node's own wall clock was wrong at the last comparison.
     #[serde(skip)]
     is_wall_wrong: bool,
-    /// The state before the start. It is compared with the time once that is confirmed.
-    #[serde(skip)]
-    last_run: Option<Box<Self>>,
 }
 
 /// What a node knows of its time before it started.
@@ -85,8 +88,8 @@ pub struct ClockState {
 pub enum LastRun {
     /// The node has no data that could expire.
     None,
-    /// The node has data, and no stored state.
-    Unknown,
+    /// The node has no stored state, and last wrote its files at this time.
+    Files(u64),
     Stored(ClockState),
 }
 
@@ -103,19 +106,25 @@ impl SteadyClock {
         let (mut now_ms, monotonic_ms) = (machine.unix_ms(), machine.monotonic_ms());
         let mut state = ClockState::default();
         match last_run {
-            LastRun::None => {}
-            LastRun::Unknown => state.lags_ms = [now_ms; 2],
-            LastRun::Stored(stored) => {
+            LastRun::None => {
+                state.move_to(now_ms);
+                state.lags_ms = [0; 2];
+            }
+            LastRun::Files(written_ms) => {
+                state.now_ms = written_ms;
+                state.move_to(now_ms);
+            }
+            LastRun::Stored(mut stored) => {
                 // A wall clock that is behind a time which has passed is no more believed after a restart than before.
                 if now_ms + TOLERANCE_MS < stored.now_ms.saturating_sub(stored.lags_ms[0]) {
                     now_ms = stored.now_ms;
                 }
+                let earlier = stored.last_run.take().filter(|_| !stored.has_led);
                 state = stored.clone();
                 state.move_to(now_ms);
-                (state.has_led, state.last_run) = (false, Some(Box::new(stored)));
+                (state.has_led, state.last_run) = (false, earlier.or(Some(Box::new(stored))));
             }
         }
-        (state.now_ms, state.set_ms) = (now_ms, now_ms);
         Self {
             machine,
             offset_ms: AtomicI64::new(difference(now_ms, monotonic_ms)),
@@ -297,10 +306,10 @@ impl ClockState {
         let bounds = voters.and_then(|voters| majority_bounds(walls, voters));
         let wanted = bounds.map_or(0, |(least, most)| 0.clamp(least, most));
         let confirmed = confirmed.min_by_key(|it| it.abs_diff(wanted));
+        let is_overdue = self
+            .doubted_ms
+            .is_some_and(|ms| self.now_ms >= ms + STEP_AFTER_MS);
         if self.is_confirmed {
-            let is_overdue = self
-                .doubted_ms
-                .is_some_and(|ms| self.now_ms >= ms + STEP_AFTER_MS);
             // Another voter has made the step already, or this machine's monotonic clock has stood still.
             let is_shared = confirmed.is_some_and(|it| agree(it, wanted));
             return bounds.map(|_| match agree(wanted, 0) || is_overdue || is_shared {
@@ -311,6 +320,13 @@ impl ClockState {
         let is_agreed = bounds.is_some_and(|(least, most)| agree(least, most));
         if let Some(correction) = confirmed.or(is_agreed.then_some(wanted)) {
             return Some(Verdict::Agreed(correction));
+        }
+        if is_overdue && !self.has_heard_others {
+            // The other voters are away, or too old to tell their clocks. So the only wall clock is the node's own.
+            return walls
+                .first()
+                .filter(|it| !agree(**it, 0))
+                .map(|it| Verdict::InDoubt(*it));
         }
         // A time that is too late does lasting harm, because a database's times never go back. So take the earliest clock that is
         // not known to be behind.
@@ -351,6 +367,19 @@ impl ClockState {
             .lags_ms
             .map(|lag| lag.saturating_add_signed(skipped_ms));
         (self.now_ms, self.set_ms, self.doubted_ms) = (to_ms, to_ms, None);
+        match self.jump_undone_by(skipped_ms) {
+            Some(index) => self.jumps.truncate(index),
+            None => self.jumps.push((to_ms, skipped_ms)),
+        }
+        self.jumps
+            .drain(..self.jumps.len().saturating_sub(STEPS_MAX));
+    }
+
+    fn jump_undone_by(&self, step_ms: i64) -> Option<usize> {
+        let size_ms = Some(step_ms.unsigned_abs()).filter(|ms| *ms >= UNDONE_MIN_MS)?;
+        self.jumps
+            .iter()
+            .rposition(|(_, moved_ms)| moved_ms.abs_diff(-step_ms) <= size_ms / 10)
     }
 
     /// Counts time that has passed on the monotonic clock.
@@ -364,9 +393,19 @@ impl ClockState {
     /// Describes a step, unless the node has given no time to a transaction.
     fn step(&self, from_ms: u64, to_ms: u64) -> Option<ClockStep> {
         let doubted_ms = self.doubted_ms.unwrap_or(self.now_ms);
-        let since_ms = match from_ms.checked_sub(to_ms) {
-            // These times now come again.
-            Some(back_ms) => doubted_ms.saturating_sub(back_ms).max(self.set_ms),
+        let step_ms = difference(to_ms, from_ms);
+        let since_ms = match self.jump_undone_by(step_ms) {
+            Some(index) => self.jumps[index].0,
+            // These times now come again, but the node has not used those that it skipped.
+            None if step_ms < 0 => {
+                let skip = self
+                    .jumps
+                    .iter()
+                    .rfind(|(_, moved_ms)| *moved_ms >= -step_ms);
+                doubted_ms
+                    .saturating_add_signed(step_ms)
+                    .max(skip.map_or(0, |it| it.0))
+            }
             None if doubted_ms <= self.set_ms + RECENT_MS => self.set_ms,
             None => doubted_ms,
         };

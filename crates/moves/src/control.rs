@@ -112,7 +112,9 @@ impl Leader {
         outcome: &Outcome,
     ) -> Vec<Statement> {
         let row = request.map(|request| AnswerRow::new(request, entry, outcome, self.now_ms()));
-        row.map_or_else(Vec::new, |row| row.record())
+        row.map_or_else(Vec::new, |row| {
+            row.record(self.environment.clock.expiry_ms())
+        })
     }
 
     /// If a write has found the database deleted or given, fails so that its new owner is asked.

@@ -167,7 +167,7 @@ impl<'h> Search<'h> {
     ) -> Result<FoundState, Failure> {
         let mut stay = self.present(entry).await?;
         let mut last = stay.clone();
-        while self.is_before(time_ms, &stay)? {
+        while self.is_before(time_ms, &stay).await? {
             stay = match self.before(&stay).await? {
                 Before::Stay(earlier) => earlier,
                 Before::Lost(failure) => return Err(failure),
@@ -185,22 +185,35 @@ impl<'h> Search<'h> {
         }
         let position = match stay.only_state() {
             Some(only) => only,
-            None if stay.cell == self.own => self.history.position_at(&stay, time_ms).await?,
-            None => {
-                self.ask(&stay, Question::Time(stay.clone(), time_ms))
-                    .await?
-            }
+            None => self.position_at(&stay, time_ms).await?,
         };
         self.locate(last, stay.within(position)).await
     }
 
-    /// Whether a time is before the beginning of a stay. That cannot be told if the stay seems to begin in the future.
-    fn is_before(&self, time_ms: u64, stay: &Stay) -> Result<bool, Failure> {
-        let began_ms = stay.began_ms();
-        if time_ms < began_ms && began_ms > self.history.archive()?.now_ms() + TOLERANCE_MS {
-            return Err(doubtful_time(stay.uuid, time_ms));
+    async fn position_at(&mut self, stay: &Stay, time_ms: u64) -> Result<Position, Failure> {
+        match stay.cell == self.own {
+            true => self.history.position_at(stay, time_ms).await,
+            false => self.ask(stay, Question::Time(stay.clone(), time_ms)).await,
         }
-        Ok(time_ms < began_ms)
+    }
+
+    /// Whether a time is before the beginning of a stay. Fails if the stay may have begun under a wrong clock.
+    async fn is_before(&mut self, time_ms: u64, stay: &Stay) -> Result<bool, Failure> {
+        if time_ms >= stay.began_ms() {
+            return Ok(false);
+        }
+        let doubt = doubtful_time(stay.uuid, time_ms);
+        let is_in_future = stay.began_ms() > self.history.archive()?.now_ms() + TOLERANCE_MS;
+        // Other failures are expected, because the stay need not have a state of that time.
+        if is_in_future
+            || self
+                .position_at(stay, time_ms)
+                .await
+                .is_err_and(|it| it.message.contains(&doubt.message))
+        {
+            return Err(doubt);
+        }
+        Ok(true)
     }
 
     /// Finds the state of a bookmark, which may be of a former UUID.

@@ -5,6 +5,7 @@ use tidemark_cells::{answers, integer, statement, text};
 use tidemark_protocol::catalogue::{
     ATTRIBUTES, EpochEnd, Hidden, ORIGIN, READ_WHOLE_AGAIN, SIZE_LIMIT,
 };
+use tidemark_protocol::env::Clock;
 use tidemark_protocol::{CatalogueEntry, CellId, LocalId, Position, Statement, Value};
 
 use crate::message::Belongings;
@@ -108,8 +109,9 @@ pub(crate) fn open(
     row: &MoveRow,
     at: Position,
     belongings: &Belongings,
-    now_ms: u64,
+    clock: &dyn Clock,
 ) -> Vec<Statement> {
+    let now_ms = clock.unix_ms();
     let is_copying = "EXISTS (SELECT 1 FROM moves WHERE target = ?1 AND state = 'copying')";
     let database = row.target;
     let ends = belongings.epoch_ends.iter();
@@ -139,7 +141,7 @@ pub(crate) fn open(
         statement(&name, [text(database), text(&row.name), replicated]),
         statement(note, [position(at), integer(now_ms), text(database)]),
     ]);
-    statements.extend(answers::adopt(&belongings.answers, now_ms));
+    statements.extend(answers::adopt(&belongings.answers, clock.expiry_ms()));
     statements
 }
 

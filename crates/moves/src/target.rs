@@ -107,7 +107,7 @@ impl Leader {
         belongings: &Belongings,
         requests: Vec<Statement>,
     ) -> Result<(), Failure> {
-        let mut statements = statements::open(row, at, belongings, self.now_ms());
+        let mut statements = statements::open(row, at, belongings, &*self.environment.clock);
         statements.extend(requests);
         if let Some(range) = belongings.generations {
             statements.extend(range.record(&row.name, self.catalogue_position()?));

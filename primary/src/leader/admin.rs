@@ -75,7 +75,8 @@ impl Leader<'_> {
                 false => Outcome::Deleted,
             };
             let row = AnswerRow::new(key, &entry, &outcome, deleted_ms);
-            statements.extend(row.record_deletion(&writes, now_ms, random));
+            let expiry_ms = self.context.environment.clock.expiry_ms();
+            statements.extend(row.record_deletion(&writes, expiry_ms, random));
         }
         let deleted = self
             .write_if_owned((database, uuid), statements, request)

@@ -18,7 +18,9 @@ impl Leader<'_> {
         outcome: &Outcome,
     ) -> Vec<Statement> {
         let row = request.map(|request| AnswerRow::new(request, entry, outcome, self.now_ms()));
-        row.map_or_else(Vec::new, |row| row.record())
+        row.map_or_else(Vec::new, |row| {
+            row.record(self.context.environment.clock.expiry_ms())
+        })
     }
 
     /// Refuses a write whose first try went to an earlier database of the same name.

@@ -58,33 +58,17 @@ impl Archive {
     }
 
     async fn sweep(&self, databases: &dyn Databases) {
-        self.sweep_older(databases, self.retention).await;
-        // A full disk cannot wait until the time for expiry has caught up, but it takes the oldest states first.
-        let (expiry_ms, now_ms) = (self.expiry_ms(), self.now_ms());
-        let lags = Duration::from_millis(now_ms.saturating_sub(expiry_ms)) > KEPT_MIN;
-        for from_ms in [expiry_ms].into_iter().chain(lags.then_some(now_ms)) {
-            let mut kept_for = self.retention;
-            while kept_for > KEPT_MIN && self.is_scarce().await {
-                kept_for = (kept_for / 2).max(KEPT_MIN);
-                tracing::warn!(?kept_for, "the disk gets full: older history is removed");
-                self.sweep_from(databases, || from_ms, kept_for).await;
-            }
+        let mut kept_for = self.retention;
+        self.sweep_older(databases, kept_for).await;
+        while kept_for > KEPT_MIN && self.is_scarce().await {
+            kept_for = (kept_for / 2).max(KEPT_MIN);
+            tracing::warn!(?kept_for, "the disk gets full: older history is removed");
+            self.sweep_older(databases, kept_for).await;
         }
     }
 
     /// Removes what is older than `kept_for` from all histories, one after the other.
     pub async fn sweep_older(&self, databases: &dyn Databases, kept_for: Duration) {
-        self.sweep_from(databases, || self.expiry_ms(), kept_for)
-            .await;
-    }
-
-    /// Removes what is more than `kept_for` before the time that `from_ms` returns.
-    async fn sweep_from(
-        &self,
-        databases: &dyn Databases,
-        from_ms: impl Fn() -> u64,
-        kept_for: Duration,
-    ) {
         let kept_ms = u64::try_from(kept_for.as_millis()).unwrap_or(u64::MAX);
         if !self.pins.are_known().await {
             return;
@@ -105,7 +89,7 @@ impl Archive {
             let now_ms = self.now_ms();
             let horizon_ms = match is_cancelled {
                 true => now_ms,
-                false => from_ms().saturating_sub(kept_ms),
+                false => self.expiry_ms().saturating_sub(kept_ms),
             };
             let swept = self
                 .sweep_one(

@@ -62,7 +62,7 @@ impl Cell {
     fn restart(&mut self, voter: usize) {
         let stored = ClockState {
             is_confirmed: false,
-            last_run: None,
+            has_heard_others: false,
             ..self.clocks[voter].state.lock().clone()
         };
         self.clocks[voter] =
@@ -216,10 +216,10 @@ fn time_that_was_skipped_counts_for_expiry_only_after_half_a_day() {
 }
 
 #[test]
-fn nothing_expires_at_first_if_the_last_run_is_unknown() {
+fn without_a_stored_state_expiry_begins_at_the_time_of_the_files() {
     let cell = Cell::new(&[960 * HOUR_MS]);
-    let clock = SteadyClock::new(cell.machines[0].clone(), LastRun::Unknown);
-    assert_eq!(clock.expiry_ms(), 0);
+    let clock = SteadyClock::new(cell.machines[0].clone(), LastRun::Files(BEGINNING_MS));
+    assert_eq!(clock.expiry_ms(), BEGINNING_MS);
 }
 
 #[test]
@@ -236,4 +236,35 @@ fn a_slow_answer_is_no_wrong_clock() {
     cell.clocks[0].compare(&[slow], Some(3), true);
     assert!(cell.clocks[0].is_confirmed());
     assert_eq!(cell.clocks[0].unix_ms(), cell.true_ms());
+}
+
+#[test]
+fn a_step_covers_all_wrong_times_through_hours_and_restarts() {
+    for wrong_ms in [HOUR_MS, 960 * HOUR_MS] {
+        let mut cell = Cell::new(&[0; 3]);
+        cell.run(20);
+        (0..3).for_each(|voter| cell.set(voter, wrong_ms));
+        cell.run(200);
+        let (given_ms, true_ms) = (cell.clocks[0].unix_ms(), cell.true_ms());
+        cell.restart(0);
+        cell.run(3 * 3600);
+        (0..3).for_each(|voter| cell.set(voter, 0));
+        for voter in [0, 0, 1, 2] {
+            cell.restart(voter);
+        }
+        cell.run(20);
+        cell.assert_ahead(0);
+        assert!(cell.doubts(given_ms, true_ms + 1), "{wrong_ms}");
+    }
+}
+
+#[test]
+fn a_voter_that_hears_no_other_clock_follows_its_own_without_speaking_for_the_cell() {
+    let mut cell = Cell::new(&[HOUR_MS, 0, 0]);
+    cell.up = 1;
+    cell.set(0, 0);
+    cell.run(150);
+    cell.assert_ahead(0);
+    assert!(!cell.clocks[0].is_in_doubt());
+    assert_eq!(cell.clocks[0].reading().cell_ms, None);
 }

@@ -86,7 +86,7 @@ impl<'h> Lineage<'h> {
             Moment::Time(_) | Moment::Ago(_) => {
                 let time_ms = search.history.time_of(moment)?;
                 let mut stay = search.present(entry).await?;
-                while search.is_before(time_ms, &stay)? {
+                while search.is_before(time_ms, &stay).await? {
                     stay = match search.before(&stay).await? {
                         Before::Stay(earlier) if earlier.uuid == entry.uuid => earlier,
                         Before::Stay(_) => return Err(self.before_undeletion()),

@@ -87,7 +87,8 @@ impl PastStates {
         {
             let key = RequestId::from_bytes(environment.random.bytes16());
             let row = AnswerRow::new(key, entry, &Outcome::Deleted, now_ms).hidden(database);
-            statements.extend(row.record_deletion(&writes, now_ms, &*environment.random));
+            let expiry_ms = environment.clock.expiry_ms();
+            statements.extend(row.record_deletion(&writes, expiry_ms, &*environment.random));
         }
         Ok(statements)
     }

@@ -3,7 +3,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use tidemark_tests::{Cell, Clocks, Layout, Load, Node, Seed, Workload, wait};
+use reqwest::Method;
+use tidemark_host::SystemClock;
+use tidemark_protocol::env::Clock as _;
+use tidemark_tests::{Api, Cell, Clocks, Layout, Load, Node, Reply, Seed, Workload, wait};
 
 use super::{PATIENCE, PROGRESS, rounds};
 use crate::PROGRAM;
@@ -19,6 +22,9 @@ const LOAD: Load = Load {
 };
 /// Longer than a request is remembered.
 const AGE_S: i64 = 16 * 60;
+const HOURS_S: i64 = 5 * 3600;
+/// No write comes this close to a time that a test reads at.
+const MARGIN_MS: u64 = 200;
 /// How well a node's clock is known from outside.
 const INEXACT_S: i64 = 60;
 
@@ -88,12 +94,8 @@ async fn clocks_that_jump_break_no_promise() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_are_known_again_whatever_the_clocks_say() {
     let clocks = Clocks::new(PROGRAM);
-    let mut cell = Cell::of(&clocks.program(), Layout::default()).await;
+    let mut cell = cell_with_table(&clocks, 3).await;
     let leader = cell.leader().await;
-    let api = cell.voters[leader].api();
-    api.create("history").await;
-    let table = "CREATE TABLE retried (n INTEGER PRIMARY KEY, word TEXT)";
-    api.query("history", table).ok().await;
     write(&cell, leader, 1, "first").await;
 
     // Its own clock jumps, with other writes before and after.
@@ -128,6 +130,129 @@ async fn retries_are_known_again_whatever_the_clocks_say() {
     assert_eq!(reply.rows()[0]["n"], 9);
     cell.verified(PATIENCE).await;
     cell.stop().await;
+}
+
+/// The leader's clock is five hours wrong for a while, first ahead and then behind.
+#[tokio::test(flavor = "multi_thread")]
+async fn times_name_the_right_states_after_the_leaders_clock_has_jumped() {
+    let clocks = Clocks::new(PROGRAM);
+    for voters in [1, 3] {
+        let mut cell = cell_with_table(&clocks, voters).await;
+        let leader = cell.leader().await;
+        let (node, mut times) = (&cell.voters[leader], Vec::new());
+        for (rows, ahead_s) in (1..).zip([0, HOURS_S, 0, -HOURS_S, 0]) {
+            set(node, ahead_s).await;
+            let offset = node.api().metric("tidemark_clock_offset_seconds").await;
+            let offset = offset.expect("metrics").expect("the offset");
+            assert!((offset - ahead_s as f64).abs() < 1.0, "{offset}");
+            write(&cell, leader, rows, "timed").await;
+            times.push(time_between_writes().await);
+        }
+        for (rows, time) in (1..).zip(&times) {
+            assert_eq!(read_at(node, time).await.rows().len(), rows);
+        }
+        let restore = Api::path(&format!(
+            "history/time_travel/restore?timestamp={}",
+            times[3]
+        ));
+        let restored = node.api().send(Method::POST, &restore, &[], "").await;
+        assert_eq!(restored.expect("an answer").status, 200);
+        assert_eq!(read_at(node, "now").await.rows().len(), 4);
+        cell.stop().await;
+    }
+}
+
+/// A single voter cannot know that it starts with a clock that is ahead. Without its file `clock`, it leaves the history that earlier
+/// releases left after any jump.
+#[tokio::test(flavor = "multi_thread")]
+async fn times_that_a_wrong_clock_has_confused_are_refused() {
+    let clocks = Clocks::new(PROGRAM);
+    for remembers in [true, false] {
+        let mut cell = cell_with_table(&clocks, 1).await;
+        let early = time_between_writes().await;
+        write(&cell, 0, 1, "before").await;
+        for (rows, ahead_s) in [(2, HOURS_S), (3, 0)] {
+            let node = &mut cell.voters[0];
+            node.stop().await;
+            if !remembers {
+                std::fs::remove_file(node.data().join("clock")).expect("remove the file");
+            }
+            Clocks::set(node, ahead_s);
+            node.start();
+            node.ready().await;
+            write(&cell, 0, rows, "later").await;
+        }
+        let (late, node) = (time_between_writes().await, &mut cell.voters[0]);
+        assert_eq!(read_at(node, &early).await.rows().len(), 0);
+        assert_eq!(read_at(node, "now").await.rows().len(), 3);
+        let refused = read_at(node, &late).await;
+        assert!(
+            refused.error().1.contains("cannot be told"),
+            "{}",
+            refused.text
+        );
+        node.stop().await;
+
+        let mut recover = tokio::process::Command::new(PROGRAM);
+        recover
+            .arg("recover")
+            .arg(node.data())
+            .arg("--data")
+            .arg(node.data().with_file_name("files"));
+        let ran = recover
+            .args(["--database", "history", "--at", &late])
+            .output()
+            .await;
+        let ran = ran.expect("run the program");
+        let said = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
+        assert!(
+            !ran.status.success() && said.contains("cannot be told"),
+            "{said}"
+        );
+
+        if remembers {
+            // Hours later, only the record of the step shows that the clock was wrong.
+            Clocks::set(node, 2 * HOURS_S);
+            node.start();
+            node.ready().await;
+            assert_eq!(read_at(node, &late).await.error(), refused.error());
+            node.stop().await;
+        }
+    }
+}
+
+async fn cell_with_table(clocks: &Clocks, voters: usize) -> Cell {
+    let layout = Layout {
+        voters,
+        replicas: 0,
+        relays: false,
+    };
+    let cell = Cell::of(&clocks.program(), layout).await;
+    let api = cell.voters[cell.leader().await].api();
+    api.create("history").await;
+    let table = "CREATE TABLE retried (n INTEGER PRIMARY KEY, word TEXT)";
+    api.query("history", table).ok().await;
+    cell
+}
+
+/// Returns a time that is clearly after the last write, and clearly before the next one.
+async fn time_between_writes() -> String {
+    let time_ms = SystemClock.unix_ms() + MARGIN_MS;
+    let has_passed = async || (SystemClock.unix_ms() > time_ms + MARGIN_MS).then_some(());
+    wait::soon("the time has passed", has_passed).await;
+    time_ms.to_string()
+}
+
+async fn read_at(node: &Node, moment: &str) -> Reply {
+    wait::soon("the time is not in doubt", async || {
+        let read = node.api().query("history", "SELECT n FROM retried");
+        let reply = read
+            .header("tidemark-read", &format!("at={moment}"))
+            .send()
+            .await;
+        reply.ok().filter(|it| it.status != 503)
+    })
+    .await
 }
 
 fn insert(cell: &Cell, at: usize, n: u32, word: &str) -> tidemark_tests::Query {
