@@ -310,6 +310,8 @@ impl Primary {
             tracing::warn!(%error, "no last checkpoint; the log makes up for it at the next start");
         }
         self.consensus.stop().await;
+        // If the disk hangs, the next start goes by a time of up to a minute ago.
+        let _ = tokio::time::timeout(STOP_DEADLINE, self.membership.store_last_time()).await;
         self.tasks.abort();
         if !self.databases.close(STOP_DEADLINE).await {
             tracing::warn!("some databases were still in use at the end");

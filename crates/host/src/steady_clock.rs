@@ -262,9 +262,21 @@ impl SteadyClock {
     /// Returns the state, if it is time to replace the `stored` one.
     pub fn state_to_store(&self, stored: &ClockState) -> Option<ClockState> {
         let state = self.state.lock();
-        let events = |it: &ClockState| (it.set_ms, it.doubted_ms, it.has_led, it.steps.clone());
+        let events = |it: &ClockState| {
+            (
+                it.set_ms,
+                it.doubted_ms,
+                it.has_led || it.is_confirmed,
+                it.steps.clone(),
+            )
+        };
         let is_old = state.now_ms.abs_diff(stored.now_ms) >= STORE_EVERY_MS;
-        (is_old || events(&state) != events(stored)).then(|| state.clone())
+        (is_old || events(&state) != events(stored)).then(|| ClockState {
+            now_ms: self.unix_ms(),
+            // A confirmed time is the cell's, so some leader has used it, even if this node has just handed over.
+            has_led: state.has_led || state.is_confirmed,
+            ..state.clone()
+        })
     }
 }
 
@@ -422,7 +434,17 @@ impl ClockState {
     fn step_at_start(&self, to_ms: u64) -> Option<ClockStep> {
         let stopped_ms = self.now_ms + STORE_EVERY_MS;
         if to_ms + TOLERANCE_MS < self.now_ms {
-            return self.step(stopped_ms, to_ms);
+            let since_ms = self.step(self.now_ms, to_ms)?.since_ms;
+            // The stop hides a part of the error. A jump that caused the error has all of it.
+            let cause = self.jumps.iter().rfind(|it| it.0 == since_ms);
+            let error_ms = cause.map_or(stopped_ms - to_ms, |it| {
+                it.1.unsigned_abs().max(self.now_ms - to_ms)
+            });
+            return Some(ClockStep {
+                since_ms,
+                from_ms: stopped_ms,
+                to_ms: stopped_ms.saturating_sub(error_ms),
+            });
         }
         let may_have_lagged =
             self.doubted_ms.is_some() || (self.now_ms..to_ms).contains(&self.highest_ms);

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_host::ClockSample;
+use tidemark_host::{ClockSample, ClockState};
 use tidemark_protocol::catalogue::CLOCK_STEP;
 use tidemark_protocol::cell::CellIntroduction;
 use tidemark_protocol::env::Clock as _;
@@ -81,6 +81,12 @@ impl Membership {
             self.record_clock_steps().await;
             sleep(CHECK_EVERY).await;
         }
+    }
+
+    /// Stores the time at which this voter stops.
+    pub(crate) async fn store_last_time(&self) {
+        *self.stored_clock.lock().await = ClockState::default();
+        self.store_clock().await;
     }
 
     /// Stores the clock's state, if the stored one is out of date.
