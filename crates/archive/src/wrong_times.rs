@@ -46,6 +46,12 @@ impl<F> RecordedTimes<F> {
             }
         }
         let (ends, future_ms) = (&self.block_ends_ms, now_ms.saturating_add(TOLERANCE_MS));
+        if let Some(first_ms) = self.first_after(future_ms)?
+            && self.jump_before(first_ms)? <= time_ms
+        {
+            // Either those times are wrong, or the present one is. So a time in the future is doubtful too.
+            return Ok(true);
+        }
         let still = ends
             .chunk_by(u64::eq)
             .filter(|same| same.len() >= STILL_BLOCKS);
@@ -54,11 +60,7 @@ impl<F> RecordedTimes<F> {
                 .iter()
                 .any(|it| it.to_ms < it.from_ms && (it.since_ms..=it.from_ms).contains(ms))
         };
-        for still_ms in still
-            .map(|same| same[0])
-            .filter(|ms| !is_on_record(ms))
-            .chain(self.first_after(future_ms)?)
-        {
+        for still_ms in still.map(|same| same[0]).filter(|ms| !is_on_record(ms)) {
             let is_doubtful = match time_ms < still_ms {
                 true => self.jump_before(still_ms)? <= time_ms,
                 // If the clock was wrong after it was set back, these transactions may be as late as the next one.
@@ -172,6 +174,17 @@ mod tests {
         assert_eq!(doubtful(&[&[1, 2, 303, 304]], &[], 10), Some((2, 9)));
         let blocks: [&[u64]; 5] = [&[1, 2, 303], &[304, 305], &[305], &[305], &[310, 320]];
         assert_eq!(doubtful(&blocks, &[], 500), Some((2, 309)));
+    }
+
+    #[test]
+    fn a_future_time_is_doubtful_only_if_the_clock_is_behind_the_history() {
+        let times = RecordedTimes {
+            first_ms: 0,
+            block_ends_ms: vec![50_000],
+            read_block: |_: usize| Ok::<_, ()>(vec![40_000, 50_000]),
+        };
+        assert_eq!(times.are_doubtful_at(70_000, &[], 10_000), Ok(true));
+        assert_eq!(times.are_doubtful_at(70_000, &[], 60_000), Ok(false));
     }
 
     #[test]

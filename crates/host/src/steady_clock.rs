@@ -31,7 +31,7 @@ use crate::timestamp;
 const EXACT_MS: u64 = 100;
 const STEP_AFTER_MS: u64 = 2 * 60_000;
 const EXPIRY_DELAY_MS: u64 = 12 * 3_600_000;
-/// A clock that is set forward this soon after a start or a step has probably been wrong since then.
+/// A clock that is set forward this soon after a start or a step has probably been wrong since then, unless the error is small.
 const RECENT_MS: u64 = 10 * 60_000;
 /// A stored state is at most this old, unless the disk fails.
 const STORE_EVERY_MS: u64 = 60_000;
@@ -418,7 +418,9 @@ impl ClockState {
                     .saturating_add_signed(step_ms)
                     .max(skip.map_or(0, |it| it.0))
             }
-            None if doubted_ms <= self.set_ms + RECENT_MS => self.set_ms,
+            None if doubted_ms <= self.set_ms + RECENT_MS.min(step_ms.unsigned_abs()) => {
+                self.set_ms
+            }
             None => doubted_ms,
         };
         // A database's times never go back. So what was written since a step back may have any time from before that step.
@@ -454,6 +456,12 @@ impl ClockState {
 
     fn note_own(&mut self, step: Option<ClockStep>) {
         let Some(step) = step else { return };
+        let (since, until) = (timestamp(step.since_ms), timestamp(step.from_ms));
+        tracing::warn!(
+            since,
+            until,
+            "transactions with these times may have got them from a wrong clock"
+        );
         if step.to_ms < step.from_ms {
             self.highest_ms = step.from_ms;
         }

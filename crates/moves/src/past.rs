@@ -45,7 +45,8 @@ pub const NEWEST_MS: u64 = u64::MAX;
 pub fn doubtful_time(database: DatabaseId, time_ms: u64) -> Failure {
     Failure::bad_request(format!(
         "the state of database {database} at {} cannot be told, because the leader's clock was wrong when transactions near that \
-         time were recorded: name the state by its bookmark, which `tidemark db history` lists",
+         time were recorded: name the state by its bookmark, which `tidemark db history` lists. A new branch has right \
+         times again",
         timestamp(time_ms)
     ))
 }
@@ -62,7 +63,7 @@ pub trait CellHistory: Send + Sync + 'static {
     /// Returns its archive. Fails if it keeps no history.
     fn archive(&self) -> Result<&std::sync::Arc<Archive>, Failure>;
 
-    /// Returns the time of a moment that is a time or an age. The present and the future are [`NEWEST_MS`].
+    /// Returns the time of a moment that is a time or an age. The moment `now` is [`NEWEST_MS`].
     fn time_of(&self, moment: Moment) -> Result<u64, Failure>;
 
     /// Returns the other members of its cell.

@@ -120,6 +120,12 @@ impl Remains<'_> {
         };
         let catalogues = self.sources.iter().filter_map(|it| it.catalogue.as_ref());
         let steps = Vec::from_iter(catalogues.flat_map(Catalogue::clock_steps).copied());
+        // A cell that was set back, and has not caught up, may have been the one with the wrong time.
+        let last_ms = self.sources.iter().filter_map(|it| it.ends_ms()).max();
+        let is_set_back = |ms: &u64| steps.iter().any(|it| it.to_ms.max(*ms) < it.from_ms);
+        let now_ms = last_ms
+            .filter(is_set_back)
+            .unwrap_or_else(|| SystemClock.unix_ms());
         let is_doubtful = found.evidence.histories.iter().any(|(_, history)| {
             let times = RecordedTimes {
                 first_ms: history.starts.first().map_or(0, |it| it.clock_ms),
@@ -133,7 +139,7 @@ impl Remains<'_> {
                     Ok::<_, Infallible>(times.unwrap_or_else(|_| vec![block.header.clock_ms]))
                 },
             };
-            times.are_doubtful_at(time_ms, &steps, SystemClock.unix_ms()) == Ok(true)
+            times.are_doubtful_at(time_ms, &steps, now_ms) == Ok(true)
         });
         let text = "its state at that time cannot be told, because the leader's clock was wrong then, or this machine's is now: \
                     give --at a bookmark, or leave it out for the newest state";

@@ -72,11 +72,11 @@ impl CellHistory for PastStates {
 
     fn time_of(&self, moment: Moment) -> Result<u64, Failure> {
         let now_ms = self.archive()?.now_ms();
-        if moment != Moment::Ago(Duration::ZERO) {
-            self.check_clock()?;
+        if moment == Moment::Ago(Duration::ZERO) {
+            return Ok(NEWEST_MS);
         }
-        let time_ms = moment.time_ms(now_ms).expect("a time or an age");
-        Ok(if time_ms < now_ms { time_ms } else { NEWEST_MS })
+        self.check_clock()?;
+        Ok(moment.time_ms(now_ms).expect("a time or an age"))
     }
 
     fn members(&self) -> Vec<Peer> {
