@@ -206,14 +206,17 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             if let Some(pattern) = args.pattern(many.needs_pattern() || rollout.canary.is_some())? {
                 let many = Many::begin(pattern, &args, &many, Some(&checks)).await?;
                 return match is_trial {
-                    true => many.try_on_branches().await,
+                    true => many.try_on_branches(&checks).await,
                     false => many.apply(&rollout, &checks).await,
                 };
             }
             let apply = async |plan: &Plan, ledger: &Ledger| {
                 let migrations = apply::pending(plan, ledger, &checks).await?;
                 match is_trial {
-                    true => trial::run(&args, &migrations, plan.recorded(), ledger).await,
+                    true => {
+                        changed_files::check(plan, &checks, !migrations.is_empty())?;
+                        trial::run(&args, &migrations, plan.recorded(), ledger).await
+                    }
                     false => apply::run(&args, &checks, migrations, plan, ledger).await,
                 }
             };
@@ -261,6 +264,7 @@ impl ProjectArgs {
         let (folder, _) = self.find(database)?;
         folder.require()?;
         LocalSchema::of(&folder)
+            .map_err(|error| anyhow::anyhow!("{error:#}. {}", statements::SKIPPED_CHECKS))
     }
 
     fn find(&self, database: Option<&str>) -> anyhow::Result<(Folder, Binding)> {

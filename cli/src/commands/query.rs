@@ -183,8 +183,16 @@ fn join(mut outcomes: Outcomes<RawResult>) -> anyhow::Result<Rows> {
     let (answered, all) = (outcomes.done().count(), outcomes.len());
     if answered < all {
         note!("{}", outcomes.describe_others().trim_end());
+        let has_failed = outcomes
+            .iter()
+            .any(|(_, it)| matches!(it, Outcome::Failed(_)));
+        let advice = if has_failed {
+            "Mend the cause"
+        } else {
+            "Try again"
+        };
         bail!(
-            "no rows are printed, because only {answered} of {} gave theirs. Try again, or leave some out with --except",
+            "no rows are printed, because only {answered} of {} gave theirs. {advice}, or leave some out with --except",
             counted(all as u64, "database")
         );
     }

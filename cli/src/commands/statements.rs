@@ -10,13 +10,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
 use tidemark_apps::{Definition, VIEW, parse_statements, view_sql};
-use tidemark_protocol::sql::{tokens, unquoted};
 
 use self::compile::compile;
 pub(super) use self::guards::FlawedGuard;
 use super::migrations::{LocalSchema, ProjectArgs, read_text};
 use crate::output::counted;
 use crate::terminal::{self, note};
+
+/// What follows if the migrations do not run on an empty database.
+pub(super) const SKIPPED_CHECKS: &str = "Without the schema, `migrations apply` does not check that the named statements compile, and \
+    checks each `require` without looking into views. For all checks, make the migrations work on an empty database too";
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
@@ -131,12 +134,9 @@ pub(super) fn check_migrations(
     newest: &str,
 ) -> anyhow::Result<Vec<FlawedGuard>> {
     // The database may have begun with tables that no migration makes.
-    let Ok(mut schema) = schema
-        .inspect_err(|error| note!("warning: the named statements are not checked: {error:#}"))
+    let Ok(mut schema) = schema.inspect_err(|error| note!("warning: {error:#}. {SKIPPED_CHECKS}"))
     else {
-        // Each definition is a string in that SQL.
-        let parsed = tokens(newest).filter_map(|it| parse_statements(&unquoted(it.text)).ok());
-        return FlawedGuard::find(&Vec::from_iter(parsed.flatten()), None);
+        return FlawedGuard::in_migration(newest);
     };
     let mut check = || {
         let definitions = stored(&mut schema)?;

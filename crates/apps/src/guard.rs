@@ -72,10 +72,7 @@ impl Step {
             return Some(GuardFlaw::AlwaysReturnsRow);
         }
         let columns = Select::of(body)?.columns;
-        let is_arrow = columns.windows(2).any(|it| it[0].is("-") && it[1].is(">"));
-        let is_condition =
-            position(columns, &["EXISTS", "IN", "IS", "LIKE", "<", "=", ">"]).is_some();
-        (is_condition && !is_arrow && position(columns, &[",", "AS"]).is_none())
+        (position(columns, &[","]).is_none() && is_condition(columns))
             .then_some(GuardFlaw::SelectsCondition)
     }
 }
@@ -223,6 +220,29 @@ impl<'a> Scope<'a> {
             && position(insert, &["IGNORE"]).is_none()
             && position(upsert, &["NOTHING", "WHERE"]).is_none()
             && rows.is_some_and(|at| self.has_row(&insert[at..]))
+    }
+}
+
+/// Whether an expression is a condition, also in parentheses or in a function that passes its value on.
+fn is_condition(items: &[Item<'_>]) -> bool {
+    const OPERATORS: [&str; 10] = [
+        "BETWEEN", "EXISTS", "GLOB", "IN", "IS", "LIKE", "NOT", "<", "=", ">",
+    ];
+    const WRAPPERS: [&str; 6] = ["ALL", "CAST", "DISTINCT", "coalesce", "ifnull", "nullif"];
+    // With one of JSON's arrows, `>` need not be a comparison.
+    let has_arrow = items.windows(2).any(|it| it[0].is("-") && it[1].is(">"));
+    if items
+        .iter()
+        .any(|it| it.is_any(&OPERATORS) && !(has_arrow && it.is(">")))
+    {
+        return true;
+    }
+    match items {
+        [group @ Item::Group(inner), ..] => !group.is_query() && is_condition(inner),
+        [name, Item::Group(_), ..] => {
+            name.is_any(&["if", "iif"]) || (name.is_any(&WRAPPERS) && is_condition(&items[1..]))
+        }
+        _ => false,
     }
 }
 

@@ -15,7 +15,8 @@ use super::file_name::{FileName, Kind};
 use super::layout::{CHECKSUM_SIGN, Member};
 use super::ledger::{Ledger, NOT_KEPT, NOT_KEPT_REASON};
 use super::plan::Plan;
-use super::{Checks, DatabaseArgs, changed_files, checksums, script, sections};
+use super::{Checks, DatabaseArgs, changed_files, checksums, local, script, sections};
+use crate::commands::statements::FlawedGuard;
 use crate::commands::transfer::{Refused, Target};
 use crate::progress;
 use crate::terminal::{self, note};
@@ -197,8 +198,11 @@ pub(super) async fn pending(
         }
         // A repeatable migration is meant to change.
         if migration.file.kind != Kind::Flyway('R') {
-            checksum +=
-                &checksums::store_statement(&ledger.table, &migration.name, &checksums::of(&text));
+            checksum += &checksums::store_statement(
+                &ledger.table,
+                &migration.name,
+                &checksums::with_line_ends(&text),
+            );
         }
         let sql = Sql {
             head: format!("{create}{check}"),
@@ -231,12 +235,43 @@ pub(super) async fn pending(
         }
         guard.warn();
     }
+    if !migrations.is_empty() {
+        warn_of_earlier_guards(plan)?;
+    }
     if has_checks && ledger.cannot_check_drops().await {
         note!(
             "warning: nodes before 0.3.0 do not check whether dropping a table costs or doubles rows of another"
         );
     }
     Ok(migrations)
+}
+
+/// Names each guard that cannot fail, and that the database has on its way to the newest statements. A failed migration leaves it there.
+fn warn_of_earlier_guards(plan: &Plan) -> anyhow::Result<()> {
+    let all = plan.layout.migrations.iter();
+    let releases = Vec::from_iter(
+        all.filter_map(|it| Some((it, local::statements_in(&plan.folder, &it.file.path)?))),
+    );
+    for ((migration, sql), (next, _)) in releases.iter().zip(releases.iter().skip(1)) {
+        if !plan.is_pending(next) {
+            continue;
+        }
+        let (path, next) = (&migration.file.path, &next.file.path);
+        let advice = match plan.is_pending(migration) {
+            true => format!("If no database has applied {path} yet, replace that file"),
+            false => "It is installed now".to_owned(),
+        };
+        for guard in FlawedGuard::in_migration(sql)?
+            .iter()
+            .filter(|it| it.is_error())
+        {
+            note!(
+                "warning: {path} has a guard that admits everybody. It stays installed if the migrations stop before {next} is \
+                 applied. {advice}. {guard}"
+            );
+        }
+    }
+    Ok(())
 }
 
 impl Migration {

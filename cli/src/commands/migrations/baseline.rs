@@ -5,11 +5,11 @@ use std::io::Write as _;
 use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
 
-use super::DatabaseArgs;
 use super::layout::Member;
 use super::ledger::{Ledger, NOT_KEPT, NOT_KEPT_REASON};
 use super::other_tools::State;
 use super::plan::Plan;
+use super::{DatabaseArgs, changed_files};
 use crate::terminal::note;
 use crate::{progress, terminal};
 
@@ -55,6 +55,13 @@ pub(super) async fn run(
     }
     if let Some(listed) = listed.filter(|_| !choice.run_doubtful) {
         refuse_to_end_doubts(plan, &listed.states, &migrations)?;
+    }
+    for (path, old) in changed_files::find_renamed(plan)? {
+        if migrations.iter().any(|it| it.file.path == path) {
+            note!(
+                "warning: the SQL of {path} differs from that of {old}, which this database has applied"
+            );
+        }
     }
     if !migrations.is_empty() {
         let create = plan.entries.is_none().then(|| ledger.create_statement());

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 
+use super::file_name::{FileName, Kind};
 use super::ledger::Ledger;
 use super::plan::Plan;
 use super::undo::recorded_name;
@@ -14,6 +15,8 @@ pub(super) struct ChangedFile {
     pub(super) recorded_as: String,
     /// The checksum that it has now.
     checksum: String,
+    /// Only the line ends inside its strings differ.
+    pub(super) only_line_ends: bool,
 }
 
 /// Compares the applied files with their checksums, as far as they have any.
@@ -32,16 +35,50 @@ pub(super) fn find(plan: &Plan) -> anyhow::Result<Vec<ChangedFile>> {
         else {
             continue;
         };
-        let checksum = checksums::of(&plan.folder.read(&migration.file.path)?);
+        let text = plan.folder.read(&migration.file.path)?;
+        let checksum = checksums::with_line_ends(&text);
         if checksum != *stored {
             changed.push(ChangedFile {
                 path: migration.file.path.clone(),
                 recorded_as: migration.name.clone(),
                 checksum,
+                only_line_ends: stored.starts_with(&checksums::of(&text)),
             });
         }
     }
     Ok(changed)
+}
+
+/// Finds the pending files that seem to be applied under another name, with other SQL. Returns each path with the recorded name.
+pub(super) fn find_renamed(plan: &Plan) -> anyhow::Result<Vec<(&str, &str)>> {
+    let mut renamed = Vec::new();
+    for name in plan.missing() {
+        let stored = plan.checksums.as_ref().and_then(|it| it.get(name));
+        let old = FileName::of(name).filter(|it| it.kind != Kind::Down);
+        let (Some(stored), Some(old)) = (stored, old) else {
+            continue;
+        };
+        let (mut alike, mut is_unchanged) = (Vec::new(), false);
+        for migration in plan.pending() {
+            if !migration.is_out_of_reach && old.may_have_become(&migration.file) {
+                let path = migration.file.path.as_str();
+                is_unchanged |= stored.starts_with(&checksums::of(&plan.folder.read(path)?));
+                alike.push((path, name));
+            }
+        }
+        if !is_unchanged {
+            renamed.extend(alike);
+        }
+    }
+    Ok(renamed)
+}
+
+/// Says what to do about a file that [`find_renamed`] has found.
+pub(super) fn describe_renamed(path: &str, old: &str) -> String {
+    format!(
+        "{path} seems to be {old}, which is applied already, but its SQL differs. If you renamed and edited that file, give it its \
+         old name and text again, or take its work back with `tidemark migrations undo {old}`"
+    )
 }
 
 /// Returns the changed files that `--accept-changed` names, and then the others.
@@ -74,6 +111,7 @@ pub(super) async fn accept(plan: &Plan, checks: &Checks, ledger: &Ledger) -> any
         path,
         recorded_as,
         checksum,
+        ..
     } in split(plan, checks)?.0
     {
         let sql = checksums::store_statement(&ledger.table, recorded_as, checksum);

@@ -23,8 +23,22 @@ pub(super) type Checksums = Option<BTreeMap<String, String>>;
 /// Returns the checksum of the SQL that a file runs. Comments, spaces, the kind of line ends and the last semicolon do not count.
 pub(super) fn of(text: &str) -> String {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let sql = sections::up(&text).map_or(text, |up| up.sql);
-    let (mut hash, mut tokens) = (Context::new(&SHA256), tokens(&sql).peekable());
+    hash_tokens(&sections::up(&text).map_or(text, |up| up.sql))
+}
+
+/// Returns what the table stores for a file. It begins with [`of`]. If a string has a carriage return, a second checksum follows, in
+/// which the line ends of strings count.
+pub(super) fn with_line_ends(text: &str) -> String {
+    match sections::up(text) {
+        Ok(up) if tokens(&up.sql).any(|it| it.text.contains('\r')) => {
+            format!("{} {}", of(text), hash_tokens(&up.sql))
+        }
+        Ok(_) | Err(_) => of(text),
+    }
+}
+
+fn hash_tokens(sql: &str) -> String {
+    let (mut hash, mut tokens) = (Context::new(&SHA256), tokens(sql).peekable());
     while let Some(token) = tokens.next() {
         if !token.is(";") || tokens.peek().is_some_and(|next| !next.is(";")) {
             hash.update(token.text.as_bytes());

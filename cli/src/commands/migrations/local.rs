@@ -23,11 +23,16 @@ pub(crate) struct LocalSchema {
 /// Returns the SQL of the last migration that mentions the view of named statements.
 pub(super) fn newest_statements(folder: &Folder) -> Option<String> {
     let migrations = Layout::of(folder, &[]).ok()?.migrations;
-    let texts = migrations
+    migrations
         .iter()
-        .filter_map(|it| folder.read(&it.file.path).ok());
-    let mut ups = texts.filter_map(|text| Some(sections::up(&text).ok()?.sql));
-    ups.rfind(|sql| sql.to_ascii_lowercase().contains(VIEW))
+        .rev()
+        .find_map(|it| statements_in(folder, &it.file.path))
+}
+
+/// Returns the SQL of a migration if it mentions the view of named statements.
+pub(super) fn statements_in(folder: &Folder, path: &str) -> Option<String> {
+    let sql = sections::up(&folder.read(path).ok()?).ok()?.sql;
+    sql.to_ascii_lowercase().contains(VIEW).then_some(sql)
 }
 
 impl LocalSchema {
@@ -47,8 +52,11 @@ impl LocalSchema {
                         .map_err(|reason| anyhow!(reason)),
                 }
             };
-            apply()
-                .with_context(|| format!("apply {path} to an empty database on this machine"))?;
+            apply().with_context(|| {
+                format!(
+                    "the schema is unknown, because {path} fails on an empty, temporary database"
+                )
+            })?;
         }
         Ok(Self {
             file,

@@ -23,6 +23,8 @@ pub(super) struct Plan {
     pub(super) entries: Option<Vec<Entry>>,
     pub(super) checksums: Checksums,
     pub(super) changed: Vec<ChangedFile>,
+    /// The applied files that differ only in the line ends inside strings. They stop nothing.
+    pub(super) other_line_ends: Vec<ChangedFile>,
     /// What another folder that uses the same table has to do with the records.
     shared: Shared,
     other_tools: Vec<Table>,
@@ -51,7 +53,9 @@ impl Plan {
         if plan.entries.is_some() {
             plan.checksums = checksums::read(ledger).await?;
         }
-        plan.changed = changed_files::find(&plan)?;
+        let differing = changed_files::find(&plan)?.into_iter();
+        (plan.other_line_ends, plan.changed) =
+            differing.partition::<Vec<_>, _>(|it| it.only_line_ends);
         // The checksum of such a name may be that of the other folder's file, which has a refusal of its own.
         plan.changed
             .retain(|it| !plan.shared.clashes.contains_key(&it.recorded_as));
@@ -123,6 +127,7 @@ impl Plan {
             missing_files: None,
             checksums: None,
             changed: Vec::new(),
+            other_line_ends: Vec::new(),
         })
     }
 
@@ -236,7 +241,7 @@ impl Plan {
     ) -> anyhow::Result<()> {
         let missing = self.missing().filter_map(FileName::of);
         let missing = Vec::from_iter(missing.filter(|old| old.kind != Kind::Down));
-        let mut suspects = Vec::new();
+        let (mut suspects, edited) = (Vec::new(), changed_files::find_renamed(self)?);
         // A baseline is known by its version, and all may have one description.
         let pending = self.pending().enumerate();
         for (index, Member { file, name, .. }) in pending.filter(|(_, it)| !it.is_out_of_reach) {
@@ -245,6 +250,10 @@ impl Plan {
             };
             let alike = self.pending().filter(|it| old.may_have_become(&it.file));
             let old = &old.path;
+            if edited.contains(&(file.path.as_str(), old.as_str())) {
+                suspects.push(changed_files::describe_renamed(name, old) + ". ");
+                continue;
+            }
             // `baseline` would also record the pending migrations before this one. Of two suspects, one is new.
             let remedy = match (index, alike.count()) {
                 (0, 1) => format!("record it with `{}`", baseline(&file.path)),

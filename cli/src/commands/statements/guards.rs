@@ -1,8 +1,9 @@
 //! Keeps a `require` that cannot fail from being released. One that a database already has only gets a warning.
 
 use anyhow::{Context as _, ensure};
-use tidemark_apps::{Definition, GuardFlaw, VIEW};
+use tidemark_apps::{Definition, GuardFlaw, VIEW, parse_statements};
 use tidemark_client::{Client, FailureKind};
+use tidemark_protocol::sql::{tokens, unquoted};
 
 use crate::commands::migrations::LocalSchema;
 use crate::terminal::note;
@@ -47,8 +48,14 @@ impl FlawedGuard {
         Ok(found)
     }
 
+    /// Checks the guards in the SQL of a migration, where each definition is a string.
+    pub(crate) fn in_migration(sql: &str) -> anyhow::Result<Vec<Self>> {
+        let parsed = tokens(sql).filter_map(|it| parse_statements(&unquoted(it.text)).ok());
+        Self::find(&Vec::from_iter(parsed.flatten()), None)
+    }
+
     /// The other flaws may be meant, so they only get a warning.
-    pub(super) fn is_error(&self) -> bool {
+    pub(crate) fn is_error(&self) -> bool {
         self.flaw == GuardFlaw::AlwaysReturnsRow
     }
 
@@ -67,8 +74,9 @@ impl FlawedGuard {
         };
         ensure!(
             stored.is_some_and(|it| it.lines().eq(self.source.lines())),
-            "nothing was applied, because the migrations would release a guard that admits everybody. {self}. Add a migration \
-             that mends it, or give --skip-statements-check"
+            "nothing was applied, because the migrations would release a guard that admits everybody. {self}. Replace the \
+             pending migration that has it with a mended one. If another database has applied that file, add a migration that \
+             mends it instead. To release it as it is, give --skip-statements-check"
         );
         Ok(())
     }

@@ -64,6 +64,8 @@ fn guard_that_can_fail_is_accepted() {
         "SELECT count(*) OVER (), sum(n) FILTER (WHERE n) OVER w FROM m WINDOW w AS ()",
         "SELECT (SELECT count(*) FROM m) FROM m",
         "SELECT u ->> 'a' FROM m",
+        "SELECT (SELECT n FROM m WHERE u = $sub) AS n FROM m",
+        "SELECT count(*) FILTER (WHERE n = 1) AS c FROM m HAVING c > 0",
         "SELECT 1 FROM counted WHERE n > 0",
         "SELECT 1 FROM counted, m",
         "SELECT 1 FROM counted JOIN (SELECT 1) ON n > 0",
@@ -90,7 +92,12 @@ fn guard_that_can_fail_is_accepted() {
 fn guard_that_checks_less_than_it_seems_to_is_found() {
     check(
         Some(GuardFlaw::SelectsCondition),
-        &["SELECT n = 1 FROM m WHERE u = $sub"],
+        &[
+            "SELECT n = 1 FROM m WHERE u = $sub",
+            "SELECT (n = 1) AS ok FROM m WHERE u = $sub",
+            "SELECT iif(n = 1, 1, NULL) FROM m WHERE u = $sub",
+            "SELECT coalesce((u ->> 'a' = 1), 0) ok FROM m",
+        ],
     );
     let inserts = [
         "INSERT INTO m SELECT $sub, count(*) FROM m RETURNING n",

@@ -9,6 +9,7 @@ use tidemark_client::MatchedDatabase;
 
 use super::list::{Group, groups};
 use super::{Many, Seen};
+use crate::commands::migrations::Checks;
 use crate::commands::migrations::trial::{self, Interrupted};
 use crate::output::counted;
 use crate::terminal;
@@ -17,7 +18,8 @@ use crate::terminal;
 const TRIED: usize = 5;
 
 impl Many<'_> {
-    pub(in super::super) async fn try_on_branches(&self) -> anyhow::Result<()> {
+    pub(in super::super) async fn try_on_branches(&self, checks: &Checks) -> anyhow::Result<()> {
+        self.refuse_changed_files(checks, usize::MAX).await?;
         let outcomes = self.survey().await;
         let mut groups = groups(&outcomes);
         groups.retain(|it| !it.state.pending.is_empty());
@@ -78,7 +80,7 @@ impl Many<'_> {
             let all = counted(outcomes.len() as u64, "database");
             writeln!(
                 out,
-                "{all}: {behind} behind, {} of them tried; none is changed",
+                "{all}: {behind} behind, {} of them tried; nothing was applied",
                 chosen.len()
             )?;
         }

@@ -35,6 +35,10 @@ async fn changed_file_stops_later_ones_until_it_is_accepted() {
     assert_says(&project.ok("migrations apply").await, "1_a.sql has changed");
     project.write_logging("migrations", "2_b");
     assert_says(
+        &project.fails("migrations apply --try").await,
+        "--accept-changed 1_a.sql",
+    );
+    assert_says(
         &project.fails("migrations apply").await,
         "--accept-changed 1_a.sql",
     );
@@ -106,6 +110,7 @@ async fn file_that_is_mended_after_its_canary_reaches_no_other_database() {
     project.write("migrations/2_b.sql", "INSERT INTO ran VALUES (100);");
     for line in [
         "migrations apply s* --concurrency 1",
+        "migrations apply s* --try",
         "migrations apply s* --canary staff",
     ] {
         assert_says(
@@ -131,4 +136,31 @@ async fn file_that_is_mended_after_its_canary_reaches_no_other_database() {
         .await;
     project.ok("migrations list s*").await;
     assert_eq!(project.ran().await, "100");
+
+    // The file is renamed as well.
+    project.write("migrations/3_fee.sql", "INSERT INTO ran VALUES ('x\ny');");
+    project
+        .ok("migrations apply s* --canary staff --canary-only")
+        .await;
+    let remove = |name: &str| std::fs::remove_file(project.folder.join(name)).expect("remove");
+    remove("migrations/3_fee.sql");
+    project.write("migrations/3_fees.sql", "INSERT INTO ran VALUES (9);");
+    for line in ["migrations apply s*", "migrations apply staff"] {
+        let text = project.fails(line).await;
+        assert_says(&text, "its SQL differs");
+        assert!(!text.contains("baseline"), "{text}");
+        assert!(!text.contains("could not be checked"), "{text}");
+    }
+    assert_eq!(project.count("ran").await, 1);
+
+    // Other line ends in a string matter only while a database lacks the file.
+    remove("migrations/3_fees.sql");
+    project.write("migrations/3_fee.sql", "INSERT INTO ran VALUES ('x\r\ny');");
+    assert_says(
+        &project.ok("migrations apply s*").await,
+        "3_fee.sql had other line ends",
+    );
+    project.write_logging("migrations", "4_d");
+    let text = project.ok("migrations apply s*").await;
+    assert!(!text.contains("line ends"), "{text}");
 }

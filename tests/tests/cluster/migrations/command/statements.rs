@@ -129,3 +129,34 @@ async fn require_that_cannot_fail_is_refused_unless_it_is_released() {
     assert!(printed.contains("warning: promote: "), "{printed}");
     assert_eq!(project.count("later").await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn guard_that_a_failed_migration_leaves_installed_is_named() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::start(PROGRAM, &[]).await;
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    project.ok("db create shop").await;
+    project.add("CREATE TABLE admins (user NOT NULL)").await;
+    for column in ["count(*)", "1"] {
+        let guard = format!("SELECT {column} FROM admins WHERE user = $sub");
+        project.write(
+            "statements.sql",
+            &format!("-- name: a\n-- require: no\n{guard};"),
+        );
+        project
+            .ok("migrations new guard --statements statements.sql")
+            .await;
+        project.add("INSERT INTO admins VALUES (NULL)").await;
+    }
+    for (line, expected) in [
+        ("migrations apply", "replace that file"),
+        ("migrations apply", "It is installed now"),
+        ("statements check", "does not check that the named"),
+    ] {
+        let printed = project.fails(line).await;
+        assert!(printed.contains(expected), "{printed}");
+    }
+}
