@@ -33,6 +33,8 @@ impl ClockStep {
     /// Returns the recorded times of the transactions that may really lie on the other side of `time_ms`.
     pub fn doubtful_times(&self, time_ms: u64) -> Option<RangeInclusive<u64>> {
         let (first_ms, last_ms) = match self.from_ms.checked_sub(self.to_ms) {
+            // These times came twice.
+            Some(_) if (self.to_ms..=self.from_ms).contains(&time_ms) => (self.to_ms, self.from_ms),
             Some(back_ms) => (time_ms.saturating_add(1), time_ms.saturating_add(back_ms)),
             None if time_ms < self.to_ms => (0, time_ms),
             None => return None,

@@ -46,6 +46,10 @@ impl<F> RecordedTimes<F> {
             }
         }
         let (ends, future_ms) = (&self.block_ends_ms, now_ms.saturating_add(TOLERANCE_MS));
+        if time_ms > future_ms && steps.iter().any(|it| it.from_ms > future_ms) {
+            // The time was set back, perhaps wrongly. So what seems to be the future may be past.
+            return Ok(true);
+        }
         if let Some(first_ms) = self.first_after(future_ms)?
             && self.jump_before(first_ms)? <= time_ms
         {
@@ -177,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_future_time_is_doubtful_only_if_the_clock_is_behind_the_history() {
+    fn a_future_time_is_doubtful_only_if_the_clock_was_set_back() {
         let times = RecordedTimes {
             first_ms: 0,
             block_ends_ms: vec![50_000],
@@ -185,13 +189,19 @@ mod tests {
         };
         assert_eq!(times.are_doubtful_at(70_000, &[], 10_000), Ok(true));
         assert_eq!(times.are_doubtful_at(70_000, &[], 60_000), Ok(false));
+        let back = ClockStep {
+            since_ms: 80_000,
+            from_ms: 90_000,
+            to_ms: 30_000,
+        };
+        assert_eq!(times.are_doubtful_at(70_000, &[back], 60_000), Ok(true));
     }
 
     #[test]
     fn a_step_concerns_only_databases_that_were_written_before_it() {
         let (forward, back) = ([10, 12, 300], [300, 305, 105]);
         assert_eq!(doubtful(&[&[1, 11]], &[forward], 500), Some((11, 299)));
-        assert_eq!(doubtful(&[&[1, 302]], &[back], 500), Some((102, 301)));
+        assert_eq!(doubtful(&[&[1, 302]], &[back], 500), Some((102, 305)));
         assert_eq!(doubtful(&[&[1, 9, 200, 310]], &[forward, back], 500), None);
     }
 }

@@ -35,8 +35,8 @@ const EXPIRY_DELAY_MS: u64 = 12 * 3_600_000;
 const RECENT_MS: u64 = 10 * 60_000;
 /// A stored state is at most this old, unless the disk fails.
 const STORE_EVERY_MS: u64 = 60_000;
-/// A step this large undoes an earlier jump of about its size. Smaller ones may be alike by chance.
-const UNDONE_MIN_MS: u64 = 5 * 60_000;
+/// A step undoes an earlier jump of about its size, if that is at most this many times as long ago. Otherwise drift may explain it.
+const UNDONE_AGE_FACTOR: u64 = 1000;
 /// At most this many steps wait for the catalogue, and as many jumps are remembered. The newest stay.
 const STEPS_MAX: usize = 64;
 /// The time between two looks at the wall clock, in a node that has no voters to ask.
@@ -388,10 +388,11 @@ impl ClockState {
     }
 
     fn jump_undone_by(&self, step_ms: i64) -> Option<usize> {
-        let size_ms = Some(step_ms.unsigned_abs()).filter(|ms| *ms >= UNDONE_MIN_MS)?;
-        self.jumps
-            .iter()
-            .rposition(|(_, moved_ms)| moved_ms.abs_diff(-step_ms) <= size_ms / 10)
+        let size_ms = step_ms.unsigned_abs();
+        self.jumps.iter().rposition(|(to_ms, moved_ms)| {
+            moved_ms.abs_diff(-step_ms) <= size_ms / 10
+                && self.now_ms.abs_diff(*to_ms) / UNDONE_AGE_FACTOR <= size_ms
+        })
     }
 
     /// Counts time that has passed on the monotonic clock.

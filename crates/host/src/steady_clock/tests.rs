@@ -259,6 +259,19 @@ fn a_step_covers_all_wrong_times_through_hours_and_restarts() {
 }
 
 #[test]
+fn a_small_step_that_is_undone_puts_all_times_in_between_in_doubt() {
+    let cell = Cell::new(&[0]);
+    cell.run(20);
+    cell.set(0, -20_000);
+    cell.run(200);
+    let given_ms = cell.clocks[0].unix_ms();
+    cell.run(1800);
+    cell.set(0, 0);
+    cell.run(200);
+    assert!(cell.doubts(given_ms, given_ms + 10_000));
+}
+
+#[test]
 fn a_voter_that_hears_no_other_clock_follows_its_own_without_speaking_for_the_cell() {
     let mut cell = Cell::new(&[HOUR_MS, 0, 0]);
     cell.up = 1;
