@@ -75,6 +75,15 @@ pub(super) fn is_used_as_column(sql: &str, word: &str) -> bool {
             function.is_any(&["avg", "count", "max", "min", "sum", "total"])
         }
         _ if has_alias => false,
+        ([.., before], after)
+            if is_arithmetic(before) || after.first().is_some_and(is_arithmetic) =>
+        {
+            // SQLite computes with the number that a string begins with.
+            word.starts_with(char::is_alphabetic)
+        }
+        ([.., open, distinct], [close, ..]) if open.is("(") && distinct.is("DISTINCT") => {
+            close.is(")")
+        }
         ([.., before], after) if before.is("BY") => after.first().is_none_or(|it| {
             it.is_any(&[",", ")", ";", "ASC", "DESC", "HAVING", "LIMIT", "ORDER"])
         }),
@@ -84,6 +93,11 @@ pub(super) fn is_used_as_column(sql: &str, word: &str) -> bool {
         }
         ([], _) => false,
     })
+}
+
+/// The minus sign is left out, because it also begins JSON's operator `->`.
+fn is_arithmetic(token: &Token<'_>) -> bool {
+    token.is_any(&["+", "*", "/", "%"])
 }
 
 fn compares_with_constant(tokens: &[Token<'_>]) -> bool {
@@ -107,6 +121,8 @@ mod tests {
         for (sql, expected) in [
             (r#"SELECT sum(coalesce("dept", 0)) FROM t"#, true),
             (r#"SELECT IFNULL("dept", 0) AS "dept" FROM t"#, true),
+            (r#"SELECT sum(id * "dept") FROM t"#, true),
+            (r#"SELECT count(DISTINCT "dept") FROM t"#, true),
             (r#"SELECT coalesce(a, "dept") FROM t"#, false),
             (r#"SELECT coalesce("dept" || a, '') FROM t"#, false),
         ] {
