@@ -104,7 +104,17 @@ async fn a_proposal_is_refused_while_the_lease_is_old_and_the_next_accepted_in_t
             seq += 1;
             let (node, leader, term) = network.leader().await;
             let others = recorders.keys().copied().filter(|other| *other != node);
-            others.for_each(|other: NodeId| network.cut_off(other));
+            others.for_each(|other: NodeId| {
+                // A leader without a lease is silent for so long that the others would always replace it.
+                network
+                    .voter(other)
+                    .inner
+                    .raft
+                    .runtime_config()
+                    .elect(false);
+                network.cut_off(other);
+            });
+            leader.inner.raft.runtime_config().elect(true);
             let refused = loop {
                 let (done, answer) = oneshot::channel();
                 let send = move |proposed| drop(done.send(proposed));
@@ -131,7 +141,7 @@ async fn a_proposal_is_refused_while_the_lease_is_old_and_the_next_accepted_in_t
                 seq += 1;
             };
             seq += 1;
-            // The others may have been quicker to elect one of them.
+            // Another voter may have begun an election before it was cut off.
             if accepted {
                 return;
             }
