@@ -32,7 +32,8 @@ async fn database_listed_again_while_its_old_copy_is_read_begins_anew_when_that_
     let mut endless = unconstrained(
         "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) SELECT max(x) FROM c",
     );
-    endless.call.limit = ms(1500);
+    // The read must outlast five durable writes, also on a busy machine.
+    endless.call.limit = ms(6000);
     let node = Arc::clone(world.replica.as_ref().unwrap());
     {
         let mut read = pin!(node.execute(sent(endless)));
