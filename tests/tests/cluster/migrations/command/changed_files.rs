@@ -135,7 +135,8 @@ async fn file_that_is_mended_after_its_canary_reaches_no_other_database() {
         .ok("migrations apply s* --accept-changed 2_b.sql")
         .await;
     project.ok("migrations list s*").await;
-    assert_eq!(project.ran().await, "100");
+    let ran = project.sql("SELECT group_concat(a) AS a FROM ran").await;
+    assert_eq!(ran[0]["a"], "100");
 
     // The file is renamed as well.
     project.write("migrations/3_fee.sql", "INSERT INTO ran VALUES ('x\ny');");
