@@ -217,3 +217,15 @@ fn names_that_the_home_did_not_grant_are_found() {
 fn old_voters_that_serve_without_asking_are_found() {
     check_found_in_cells("sabotage::old_voters", &["the old voter-", "lost"]);
 }
+
+#[test]
+fn voters_that_believe_their_own_wall_clock_are_found() {
+    for words in ["does not name its state", "has expired too early"] {
+        let is_found = |seed: u32| {
+            let args = format!("--once --seed {seed} --work 30 --break sabotage::clock");
+            let (succeeded, text) = sim(&Vec::from_iter(args.split(' ')));
+            !succeeded && text.contains(words)
+        };
+        assert!((4..40).any(is_found), "{words}");
+    }
+}
